@@ -1,4 +1,5 @@
-//! Parsing and replies of `CONFIG GET` and `CONFIG SET`. The node applies the effects of a change.
+//! Argument parsing and replies for `CONFIG GET` and `CONFIG SET`. The code in `node/` puts changed settings into
+//! effect.
 
 use crate::base::config::{Changes, Config};
 use crate::net::resp::{Args, Error, Reply};
@@ -22,7 +23,7 @@ pub fn get(args: Args<'_>, config: &Config) -> Reply<'static> {
 /// the other cores, and proposes the cluster-wide ones through Raft.
 ///
 /// # Errors
-/// Redis' error messages. `config` is then unchanged.
+/// Redis' errors for an unknown or immutable setting, or an invalid value. `config` is then unchanged.
 pub fn set(args: Args<'_>, config: &mut Config) -> Result<Changes, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::SYNTAX);

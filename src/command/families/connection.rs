@@ -1,8 +1,10 @@
-//! Specs of the connection commands. They have no handlers: `node/` runs them on the connection's state.
+//! Specs (command table entries) of the connection commands. They have no handlers, because they do not touch keys: the
+//! code in `node/` executes them against the connection's state.
 
 use crate::command::spec::{Category, Flags, Group, Keys, Route, Spec};
 
-/// A base spec for a command that runs on the connection's core.
+/// Builds the default spec for a keyless command that runs on the core that serves the client's connection
+/// ([`Route::Session`]), not on a shard.
 pub(in crate::command) const fn session(
     id: u16,
     name: &'static str,
@@ -29,7 +31,7 @@ const fn spec(
     session(id, name, arity, flags, Group::Connection, summary)
 }
 
-/// Flags of a cheap command that is allowed in any server state.
+/// Flags of a fast command that is also allowed while the server is loading or its data is stale.
 pub(in crate::command) const FAST_FLAGS: Flags = Flags::LOADING.or(Flags::STALE).or(Flags::FAST);
 /// Flags of a subcommand that reads or changes connection state.
 pub(in crate::command) const SESSION_FLAGS: Flags =
@@ -39,7 +41,8 @@ pub(in crate::command) const ADMIN: Flags = SESSION_FLAGS.or(Flags::ADMIN);
 /// Flags of a `HELP` subcommand.
 pub(in crate::command) const HELP_FLAGS: Flags = Flags::LOADING.or(Flags::STALE);
 
-const HANDSHAKE_FLAGS: Flags = FAST_FLAGS
+/// Flags of a command that is allowed before the client has authenticated.
+const PRE_AUTH_FLAGS: Flags = FAST_FLAGS
     .or(Flags::NOSCRIPT)
     .or(Flags::NO_AUTH)
     .or(Flags::ALLOW_BUSY);
@@ -62,7 +65,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             402,
             "hello",
             -1,
-            HANDSHAKE_FLAGS,
+            PRE_AUTH_FLAGS,
             "Chooses the RESP version, optionally logs in, and describes the server.",
         )
     },
@@ -77,7 +80,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         404,
         "quit",
         -1,
-        HANDSHAKE_FLAGS,
+        PRE_AUTH_FLAGS,
         "Replies with OK, then disconnects.",
     ),
     Spec {
@@ -86,7 +89,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             405,
             "reset",
             1,
-            HANDSHAKE_FLAGS,
+            PRE_AUTH_FLAGS,
             "Puts this connection back into its initial state.",
         )
     },
@@ -96,14 +99,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             406,
             "auth",
             -2,
-            HANDSHAKE_FLAGS,
+            PRE_AUTH_FLAGS,
             "Logs in with a password, as the named or the default user.",
         )
     },
     Spec {
         since: "2.4.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: CLIENT,
+        subcommands: CLIENT_SUBCOMMANDS,
         ..spec(
             407,
             "client",
@@ -138,7 +141,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-const CLIENT: &[Spec] = &[
+const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec {
         since: "5.0.0",
         ..spec(

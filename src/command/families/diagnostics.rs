@@ -1,5 +1,5 @@
-//! Diagnostic commands: latency, memory and the slow log. The node runs them, except those that read a key, such as
-//! `MEMORY USAGE`.
+//! Specs (command table entries) of the diagnostic commands: `DEBUG`, `LATENCY`, `MEMORY`, `MODULE` and `SLOWLOG`. The
+//! code in `node/` executes them, except those that read a key, such as `MEMORY USAGE`, whose handlers are here.
 
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Outcome, Route, Spec};
@@ -20,7 +20,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..Spec::on_key(Group::Server, DEBUG_OBJECT_ID, "__look", 2, Flags::READONLY)
     },
     Spec {
-        handler: Some(value_digests),
+        handler: Some(debug_digest_value),
         keys: Keys::from_first(-1, 1),
         complexity: "O(N) for N bytes of values",
         summary: "Returns the digest of each value. Internal.",
@@ -45,7 +45,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "2.8.13",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: LATENCY,
+        subcommands: LATENCY_SUBCOMMANDS,
         ..spec(
             464,
             "latency",
@@ -57,7 +57,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "4.0.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: MEMORY,
+        subcommands: MEMORY_SUBCOMMANDS,
         ..spec(
             470,
             "memory",
@@ -69,7 +69,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "4.0.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: MODULE,
+        subcommands: MODULE_SUBCOMMANDS,
         ..spec(
             491,
             "module",
@@ -81,7 +81,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "2.2.12",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: SLOWLOG,
+        subcommands: SLOWLOG_SUBCOMMANDS,
         ..spec(
             481,
             "slowlog",
@@ -92,7 +92,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-const LATENCY: &[Spec] = &[
+const LATENCY_SUBCOMMANDS: &[Spec] = &[
     Spec {
         since: "2.8.13",
         ..spec(
@@ -167,7 +167,7 @@ const LATENCY: &[Spec] = &[
     },
 ];
 
-const MEMORY: &[Spec] = &[
+const MEMORY_SUBCOMMANDS: &[Spec] = &[
     Spec {
         since: "4.0.0",
         keys: Keys::Range {
@@ -231,7 +231,7 @@ const MEMORY: &[Spec] = &[
     },
 ];
 
-const MODULE: &[Spec] = &[
+const MODULE_SUBCOMMANDS: &[Spec] = &[
     Spec {
         since: "4.0.0",
         ..spec(
@@ -246,27 +246,27 @@ const MODULE: &[Spec] = &[
 ];
 
 /// A subcommand of `SLOWLOG`.
-const fn slowlog(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn slowlog_subcommand(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         since: "2.2.12",
         ..spec(id, name, arity, HELP_FLAGS.or(Flags::ADMIN), summary)
     }
 }
 
-const SLOWLOG: &[Spec] = &[
+const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
     Spec {
         complexity: "O(N) for N entries returned",
-        ..slowlog(
+        ..slowlog_subcommand(
             482,
             "slowlog|get",
             -2,
             "Lists recent slow commands with their durations.",
         )
     },
-    slowlog(483, "slowlog|len", 2, "Counts the recorded slow commands."),
+    slowlog_subcommand(483, "slowlog|len", 2, "Counts the recorded slow commands."),
     Spec {
         complexity: "O(N) for N entries",
-        ..slowlog(
+        ..slowlog_subcommand(
             484,
             "slowlog|reset",
             2,
@@ -283,8 +283,8 @@ fn status_reply(text: String) -> Reply<'static> {
     Reply::Raw(format!("+{text}\r\n").into_bytes().into())
 }
 
-/// Redis' LRU clock has 24 bits, in seconds.
-const LRU_MASK: u64 = (1 << 24) - 1;
+/// Redis' LRU clock counts seconds and is 24 bits wide.
+const LRU_CLOCK_MASK: u64 = (1 << 24) - 1;
 
 /// `DEBUG OBJECT key`. `serializedlength` is the value's size in a checkpoint.
 fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -300,12 +300,12 @@ fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k>
     Ok(status_reply(format!(
         "Value at:{address:#x} refcount:1 encoding:{encoding} serializedlength:{length} \
          lru:{} lru_seconds_idle:{idle_s}",
-        last_access_s & LRU_MASK
+        last_access_s & LRU_CLOCK_MASK
     )))
 }
 
 /// `DEBUG DIGEST-VALUE key ..`. A missing key's digest is all zeros.
-fn value_digests<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn debug_digest_value<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let digests = args.iter_from(1).map(|key| {
         let mut serialized = Vec::new();
         let entry = context.peek_entry(key);

@@ -1,13 +1,14 @@
-//! Replies of `LATENCY`, as pure functions of the measurements.
+//! Builds the replies of the `LATENCY` subcommands from recorded measurements, without side effects.
 
 use crate::base::metrics::{CommandStats, LatencyEvent, LatencyEvents, StageLatencies};
 use crate::net::resp::{Args, Error, Reply};
 
-/// The height of a graph.
-const GRAPH_LINES: u64 = 4;
+/// The height of a `LATENCY GRAPH` chart, in text lines.
+const GRAPH_HEIGHT_LINES: u64 = 4;
 
-/// `LATENCY HISTOGRAM [command ..]`: each called command's call count and cumulative microsecond buckets, in Redis'
-/// format. No name selects all commands; a container's name includes its subcommands.
+/// `LATENCY HISTOGRAM [command ..]`: the call count and cumulative latency buckets (in microseconds) of each command
+/// that has been called, in Redis' format. Without arguments, all commands are reported. The name of a container
+/// command, such as `CONFIG`, selects all its subcommands.
 pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> Reply<'static> {
     let is_selected = |name: &str| {
         args.len() == 2
@@ -45,8 +46,8 @@ pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> R
     )
 }
 
-/// `LATENCY STAGES`: for each stage of a write, the batch count and the mean, p50, p99, p99.9 and maximum in
-/// nanoseconds.
+/// `LATENCY STAGES`: for each stage of the write path (queue, append, sync, commit, apply, reply), the number of write
+/// batches measured and their mean, p50, p99, p99.9 and maximum latency in nanoseconds.
 pub fn stages(stages: &StageLatencies) -> Reply<'static> {
     Reply::Map(
         stages
@@ -101,8 +102,8 @@ pub fn history(events: &LatencyEvents, name: &[u8]) -> Reply<'static> {
     Reply::Array(samples.map(pair).collect())
 }
 
-/// `LATENCY GRAPH event`: one column per sample, scaled between the lowest and the highest, with the sample's age below
-/// it.
+/// `LATENCY GRAPH event`: an ASCII bar chart with one column per sample, scaled between the lowest and the highest
+/// latency. Each sample's age is printed below its column.
 pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> {
     let Some(event) = find_event(events, name) else {
         let name = String::from_utf8_lossy(name);
@@ -120,10 +121,11 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
         "-".repeat(80),
         name = event.name,
     );
-    // Each cell of a column is full, empty, or the column's top, drawn with one of three glyphs.
+    // Each character cell of a column is full (`|`), empty, or the top of the bar. The top is drawn with one of three
+    // glyphs, depending on how much of the cell the bar fills.
     let glyphs = ['_', 'o', '#'];
-    let steps = GRAPH_LINES * glyphs.len() as u64;
-    for line in (0..GRAPH_LINES).rev() {
+    let steps = GRAPH_HEIGHT_LINES * glyphs.len() as u64;
+    for line in (0..GRAPH_HEIGHT_LINES).rev() {
         let below = line * glyphs.len() as u64;
         let column = |ms: u64| {
             let step = ((ms - low) * steps / (high - low).max(1)).min(steps - 1);

@@ -1,13 +1,14 @@
-//! Replies of `MEMORY STATS` and `MEMORY DOCTOR`, as pure functions of the metrics.
+//! Builds the replies of `MEMORY STATS` and `MEMORY DOCTOR` from a metrics snapshot, without side effects.
 
 use crate::base::metrics::Snapshot;
 use crate::net::resp::Reply;
 
-/// Below this memory use, ratios are meaningless. Redis has the same threshold.
-const DOCTOR_BYTES_MIN: u64 = 5 * 1024 * 1024;
+/// `MEMORY DOCTOR` gives no diagnosis below this memory usage, because the ratios that it checks would be meaningless.
+/// Redis has the same threshold.
+const DOCTOR_USED_BYTES_MIN: u64 = 5 * 1024 * 1024;
 
-/// `MEMORY STATS`: Redis' fields, plus the log entries cached for followers. Fields that do not apply are 0. The
-/// allocator's figures are those of the process, as in Redis without jemalloc.
+/// `MEMORY STATS`: Redis' fields, plus the size of the Raft log entries cached for followers. Fields that do not apply
+/// are 0. The `allocator*` fields report process-wide numbers, as in a Redis built without jemalloc.
 pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let keys: u64 = snapshot.keyspace.iter().map(|database| database.keys).sum();
@@ -61,11 +62,11 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
     )
 }
 
-/// `MEMORY DOCTOR`: describes unusual figures in plain text.
+/// `MEMORY DOCTOR`: describes anomalies in memory usage in plain text.
 pub fn doctor(snapshot: &Snapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes);
-    if used < DOCTOR_BYTES_MIN {
+    if used < DOCTOR_USED_BYTES_MIN {
         return Reply::Verbatim("Too little memory is in use for a diagnosis.\n".into());
     }
     let mut text = String::new();
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn doctor_reports_a_high_peak_and_fragmentation() {
+    fn memory_doctor_reports_a_high_peak_and_fragmentation() {
         let mb = 1 << 20;
         assert!(diagnosis(mb, mb, mb).starts_with("Too little"));
         assert_eq!(

@@ -1,7 +1,9 @@
-//! The command families: each has the specs of its commands (`SPECS`) and the handlers of those that act on keys.
+//! The commands, grouped into families by data type or topic. Each family has the specs (command table entries) of its
+//! commands in `SPECS`, and the handlers of the commands that act on keys.
 //!
-//! The table (`command/table.rs`) lists the families, and the runner calls their handlers; a family depends on neither.
-//! To add a command, add its spec and handler to its family, with an unused id from the family's range.
+//! The command table (`command/table.rs`) lists the families, and `command/runner.rs` calls their handlers; a family
+//! depends on neither. To add a command, add its spec and handler to its family, with an unused id from the family's id
+//! range in `command/table.rs`.
 
 // Data types.
 pub(super) mod bitmap;
@@ -15,7 +17,7 @@ pub(super) mod stream;
 pub(super) mod string;
 pub(super) mod zset;
 
-// Commands about connections, the server and the cluster. The node runs most of them.
+// Commands about connections, the server and the cluster. Most have no handler and are executed by code in `node/`.
 pub(super) mod acl;
 pub(super) mod cluster;
 pub mod configure;

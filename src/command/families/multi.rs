@@ -1,5 +1,5 @@
-//! Specs of the transaction commands. The session queues the commands after `MULTI`, and the node proposes them as one
-//! mutation.
+//! Specs (command table entries) of the transaction commands. The commands after `MULTI` are queued in the connection's
+//! state, and `EXEC` proposes them to the Raft log as a single write.
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 

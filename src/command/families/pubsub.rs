@@ -1,5 +1,5 @@
-//! Specs of the pub/sub commands. The node runs them; a script publishes through
-//! [`Listener::publish`](crate::command::Listener::publish).
+//! Specs (command table entries) of the pub/sub commands. The code in `node/` executes them, except that a script
+//! publishes through [`Listener::publish`](crate::command::Listener::publish).
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
@@ -13,10 +13,11 @@ pub const SPUBLISH_ID: u16 = 577;
 /// How a message that a script or transaction publishes reaches the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fanout {
-    /// Only this node runs the command, so it sends the message to all other nodes.
+    /// Only this node publishes the message, so it sends the message to all other nodes.
     Cluster,
     /// Every replica runs the command and delivers the message to its own subscribers. Witnesses (voters that hold no
-    /// data) run no scripts, so the node that received the command from the client sends them the message.
+    /// data) run no scripts, so they get the message from the origin: the node that received the command from the
+    /// client.
     Replica { is_origin: bool },
 }
 
@@ -28,7 +29,7 @@ impl Spec {
     }
 }
 
-/// A base spec in the pub/sub group.
+/// Builds the default spec for a pub/sub command.
 const fn spec(
     id: u16,
     name: &'static str,
@@ -51,8 +52,8 @@ const fn spec(
     }
 }
 
-/// Declares shard channels as keys, so that cluster clients route by them.
-const fn with_shard_channels(last: i32, spec: Spec) -> Spec {
+/// For sharded pub/sub: declares the channels in arguments 1 to `last` as keys, so that cluster clients route by them.
+const fn with_channels_as_keys(last: i32, spec: Spec) -> Spec {
     Spec {
         since: "7.0.0",
         keys: Keys::from_first(last, 1),
@@ -77,7 +78,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         "O(N) for N patterns",
         "Subscribes to every channel whose name fits one of the given globs.",
     ),
-    with_shard_channels(
+    with_channels_as_keys(
         -1,
         spec(
             572,
@@ -104,7 +105,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         "O(N) for N patterns",
         "Cancels the given pattern subscriptions, or all of them.",
     ),
-    with_shard_channels(
+    with_channels_as_keys(
         -1,
         spec(
             575,
@@ -123,7 +124,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         "O(N + M) for N subscribers and M patterns with a matching prefix",
         "Delivers a message to a channel's subscribers on all nodes.",
     ),
-    with_shard_channels(
+    with_channels_as_keys(
         1,
         spec(
             SPUBLISH_ID,
@@ -137,7 +138,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "2.8.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: PUBSUB,
+        subcommands: PUBSUB_SUBCOMMANDS,
         ..session(
             578,
             "pubsub",
@@ -150,7 +151,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 ];
 
 /// A subcommand of `PUBSUB`, which queries every reachable node.
-const fn query_spec(
+const fn pubsub_subcommand(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -170,36 +171,36 @@ const fn query_spec(
     }
 }
 
-const PUBSUB: &[Spec] = &[
-    query_spec(
+const PUBSUB_SUBCOMMANDS: &[Spec] = &[
+    pubsub_subcommand(
         579,
         "pubsub|channels",
         -2,
         "2.8.0",
         "Lists the channels that have a subscriber.",
     ),
-    query_spec(
+    pubsub_subcommand(
         580,
         "pubsub|numpat",
         2,
         "2.8.0",
         "Reports how many distinct patterns have a subscriber.",
     ),
-    query_spec(
+    pubsub_subcommand(
         581,
         "pubsub|numsub",
         -2,
         "2.8.0",
         "Reports how many subscribers each given channel has.",
     ),
-    query_spec(
+    pubsub_subcommand(
         582,
         "pubsub|shardchannels",
         -2,
         "7.0.0",
         "Lists the shard channels that have a subscriber.",
     ),
-    query_spec(
+    pubsub_subcommand(
         583,
         "pubsub|shardnumsub",
         -2,

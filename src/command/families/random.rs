@@ -6,11 +6,11 @@ use crate::base::limits::RANDOM_MEMBERS_MAX;
 use crate::command::context::Rng;
 use crate::net::resp::Error;
 
-/// Samples indexes below `len`, in no particular order: up to `count` distinct ones, or `-count` with replacement if
-/// `count` is negative.
+/// Samples indexes below `len`, in no particular order. Returns up to `count` distinct indexes or, if `count` is
+/// negative, exactly `-count` indexes that may repeat.
 ///
 /// # Errors
-/// `ERR value is out of range` if more than [`RANDOM_MEMBERS_MAX`] are sampled with replacement.
+/// `ERR value is out of range` if `count` is negative and asks for more than [`RANDOM_MEMBERS_MAX`] indexes.
 pub fn sample_indexes(len: usize, count: i64, rng: &mut Rng) -> Result<Vec<usize>, Error> {
     if count >= 0 {
         return Ok(sample_distinct(len, count as usize, rng));
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_are_distinct_unless_count_is_negative() {
+    fn sampled_indexes_are_distinct_unless_count_is_negative() {
         let mut rng = Rng::new(1);
         for len in [1, 2, 10, 100] {
             for count in [0, 1, 3, 9, 50, 99, 100, 200] {

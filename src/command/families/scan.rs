@@ -13,12 +13,12 @@ const DEFAULT_COUNT: usize = 10;
 pub struct ScanOptions {
     pattern: Option<glob::Pattern>,
     pub count: usize,
-    /// `NOVALUES` of `HSCAN`, `NOSCORES` of `ZSCAN`.
+    /// Return only field or member names: the `NOVALUES` option of `HSCAN`, or `NOSCORES` of `ZSCAN`.
     pub names_only: bool,
 }
 
 /// The error for `NOVALUES` in any scan but `HSCAN`.
-pub const NOVALUES_UNSUPPORTED: Error =
+pub const NOVALUES_UNSUPPORTED_ERROR: Error =
     Error::fixed("ERR NOVALUES option can only be used in HSCAN");
 
 /// Parses the cursor in argument 2.
@@ -33,7 +33,8 @@ pub fn parse_cursor(args: Args<'_>) -> Result<u64, Error> {
 }
 
 impl ScanOptions {
-    /// Parses the options from argument 3 on. `group` identifies the scanned data type.
+    /// Parses the options from argument 3 on. `group` is the command group (set, hash or sorted set), which determines
+    /// the options that are allowed.
     ///
     /// # Errors
     /// The syntax is invalid, `COUNT` is below 1, or the pattern is too long.
@@ -48,7 +49,7 @@ impl ScanOptions {
         while arg_index < args.len() {
             let no_values = has_flags && args.is(arg_index, "novalues");
             if no_values && group != Group::Hash {
-                return Err(NOVALUES_UNSUPPORTED);
+                return Err(NOVALUES_UNSUPPORTED_ERROR);
             }
             if no_values
                 || (has_flags && group == Group::SortedSet && args.is(arg_index, "noscores"))
@@ -74,7 +75,7 @@ impl ScanOptions {
         Ok(options)
     }
 
-    /// Whether a name passes the `MATCH` filter.
+    /// Whether a field or member name passes the `MATCH` filter.
     ///
     /// # Errors
     /// Matching the pattern exceeded its work limit.

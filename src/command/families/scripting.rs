@@ -1,11 +1,11 @@
-//! Specs of the script and function commands.
+//! Specs (command table entries) of the script and function commands.
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 
 use super::connection::{HELP_FLAGS, HELP_SUMMARY, SEE_SUBCOMMANDS, session};
 use super::script::{functions, scripts};
 
-/// Id of the mutation that caches a script sent with `EVAL_RO`.
+/// Id of the internal command `__script`, which caches a script sent with `EVAL_RO` through the Raft log.
 pub const CACHE_SCRIPT_ID: u16 = 630;
 
 /// Id of `EVAL_RO`, the only read command that carries a script body.
@@ -17,7 +17,7 @@ const EVAL_FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::NO_MANDATORY_KEYS)
     .or(Flags::MOVABLE_KEYS);
 
-const RUN_COMPLEXITY: &str = "That of the Lua code";
+const EVAL_COMPLEXITY: &str = "That of the Lua code";
 
 const fn spec(
     id: u16,
@@ -34,7 +34,7 @@ const fn spec(
     }
 }
 
-/// The spec of a command that runs a script. It has no handler: the runner executes it.
+/// The spec of a command that runs a script. It has no handler: `command/runner.rs` executes it.
 const fn eval_spec(id: u16, name: &'static str, flags: Flags, summary: &'static str) -> Spec {
     Spec {
         keys: Keys::Counted {
@@ -45,13 +45,14 @@ const fn eval_spec(id: u16, name: &'static str, flags: Flags, summary: &'static 
             true => Route::Read,
             false => Route::Write,
         },
-        complexity: RUN_COMPLEXITY,
+        complexity: EVAL_COMPLEXITY,
         ..spec(id, name, -3, flags, summary)
     }
 }
 
-/// A subcommand that changes the catalog.
-const fn catalog_spec(
+/// The spec of a command that changes the catalog: the replicated state other than keys, which includes scripts and
+/// function libraries.
+const fn catalog_write_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -64,8 +65,8 @@ const fn catalog_spec(
     }
 }
 
-/// A subcommand that runs on the connection's core.
-const fn session_spec(
+/// The spec of a command that runs on the core that serves the client's connection, not on a shard.
+const fn scripting_session_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -129,7 +130,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(scripts::cache_eval_ro_script),
-        ..catalog_spec(
+        ..catalog_write_spec(
             CACHE_SCRIPT_ID,
             "__script",
             2,
@@ -139,8 +140,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         complexity: SEE_SUBCOMMANDS,
-        subcommands: SCRIPT,
-        ..session_spec(
+        subcommands: SCRIPT_SUBCOMMANDS,
+        ..scripting_session_spec(
             610,
             "script",
             -2,
@@ -151,8 +152,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "7.0.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: FUNCTION,
-        ..session_spec(
+        subcommands: FUNCTION_SUBCOMMANDS,
+        ..scripting_session_spec(
             620,
             "function",
             -2,
@@ -162,10 +163,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-const SCRIPT: &[Spec] = &[
+const SCRIPT_SUBCOMMANDS: &[Spec] = &[
     Spec {
         since: "3.2.0",
-        ..session_spec(
+        ..scripting_session_spec(
             611,
             "script|debug",
             3,
@@ -187,7 +188,7 @@ const SCRIPT: &[Spec] = &[
     Spec {
         handler: Some(scripts::flush),
         complexity: "O(N) for N cached scripts",
-        ..catalog_spec(
+        ..catalog_write_spec(
             613,
             "script|flush",
             -2,
@@ -197,9 +198,9 @@ const SCRIPT: &[Spec] = &[
     },
     Spec {
         since: "5.0.0",
-        ..session_spec(614, "script|help", 2, HELP_FLAGS, HELP_SUMMARY)
+        ..scripting_session_spec(614, "script|help", 2, HELP_FLAGS, HELP_SUMMARY)
     },
-    session_spec(
+    scripting_session_spec(
         615,
         "script|kill",
         2,
@@ -209,7 +210,7 @@ const SCRIPT: &[Spec] = &[
     Spec {
         handler: Some(scripts::load),
         complexity: "O(N) for N bytes of code",
-        ..catalog_spec(
+        ..catalog_write_spec(
             616,
             "script|load",
             3,
@@ -219,10 +220,10 @@ const SCRIPT: &[Spec] = &[
     },
 ];
 
-const FUNCTION: &[Spec] = &[
+const FUNCTION_SUBCOMMANDS: &[Spec] = &[
     Spec {
         handler: Some(functions::delete),
-        ..function_subcommand(catalog_spec(
+        ..function_subcommand(catalog_write_spec(
             621,
             "function|delete",
             3,
@@ -244,7 +245,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::flush),
         complexity: "O(N) for N functions",
-        ..function_subcommand(catalog_spec(
+        ..function_subcommand(catalog_write_spec(
             623,
             "function|flush",
             -2,
@@ -252,14 +253,14 @@ const FUNCTION: &[Spec] = &[
             "Unloads every library.",
         ))
     },
-    function_subcommand(session_spec(
+    function_subcommand(scripting_session_spec(
         624,
         "function|help",
         2,
         HELP_FLAGS,
         HELP_SUMMARY,
     )),
-    function_subcommand(session_spec(
+    function_subcommand(scripting_session_spec(
         625,
         "function|kill",
         2,
@@ -280,7 +281,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::load),
         complexity: "O(N) for N bytes of code",
-        ..function_subcommand(catalog_spec(
+        ..function_subcommand(catalog_write_spec(
             627,
             "function|load",
             -3,
@@ -291,7 +292,7 @@ const FUNCTION: &[Spec] = &[
     Spec {
         handler: Some(functions::restore),
         complexity: "O(N) for N bytes of code",
-        ..function_subcommand(catalog_spec(
+        ..function_subcommand(catalog_write_spec(
             628,
             "function|restore",
             -3,

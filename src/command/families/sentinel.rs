@@ -1,4 +1,5 @@
-//! Specs of Sentinel's leader discovery commands. Each node replies from its own view of the Raft group.
+//! Specs (command table entries) of the `SENTINEL` subcommands, by which Sentinel clients discover the leader. Each
+//! node replies from its own view of the Raft group.
 
 use crate::command::spec::{Flags, Spec};
 
@@ -8,7 +9,7 @@ use super::server::{help_spec, spec};
 pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     since: "2.8.4",
     complexity: SEE_SUBCOMMANDS,
-    subcommands: SENTINEL,
+    subcommands: SENTINEL_SUBCOMMANDS,
     ..spec(
         586,
         "sentinel",
@@ -18,7 +19,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-const fn query_spec(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn sentinel_subcommand(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         since: "2.8.4",
         complexity: "O(N) for N members",
@@ -28,39 +29,39 @@ const fn query_spec(id: u16, name: &'static str, arity: i32, summary: &'static s
 
 const REPLICAS_SUMMARY: &str = "Lists the followers in this Raft group.";
 
-const SENTINEL: &[Spec] = &[
-    query_spec(
+const SENTINEL_SUBCOMMANDS: &[Spec] = &[
+    sentinel_subcommand(
         587,
         "sentinel|ckquorum",
         3,
         "Checks whether enough voters are reachable to commit writes.",
     ),
-    query_spec(
+    sentinel_subcommand(
         588,
         "sentinel|get-master-addr-by-name",
         3,
         "Returns the leader's client address, or null if it is unknown.",
     ),
-    query_spec(
+    sentinel_subcommand(
         589,
         "sentinel|master",
         3,
         "Describes this group's leader in Sentinel's format.",
     ),
-    query_spec(
+    sentinel_subcommand(
         590,
         "sentinel|masters",
         2,
         "Describes this group's leader, as a list of one.",
     ),
-    query_spec(591, "sentinel|myid", 2, "Returns this node's id."),
-    query_spec(592, "sentinel|replicas", 3, REPLICAS_SUMMARY),
-    query_spec(
+    sentinel_subcommand(591, "sentinel|myid", 2, "Returns this node's id."),
+    sentinel_subcommand(592, "sentinel|replicas", 3, REPLICAS_SUMMARY),
+    sentinel_subcommand(
         593,
         "sentinel|sentinels",
         3,
         "Lists the other members, each of which also acts as a Sentinel.",
     ),
-    query_spec(594, "sentinel|slaves", 3, REPLICAS_SUMMARY),
+    sentinel_subcommand(594, "sentinel|slaves", 3, REPLICAS_SUMMARY),
     help_spec(595, "sentinel|help"),
 ];

@@ -1,10 +1,10 @@
-//! Specs of the server commands. They have no handlers: `node/` runs them.
+//! Specs (command table entries) of the server commands. They have no handlers: the code in `node/` executes them.
 
 use crate::command::spec::{Category, Flags, Group, Spec};
 
 use super::connection::{ADMIN, FAST_FLAGS, HELP_FLAGS, HELP_SUMMARY, SEE_SUBCOMMANDS, session};
 
-/// A base spec in the server group.
+/// Builds the default spec for a command in Redis' `server` command group.
 pub(in crate::command) const fn spec(
     id: u16,
     name: &'static str,
@@ -23,8 +23,8 @@ pub(in crate::command) const fn help_spec(id: u16, name: &'static str) -> Spec {
     }
 }
 
-/// For commands that Redis puts in `@admin` and `@dangerous` although they lack the `admin` flag.
-const ADMIN_DANGEROUS: Category = Category(Category::ADMIN.0 | Category::DANGEROUS.0);
+/// The ACL categories of commands that Redis puts in `@admin` and `@dangerous` although they lack the `admin` flag.
+const ADMIN_DANGEROUS_CATEGORIES: Category = Category(Category::ADMIN.0 | Category::DANGEROUS.0);
 
 /// Flags of a command that starts a checkpoint.
 const SAVE_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
@@ -53,7 +53,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "2.0.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: CONFIG,
+        subcommands: CONFIG_SUBCOMMANDS,
         ..spec(
             442,
             "config",
@@ -66,7 +66,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "2.8.13",
         complexity: "O(N) for N commands",
         category: Category::CONNECTION,
-        subcommands: COMMAND,
+        subcommands: COMMAND_SUBCOMMANDS,
         ..spec(
             450,
             "command",
@@ -125,7 +125,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.8.12",
-        category: ADMIN_DANGEROUS,
+        category: ADMIN_DANGEROUS_CATEGORIES,
         ..spec(
             476,
             "role",
@@ -153,7 +153,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         "Starts a checkpoint, after which the log is compacted.",
     ),
     Spec {
-        category: ADMIN_DANGEROUS,
+        category: ADMIN_DANGEROUS_CATEGORIES,
         ..spec(
             480,
             "lastsave",
@@ -164,7 +164,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-const CONFIG: &[Spec] = &[
+const CONFIG_SUBCOMMANDS: &[Spec] = &[
     Spec {
         since: "2.0.0",
         complexity: "O(N) for N settings",
@@ -225,7 +225,7 @@ const fn command_subcommand(
     }
 }
 
-const COMMAND: &[Spec] = &[
+const COMMAND_SUBCOMMANDS: &[Spec] = &[
     Spec {
         complexity: "O(1)",
         ..command_subcommand(

@@ -5,11 +5,12 @@ use crate::net::resp::{Error, Reply};
 use super::grid::Point;
 
 /// The earth's radius in metres, as in Redis.
-pub const EARTH_RADIUS: f64 = 6_372_797.560_856;
+pub const EARTH_RADIUS_METRES: f64 = 6_372_797.560_856;
 
 const RADIANS_PER_DEGREE: f64 = std::f64::consts::PI / 180.0;
 
-/// The start point of distances, with precomputed radians and cosine.
+/// The point from which distances are measured, with its coordinates in radians and the cosine of its latitude
+/// precomputed.
 #[derive(Debug, Clone, Copy)]
 pub struct Origin {
     pub point: Point,
@@ -31,8 +32,8 @@ impl Origin {
 
     /// The distance in metres between the two latitudes: a lower bound on the distance between the points.
     #[inline]
-    pub fn north_south_to(&self, point: Point) -> f64 {
-        EARTH_RADIUS * (point.latitude * RADIANS_PER_DEGREE - self.latitude_rad).abs()
+    pub fn north_south_distance_to(&self, point: Point) -> f64 {
+        EARTH_RADIUS_METRES * (point.latitude * RADIANS_PER_DEGREE - self.latitude_rad).abs()
     }
 
     /// The great-circle distance to `point` in metres, by the haversine formula.
@@ -40,17 +41,17 @@ impl Origin {
     pub fn distance_to(&self, point: Point) -> f64 {
         let lon_sine = libm::sin((point.longitude * RADIANS_PER_DEGREE - self.longitude_rad) / 2.0);
         if lon_sine == 0.0 {
-            return self.north_south_to(point);
+            return self.north_south_distance_to(point);
         }
         let latitude = point.latitude * RADIANS_PER_DEGREE;
         let lat_sine = libm::sin((latitude - self.latitude_rad) / 2.0);
         let cosines = self.latitude_cosine * libm::cos(latitude);
         let haversine = lat_sine * lat_sine + cosines * lon_sine * lon_sine;
-        2.0 * EARTH_RADIUS * libm::asin(haversine.sqrt().min(1.0))
+        2.0 * EARTH_RADIUS_METRES * libm::asin(haversine.sqrt().min(1.0))
     }
 }
 
-/// Parses a unit into its length in metres.
+/// Parses a distance unit. Returns the length of one unit in metres.
 ///
 /// # Errors
 /// `ERR unsupported unit provided. please use M, KM, FT, MI`

@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //! - Scores, distances and their formatting match Redis.
-//! - Trigonometry uses a software library, so `GEOSEARCHSTORE` stores the same result on every replica.
+//! - Trigonometry uses the `libm` crate instead of the platform's math library, so `GEOSEARCHSTORE` stores the same
+//!   result on every replica.
 
 mod area;
 mod distance;
@@ -20,7 +21,7 @@ mod tests;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-/// A base spec for a command whose key is argument 1.
+/// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "3.2.0",
@@ -61,7 +62,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(search::georadius),
-        keys: Keys::Custom(request::keys_of_radius),
+        keys: Keys::Custom(request::find_georadius_keys),
         complexity: RADIUS_COMPLEXITY,
         summary: "Returns or stores the points in a circle around given coordinates.",
         ..spec(664, "georadius", -6, STORE_FLAGS)
@@ -75,7 +76,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(search::georadiusbymember),
-        keys: Keys::Custom(request::keys_of_radius_by_member),
+        keys: Keys::Custom(request::find_georadiusbymember_keys),
         complexity: RADIUS_COMPLEXITY,
         summary: "Returns or stores the points in a circle around a stored point.",
         ..spec(666, "georadiusbymember", -5, STORE_FLAGS)

@@ -30,7 +30,7 @@ pub(super) fn parse_point(args: Args<'_>, arg_index: usize) -> Result<Point, Err
     })
 }
 
-/// `GEOADD key [NX|XX] [CH] longitude latitude member ..`: a `ZADD` of scores that encode points.
+/// `GEOADD key [NX|XX] [CH] longitude latitude member ..`: encodes each point as a score, then works like `ZADD`.
 pub(super) fn geoadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut options = zset::AddOptions::default();
     let mut arg_index = 2;
@@ -74,26 +74,26 @@ pub(super) fn geodist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 pub(super) fn geohash<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    map_points(context, args, Reply::Null, |position, _| {
+    reply_with_positions(context, args, Reply::Null, |position, _| {
         Reply::bulk_owned(position.geohash())
     })
 }
 
 pub(super) const GEOPOS: Handler =
-    |context, args| map_points(context, args, Reply::NullArray, coordinates_reply);
+    |context, args| reply_with_positions(context, args, Reply::NullArray, coordinates_reply);
 
-/// Replies with each member's formatted position, or `absent` for a missing member.
-fn map_points<'k>(
+/// Replies with each member's formatted position, or `missing_reply` for a missing member.
+fn reply_with_positions<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
-    absent: Reply<'static>,
+    missing_reply: Reply<'static>,
     format: impl Fn(Point, bool) -> Reply<'static>,
 ) -> Outcome<'k> {
     let set = context.read::<SortedSet>(args.get(1))?;
     let replies = args.iter_from(2).map(|member| {
         let score = set.and_then(|set| set.score(member));
         score.map_or_else(
-            || absent.clone(),
+            || missing_reply.clone(),
             |score| format(Point::from_score(score), context.resp3),
         )
     });

@@ -5,7 +5,7 @@
 use crate::net::resp::{Args, Error, parse_int};
 
 use super::distance::Origin;
-use super::grid::{Cell, Point, STEPS_MAX};
+use super::grid::{Cell, Point, PRECISION_BITS_MAX};
 use super::points::parse_point;
 
 /// The maximum number of rows, and of columns, of the cells that cover a polygon.
@@ -57,13 +57,13 @@ impl Polygon {
         1 + 2 * self.vertices.len()
     }
 
-    /// A point's distance from the centroid in metres, or `None` if it is outside. O(vertices).
-    pub fn distance_to(&self, point: Point) -> Option<f64> {
+    /// A point's distance from the centroid in metres, or `None` if the point is outside the polygon. O(vertices).
+    pub fn distance_if_inside(&self, point: Point) -> Option<f64> {
         self.contains(point)
             .then(|| self.centroid.distance_to(point))
     }
 
-    /// The even-odd rule: a ray from the point to the east crosses an odd number of edges.
+    /// Applies the even-odd rule: a point is inside if a ray from it to the east crosses an odd number of edges.
     fn contains(&self, point: Point) -> bool {
         if !(self.south_west.longitude..=self.north_east.longitude).contains(&point.longitude) {
             return false;
@@ -80,17 +80,17 @@ impl Polygon {
 
     /// Covers the bounding box with the finest cells that fit in `COVER_CELLS_PER_AXIS_MAX` rows and columns.
     pub fn covering_cells(&self) -> Vec<Cell> {
-        let corners = |steps| (self.south_west.cell(steps), self.north_east.cell(steps));
-        let fits = |steps: &u32| {
-            let (low, high) = corners(*steps);
+        let corners = |precision| (self.south_west.cell(precision), self.north_east.cell(precision));
+        let fits = |precision: &u32| {
+            let (low, high) = corners(*precision);
             high.row - low.row < COVER_CELLS_PER_AXIS_MAX
                 && high.column - low.column < COVER_CELLS_PER_AXIS_MAX
         };
-        let steps = (1..=STEPS_MAX).rfind(fits).unwrap_or(1);
-        let (low, high) = corners(steps);
-        let last = (1 << steps) - 1;
+        let precision = (1..=PRECISION_BITS_MAX).rfind(fits).unwrap_or(1);
+        let (low, high) = corners(precision);
+        let last = (1 << precision) - 1;
         let cells = (low.row..=high.row.min(last)).flat_map(|row| {
-            (low.column..=high.column.min(last)).map(move |column| Cell { steps, column, row })
+            (low.column..=high.column.min(last)).map(move |column| Cell { precision, column, row })
         });
         cells.collect()
     }

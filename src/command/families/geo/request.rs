@@ -1,4 +1,4 @@
-//! Parses search arguments.
+//! Parses the arguments of `GEOSEARCH`, `GEOSEARCHSTORE` and the `GEORADIUS` commands.
 
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::KeyScope;
@@ -25,40 +25,42 @@ pub enum GeoCommand {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum SortOrder {
     NearestFirst,
     FarthestFirst,
 }
 
 #[derive(Debug, Default)]
 pub struct SearchRequest<'a> {
-    /// `None` for a polygon, or when the centre is a member of a missing key.
+    /// The centre of the search area. `None` for a polygon, or if the centre is given as a member and the key is
+    /// missing.
     pub centre: Option<Point>,
     /// The circle or box to search, in metres.
     pub shape: Option<Shape>,
     pub polygon: Option<Polygon>,
     /// The length of the request's distance unit, in metres.
     pub unit_metres: f64,
-    pub order: Option<Order>,
+    pub order: Option<SortOrder>,
     /// The maximum number of matches; 0 means no limit.
     pub count: usize,
-    /// `ANY`: return the first matches found instead of the nearest.
-    pub any: bool,
+    /// `ANY`: return the first `count` matches found instead of the nearest ones.
+    pub accept_any_matches: bool,
     pub with_distance: bool,
+    /// `WITHHASH`: include each match's score, which is its geohash as an integer.
     pub with_score: bool,
     pub with_coordinates: bool,
-    /// The destination key.
+    /// The key in which to store the matches, instead of returning them.
     pub destination: Option<&'a [u8]>,
     /// `STOREDIST`: store the distances as scores.
     pub store_distance: bool,
     /// Whether the centre was given as a member.
-    by_member: bool,
-    /// Whether the cluster version has `BYPOLYGON`.
+    centre_is_member: bool,
+    /// Whether the cluster version (the feature level that all nodes support) is high enough for `BYPOLYGON`.
     supports_polygons: bool,
 }
 
 impl GeoCommand {
-    fn is_search(self) -> bool {
+    fn is_geosearch(self) -> bool {
         matches!(self, GeoCommand::Search | GeoCommand::SearchStore)
     }
 
@@ -108,7 +110,7 @@ impl<'a> SearchRequest<'a> {
         while arg_index < args.len() {
             arg_index += 1 + request.parse_option(command, set, args, arg_index)?;
         }
-        request.check(command, args)?;
+        request.validate_options(command, args)?;
         Ok(request)
     }
 
@@ -122,18 +124,18 @@ impl<'a> SearchRequest<'a> {
     ) -> Result<usize, Error> {
         let remaining = args.len() - arg_index - 1;
         // A polygon takes the place of both the centre and the shape.
-        let is_search = command.is_search() && self.polygon.is_none();
-        let has_area = self.centre.is_some() || self.by_member || self.shape.is_some();
+        let accepts_area_option = command.is_geosearch() && self.polygon.is_none();
+        let has_area = self.centre.is_some() || self.centre_is_member || self.shape.is_some();
         let is_box = matches!(self.shape, Some(Shape::Box { .. }));
         let is_circle = matches!(self.shape, Some(Shape::Circle { .. }));
-        let has_coordinates = self.centre.is_some() && !self.by_member;
+        let has_coordinates = self.centre.is_some() && !self.centre_is_member;
         match args.get(arg_index).to_ascii_lowercase().as_slice() {
             b"withdist" => self.with_distance = true,
             b"withhash" => self.with_score = true,
             b"withcoord" => self.with_coordinates = true,
-            b"any" => self.any = true,
-            b"asc" => self.order = Some(Order::NearestFirst),
-            b"desc" => self.order = Some(Order::FarthestFirst),
+            b"any" => self.accept_any_matches = true,
+            b"asc" => self.order = Some(SortOrder::NearestFirst),
+            b"desc" => self.order = Some(SortOrder::FarthestFirst),
             b"count" if remaining >= 1 => {
                 let count = usize::try_from(parse_integer(args.get(arg_index + 1))?).ok();
                 let count = count.filter(|count| *count > 0);
@@ -146,25 +148,25 @@ impl<'a> SearchRequest<'a> {
                 return Ok(1);
             }
             b"storedist" if command == GeoCommand::SearchStore => self.store_distance = true,
-            b"frommember" if is_search && remaining >= 1 && !has_coordinates => {
+            b"frommember" if accepts_area_option && remaining >= 1 && !has_coordinates => {
                 self.centre = position_of(set, args.get(arg_index + 1))?;
-                self.by_member = true;
+                self.centre_is_member = true;
                 return Ok(1);
             }
-            b"fromlonlat" if is_search && remaining >= 2 && !self.by_member => {
+            b"fromlonlat" if accepts_area_option && remaining >= 2 && !self.centre_is_member => {
                 self.centre = Some(parse_point(args, arg_index + 1)?);
                 return Ok(2);
             }
-            b"byradius" if is_search && remaining >= 2 && !is_box => {
+            b"byradius" if accepts_area_option && remaining >= 2 && !is_box => {
                 self.parse_circle(args, arg_index + 1)?;
                 return Ok(2);
             }
-            b"bybox" if is_search && remaining >= 3 && !is_circle => {
+            b"bybox" if accepts_area_option && remaining >= 3 && !is_circle => {
                 self.parse_box(args, arg_index + 1)?;
                 return Ok(3);
             }
             b"bypolygon"
-                if command.is_search() && self.supports_polygons && remaining >= 2 && !has_area =>
+                if command.is_geosearch() && self.supports_polygons && remaining >= 2 && !has_area =>
             {
                 let polygon = self.polygon.insert(Polygon::parse(args, arg_index + 1)?);
                 return Ok(polygon.argument_count());
@@ -203,7 +205,7 @@ impl<'a> SearchRequest<'a> {
     }
 
     /// Checks that the options are compatible.
-    fn check(&self, command: GeoCommand, args: Args<'_>) -> Result<(), Error> {
+    fn validate_options(&self, command: GeoCommand, args: Args<'_>) -> Result<(), Error> {
         if self.destination.is_some()
             && (self.with_distance || self.with_score || self.with_coordinates)
         {
@@ -216,8 +218,8 @@ impl<'a> SearchRequest<'a> {
             )));
         }
         let name = || args.get(0).escape_ascii();
-        let needs_area = command.is_search() && self.polygon.is_none();
-        if needs_area && self.centre.is_none() && !self.by_member {
+        let needs_area = command.is_geosearch() && self.polygon.is_none();
+        if needs_area && self.centre.is_none() && !self.centre_is_member {
             return Err(Error::new(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {}",
                 name()
@@ -229,7 +231,7 @@ impl<'a> SearchRequest<'a> {
                 name()
             )));
         }
-        if self.any && self.count == 0 {
+        if self.accept_any_matches && self.count == 0 {
             return Err(Error::fixed("ERR the ANY argument requires COUNT argument"));
         }
         Ok(())
@@ -249,21 +251,22 @@ fn position_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, 
     position.map(Some).ok_or(Error::fixed(message))
 }
 
-/// The keys of `GEORADIUS`: the source and any destination.
-pub fn keys_of_radius(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
-    keys_of(args, 6, found)
+/// Appends the argument indexes of `GEORADIUS`'s keys to `found`: the source key and any destination key.
+pub fn find_georadius_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+    find_keys(args, 6, found)
 }
 
-pub fn keys_of_radius_by_member(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
-    keys_of(args, 5, found)
+pub fn find_georadiusbymember_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+    find_keys(args, 5, found)
 }
 
-/// Scans the options from argument `from` on. The last `STORE` wins.
-fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> KeyScope {
+/// Appends the argument indexes of the source key and of the destination key, if any, to `found`. The options start at
+/// argument `options_start`. The last `STORE` or `STOREDIST` names the destination.
+fn find_keys(args: Args<'_>, options_start: usize, found: &mut Vec<usize>) -> KeyScope {
     if args.len() > 1 {
         found.push(1);
     }
-    let (mut arg_index, mut store) = (from, None);
+    let (mut arg_index, mut store) = (options_start, None);
     while arg_index + 1 < args.len() {
         if args.is(arg_index, "store") || args.is(arg_index, "storedist") {
             store = Some(arg_index + 1);

@@ -11,9 +11,9 @@ use crate::net::resp::{Args, Reply};
 
 use super::area::Area;
 use super::distance::{self, Origin};
-use super::grid::{Cell, Point, SCORES_END};
+use super::grid::{Cell, Point, CELL_SCORES_END};
 use super::points;
-use super::request::{GeoCommand, Order, SearchRequest};
+use super::request::{GeoCommand, SortOrder, SearchRequest};
 
 /// A member that lies in the area.
 struct GeoMatch<'s> {
@@ -97,22 +97,22 @@ fn find_matches<'s>(set: Option<&'s SortedSet>, request: &SearchRequest<'_>) -> 
     match (set, &request.polygon, request.centre.zip(request.shape)) {
         (Some(set), Some(polygon), _) => {
             find_in_cells(set, request, &polygon.covering_cells(), |point| {
-                polygon.distance_to(point)
+                polygon.distance_if_inside(point)
             })
         }
         (Some(set), None, Some((centre, shape))) => {
             let origin = Origin::new(centre);
             let area = Area { origin, shape };
             find_in_cells(set, request, &area.covering_cells(), |point| {
-                area.distance_to(point)
+                area.distance_if_inside(point)
             })
         }
         _ => Vec::new(),
     }
 }
 
-/// The work that a search charges to a calling script. One unit is the cost of scanning one list element: see
-/// `script_cost.rs`.
+/// The cost of a search, which counts against the work limit of a script that calls it. One unit is the cost of
+/// scanning one list element: see `script_cost.rs`.
 fn search_cost(set: Option<&SortedSet>, request: &SearchRequest<'_>) -> usize {
     let (cells, cost_per_member) = match (&request.polygon, request.centre.zip(request.shape)) {
         (Some(polygon), _) => (polygon.covering_cells(), 4 + polygon.argument_count() / 16),
@@ -123,7 +123,7 @@ fn search_cost(set: Option<&SortedSet>, request: &SearchRequest<'_>) -> usize {
         (None, None) => return 0,
     };
     let members = |set| rank_ranges(set, &cells).map(|ranks| ranks.len()).sum();
-    let limit = if request.any {
+    let limit = if request.accept_any_matches {
         request.count
     } else {
         usize::MAX
@@ -131,14 +131,14 @@ fn search_cost(set: Option<&SortedSet>, request: &SearchRequest<'_>) -> usize {
     set.map_or(0, members).min(limit) * cost_per_member
 }
 
-/// The ranks of the members in `cells`.
+/// For each of `cells`, the range of sorted set ranks that its members occupy.
 fn rank_ranges<'a>(
     set: &'a SortedSet,
     cells: &'a [Cell],
 ) -> impl Iterator<Item = Range<usize>> + 'a {
     let ranges = cells.iter().map(|cell| cell.score_range());
-    // Points on the map's north or east edge are in no cell.
-    let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
+    // Points on the map's north or east edge are in no cell, so always include their scores.
+    let ranges = ranges.chain([CELL_SCORES_END..f64::INFINITY]);
     ranges.map(|scores| {
         let below = |bound: f64| set.partition_point(|_, score| score < bound);
         below(scores.start)..below(scores.end)
@@ -167,31 +167,32 @@ fn find_in_cells<'s>(
         0 => usize::MAX,
         count => count,
     };
-    if request.any {
+    if request.accept_any_matches {
         let mut found: Vec<GeoMatch<'s>> = inside.take(count).collect();
         if let Some(order) = request.order {
-            found.sort_by(|a, b| compare(a, b, order));
+            found.sort_by(|a, b| compare_matches(a, b, order));
         }
         return found;
     }
     let mut found: Vec<GeoMatch<'s>> = inside.collect();
-    let by_default = (count < usize::MAX).then_some(Order::NearestFirst);
+    let by_default = (count < usize::MAX).then_some(SortOrder::NearestFirst);
     if let Some(order) = request.order.or(by_default) {
         if count < found.len() {
-            found.select_nth_unstable_by(count, |a, b| compare(a, b, order));
+            found.select_nth_unstable_by(count, |a, b| compare_matches(a, b, order));
             found.truncate(count);
         }
-        found.sort_unstable_by(|a, b| compare(a, b, order));
+        found.sort_unstable_by(|a, b| compare_matches(a, b, order));
     }
     found
 }
 
-/// A total order, so that the result does not depend on the sort algorithm.
-fn compare(a: &GeoMatch<'_>, b: &GeoMatch<'_>, order: Order) -> Ordering {
+/// Orders matches by distance, then by score and member. This is a total order, so the result does not depend on the
+/// sort algorithm.
+fn compare_matches(a: &GeoMatch<'_>, b: &GeoMatch<'_>, order: SortOrder) -> Ordering {
     let ordering = a.distance.total_cmp(&b.distance);
     let ordering = match order {
-        Order::NearestFirst => ordering,
-        Order::FarthestFirst => ordering.reverse(),
+        SortOrder::NearestFirst => ordering,
+        SortOrder::FarthestFirst => ordering.reverse(),
     };
     let by_score = || a.score.total_cmp(&b.score);
     ordering

@@ -1,8 +1,8 @@
 use crate::command::context::Rng;
 
 use super::area::{Area, Shape};
-use super::distance::{EARTH_RADIUS, Origin};
-use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point, SCORES_END, STEPS_MAX};
+use super::distance::{EARTH_RADIUS_METRES, Origin};
+use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point, CELL_SCORES_END, PRECISION_BITS_MAX};
 
 fn random_fraction(rng: &mut Rng) -> f64 {
     rng.below(1 << 30) as f64 / (1 << 30) as f64
@@ -25,12 +25,12 @@ fn random_length(rng: &mut Rng) -> f64 {
     match rng.below(20) {
         0 => 0.0,
         1 => f64::INFINITY,
-        _ => 4.0 * EARTH_RADIUS * random_fraction(rng) / (1u64 << rng.below(20)) as f64,
+        _ => 4.0 * EARTH_RADIUS_METRES * random_fraction(rng) / (1u64 << rng.below(20)) as f64,
     }
 }
 
 #[test]
-fn area_cells_cover_every_point_inside() {
+fn covering_cells_include_every_point_inside_a_circle_or_box() {
     let mut rng = Rng::new(1);
     let points: Vec<Point> = (0..400).map(|_| random_point(&mut rng)).collect();
     let (mut inside, mut read) = (0, 0);
@@ -56,35 +56,35 @@ fn area_cells_cover_every_point_inside() {
         for point in &points {
             let score = point.score();
             let is_read =
-                score >= SCORES_END || cells.iter().any(|cell| cell.score_range().contains(&score));
-            let is_inside = area.distance_to(Point::from_score(score)).is_some();
+                score >= CELL_SCORES_END || cells.iter().any(|cell| cell.score_range().contains(&score));
+            let is_inside = area.distance_if_inside(Point::from_score(score)).is_some();
             assert!(is_read || !is_inside, "{area:?}, {point:?}, {cells:?}");
             inside += usize::from(is_inside);
             read += usize::from(is_read);
         }
     }
-    assert!(inside > 50_000 && read < 4 * inside, "{inside} of {read}");
+    assert!(inside > 50_000 && read < 4 * inside, "{inside} points inside an area, {read} in its covering cells");
 }
 
 #[test]
-fn points_round_trip_through_scores_within_one_cell() {
+fn a_point_decoded_from_its_score_is_within_one_cell_of_the_original() {
     let mut rng = Rng::new(2);
     for _ in 0..10_000 {
         let point = random_point(&mut rng);
         let decoded = Point::from_score(point.score());
-        // At the map's east edge a score needs 54 bits, so an `f64` loses the lowest.
+        // At the map's east edge a score needs 54 bits, so an `f64` loses the lowest bit.
         let cells = if point.longitude == LONGITUDE_MAX {
             2.0
         } else {
             1.0
         };
-        let steps = (1u64 << STEPS_MAX) as f64 / cells;
+        let cells_per_axis = (1u64 << PRECISION_BITS_MAX) as f64 / cells;
         assert!(
-            (decoded.longitude - point.longitude).abs() <= 2.0 * LONGITUDE_MAX / steps,
+            (decoded.longitude - point.longitude).abs() <= 2.0 * LONGITUDE_MAX / cells_per_axis,
             "{point:?}"
         );
         assert!(
-            (decoded.latitude - point.latitude).abs() <= 2.0 * LATITUDE_MAX / steps,
+            (decoded.latitude - point.latitude).abs() <= 2.0 * LATITUDE_MAX / cells_per_axis,
             "{point:?}"
         );
         let is_at_edge = point.longitude.abs() > 179.99 || point.latitude.abs() > 85.05;
@@ -93,7 +93,7 @@ fn points_round_trip_through_scores_within_one_cell() {
 }
 
 #[test]
-fn polygon_cells_cover_every_point_inside() {
+fn covering_cells_include_every_point_inside_a_polygon() {
     use super::polygon::Polygon;
 
     let (mut rng, mut inside) = (Rng::new(5), 0);
@@ -113,7 +113,7 @@ fn polygon_cells_cover_every_point_inside() {
         let cells = polygon.covering_cells();
         assert!(cells.len() <= 9);
         for score in points.take(50).map(Point::score) {
-            if score < SCORES_END && polygon.distance_to(Point::from_score(score)).is_some() {
+            if score < CELL_SCORES_END && polygon.distance_if_inside(Point::from_score(score)).is_some() {
                 inside += 1;
                 let containing = cells
                     .iter()
@@ -122,5 +122,5 @@ fn polygon_cells_cover_every_point_inside() {
             }
         }
     }
-    assert!(inside > 5000, "{inside}");
+    assert!(inside > 5000, "only {inside} points were inside a polygon");
 }

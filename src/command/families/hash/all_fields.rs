@@ -58,7 +58,8 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
             None => Reply::Null,
         });
     };
-    // If the hash still holds expired fields, its indexes include them, so collect the live fields to sample from.
+    // Sampling is by position. If the hash still stores expired fields, they occupy positions too, so collect the
+    // unexpired fields and sample from those.
     let live: Vec<_> = match fields.unfiltered() {
         Some(_) => Vec::new(),
         None => fields.iter().collect(),

@@ -1,7 +1,7 @@
 //! Field expiry: the `HEXPIRE` family, `HGETEX`, `HSETEX` and `HGETDEL`.
 //!
-//! A field counts as missing as soon as it expires. The leader then proposes its removal, as it does for expired keys.
-//! A write to an expired field removes it before writing.
+//! A field counts as missing as soon as it expires. The leader then proposes its removal through the Raft log, as it
+//! does for expired keys. A command that writes to an expired field removes the field first.
 
 use crate::base::limits::EXPIRE_SCAN_KEYS;
 use crate::catalog::version;
@@ -11,13 +11,13 @@ use crate::command::spec::{Handler, Outcome};
 use crate::data::value::Hash;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::request::{Command, Condition, ExpiryChange, FieldsRequest, parse_expiry};
+use super::request::{FieldsCommand, Condition, ExpiryChange, FieldsRequest, parse_expiry};
 
 /// Reply codes for a missing field and for a field without an expiry.
-const NO_SUCH_FIELD: i64 = -2;
-const NO_EXPIRY: i64 = -1;
+const NO_SUCH_FIELD_CODE: i64 = -2;
+const NO_EXPIRY_CODE: i64 = -1;
 
-/// The kinds of expiry change that a command made, for keyspace notifications.
+/// Which keyspace notifications (`hexpire`, `hpersist`, `hdel`) a command must emit for its changes to a hash's fields.
 #[derive(Default)]
 struct ExpiryEvents {
     expiry_set: bool,
@@ -41,8 +41,9 @@ fn expire_field(
     }
 }
 
-/// Records the notifications for a changed hash, schedules its field expiry, and deletes it if it is empty.
-fn finish_change(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEvents) {
+/// Completes an update of a hash: records its keyspace notifications, schedules the removal of the next field to
+/// expire, and deletes the key if the hash is empty.
+fn finish_hash_update(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEvents) {
     let events = [
         (effects.expiry_set, "hexpire"),
         (effects.expiry_cleared, "hpersist"),
@@ -84,7 +85,7 @@ fn update_expiry<'k>(
     let (key, now_ms) = (args.get(1), context.now_ms);
     let exists = context.peek::<Hash>(key)?.is_some();
     let at_ms = parse_expiry(args.get(2), unit, now_ms, command)?;
-    let request = FieldsRequest::parse(args, 3, Command::Expire, now_ms)?;
+    let request = FieldsRequest::parse(args, 3, FieldsCommand::Hexpire, now_ms)?;
     if !exists {
         return Ok(missing_key_reply(&request));
     }
@@ -111,7 +112,7 @@ fn update_expiry<'k>(
     if !changes {
         let codes = hash.into_iter().flat_map(|hash| {
             let fields = request.fields();
-            fields.map(|field| may_change(hash, field).map_or(NO_SUCH_FIELD, |_| 0))
+            fields.map(|field| may_change(hash, field).map_or(NO_SUCH_FIELD_CODE, |_| 0))
         });
         codes.for_each(push_code);
         return Ok(Reply::Array(replies));
@@ -119,7 +120,7 @@ fn update_expiry<'k>(
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             match may_change(&hash, field) {
-                None => push_code(NO_SUCH_FIELD),
+                None => push_code(NO_SUCH_FIELD_CODE),
                 Some(false) => push_code(0),
                 Some(true) => {
                     expire_field(&mut hash, field, at_ms, now_ms, &mut effects);
@@ -128,13 +129,13 @@ fn update_expiry<'k>(
             }
         }
     }
-    finish_change(context, key, &effects);
+    finish_hash_update(context, key, &effects);
     Ok(Reply::Array(replies))
 }
 
-/// The reply for a missing key.
+/// The reply for a missing key: `NO_SUCH_FIELD_CODE` for each requested field.
 fn missing_key_reply(request: &FieldsRequest<'_>) -> Reply<'static> {
-    Reply::Array(vec![Reply::Int(NO_SUCH_FIELD); request.fields().len()])
+    Reply::Array(vec![Reply::Int(NO_SUCH_FIELD_CODE); request.fields().len()])
 }
 
 pub(super) fn httl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -165,8 +166,8 @@ fn expiry_reply<'k>(
         let exists = |hash: &&Hash| hash.fields_at(context.now_ms).get(field).is_some();
         let time = hash.filter(exists).map(|hash| hash.expiry_ms(field));
         Reply::Int(match time {
-            None => NO_SUCH_FIELD,
-            Some(None) => NO_EXPIRY,
+            None => NO_SUCH_FIELD_CODE,
+            Some(None) => NO_EXPIRY_CODE,
             Some(Some(at_ms)) => convert(reported_expiry_ms(context, at_ms)) as i64,
         })
     });
@@ -188,8 +189,8 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let mut fields = request.fields();
     let changes = fields.any(|field| matches!(time_of(hash, field), Some(Some(_))));
     let code = |time: Option<Option<u64>>| match time {
-        None => NO_SUCH_FIELD,
-        Some(None) => NO_EXPIRY,
+        None => NO_SUCH_FIELD_CODE,
+        Some(None) => NO_EXPIRY_CODE,
         Some(Some(_)) => 1,
     };
     if !changes {
@@ -197,8 +198,8 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         return Ok(Reply::Array(codes.map(Reply::Int).collect()));
     }
     let mut replies = Vec::new();
-    // Before cluster version 3, `HPERSIST` revived expired fields that the leader had not removed yet. Log entries from
-    // those versions must replay with that bug.
+    // Before cluster version 3 (the feature level that all nodes support), `HPERSIST` revived expired fields that the
+    // leader had not removed yet. Log entries from those versions must replay with that bug.
     let revives = !context.version_at_least(version::THIRD);
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
@@ -213,11 +214,11 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         expiry_cleared: true,
         ..ExpiryEvents::default()
     };
-    finish_change(context, key, &effects);
+    finish_hash_update(context, key, &effects);
     Ok(Reply::Array(replies))
 }
 
-/// Copies the current values of the requested fields.
+/// Builds a reply with a copy of each requested field's value, or null if the field is missing or expired.
 fn values_reply<'k>(hash: Option<&Hash>, request: &FieldsRequest<'_>, now_ms: u64) -> Reply<'k> {
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let value = |field| fields.and_then(|fields| fields.get(field));
@@ -231,14 +232,14 @@ fn values_reply<'k>(hash: Option<&Hash>, request: &FieldsRequest<'_>, now_ms: u6
 pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     let hash = context.peek::<Hash>(key)?;
-    let request = FieldsRequest::parse(args, 2, Command::Get, now_ms)?;
+    let request = FieldsRequest::parse(args, 2, FieldsCommand::Hgetex, now_ms)?;
     let changes = |hash: &Hash, field: &[u8]| {
         let exists = hash.fields_at(now_ms).get(field).is_some();
         exists
             && match request.expiry {
                 ExpiryChange::ExpireAt(_) => true,
                 ExpiryChange::Persist => hash.expiry_ms(field).is_some(),
-                ExpiryChange::Unspecified | ExpiryChange::Keep => false,
+                ExpiryChange::Unspecified | ExpiryChange::KeepTtl => false,
             }
     };
     let any = |hash: &Hash| request.fields().any(|field| changes(hash, field));
@@ -264,7 +265,7 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             }
         }
     }
-    finish_change(context, key, &effects);
+    finish_hash_update(context, key, &effects);
     Ok(Reply::Array(replies))
 }
 
@@ -272,16 +273,16 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
     let command = match context.version_at_least(version::SECOND) {
-        true => Command::Set,
-        false => Command::SetV1,
+        true => FieldsCommand::Hsetex,
+        false => FieldsCommand::HsetexV1,
     };
     let request = FieldsRequest::parse(args, 2, command, now_ms)?;
     let hash = context.peek::<Hash>(key)?;
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let exists = |field| fields.is_some_and(|fields| fields.get(field).is_some());
     let is_refused = match request.condition {
-        Some(Condition::Absent) => request.fields().any(exists),
-        Some(Condition::Present) => !request.fields().all(exists),
+        Some(Condition::NoFieldExists) => request.fields().any(exists),
+        Some(Condition::AllFieldsExist) => !request.fields().all(exists),
         _ => false,
     };
     if is_refused || request.key_must_exist == Some(hash.is_none()) {
@@ -290,19 +291,19 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let limits = context.catalog.encodings();
     let mut effects = ExpiryEvents::default();
     let mut hash = context.change_or_create(key, Hash::default)?;
-    for (field, value) in request.pairs() {
+    for (field, value) in request.field_value_pairs() {
         hash.remove_if_expired(field, now_ms);
         hash.insert(field, value, limits);
         match request.expiry {
             ExpiryChange::ExpireAt(at_ms) => {
                 expire_field(&mut hash, field, at_ms, now_ms, &mut effects)
             }
-            ExpiryChange::Keep => {}
+            ExpiryChange::KeepTtl => {}
             ExpiryChange::Unspecified | ExpiryChange::Persist => hash.set_expiry(field, None),
         }
     }
     drop(hash);
-    finish_change(context, key, &effects);
+    finish_hash_update(context, key, &effects);
     Ok(Reply::Int(1))
 }
 
@@ -332,7 +333,7 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 /// Removes a bounded batch of expired fields, and the hash if it becomes empty. Returns the number of fields removed.
-pub(in crate::command) fn remove_expired(
+pub(in crate::command) fn remove_expired_fields(
     context: &mut Context<'_>,
     key: &[u8],
 ) -> Result<usize, Error> {

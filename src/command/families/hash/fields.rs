@@ -1,4 +1,4 @@
-//! Commands on single fields.
+//! Hash commands that read or write the fields named in their arguments.
 
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
@@ -6,7 +6,8 @@ use crate::command::spec::{Handler, Outcome};
 use crate::data::value::{Hash, LiveFields, LongDouble, ValueKind};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-/// The unexpired fields of the hash at argument 1, for a read.
+/// Looks up the hash whose key is argument 1 for reading, and returns its unexpired fields. `None` if the key is
+/// missing.
 #[inline]
 pub(super) fn read_fields<'c>(
     context: &'c Context<'_>,

@@ -1,15 +1,15 @@
-//! Hash commands: on single fields (`fields`), on field expiry (`expiry`), and on all fields (`all_fields`).
+//! Hash commands: those on named fields (`fields`), on field expiry (`expiry`), and on all fields (`all_fields`).
 
 mod all_fields;
 mod expiry;
 mod fields;
 mod request;
 
-pub(in crate::command) use expiry::remove_expired;
+pub(in crate::command) use expiry::remove_expired_fields;
 
 use crate::command::spec::{Flags, Group, Spec};
 
-/// A base spec for a command whose key is argument 1.
+/// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::Hash, id, name, arity, flags)
 }

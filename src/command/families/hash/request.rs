@@ -1,9 +1,10 @@
-//! Parses the arguments of field expiry commands.
+//! Parses the arguments of the hash commands that take a `FIELDS` list: the `HEXPIRE` family, `HGETEX`, `HSETEX` and
+//! `HGETDEL`.
 
 use crate::command::expiry::{self, Unit};
 use crate::net::resp::{Args, Error, parse_int};
 
-/// The latest time at which a field may expire, as in Redis: 46 bits of ms.
+/// The latest Unix time in ms at which a field may expire. As in Redis, it must fit in 46 bits.
 const FIELD_EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
 /// The condition for changing a field's expiry, or for setting fields.
@@ -12,9 +13,9 @@ pub(super) enum Condition {
     /// `NX`, `XX`, `GT` or `LT`: depends on the current expiry.
     Expiry(expiry::Condition),
     /// `FNX`: none of the fields exists.
-    Absent,
+    NoFieldExists,
     /// `FXX`: all of the fields exist.
-    Present,
+    AllFieldsExist,
 }
 
 /// The requested change to a field's expiry.
@@ -26,22 +27,23 @@ pub(super) enum ExpiryChange {
     ExpireAt(u64),
     Persist,
     /// `KEEPTTL`
-    Keep,
+    KeepTtl,
 }
 
 /// The command being parsed, which determines the options that it accepts besides `FIELDS`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Command {
-    Expire,
-    Get,
-    Set,
-    /// `HSETEX` at cluster version 1, without `NX` and `XX`.
-    SetV1,
+pub(super) enum FieldsCommand {
+    /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT` or `HPEXPIREAT`.
+    Hexpire,
+    Hgetex,
+    Hsetex,
+    /// `HSETEX` at cluster version 1 (the initial feature level), which lacks `NX` and `XX`.
+    HsetexV1,
 }
 
-impl Command {
+impl FieldsCommand {
     fn is_hsetex(self) -> bool {
-        matches!(self, Command::Set | Command::SetV1)
+        matches!(self, FieldsCommand::Hsetex | FieldsCommand::HsetexV1)
     }
 }
 
@@ -63,7 +65,7 @@ impl<'a> FieldsRequest<'a> {
     pub fn parse(
         args: Args<'a>,
         mut arg_index: usize,
-        command: Command,
+        command: FieldsCommand,
         now_ms: u64,
     ) -> Result<FieldsRequest<'a>, Error> {
         let mut request = FieldsRequest {
@@ -83,7 +85,7 @@ impl<'a> FieldsRequest<'a> {
             } else if let Some(condition) = parse_condition(args.get(arg_index), command) {
                 request.set_condition(condition, command)?;
                 arg_index += 1;
-            } else if command == Command::Set
+            } else if command == FieldsCommand::Hsetex
                 && (args.is(arg_index, "nx") || args.is(arg_index, "xx"))
             {
                 let exists = args.is(arg_index, "xx");
@@ -132,8 +134,8 @@ impl<'a> FieldsRequest<'a> {
         (0..self.field_count).map(move |index| args.get(first + index * step))
     }
 
-    /// Fields with their values.
-    pub fn pairs(&self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+    /// The fields of `HSETEX`, each with its value.
+    pub fn field_value_pairs(&self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let (args, first, step) = (self.args, self.first_field_index, self.args_per_field);
         (0..self.field_count).map(move |index| {
             let arg_index = first + index * step;
@@ -141,14 +143,14 @@ impl<'a> FieldsRequest<'a> {
         })
     }
 
-    fn parse_fields(&mut self, arg_index: usize, command: Command) -> Result<(), Error> {
+    fn parse_fields(&mut self, arg_index: usize, command: FieldsCommand) -> Result<(), Error> {
         if self.field_count > 0 {
             let message = "ERR FIELDS keyword specified multiple times";
             return Err(Error::fixed(message));
         }
         let count = self.args.try_get(arg_index + 1).and_then(parse_field_count);
         self.field_count = count.ok_or(Error::fixed(match command {
-            Command::Expire => "ERR Parameter `numFields` should be greater than 0",
+            FieldsCommand::Hexpire => "ERR Parameter `numFields` should be greater than 0",
             _ => "ERR invalid number of fields",
         }))?;
         self.first_field_index = arg_index + 2;
@@ -158,11 +160,11 @@ impl<'a> FieldsRequest<'a> {
         }
     }
 
-    fn set_condition(&mut self, condition: Condition, command: Command) -> Result<(), Error> {
+    fn set_condition(&mut self, condition: Condition, command: FieldsCommand) -> Result<(), Error> {
         let message = match command {
             // Repeating the same condition is allowed.
-            Command::Expire if self.condition.is_none_or(|before| before == condition) => "",
-            Command::Expire => "ERR Multiple condition flags specified",
+            FieldsCommand::Hexpire if self.condition.is_none_or(|before| before == condition) => "",
+            FieldsCommand::Hexpire => "ERR Multiple condition flags specified",
             _ if self.condition.is_none() => "",
             _ => "ERR Only one of FXX or FNX arguments can be specified",
         };
@@ -177,15 +179,15 @@ impl<'a> FieldsRequest<'a> {
     fn parse_expiry_option(
         &mut self,
         arg_index: usize,
-        command: Command,
+        command: FieldsCommand,
         now_ms: u64,
     ) -> Result<usize, Error> {
         let word = self.args.get(arg_index);
-        let unit = Unit::from_option(word).filter(|_| command != Command::Expire);
+        let unit = Unit::from_option(word).filter(|_| command != FieldsCommand::Hexpire);
         let plain = match command {
-            Command::Get if word.eq_ignore_ascii_case(b"persist") => Some(ExpiryChange::Persist),
+            FieldsCommand::Hgetex if word.eq_ignore_ascii_case(b"persist") => Some(ExpiryChange::Persist),
             _ if command.is_hsetex() && word.eq_ignore_ascii_case(b"keepttl") => {
-                Some(ExpiryChange::Keep)
+                Some(ExpiryChange::KeepTtl)
             }
             _ => None,
         };
@@ -195,7 +197,7 @@ impl<'a> FieldsRequest<'a> {
         }
         if self.expiry != ExpiryChange::Unspecified {
             return Err(Error::fixed(match command {
-                Command::Set | Command::SetV1 => {
+                FieldsCommand::Hsetex | FieldsCommand::HsetexV1 => {
                     "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
                 }
                 _ => "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
@@ -241,12 +243,12 @@ fn parse_field_count(argument: &[u8]) -> Option<usize> {
     (count > 0).then_some(count)
 }
 
-fn parse_condition(word: &[u8], command: Command) -> Option<Condition> {
+fn parse_condition(word: &[u8], command: FieldsCommand) -> Option<Condition> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
     match command {
-        Command::Expire => expiry::Condition::from_option(word).map(Condition::Expiry),
-        _ if command.is_hsetex() && is(b"fnx") => Some(Condition::Absent),
-        _ if command.is_hsetex() && is(b"fxx") => Some(Condition::Present),
+        FieldsCommand::Hexpire => expiry::Condition::from_option(word).map(Condition::Expiry),
+        _ if command.is_hsetex() && is(b"fnx") => Some(Condition::NoFieldExists),
+        _ if command.is_hsetex() && is(b"fxx") => Some(Condition::AllFieldsExist),
         _ => None,
     }
 }

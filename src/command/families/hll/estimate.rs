@@ -1,20 +1,20 @@
 //! The cardinality estimator that Redis uses: "New cardinality estimation algorithms for HyperLogLog sketches" (Ertl,
 //! 2017), section 4.
 
-use super::sketch::{REGISTERS, VALUE_MAX};
+use super::sketch::{REGISTER_COUNT, REGISTER_VALUE_MAX};
 
-/// 1 / (2 ln 2)
+/// The estimator's bias correction constant: 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// How many registers hold each value.
+/// Element `v` is the number of registers that hold the value `v`.
 pub type Histogram = [u32; 64];
 
 /// Estimates the cardinality from a histogram of register values.
 pub fn cardinality(registers: &Histogram) -> u64 {
-    let total = REGISTERS as f64;
+    let total = REGISTER_COUNT as f64;
     let fraction = |value: usize| f64::from(registers[value]) / total;
-    let mut sum = total * tau(1.0 - fraction(VALUE_MAX));
-    for value in (1..VALUE_MAX).rev() {
+    let mut sum = total * tau(1.0 - fraction(REGISTER_VALUE_MAX));
+    for value in (1..REGISTER_VALUE_MAX).rev() {
         sum = (sum + f64::from(registers[value])) * 0.5;
     }
     sum += total * sigma(fraction(0));
@@ -38,7 +38,7 @@ fn sigma(mut fraction: f64) -> f64 {
     }
 }
 
-/// The correction term for saturated registers.
+/// The correction term for registers that hold the maximum value.
 fn tau(mut fraction: f64) -> f64 {
     if fraction == 0.0 || fraction == 1.0 {
         return 0.0;

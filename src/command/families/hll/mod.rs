@@ -1,10 +1,10 @@
 //! HyperLogLog: estimates the number of distinct elements in at most 12 KB (Flajolet et al., 2007).
 //!
-//! A HyperLogLog is a string in Redis' format (`sketch.rs`), so `GET` and `SET` can copy it between the two servers. A
-//! client can also set arbitrary bytes, so every command validates the string.
+//! A HyperLogLog is a string in Redis' format (`sketch.rs`), so `GET` and `SET` can copy it between Redis and this
+//! server. A client can also set arbitrary bytes, so every command validates the string.
 //!
 //! Invariants
-//! - The same changes give the same bytes on every replica.
+//! - The same sequence of commands produces the same bytes on every replica.
 //! - An invalid HyperLogLog is rejected before anything is changed.
 //!
 //! Unlike in Redis, `PFCOUNT` is a pure read and does not cache its result in the value. Counting takes a few
@@ -22,7 +22,7 @@ mod write;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-/// A base spec for a command whose key is argument 1.
+/// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "2.8.9",
@@ -71,9 +71,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-/// The registers of a HyperLogLog, whatever its encoding and cached count. `None` for any other string.
+/// Decodes the register values of a HyperLogLog, one byte each. The result does not depend on the encoding or the
+/// cached count. `None` if the string is not a valid HyperLogLog.
 pub fn registers(string: &[u8]) -> Option<Vec<u8>> {
-    let mut registers = [0; sketch::REGISTERS];
+    let mut registers = [0; sketch::REGISTER_COUNT];
     sketch::Sketch::parse(string)
         .ok()?
         .merge_into(&mut registers);

@@ -1,11 +1,11 @@
-//! Loops over all registers: with AVX2 if the CPU has it, else in portable code.
+//! Merges and histograms of HyperLogLog registers, with AVX2 if the CPU has it and with portable code otherwise.
 
 use super::dense;
 use super::estimate::Histogram;
-use super::sketch::REGISTERS;
+use super::sketch::REGISTER_COUNT;
 
 /// Sets each element of `values` to the maximum of itself and the corresponding dense register.
-pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
+pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTER_COUNT]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: AVX2 was detected above.
@@ -15,13 +15,13 @@ pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
 }
 
 fn merge_dense_portable(registers: &[u8], values: &mut [u8]) {
-    for (value, register) in values.iter_mut().zip(dense::values(registers)) {
+    for (value, register) in values.iter_mut().zip(dense::register_values(registers)) {
         *value = register.max(*value);
     }
 }
 
 /// Counts the registers that hold each value. All values must be below 64.
-pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
+pub fn histogram(values: &[u8; REGISTER_COUNT]) -> Histogram {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: AVX2 was detected above.
@@ -30,8 +30,9 @@ pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
     histogram_portable(values)
 }
 
-fn histogram_portable(values: &[u8; REGISTERS]) -> Histogram {
-    // Neighbouring registers are often equal. With a single table, each increment would stall on the previous store.
+fn histogram_portable(values: &[u8; REGISTER_COUNT]) -> Histogram {
+    // Use four partial histograms. Neighbouring registers are often equal, so with a single histogram each increment
+    // would stall on the previous store to the same counter.
     let mut tables: [Histogram; 4] = [[0; _]; _];
     for four in values.as_chunks::<4>().0 {
         for (table, value) in tables.iter_mut().zip(four) {
@@ -45,7 +46,7 @@ fn histogram_portable(values: &[u8; REGISTERS]) -> Histogram {
 mod avx2 {
     use std::arch::x86_64::*;
 
-    use super::{Histogram, REGISTERS};
+    use super::{Histogram, REGISTER_COUNT};
 
     #[inline]
     #[target_feature(enable = "avx2")]
@@ -56,7 +57,7 @@ mod avx2 {
 
     /// Unpacks 24 bytes into 32 register values per iteration.
     #[target_feature(enable = "avx2")]
-    pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
+    pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTER_COUNT]) {
         // Shuffle masks: each 128-bit half gets 12 of the 24 bytes, and each 32-bit lane gets 3 of those (4 registers).
         let halves = _mm256_setr_epi32(0, 1, 2, 0, 3, 4, 5, 0);
         let lanes = _mm256_broadcastsi128_si256(_mm_setr_epi8(
@@ -65,7 +66,7 @@ mod avx2 {
         let field = |bits, byte: u32| _mm256_and_si256(bits, _mm256_set1_epi32(63 << (8 * byte)));
         let mut done = 0;
         for values in values.as_chunks_mut::<32>().0 {
-            // The 32-byte load reads 8 bytes past the group, so the portable loop handles the last group.
+            // The 32-byte load reads 8 bytes past each 24-byte chunk, so the portable loop handles the last chunk.
             let Some(packed) = registers[24 * done..].first_chunk() else {
                 break;
             };
@@ -84,15 +85,16 @@ mod avx2 {
         super::merge_dense_portable(&registers[24 * done..], &mut values[32 * done..]);
     }
 
-    /// Makes several passes over each block: the first counts the values 0 to 3, the next 4 to 7, and so on until all
-    /// registers are counted. Register values are small, so few passes are needed.
+    /// Counts the registers that hold each value, in several passes over each block of registers: the first pass counts
+    /// the values 0 to 3, the next 4 to 7, and so on until all registers are counted. Register values are small, so few
+    /// passes are needed.
     #[target_feature(enable = "avx2")]
-    pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
+    pub fn histogram(values: &[u8; REGISTER_COUNT]) -> Histogram {
         /// A block is 128 vectors, so each lane's count fits in a byte.
-        const BLOCK: usize = 4096;
+        const REGISTERS_PER_BLOCK: usize = 4096;
         let mut histogram: Histogram = [0; _];
-        for block in values.as_chunks::<BLOCK>().0 {
-            let mut remaining = BLOCK as u32;
+        for block in values.as_chunks::<REGISTERS_PER_BLOCK>().0 {
+            let mut remaining = REGISTERS_PER_BLOCK as u32;
             for (group, counts) in histogram.as_chunks_mut::<4>().0.iter_mut().enumerate() {
                 let wanted = [0, 1, 2, 3].map(|value| _mm256_set1_epi8(4 * group as i8 + value));
                 let mut found = [_mm256_setzero_si256(); 4];
@@ -128,16 +130,16 @@ mod tests {
     fn simd_merge_and_histogram_match_scalar() {
         let mut rng = Rng::new(1);
         for bound in [1, 2, 5, 20, 64] {
-            let [initial, other]: [[u8; REGISTERS]; 2] =
+            let [initial, other]: [[u8; REGISTER_COUNT]; 2] =
                 [(); 2].map(|()| std::array::from_fn(|_| rng.below(bound) as u8));
             let mut registers = Vec::new();
-            dense::write(&other, &mut registers);
-            let expected: [u8; REGISTERS] =
-                std::array::from_fn(|index| initial[index].max(dense::value(&registers, index)));
+            dense::encode_into(&other, &mut registers);
+            let expected: [u8; REGISTER_COUNT] =
+                std::array::from_fn(|index| initial[index].max(dense::register_value(&registers, index)));
             let (mut dispatched, mut portable) = (initial, initial);
             merge_dense(&registers, &mut dispatched);
             merge_dense_portable(&registers, &mut portable);
-            assert!(dispatched == expected && portable == expected, "{bound}");
+            assert!(dispatched == expected && portable == expected, "register values below {bound}");
             let counts: Histogram = std::array::from_fn(|value| {
                 expected
                     .iter()

@@ -1,21 +1,21 @@
-//! The sparse encoding: run-length encoded registers, for low cardinalities.
+//! The sparse HyperLogLog encoding: run-length encoded registers, for low cardinalities.
 //!
 //! | opcode bits | meaning |
 //! |---|---|
 //! | `00nnnnnn` | n + 1 consecutive registers hold 0 |
-//! | `01nnnnnn nnnnnnnn` | the same, with a 14-bit n for longer runs |
+//! | `01nnnnnn nnnnnnnn` | n + 1 consecutive registers hold 0, with a 14-bit n for longer runs |
 //! | `1vvvvvnn` | n + 1 consecutive registers hold v + 1 |
 
-use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
+use super::sketch::{HEADER_BYTES, REGISTER_COUNT, RegisterUpdate};
 
-/// The highest value that a run can have.
-const VALUE_MAX: u8 = 32;
+/// The highest register value that the sparse encoding can represent.
+const SPARSE_VALUE_MAX: u8 = 32;
 
-/// The longest runs that one byte encodes: of a nonzero value, and of zeros.
-const VALUE_RUN_MAX: usize = 4;
-const SHORT_ZERO_RUN_MAX: usize = 64;
+/// The maximum run lengths that a one-byte opcode encodes, for a nonzero value and for zeros respectively.
+const NONZERO_RUN_LENGTH_MAX: usize = 4;
+const SHORT_ZERO_RUN_LENGTH_MAX: usize = 64;
 
-/// How many runs are checked for merging after a change.
+/// After a register update, this many nearby runs are checked for merging with their successor.
 const MERGE_WINDOW_RUNS: usize = 5;
 
 /// Consecutive registers with the same value.
@@ -28,7 +28,7 @@ pub struct Run {
 
 impl Run {
     /// Whether the run uses the two-byte encoding for zeros.
-    pub fn is_long(&self) -> bool {
+    pub fn is_long_zero_run(&self) -> bool {
         self.encoded_len == 2
     }
 }
@@ -68,21 +68,21 @@ pub fn runs(registers: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     })
 }
 
-/// Whether the runs cover exactly all registers, with no trailing bytes. Decodes at most `REGISTERS` runs.
+/// Whether the run lengths add up to exactly `REGISTER_COUNT`, with no trailing bytes. Decodes at most that many runs.
 pub fn is_valid(registers: &[u8]) -> bool {
     let (mut length, mut bytes) = (0, 0);
     for (_, run) in runs(registers) {
         length += run.length;
         bytes += run.encoded_len;
-        if length >= REGISTERS {
+        if length >= REGISTER_COUNT {
             break;
         }
     }
-    length == REGISTERS && bytes == registers.len()
+    length == REGISTER_COUNT && bytes == registers.len()
 }
 
 /// The value of one register. O(runs).
-pub fn value(registers: &[u8], register: usize) -> u8 {
+pub fn register_value(registers: &[u8], register: usize) -> u8 {
     let mut end = 0;
     let mut covering = runs(registers).skip_while(|(_, run)| {
         end += run.length;
@@ -96,12 +96,12 @@ fn encode_run(value: u8, mut length: usize, out: &mut Vec<u8>) {
     while length > 0 {
         let opcode_len = match value {
             0 => length,
-            _ => length.min(VALUE_RUN_MAX),
+            _ => length.min(NONZERO_RUN_LENGTH_MAX),
         };
         length -= opcode_len;
         let len_minus_one = opcode_len - 1;
         match value {
-            0 if opcode_len <= SHORT_ZERO_RUN_MAX => out.push(len_minus_one as u8),
+            0 if opcode_len <= SHORT_ZERO_RUN_LENGTH_MAX => out.push(len_minus_one as u8),
             0 => out.extend_from_slice(&[0x40 | (len_minus_one >> 8) as u8, len_minus_one as u8]),
             _ => out.push(0x80 | (value - 1) << 2 | len_minus_one as u8),
         }
@@ -109,17 +109,17 @@ fn encode_run(value: u8, mut length: usize, out: &mut Vec<u8>) {
 }
 
 /// Appends `values` in the sparse encoding. Returns false if a value is too high for it.
-pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
-    const BLOCK: usize = 32;
+pub fn encode_into(values: &[u8; REGISTER_COUNT], out: &mut Vec<u8>) -> bool {
+    const REGISTERS_PER_BLOCK: usize = 32;
     let (mut rest, mut fits) = (&values[..], true);
     while let Some(&value) = rest.first() {
-        // Most registers are in long runs of zeros: whole blocks are compared at once.
-        let blocks = rest.chunks_exact(BLOCK);
-        let skipped = BLOCK * blocks.take_while(|block| **block == [value; BLOCK]).count();
+        // Most registers are in long runs of zeros, so compare whole blocks of registers at once.
+        let blocks = rest.chunks_exact(REGISTERS_PER_BLOCK);
+        let skipped = REGISTERS_PER_BLOCK * blocks.take_while(|block| **block == [value; REGISTERS_PER_BLOCK]).count();
         let same = rest[skipped..].iter().take_while(|next| **next == value);
         let length = skipped + same.count();
-        encode_run(value.min(VALUE_MAX), length, out);
-        fits &= value <= VALUE_MAX;
+        encode_run(value.min(SPARSE_VALUE_MAX), length, out);
+        fits &= value <= SPARSE_VALUE_MAX;
         rest = &rest[length..];
     }
     fits
@@ -127,7 +127,7 @@ pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
 
 /// Sets a register of the HyperLogLog in `bytes` to the update's value, if that is higher. Returns false, without a
 /// change, if the sparse encoding cannot hold the value or the result would exceed `bytes_max`. O(runs).
-pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
+pub fn apply_update(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
     let (mut first, mut before) = (0, None);
     let mut covering = None;
     for (offset, run) in runs(&bytes[HEADER_BYTES..]) {
@@ -144,7 +144,7 @@ pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> b
     if run.value >= update.value {
         return true;
     }
-    if update.value > VALUE_MAX {
+    if update.value > SPARSE_VALUE_MAX {
         return false;
     }
     let mut new = Vec::with_capacity(MERGE_WINDOW_RUNS);
@@ -160,7 +160,7 @@ pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> b
     true
 }
 
-/// Merges adjacent runs of equal value, among the next few from `offset` on.
+/// Merges adjacent runs of the same nonzero value, among the `MERGE_WINDOW_RUNS` runs from byte `offset` on.
 fn merge_runs(bytes: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..MERGE_WINDOW_RUNS {
         let Some(current) = decode_run(bytes, offset) else {
@@ -169,7 +169,7 @@ fn merge_runs(bytes: &mut Vec<u8>, mut offset: usize) {
         let next = decode_run(bytes, offset + current.encoded_len);
         let length = current.length + next.map_or(0, |next| next.length);
         let is_same = next.is_some_and(|next| next.value == current.value);
-        if current.value > 0 && is_same && length <= VALUE_RUN_MAX {
+        if current.value > 0 && is_same && length <= NONZERO_RUN_LENGTH_MAX {
             bytes.remove(offset);
             bytes[offset] = 0x80 | (current.value - 1) << 2 | (length - 1) as u8;
         } else {

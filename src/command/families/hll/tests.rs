@@ -2,12 +2,12 @@ use crate::command::context::Rng;
 use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_args;
 
-use super::sketch::{self, HllEncoding, REGISTERS, RegisterUpdate, Sketch, VALUE_MAX};
+use super::sketch::{self, HllEncoding, REGISTER_COUNT, RegisterUpdate, Sketch, REGISTER_VALUE_MAX};
 
-/// Redis' `hll-sparse-max-bytes`.
-const SPARSE_BYTES: usize = 3000;
+/// The default of Redis' `hll-sparse-max-bytes`.
+const SPARSE_BYTES_MAX: usize = 3000;
 
-fn values_of(sketch: &Sketch<'_>) -> Vec<u8> {
+fn register_values(sketch: &Sketch<'_>) -> Vec<u8> {
     let mut values = Vec::new();
     sketch.for_each_run(|value, length| values.extend(std::iter::repeat_n(value, length)));
     values
@@ -16,12 +16,12 @@ fn values_of(sketch: &Sketch<'_>) -> Vec<u8> {
 /// A random update, mostly within a few adjacent registers, so that runs are often split and merged.
 fn random_update(rng: &mut Rng) -> RegisterUpdate {
     let register = match rng.below(4) {
-        0 => rng.below(REGISTERS),
-        1 => REGISTERS - 1 - rng.below(3),
+        0 => rng.below(REGISTER_COUNT),
+        1 => REGISTER_COUNT - 1 - rng.below(3),
         _ => rng.below(400),
     };
     let value = match rng.below(2000) {
-        0 => 1 + rng.below(VALUE_MAX),
+        0 => 1 + rng.below(REGISTER_VALUE_MAX),
         _ => 1 + rng.below(3),
     };
     RegisterUpdate {
@@ -31,11 +31,11 @@ fn random_update(rng: &mut Rng) -> RegisterUpdate {
 }
 
 #[test]
-fn sparse_and_dense_match_an_array_model() {
+fn sparse_and_dense_encodings_match_a_plain_register_array_under_random_updates() {
     let mut became_dense = 0;
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
-        let mut expected = vec![0; REGISTERS];
+        let mut expected = vec![0; REGISTER_COUNT];
         let (mut sparse, mut dense) = (sketch::empty(), sketch::empty());
         sketch::make_dense(&mut dense);
         for step in 0..4000 {
@@ -45,35 +45,35 @@ fn sparse_and_dense_match_an_array_model() {
             for bytes in [&mut sparse, &mut dense] {
                 let sketch = Sketch::parse(bytes).unwrap();
                 assert_eq!(
-                    sketch.value(update.register),
+                    sketch.register_value(update.register),
                     before,
                     "seed {seed}, {update:?}"
                 );
-                sketch::add(bytes, update, SPARSE_BYTES);
+                sketch::add(bytes, update, SPARSE_BYTES_MAX);
             }
             let sketch = Sketch::parse(&sparse).unwrap();
-            assert!(sketch.encoding == HllEncoding::Dense || sparse.len() <= SPARSE_BYTES);
+            assert!(sketch.encoding == HllEncoding::Dense || sparse.len() <= SPARSE_BYTES_MAX);
             if step % 200 == 0 {
-                assert_eq!(values_of(&sketch), expected, "seed {seed}");
-                assert_eq!(values_of(&Sketch::parse(&dense).unwrap()), expected);
+                assert_eq!(register_values(&sketch), expected, "seed {seed}");
+                assert_eq!(register_values(&Sketch::parse(&dense).unwrap()), expected);
             }
         }
         let is_dense = Sketch::parse(&sparse).unwrap().encoding == HllEncoding::Dense;
         became_dense += usize::from(is_dense);
-        let values: &[u8; REGISTERS] = expected[..].try_into().unwrap();
-        let written = sketch::encode(values, true, SPARSE_BYTES);
-        assert_eq!(values_of(&Sketch::parse(&written).unwrap()), expected);
+        let values: &[u8; REGISTER_COUNT] = expected[..].try_into().unwrap();
+        let written = sketch::encode(values, true, SPARSE_BYTES_MAX);
+        assert_eq!(register_values(&Sketch::parse(&written).unwrap()), expected);
         assert_eq!(
-            sketch::encode(values, false, SPARSE_BYTES).len(),
+            sketch::encode(values, false, SPARSE_BYTES_MAX).len(),
             dense.len()
         );
     }
-    assert!((1..12).contains(&became_dense), "{became_dense}");
+    assert!((1..12).contains(&became_dense), "{became_dense} of 12 sketches became dense");
 }
 
-/// All commands either accept a corrupted string, or reject it and leave it unchanged.
+/// A corrupted string is either accepted by every HyperLogLog command, or rejected by every one and left unchanged.
 #[test]
-fn corrupted_strings_are_handled_consistently() {
+fn hll_commands_agree_on_whether_a_corrupted_string_is_valid() {
     let mut rng = Rng::new(5);
     let mut fixture = Fixture::new();
     fixture.run_line("PFADD few a b c d e f g");
@@ -136,5 +136,5 @@ fn corrupted_strings_are_handled_consistently() {
         fixture.run_line("PFDEBUG DECODE forged");
         fixture.run_line("PFDEBUG GETREG forged");
     }
-    assert!(valid > 150, "{valid}");
+    assert!(valid > 150, "only {valid} corrupted strings were accepted");
 }

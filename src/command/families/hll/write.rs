@@ -1,11 +1,11 @@
-//! HyperLogLog writes.
+//! HyperLogLog commands that may write: `PFADD`, `PFMERGE` and `PFDEBUG`.
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::data::value::{StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::sketch::{self, HllEncoding, REGISTERS, RegisterUpdate, Sketch};
+use super::sketch::{self, HllEncoding, REGISTER_COUNT, RegisterUpdate, Sketch};
 use super::{dense, sparse};
 
 pub(super) fn pfadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -24,7 +24,7 @@ pub(super) fn pfadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let bytes = string.as_bytes();
     let sketch = Sketch::parse(&bytes)?;
     let mut updates = args.iter_from(2).map(RegisterUpdate::for_element);
-    let first = updates.position(|update| sketch.value(update.register) < update.value);
+    let first = updates.position(|update| sketch.register_value(update.register) < update.value);
     let Some(first) = first else {
         return Ok(Reply::Int(0));
     };
@@ -36,7 +36,7 @@ pub(super) fn pfadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 
 pub(super) fn pfmerge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes;
-    let (mut values, mut may_be_sparse) = ([0; REGISTERS], true);
+    let (mut values, mut may_be_sparse) = ([0; REGISTER_COUNT], true);
     for key in args.iter_from(1) {
         let string = context.read_string(key)?;
         if let Some(bytes) = string.map(StringRef::as_bytes) {
@@ -79,15 +79,16 @@ pub(super) fn pfdebug<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let string = context.peek_string(key)?;
     let registers = string.and_then(StringRef::bytes).unwrap_or_default();
     let registers = &registers[sketch::HEADER_BYTES..];
-    let values = dense::values(registers).map(|value| Reply::Int(i64::from(value)));
+    let values = dense::register_values(registers).map(|value| Reply::Int(i64::from(value)));
     Ok(Reply::Array(values.collect()))
 }
 
-/// Formats the runs as Redis does: `z:` and `Z:` for zeros, `v:` for a value and its run length.
+/// Formats a sparse HyperLogLog as Redis' `PFDEBUG DECODE` does: `z:length` for a one-byte run of zeros, `Z:length` for
+/// a two-byte run of zeros, and `v:value,length` for a run of a nonzero value.
 fn format_runs(sketch: &Sketch<'_>) -> String {
     let runs = sparse::runs(sketch.registers());
     let runs = runs.map(|(_, run)| match run.value {
-        0 if run.is_long() => format!("Z:{}", run.length),
+        0 if run.is_long_zero_run() => format!("Z:{}", run.length),
         0 => format!("z:{}", run.length),
         value => format!("v:{value},{}", run.length),
     });

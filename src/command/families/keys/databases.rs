@@ -1,4 +1,5 @@
-//! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Each shard runs them on its own keyspace.
+//! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Every shard (a partition of the node's keys) runs them on its own
+//! keys.
 
 use crate::base::limits::DATABASES;
 use crate::command::context::{Context, MIXED_CONSISTENCY_MODES};
@@ -13,13 +14,13 @@ pub(super) fn dbsize<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outco
 
 pub(super) fn flushdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     check_flush_args(args)?;
-    clear(context, context.db);
+    clear_database(context, context.db);
     Ok(Reply::Ok)
 }
 
 pub(super) fn flushall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     check_flush_args(args)?;
-    (0..DATABASES).for_each(|db| clear(context, db));
+    (0..DATABASES).for_each(|db| clear_database(context, db));
     Ok(Reply::Ok)
 }
 
@@ -33,7 +34,7 @@ fn check_flush_args(args: Args<'_>) -> Result<(), Error> {
     if is_valid { Ok(()) } else { Err(Error::SYNTAX) }
 }
 
-fn clear(context: &mut Context<'_>, db: usize) {
+fn clear_database(context: &mut Context<'_>, db: usize) {
     // Clear the database even if it is empty on this shard: another shard may have keys in it, and the key versions
     // that WATCH compares must not depend on the shard count.
     context.write_handle_of(db).clear();
@@ -48,7 +49,8 @@ pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     {
         return Err(MIXED_CONSISTENCY_MODES);
     }
-    // In the legacy release, `SWAPDB` did not abort a `WATCH`. Passing key version 0 replays its log entries that way.
+    // In the legacy release (see `base/legacy`), `SWAPDB` did not abort transactions that watched a swapped key.
+    // Passing key version 0 reproduces that when a log entry from that release is replayed.
     let version = if context.is_legacy {
         0
     } else {

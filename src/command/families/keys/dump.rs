@@ -16,8 +16,8 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::stream;
 
-const BAD_FOOTER: Error = Error::fixed("ERR DUMP payload version or checksum are wrong");
-const BAD_FORMAT: Error = Error::fixed("ERR Bad data format");
+const BAD_FOOTER_ERROR: Error = Error::fixed("ERR DUMP payload version or checksum are wrong");
+const BAD_FORMAT_ERROR: Error = Error::fixed("ERR Bad data format");
 
 pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.entry(args.get(1));
@@ -41,31 +41,32 @@ pub fn dump_payload_as(value: ValueRef<'_>, format: RdbFormat) -> Vec<u8> {
 }
 
 fn decode_payload(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
-    let (content, dialect) = strip_footer(dump).ok_or(BAD_FOOTER)?;
+    let (content, rdb_format) = strip_footer(dump).ok_or(BAD_FOOTER_ERROR)?;
     let limits = context.catalog.encodings();
-    let value = read_value_with_rules(content, dialect, limits, stream::rules(context));
+    let value = read_value_with_rules(content, rdb_format, limits, stream::rules(context));
     value.ok_or_else(|| match custom_load_error(content) {
         Some(reason) => Error::new(format!("ERR {reason}")),
-        None => BAD_FORMAT,
+        None => BAD_FORMAT_ERROR,
     })
 }
 
 fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
-    let serialized = legacy::dump::verify_payload(dump).ok_or(BAD_FOOTER)?;
+    let serialized = legacy::dump::verify_payload(dump).ok_or(BAD_FOOTER_ERROR)?;
     if !legacy::dump::has_known_type(serialized) {
-        return Err(BAD_FORMAT);
+        return Err(BAD_FORMAT_ERROR);
     }
     let mut reader = ByteReader::new(serialized);
     let value = Value::deserialize(&mut reader).ok();
     let is_valid = |value: &Value| reader.rest().is_empty() && !value.is_empty_collection();
-    value.filter(is_valid).ok_or(BAD_FORMAT)
+    value.filter(is_valid).ok_or(BAD_FORMAT_ERROR)
 }
 
-/// As [`mutation::write`] for a client's `RESTORE`, but converts a payload in the legacy release's `DUMP` format to
-/// RDB.
+/// Encodes a client's `RESTORE` for the Raft log, like [`mutation::write`], but first converts a payload in the `DUMP`
+/// format of the legacy release (see `base/legacy`) to RDB.
 ///
-/// The conversion cannot happen in the handler: the release at commit `1286908` logged such payloads and then rejected
-/// them. Accepting them would change the replay of its entries, and diverge from its nodes during a rolling upgrade.
+/// The conversion cannot happen in the handler: the later release at commit `1286908` appended such payloads to the log
+/// unconverted, and its handler rejected them. A handler that accepted them would replay that release's entries
+/// differently, and diverge from nodes that still run it during a rolling upgrade.
 #[cold]
 pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     let Some(Ok(value)) = args.try_get(3).map(decode_legacy_payload) else {
@@ -146,7 +147,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
             return Err(invalid_time_error("restore"));
         }
         if has_out_of_range_field_expiry(&value) {
-            return Err(BAD_FORMAT);
+            return Err(BAD_FORMAT_ERROR);
         }
     }
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
@@ -239,7 +240,7 @@ mod tests {
         for setup in SETUP_COMMANDS {
             let mut fixture = Fixture::new();
             fixture.run_line(setup);
-            let dump = dump_of(&mut fixture);
+            let dump = dump_test_key(&mut fixture);
             let kind = fixture.run_line("TYPE k");
             fixture.run_line("DEL k");
             assert_eq!(
@@ -247,17 +248,17 @@ mod tests {
                 b"+OK\r\n"
             );
             assert_eq!(fixture.run_line("TYPE k"), kind);
-            assert_eq!(dump_of(&mut fixture), dump, "{setup}");
+            assert_eq!(dump_test_key(&mut fixture), dump, "{setup}");
         }
     }
 
     #[test]
-    fn mutated_payloads_with_a_valid_checksum_do_not_panic() {
+    fn restore_does_not_panic_on_mutated_payloads_with_a_valid_checksum() {
         let mut rng = Rng::new(7);
         for round in 0..4000 {
             let mut fixture = Fixture::new();
             fixture.run_line(SETUP_COMMANDS[round % SETUP_COMMANDS.len()]);
-            let mut dump = dump_of(&mut fixture);
+            let mut dump = dump_test_key(&mut fixture);
             dump.truncate(dump.len() - 10);
             for _ in 0..1 + rng.below(3) {
                 let index = rng.below(dump.len());
@@ -270,21 +271,22 @@ mod tests {
             append_footer(&mut dump, 9);
             let reply = run(&mut fixture, &[b"restore", b"k", b"0", &dump, b"replace"]);
             if reply == b"+OK\r\n" {
-                exercise_key(&mut fixture);
+                run_commands_on_test_key(&mut fixture);
             } else {
                 assert_eq!(reply, b"-ERR Bad data format\r\n", "round {round}");
             }
         }
     }
 
-    fn dump_of(fixture: &mut Fixture) -> Vec<u8> {
+    fn dump_test_key(fixture: &mut Fixture) -> Vec<u8> {
         let reply = fixture.run_line("DUMP k");
         let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
         reply[start..reply.len() - 2].to_vec()
     }
 
-    /// Runs commands of every type on `k`. Those for another type just fail.
-    fn exercise_key(fixture: &mut Fixture) {
+    /// Runs commands for every data type on the key `k`, ignoring the type errors, then checks that `k` can still be
+    /// dumped and restored.
+    fn run_commands_on_test_key(fixture: &mut Fixture) {
         for line in [
             "GET k",
             "LRANGE k 0 -1",
@@ -315,7 +317,7 @@ mod tests {
             fixture.run_line(line);
         }
         if fixture.run_line("EXISTS k") == b":1\r\n" {
-            let dump = dump_of(fixture);
+            let dump = dump_test_key(fixture);
             let reply = run(fixture, &[b"restore", b"k", b"0", &dump, b"replace"]);
             assert_eq!(reply, b"+OK\r\n");
         }

@@ -4,8 +4,9 @@
 //! - As in Redis, setting an expiry in the past deletes the key at once.
 //! - A copied or renamed key keeps its expiry.
 //!
-//! The caller ensures that all of a command's keys, in any database, are in this keyspace:
-//! `transaction::for_each_db_key` lists them, and `shard/` temporarily moves them here from other shards.
+//! A handler sees only the keys of one shard (a partition of the node's keys). The caller ensures that this shard holds
+//! all of the command's keys, in any database: `transaction::for_each_db_key` lists them, and `shard/` temporarily
+//! moves them over from other shards.
 
 mod databases;
 mod dump;
@@ -42,7 +43,7 @@ fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(present.count()))
 }
 
-fn type_of<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn type_command<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.entry(args.get(1));
     Ok(Reply::Simple(
         entry.map_or("none", |entry| entry.value().type_name()),

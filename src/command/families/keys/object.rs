@@ -11,19 +11,19 @@ use crate::command::spec::{Flags, Keys, Outcome, Spec};
 use crate::data::keyspace::{AccessClock, EntryRef};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::specs::{KEY_AT_2, spec};
+use super::specs::{KEY_AT_ARGUMENT_2, spec};
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec {
         handler: Some(encoding),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARGUMENT_2,
         since: "2.2.3",
         summary: "Names the encoding that Redis would use for a key's value.",
         ..spec(80, "object|encoding", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(freq),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARGUMENT_2,
         since: "4.0.0",
         summary: "Reads a key's LFU counter on this node; needs an LFU eviction policy.",
         ..spec(81, "object|freq", 3, Flags::READONLY)
@@ -37,28 +37,28 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         handler: Some(idletime),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARGUMENT_2,
         since: "2.2.3",
         summary: "Reports how many seconds a key has been unused; needs an LRU eviction policy.",
         ..spec(83, "object|idletime", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(refcount),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARGUMENT_2,
         since: "2.2.3",
         summary: "Returns 1 for any existing key, because values are never shared.",
         ..spec(84, "object|refcount", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(version),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARGUMENT_2,
         since: "1.0.0",
         summary: "Returns a number that changes whenever the key does.",
         ..spec(89, "object|version", 3, Flags::READONLY)
     },
 ];
 
-const HELP: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    Names the encoding that Redis would use for a key's value.",
@@ -74,8 +74,9 @@ const HELP: &[&str] = &[
     "    Lists the subcommands and their usage.",
 ];
 
-/// `OBJECT HELP` before cluster version 3, which a logged script may have read.
-const HELP_V2: &[&str] = &[
+/// The `OBJECT HELP` text before cluster version 3 (the feature level that all nodes support). A script in an older
+/// Raft log entry may have read this text, and must get the same text when it is replayed.
+const HELP_LINES_BEFORE_V3: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    Return the kind of internal representation used in order to store the value",
@@ -97,19 +98,19 @@ const HELP_V2: &[&str] = &[
 ];
 
 pub(super) fn encoding<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    with_entry(context, args, |entry| {
+    reply_for_key(context, args, |entry| {
         Ok(Reply::bulk(entry.value().encoding().as_bytes()))
     })
 }
 
 pub(super) fn refcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     // No value is shared between keys.
-    with_entry(context, args, |_| Ok(Reply::Int(1)))
+    reply_for_key(context, args, |_| Ok(Reply::Int(1)))
 }
 
 pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let generation = context.catalog.generation();
-    with_entry(context, args, |entry| {
+    reply_for_key(context, args, |entry| {
         let version = Version(entry.version()).external(generation);
         Ok(Reply::Int(version as i64))
     })
@@ -118,7 +119,7 @@ pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (now_ms, policy) = (context.now_ms, context.catalog.eviction().policy);
     let eviction_order = policy.map(|policy| policy.order);
-    with_entry(context, args, |entry| {
+    reply_for_key(context, args, |entry| {
         match (eviction_order, entry.clock()) {
             (Some(EvictionOrder::LeastRecentlyUsed), clock) => {
                 let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
@@ -139,7 +140,7 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let now_ms = context.now_ms;
     let eviction = *context.catalog.eviction();
     let eviction_order = eviction.policy.map(|policy| policy.order);
-    with_entry(context, args, |entry| {
+    reply_for_key(context, args, |entry| {
         if eviction_order == Some(EvictionOrder::LeastFrequentlyUsed) {
             let frequency =
                 |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
@@ -153,8 +154,8 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     })
 }
 
-/// Calls `to_reply` with the key's entry. Replies with null for a missing key.
-fn with_entry<'k>(
+/// Looks up the key in argument 2 and passes its keyspace entry to `to_reply`. Replies with null for a missing key.
+fn reply_for_key<'k>(
     context: &'k Context<'_>,
     args: Args<'_>,
     to_reply: impl FnOnce(EntryRef<'k>) -> Outcome<'k>,
@@ -164,9 +165,9 @@ fn with_entry<'k>(
 
 pub(super) fn help<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let lines = if context.version_at_least(THIRD) {
-        HELP
+        HELP_LINES
     } else {
-        HELP_V2
+        HELP_LINES_BEFORE_V3
     };
     Ok(Reply::Array(
         lines.iter().copied().map(Reply::Simple).collect(),

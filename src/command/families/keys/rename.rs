@@ -5,7 +5,7 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-const SAME_OBJECT: Error = Error::fixed("ERR source and destination objects are the same");
+const SAME_OBJECT_ERROR: Error = Error::fixed("ERR source and destination objects are the same");
 
 /// Parses a database number. `message` overrides the error for an argument that is not a 32-bit integer.
 ///
@@ -78,7 +78,7 @@ pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         arg_index += 1;
     }
     if destination == context.db && from == to {
-        return Err(SAME_OBJECT);
+        return Err(SAME_OBJECT_ERROR);
     }
     context.check_same_consistency_mode(destination)?;
     let Some(entry) = context.entry(from) else {
@@ -100,7 +100,7 @@ pub(super) fn move_<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let key = args.get(1);
     let destination = parse_db_index(args.get(2), None)?;
     if destination == context.db {
-        return Err(SAME_OBJECT);
+        return Err(SAME_OBJECT_ERROR);
     }
     context.check_same_consistency_mode(destination)?;
     let existing = context.keyspace.db(destination).peek(key, context.now_ms);

@@ -1,6 +1,7 @@
 //! Finding keys: `KEYS`, `SCAN`, `RANDOMKEY`.
 //!
-//! A cursor of `SCAN` is a number of 52 bits, so that clients may keep it in a double:
+//! `SCAN` visits the node's shards (partitions of its keys) one after another. Its cursor has only 52 bits, so that
+//! clients can store it in a double:
 //!
 //! | bits | meaning |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | 7-13 | shard index |
 //! | 0-6 | shard count minus 1 |
 //!
-//! Cursor 0 starts and ends a scan. A key that exists throughout is returned exactly once, unless the shard count
-//! changes: an older cursor then restarts the scan.
+//! Cursor 0 starts and ends a scan. A key that exists during the whole scan is returned exactly once, unless the shard
+//! count changes: a cursor issued for a different shard count restarts the scan.
 
 use crate::base::glob;
 use crate::catalog::version;
@@ -18,12 +19,12 @@ use crate::command::spec::Outcome;
 use crate::data::keyspace::{EntryRef, SCAN_POSITION_BITS};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::super::scan::NOVALUES_UNSUPPORTED;
+use super::super::scan::NOVALUES_UNSUPPORTED_ERROR;
 
 /// The default `COUNT` of `SCAN`.
 const DEFAULT_COUNT: usize = 10;
 
-/// Random picks that `RANDOMKEY` tries before it scans for an unexpired key.
+/// The number of random keys that `RANDOMKEY` tries before it falls back to a linear search for an unexpired key.
 const RANDOM_PICKS_MAX: usize = 100;
 
 /// The position at which a scan resumes.
@@ -93,7 +94,7 @@ impl<'a> ScanOptions<'a> {
         };
         for arg_index in (2..args.len()).step_by(2) {
             if args.is(arg_index, "novalues") && context.version_at_least(version::SECOND) {
-                return Err(NOVALUES_UNSUPPORTED);
+                return Err(NOVALUES_UNSUPPORTED_ERROR);
             }
             let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
             if args.is(arg_index, "count") {
@@ -113,7 +114,7 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    fn select(&self, entry: EntryRef<'_>, key: &[u8]) -> Result<bool, Error> {
+    fn matches_filters(&self, entry: EntryRef<'_>, key: &[u8]) -> Result<bool, Error> {
         let is_wanted =
             |name: &[u8]| name.eq_ignore_ascii_case(entry.value().type_name().as_bytes());
         Ok(self.type_name.is_none_or(is_wanted)
@@ -141,7 +142,7 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         if !is_visible(context, entry) || failure.is_some() {
             return;
         }
-        match options.select(entry, key) {
+        match options.matches_filters(entry, key) {
             Ok(true) => found.push(Reply::bulk(key)),
             Ok(false) => {}
             Err(error) => failure = Some(error),
@@ -183,7 +184,8 @@ pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Ou
     let key = Reply::bulk(entry.key());
     Ok(match context.shard_count {
         1 => key,
-        // The key count weights this shard when one shard's key is chosen as the reply.
+        // Each shard returns one candidate, and one of those becomes the reply. The shard's key count is the weight of
+        // its candidate in that choice.
         _ => Reply::Array(vec![key, Reply::count(table.len())]),
     })
 }
@@ -196,7 +198,7 @@ mod tests {
     use crate::base::slot::{shard_of, slot_of};
     use crate::command::golden::Fixture;
 
-    /// One call of SCAN on the shard that the cursor names: the next cursor, and the keys.
+    /// Runs one `SCAN` on the shard encoded in the cursor. Returns the next cursor and the keys.
     fn scan_once(fixtures: &mut [Fixture], cursor: u64, count: usize) -> (u64, Vec<String>) {
         let fixture = &mut fixtures[cursor_shard(cursor, fixtures.len())];
         let reply = fixture.run_line(&format!("SCAN {cursor} COUNT {count}"));
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_returns_stable_keys_exactly_once_during_writes() {
+    fn scan_returns_unchanged_keys_exactly_once_while_other_keys_are_written() {
         for (shards, count) in [(1, 10), (3, 1), (3, 100), (4, 1_000_000)] {
             let mut fixtures: Vec<Fixture> = (0..shards).map(|_| Fixture::new()).collect();
             for (shard, fixture) in fixtures.iter_mut().enumerate() {
@@ -240,7 +242,7 @@ mod tests {
                 }
             }
             for n in 0..3000 {
-                assert_eq!(seen.get(&format!("stay:{n}")), Some(&1), "{n} of {shards}");
+                assert_eq!(seen.get(&format!("stay:{n}")), Some(&1), "key stay:{n} with {shards} shards");
             }
             assert!(calls >= shards && calls >= 3000 / count / 4);
         }

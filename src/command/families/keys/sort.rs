@@ -1,8 +1,8 @@
 //! `SORT` and `SORT_RO`.
 //!
 //! The keys that `BY` and `GET` patterns refer to are unknown until the elements are read. If a hash tag confines them
-//! to the source key's slot, that key's shard runs the command. Otherwise one shard borrows all keyspaces to run it
-//! ([`KeyScope`]).
+//! to the source key's slot, the shard (partition of the node's keys) that owns that slot runs the command. Otherwise
+//! one shard runs it with temporary access to the keys of all shards ([`KeyScope`]).
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -15,12 +15,12 @@ use crate::command::spec::{KeyScope, Outcome};
 use crate::data::value::{List, Member, ValueKind, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_double, parse_int};
 
-/// An element with its sort keys.
+/// An element with the values that it is sorted by.
 struct SortItem<'v> {
     element: Cow<'v, [u8]>,
     score: f64,
-    /// The sort key for `ALPHA`; `None` if the `BY` pattern found no value.
-    alpha_key: Option<Cow<'v, [u8]>>,
+    /// The string that `ALPHA` sorts by; `None` if the `BY` pattern found no value.
+    alpha_weight: Option<Cow<'v, [u8]>>,
 }
 
 struct SortOptions<'a> {
@@ -75,7 +75,7 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
-    /// The range of `length` elements that `LIMIT` selects.
+    /// The index range that `LIMIT` selects from a sequence of `length` elements.
     fn range(&self, length: usize) -> Range<usize> {
         let first = usize::try_from(self.offset.max(0)).unwrap_or(usize::MAX);
         let start = first.min(length);
@@ -84,7 +84,8 @@ impl<'a> SortOptions<'a> {
     }
 }
 
-/// Finds the key arguments: the source and the last `STORE` destination. Returns the scope of the patterns' keys.
+/// Appends the argument indexes of the source key and the last `STORE` destination to `found`. Returns which other keys
+/// the `BY` and `GET` patterns may access.
 pub(super) fn find_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     if args.len() < 2 {
         return KeyScope::Named;
@@ -118,7 +119,7 @@ pub(super) fn find_keys_ro(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     scope
 }
 
-/// The scope of the keys that `pattern` can refer to when `key` is sorted.
+/// Which keys `pattern` may access when `key` is sorted: no further keys, only keys in the slot of `key`, or any key.
 fn pattern_scope(pattern: &[u8], key: &[u8]) -> KeyScope {
     let Some(star) = memchr::memchr(b'*', pattern) else {
         return KeyScope::Named;
@@ -196,8 +197,8 @@ fn sorted_replies<'k>(
     let is_in_script = context.in_script && context.version_at_least(version::SECOND);
     let needs_order = options.destination.is_some() || is_in_script;
     if is_set && needs_order {
-        // A set's iteration order must not affect a result that is stored or returned to a script. Without this, it
-        // would show with `BY nosort`, or among elements with equal sort keys.
+        // A set's iteration order must not affect a result that is stored or returned to a script. Without this sort,
+        // that order would be visible with `BY nosort`, or among elements with equal weights.
         elements.sort_unstable();
     }
     if options.by_pattern.is_some_and(|by| !by.contains(&b'*')) {
@@ -223,7 +224,7 @@ fn sorted_replies<'k>(
     Ok(replies)
 }
 
-/// Sorts the elements by their `by` lookups, or by their own values.
+/// Sorts the elements by the weights that the pattern `by` refers to, or by their own values if there is no pattern.
 fn sort_elements<'k>(
     context: &'k Context<'_>,
     elements: Vec<Cow<'k, [u8]>>,
@@ -233,23 +234,23 @@ fn sort_elements<'k>(
 ) -> Result<Vec<Cow<'k, [u8]>>, Error> {
     let mut items = Vec::with_capacity(elements.len());
     for element in elements {
-        let alpha_key = match by {
+        let alpha_weight = match by {
             Some(by) => resolve_pattern(context, by, &element),
             None => Some(element.clone()),
         };
-        let score = match &alpha_key {
-            Some(alpha_key) if !alpha => parse_weight(alpha_key)?,
+        let score = match &alpha_weight {
+            Some(alpha_weight) if !alpha => parse_weight(alpha_weight)?,
             _ => 0.0,
         };
         items.push(SortItem {
             element,
             score,
-            alpha_key,
+            alpha_weight,
         });
     }
     items.sort_by(|a, b| {
         let ordering = if alpha {
-            a.alpha_key.cmp(&b.alpha_key)
+            a.alpha_weight.cmp(&b.alpha_weight)
         } else {
             let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
             by_score.then_with(|| a.element.cmp(&b.element))
@@ -275,8 +276,9 @@ fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     }
 }
 
-/// Resolves a pattern for `element`: `#` is the element, `prefix*suffix` is that key's string, and
-/// `prefix*suffix->field` is a field of that key's hash.
+/// Looks up the value that a `BY` or `GET` pattern refers to for `element`. `#` gives the element itself. In
+/// `prefix*suffix`, the element replaces `*` to form a key, whose string value is returned. `prefix*suffix->field`
+/// gives a field of the hash at that key.
 fn resolve_pattern<'k>(
     context: &'k Context<'_>,
     pattern: &[u8],
@@ -306,7 +308,7 @@ mod tests {
     use crate::net::resp::Decoder;
 
     #[test]
-    fn a_tag_in_every_pattern_keeps_a_sort_in_its_slot() {
+    fn sort_is_confined_to_one_slot_only_if_every_pattern_has_the_source_keys_hash_tag() {
         for (line, expected) in [
             ("SORT a", KeyScope::Named),
             ("SORT a BY nosort GET # STORE b", KeyScope::Named),

@@ -1,8 +1,8 @@
-//! Specs of the generic key commands.
+//! Specs (command table entries) of the generic key commands.
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 
-use super::{databases, del, dump, exists, object, rename, scan, sort, ttl, type_of};
+use super::{databases, del, dump, exists, object, rename, scan, sort, ttl, type_command};
 
 const fn key_range(first: i32, last: i32) -> Keys {
     Keys::Range {
@@ -12,35 +12,36 @@ const fn key_range(first: i32, last: i32) -> Keys {
     }
 }
 
-/// A base spec for a command whose key is argument 1.
+/// Builds the default spec (command table entry) for a command whose only key is argument 1.
 pub(super) const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::Generic, id, name, arity, flags)
 }
 
-/// Id of `__expire`, which the leader proposes to remove expired keys.
+/// Id of the internal command `__expire`, which the leader proposes through Raft to remove expired keys.
 pub const EXPIRE_ID: u16 = 99;
 
-/// Id of `__evict`, which the leader proposes to evict a key.
+/// Id of the internal command `__evict`, which the leader proposes through Raft to evict a key.
 pub const EVICT_ID: u16 = 98;
 
-/// Id of `__touch`, by which a follower reports the keys that its clients have read, for LRU and LFU eviction.
+/// Id of the internal command `__touch`, by which a follower tells the leader which keys its clients have read, for LRU
+/// and LFU eviction.
 pub const TOUCH_ID: u16 = 97;
 
 /// Ids of `RESTORE` and `RESTORE-ASKING`.
 pub const RESTORE_IDS: [u16; 2] = [74, 85];
 
-const ALL_KEYS: Keys = key_range(1, -1);
+const ALL_ARGS_ARE_KEYS: Keys = key_range(1, -1);
 const TWO_KEYS: Keys = key_range(1, 2);
-pub(super) const KEY_AT_2: Keys = key_range(2, 2);
+pub(super) const KEY_AT_ARGUMENT_2: Keys = key_range(2, 2);
 
-const DANGEROUS: Category = Category(Category::KEYSPACE.0 | Category::DANGEROUS.0);
+const KEYSPACE_DANGEROUS_CATEGORIES: Category = Category(Category::KEYSPACE.0 | Category::DANGEROUS.0);
 
 const SORT_CATEGORIES: Category =
     Category(Category::SET.0 | Category::SORTEDSET.0 | Category::LIST.0 | Category::DANGEROUS.0);
 
 const SORT_COMPLEXITY: &str = "O(N log N) for N elements";
 
-const RESTORE: Spec = Spec {
+const RESTORE_SPEC: Spec = Spec {
     handler: Some(dump::restore),
     category: Category::DANGEROUS,
     since: "2.6.0",
@@ -57,7 +58,7 @@ const RESTORE: Spec = Spec {
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(del),
-        keys: ALL_KEYS,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(N) for N keys, plus freeing their values",
         summary: "Removes the given keys and returns how many existed.",
         ..spec(50, "del", -2, Flags::WRITE)
@@ -73,7 +74,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(del),
-        keys: ALL_KEYS,
+        keys: ALL_ARGS_ARE_KEYS,
         since: "4.0.0",
         complexity: "O(N) for N keys",
         summary: "Works like DEL; both free large values in the background.",
@@ -81,21 +82,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(exists),
-        keys: ALL_KEYS,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(N) for N keys",
         summary: "Counts how many of the given keys are present.",
         ..spec(53, "exists", -2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(exists),
-        keys: ALL_KEYS,
+        keys: ALL_ARGS_ARE_KEYS,
         since: "3.2.1",
         complexity: "O(N) for N keys",
         summary: "Marks keys as recently used and counts those that are present.",
         ..spec(54, "touch", -2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
-        handler: Some(type_of),
+        handler: Some(type_command),
         summary: "Names a key's data type, or none for a missing key.",
         ..spec(55, "type", 2, Flags::READONLY.or(Flags::FAST))
     },
@@ -217,23 +218,23 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         summary: "Encodes a key's value as an RDB payload for RESTORE.",
         ..spec(73, "dump", 2, Flags::READONLY)
     },
-    RESTORE,
+    RESTORE_SPEC,
     Spec {
         since: "3.0.0",
-        flags: RESTORE.flags.or(Flags::ASKING),
+        flags: RESTORE_SPEC.flags.or(Flags::ASKING),
         group: Group::Server,
-        category: DANGEROUS,
+        category: KEYSPACE_DANGEROUS_CATEGORIES,
         summary: "Works like RESTORE, for tools that migrate keys within Redis Cluster.",
         id: RESTORE_IDS[1],
         name: "restore-asking",
-        ..RESTORE
+        ..RESTORE_SPEC
     },
     Spec {
         handler: Some(databases::flushdb),
         keys: Keys::None,
         route: Route::WriteAll(Combine::First),
         group: Group::Server,
-        category: DANGEROUS,
+        category: KEYSPACE_DANGEROUS_CATEGORIES,
         complexity: "O(N) for N keys in the database",
         summary: "Empties the selected database.",
         ..spec(75, "flushdb", -1, Flags::WRITE)
@@ -243,7 +244,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::None,
         route: Route::WriteAll(Combine::First),
         group: Group::Server,
-        category: DANGEROUS,
+        category: KEYSPACE_DANGEROUS_CATEGORIES,
         complexity: "O(N) for N keys in all databases",
         summary: "Empties every database.",
         ..spec(76, "flushall", -1, Flags::WRITE)
@@ -253,7 +254,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::None,
         route: Route::WriteAll(Combine::First),
         group: Group::Server,
-        category: DANGEROUS,
+        category: KEYSPACE_DANGEROUS_CATEGORIES,
         since: "4.0.0",
         complexity: "O(N) for N clients blocked in either database",
         summary: "Gives each of two databases the other's keys.",
@@ -282,8 +283,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         ..spec(79, "sort_ro", -2, Flags::READONLY.or(Flags::MOVABLE_KEYS))
     },
     Spec {
-        handler: Some(ttl::remove_expired),
-        keys: ALL_KEYS,
+        handler: Some(ttl::remove_expired_keys),
+        keys: ALL_ARGS_ARE_KEYS,
         since: "0.1.0",
         complexity: "O(N) for N keys",
         summary: "Removes expired keys; proposed by the leader.",
@@ -298,7 +299,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(ttl::touch),
-        keys: ALL_KEYS,
+        keys: ALL_ARGS_ARE_KEYS,
         since: "0.1.0",
         complexity: "O(N) for N keys",
         summary: "Records that a follower's clients have read these keys.",

@@ -5,7 +5,7 @@ use crate::command::expiry::{Condition, Unit, invalid_time_error, reported_expir
 use crate::command::spec::{Handler, Outcome};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::super::hash::remove_expired as remove_fields;
+use super::super::hash::remove_expired_fields;
 
 /// Parses the `NX`, `XX`, `GT` and `LT` options.
 fn parse_conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
@@ -118,8 +118,9 @@ fn round_to_seconds(time_ms: u64) -> u64 {
     (time_ms + 500) / 1000
 }
 
-/// `__evict key version`: proposed by the leader to evict a key. `version` is the key's version when it was chosen (8
-/// bytes, little-endian). A key that has changed since is kept.
+/// `__evict key version`: an internal command that the leader proposes to evict a key. `version` (8 bytes,
+/// little-endian) is the key's modification version at the time when the leader chose it. A key that has changed since
+/// then is kept.
 pub(super) fn evict<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let version = args.get(2).try_into().map(u64::from_le_bytes);
     let version = version.map_err(|_| Error::SYNTAX)?;
@@ -127,20 +128,21 @@ pub(super) fn evict<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     Ok(Reply::count(is_evicted.into()))
 }
 
-/// `__touch key ..`: reports keys that a follower's clients have read. The runner records the access, as for any read.
+/// `__touch key ..`: an internal command that reports the keys that a follower's clients have read. The handler only
+/// counts them: `command/runner.rs` records the access for LRU and LFU eviction, as it does for any read.
 pub(super) fn touch<'k>(_context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(args.len() - 1))
 }
 
-/// `__expire key ..`: proposed by the leader for keys that it found expired. A key that has been set again since is
-/// kept.
-pub(super) fn remove_expired<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+/// `__expire key ..`: an internal command that the leader proposes for keys that it found expired. A key that has been
+/// set again since then is kept.
+pub(super) fn remove_expired_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut removed = 0;
     for key in args.iter_from(1) {
         removed += match context.write_handle().remove_expired(key) {
             true => 1,
             // The key is live, but may be a hash with expired fields.
-            false => remove_fields(context, key).unwrap_or(0),
+            false => remove_expired_fields(context, key).unwrap_or(0),
         };
     }
     Ok(Reply::count(removed))

@@ -1,4 +1,5 @@
-//! Blocking list commands. Each handler makes one non-blocking attempt; `command/blocking.rs` describes the waiting.
+//! Blocking list commands. Each handler makes one non-blocking attempt; `command/blocking.rs` describes how a client
+//! that gets no element is blocked and retried.
 
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
@@ -8,8 +9,8 @@ use crate::net::resp::{Args, Reply};
 
 use super::ends::{self, End};
 
-/// For `BLPOP` and `BRPOP`, whose timeout is the last argument.
-pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
+/// How `BLPOP` and `BRPOP` block. Their timeout is the last argument.
+pub(super) const BLOCKING_POP_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     key_count: usize::MAX,
     max_unblocked: |value, _| match value {
@@ -22,16 +23,16 @@ pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     group_reader: None,
 };
 
-/// For `BLMPOP`, whose timeout is the first argument.
-pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
+/// How `BLMPOP` blocks. Its timeout is the first argument.
+pub(super) const BLOCKING_MPOP_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
-    ..TIMEOUT_LAST
+    ..BLOCKING_POP_SPEC
 };
 
-/// For `BLMOVE` and `BRPOPLPUSH`, which wait on the source list only.
-pub(super) const WAIT_ON_SOURCE: BlockingSpec = BlockingSpec {
+/// How `BLMOVE` and `BRPOPLPUSH` block. They wait on the source list only.
+pub(super) const BLOCKING_MOVE_SPEC: BlockingSpec = BlockingSpec {
     key_count: 1,
-    ..TIMEOUT_LAST
+    ..BLOCKING_POP_SPEC
 };
 
 pub(super) const BLPOP: Handler = |context, args| pop(context, args, End::Left);

@@ -48,7 +48,8 @@ pub(super) fn lset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let is_legacy = context.is_legacy;
     if let Some(mut list) = context.change::<List>(key)? {
         if is_legacy {
-            // In the legacy release, both the old and the new element count toward the encoding.
+            // The legacy release (see `base/legacy`) chose the list's encoding as if it held both the old and the new
+            // element. Its log entries must replay with the same result.
             list.push_back(args.get(3));
             list.update_encoding(limits);
             list.pop_back();
@@ -135,7 +136,7 @@ pub(super) fn ltrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if kept.is_empty() {
         context.remove(key);
     } else if let Some(mut list) = context.change::<List>(key)? {
-        // As in Redis, this counts as a change for WATCH even if nothing is trimmed.
+        // As in Redis, `LTRIM` aborts transactions that watch the key even if nothing is trimmed.
         list.trim(kept.start, kept.end);
         list.update_encoding(limits);
     }

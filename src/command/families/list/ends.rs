@@ -166,7 +166,7 @@ pub(super) fn move_element<'k>(
     }
     context.peek::<List>(destination)?;
     let limits = context.catalog.encodings();
-    // Rotating a one-element list must not delete the key, and with it the expiry.
+    // Rotate in place: popping the only element with `pop_one` would delete the key and lose its expiry.
     if source == destination {
         let is_legacy = context.is_legacy;
         let Some(mut list) = context.change::<List>(source)? else {

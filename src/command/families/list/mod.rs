@@ -8,13 +8,13 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 
 const TWO_KEYS: Keys = Keys::from_first(2, 1);
 
-const KEYS_AND_TIMEOUT: Keys = Keys::from_first(-2, 1);
-const BLOCKING: Flags = Flags::WRITE.or(Flags::BLOCKING);
+const KEYS_BEFORE_TIMEOUT: Keys = Keys::from_first(-2, 1);
+const BLOCKING_POP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
 /// Flags of a pop, whose cost depends on its count argument.
-const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
+const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
-/// A base spec for a command whose key is argument 1.
+/// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::List, id, name, arity, flags)
 }
@@ -50,13 +50,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(ends::LPOP),
         complexity: "O(N) for N elements popped",
         summary: "Pops one element, or a given number, from a list's head.",
-        ..spec(104, "lpop", -2, POP)
+        ..spec(104, "lpop", -2, POP_FLAGS)
     },
     Spec {
         handler: Some(ends::RPOP),
         complexity: "O(N) for N elements popped",
         summary: "Pops one element, or a given number, from a list's tail.",
-        ..spec(105, "rpop", -2, POP)
+        ..spec(105, "rpop", -2, POP_FLAGS)
     },
     Spec {
         handler: Some(elements::llen),
@@ -134,25 +134,25 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::BLPOP),
-        blocking: Some(&blocking::TIMEOUT_LAST),
-        keys: KEYS_AND_TIMEOUT,
+        blocking: Some(&blocking::BLOCKING_POP_SPEC),
+        keys: KEYS_BEFORE_TIMEOUT,
         since: "2.0.0",
         complexity: "O(N) for N keys",
         summary: "Pops the head of the first non-empty list, waiting up to a timeout for one.",
-        ..spec(117, "blpop", -3, BLOCKING)
+        ..spec(117, "blpop", -3, BLOCKING_POP_FLAGS)
     },
     Spec {
         handler: Some(blocking::BRPOP),
-        blocking: Some(&blocking::TIMEOUT_LAST),
-        keys: KEYS_AND_TIMEOUT,
+        blocking: Some(&blocking::BLOCKING_POP_SPEC),
+        keys: KEYS_BEFORE_TIMEOUT,
         since: "2.0.0",
         complexity: "O(N) for N keys",
         summary: "Pops the tail of the first non-empty list, waiting up to a timeout for one.",
-        ..spec(118, "brpop", -3, BLOCKING)
+        ..spec(118, "brpop", -3, BLOCKING_POP_FLAGS)
     },
     Spec {
         handler: Some(blocking::blmove),
-        blocking: Some(&blocking::WAIT_ON_SOURCE),
+        blocking: Some(&blocking::BLOCKING_MOVE_SPEC),
         keys: TWO_KEYS,
         since: "6.2.0",
         summary: "Works like LMOVE, but waits up to a timeout if the source is empty.",
@@ -160,7 +160,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::brpoplpush),
-        blocking: Some(&blocking::WAIT_ON_SOURCE),
+        blocking: Some(&blocking::BLOCKING_MOVE_SPEC),
         keys: TWO_KEYS,
         since: "2.2.0",
         summary: "Works like RPOPLPUSH, but waits up to a timeout if the source is empty.",
@@ -168,7 +168,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::blmpop),
-        blocking: Some(&blocking::TIMEOUT_FIRST),
+        blocking: Some(&blocking::BLOCKING_MPOP_SPEC),
         keys: Keys::Counted {
             numkeys_index: 2,
             destination_index: 0,
@@ -176,6 +176,6 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(K + N) for K keys and N elements popped",
         summary: "Works like LMPOP, but waits up to a timeout if all lists are empty.",
-        ..spec(121, "blmpop", -5, BLOCKING.or(Flags::MOVABLE_KEYS))
+        ..spec(121, "blmpop", -5, BLOCKING_POP_FLAGS.or(Flags::MOVABLE_KEYS))
     },
 ];

@@ -10,11 +10,11 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::{limits, payload};
 
-/// An accessor for one flag.
+/// Returns a reference to one field of [`ScriptFlags`].
 type FlagAccessor = fn(&mut ScriptFlags) -> &mut bool;
 
-/// Function flags with their Redis names, in the order of their bits in the catalog.
-const FLAGS: [(&str, FlagAccessor); 5] = [
+/// The function flags with their Redis names. Element `n` corresponds to bit `n` of the flags byte in the catalog.
+const FUNCTION_FLAGS: [(&str, FlagAccessor); 5] = [
     ("no-writes", |flags| &mut flags.no_writes),
     ("allow-oom", |flags| &mut flags.allow_oom),
     ("allow-stale", |flags| &mut flags.allow_stale),
@@ -24,17 +24,17 @@ const FLAGS: [(&str, FlagAccessor); 5] = [
     }),
 ];
 
-/// Decodes the catalog's flag bits.
+/// Decodes a function's flags byte, as stored in the catalog.
 pub fn decode_flags(bits: u8) -> ScriptFlags {
     let mut flags = ScriptFlags::default();
-    for (bit, (_, flag)) in FLAGS.iter().enumerate() {
+    for (bit, (_, flag)) in FUNCTION_FLAGS.iter().enumerate() {
         *flag(&mut flags) = bits & 1 << bit != 0;
     }
     flags
 }
 
 fn encode_flags(mut flags: ScriptFlags) -> u8 {
-    let all = FLAGS.iter().enumerate();
+    let all = FUNCTION_FLAGS.iter().enumerate();
     all.map(|(bit, (_, flag))| u8::from(*flag(&mut flags)) << bit)
         .sum()
 }
@@ -48,10 +48,12 @@ enum RestorePolicy {
     Replace,
 }
 
-/// Adds a library to `change` and to the working copy `catalog`. Returns the library's name.
+/// Compiles a library and adds it both to the pending catalog update `change` and to `catalog`, the caller's working
+/// copy. Returns the library's name.
 ///
 /// # Errors
-/// Redis' errors for invalid code or a name that is taken.
+/// The code is invalid, the name of the library or of a function is taken, or the libraries would exceed their total
+/// size limit.
 fn add_library(
     catalog: &mut Catalog,
     change: &mut Change,
@@ -75,7 +77,8 @@ fn add_library(
         let mut owners = owner
             .into_iter()
             .chain(case_variants.map(|(_, owner)| owner));
-        // A library that was loaded when function names were case-sensitive can still be replaced.
+        // Names that differ only in case conflict, unless this library already owns the exact name. That keeps a
+        // library replaceable that was loaded when function names were case-sensitive.
         if owner != Some(name) && owners.any(|owner| owner != name) {
             let text = format!("ERR Function {} already exists", function.name);
             return Err(Error::new(text));
@@ -126,7 +129,8 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let name = args.get(2);
     let catalog = context.latest_catalog();
-    // A partitioned cluster may get the command once per group, as in `add_library`.
+    // A cluster with several Raft groups may get this command once per group (see `add_library`), so a missing library
+    // is not an error there.
     if catalog.library(name).is_none() && !catalog.is_partitioned() {
         return Err(Error::fixed("ERR Library not found"));
     }
@@ -137,7 +141,7 @@ pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 /// The catalog change that removes every library.
-fn plan_flush_libraries(catalog: &Catalog) -> Change {
+fn flush_libraries_change(catalog: &Catalog) -> Change {
     let mut change = Change::default();
     for (name, _) in catalog.libraries() {
         change.remove_library(name);
@@ -151,7 +155,7 @@ pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
             "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
         ));
     }
-    let change = plan_flush_libraries(context.latest_catalog());
+    let change = flush_libraries_change(context.latest_catalog());
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }
@@ -163,7 +167,7 @@ pub fn dump<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
 }
 
 pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    const WRONG_POLICY: Error = Error::fixed(
+    const WRONG_POLICY_ERROR: Error = Error::fixed(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
     );
     let policy = match args.len() {
@@ -171,7 +175,7 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
         4 if args.is(3, "append") => RestorePolicy::Append,
         4 if args.is(3, "replace") => RestorePolicy::Replace,
         4 if args.is(3, "flush") => RestorePolicy::Flush,
-        4 => return Err(WRONG_POLICY),
+        4 => return Err(WRONG_POLICY_ERROR),
         _ => {
             return Err(Error::new(
                 "ERR Unknown subcommand or wrong number of arguments for 'restore'. \
@@ -183,7 +187,7 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
     let mut catalog = context.latest_catalog().clone();
     let mut change = Change::default();
     if policy == RestorePolicy::Flush {
-        change = plan_flush_libraries(&catalog);
+        change = flush_libraries_change(&catalog);
         catalog
             .apply_change(change.clone())
             .map_err(|reason| Error::new(format!("ERR {reason}")))?;
@@ -226,7 +230,7 @@ pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         {
             continue;
         }
-        let functions = library.functions.iter().map(describe).collect();
+        let functions = library.functions.iter().map(function_list_entry).collect();
         let mut fields = vec![
             Reply::bulk(b"library_name"),
             Reply::bulk_owned(name),
@@ -246,9 +250,9 @@ pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::Array(replies))
 }
 
-fn describe(function: &Function<'_>) -> Reply<'static> {
+fn function_list_entry(function: &Function<'_>) -> Reply<'static> {
     let mut flags = decode_flags(function.flags);
-    let names = FLAGS.iter().filter(|(_, flag)| *flag(&mut flags));
+    let names = FUNCTION_FLAGS.iter().filter(|(_, flag)| *flag(&mut flags));
     let names = names.map(|(name, _)| Reply::Simple(name)).collect();
     Reply::Map(vec![
         Reply::bulk(b"name"),

@@ -1,4 +1,5 @@
-//! `SCRIPT` and `FUNCTION`: the commands that manage scripts and libraries in the catalog. `eval.rs` runs the code.
+//! `SCRIPT` and `FUNCTION`: the commands that manage scripts and function libraries, which are stored in the catalog
+//! (the replicated state other than keys). `command/eval.rs` runs their code.
 
 pub(in crate::command) mod functions;
 mod payload;
@@ -10,7 +11,7 @@ mod tests;
 use crate::catalog::{Catalog, version};
 use crate::command::lua::{self, Limits};
 
-/// The Lua engine version and the script limits that apply at the catalog's log position.
+/// The Lua engine version and the script resource limits that are in effect according to `catalog`.
 pub(in crate::command) fn limits(catalog: &Catalog) -> Limits {
     if catalog.version() < version::SECOND {
         return Limits::V1;

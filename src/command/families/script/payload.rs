@@ -1,5 +1,5 @@
-//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`, interchangeable with Redis'. For each library it has the byte
-//! 245 and the source code as a string.
+//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`, interchangeable with Redis'. Each library is encoded as the
+//! opcode 245 followed by its source code as an RDB string. The payload ends with the RDB version and a checksum.
 
 use crate::base::limits::LIBRARIES_BYTES_MAX;
 use crate::data::rdb::{FUNCTIONS_VERSION, Reader, append_footer, put_string, strip_footer};
@@ -8,7 +8,7 @@ use crate::net::resp::Error;
 /// The opcode before each library.
 const LIBRARY_OPCODE: u8 = 245;
 
-const BAD_FORMAT: Error = Error::fixed("ERR payload is corrupt or does not contain functions");
+const BAD_FORMAT_ERROR: Error = Error::fixed("ERR payload is corrupt or does not contain functions");
 
 /// Encodes libraries' source code as a payload.
 pub(super) fn encode<'c>(sources: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
@@ -36,7 +36,7 @@ pub(super) fn decode(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
             Some(LIBRARY_OPCODE) => reader.string(),
             _ => None,
         };
-        sources.push(code.ok_or(BAD_FORMAT)?);
+        sources.push(code.ok_or(BAD_FORMAT_ERROR)?);
     }
     Ok(sources)
 }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_round_trip_and_corruption_is_rejected() {
+    fn function_payload_round_trips_and_is_rejected_if_corrupt() {
         let sources = [&b"#!lua name=a"[..], &[b'x'; 300]];
         let payload = encode(sources.into_iter());
         assert_eq!(decode(&payload).unwrap(), sources);
@@ -57,8 +57,8 @@ mod tests {
         for at in 0..payload.len() {
             let mut bad = payload.clone();
             bad[at] ^= 1;
-            assert!(decode(&bad).is_err(), "flip at {at}");
-            assert!(decode(&payload[..at]).is_err(), "cut at {at}");
+            assert!(decode(&bad).is_err(), "bit flipped in byte {at}");
+            assert!(decode(&payload[..at]).is_err(), "truncated to {at} bytes");
         }
     }
 }

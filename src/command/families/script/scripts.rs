@@ -9,14 +9,14 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::limits;
 
-const INVALID_FLUSH_OPTION: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+const INVALID_FLUSH_OPTION_ERROR: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 
-const CACHE_FULL: Error = Error::fixed(
+const CACHE_FULL_ERROR: Error = Error::fixed(
     "ERR script cache is full: clear it with SCRIPT FLUSH, or use EVAL, which does not need it",
 );
 
 /// A script's SHA-1 in hexadecimal, as `EVALSHA` takes it.
-pub fn sha_of(body: &[u8]) -> String {
+pub fn sha1_hex(body: &[u8]) -> String {
     Sha::from_body(body).as_str().to_string()
 }
 
@@ -53,21 +53,21 @@ impl Sha {
 }
 
 pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    cache(context, args.get(2), true)
+    cache_script(context, args.get(2), true)
 }
 
-/// `__script`: caches a script sent with `EVAL_RO`, as `EVAL` would.
+/// The internal command `__script`: adds a script that was sent with `EVAL_RO` to the script cache, as `EVAL` would.
 pub fn cache_eval_ro_script<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    cache(context, args.get(1), false)
+    cache_script(context, args.get(1), false)
 }
 
-fn cache<'k>(context: &'k mut Context<'_>, body: &[u8], is_loaded: bool) -> Outcome<'k> {
+fn cache_script<'k>(context: &'k mut Context<'_>, body: &[u8], is_script_load: bool) -> Outcome<'k> {
     lua::check(body, limits(context.catalog).version)?;
-    let sha = sha_of(body);
+    let sha = sha1_hex(body);
     let catalog = context.latest_catalog();
-    match catalog.store_script_change(sha.as_bytes(), body, is_loaded) {
+    match catalog.store_script_change(sha.as_bytes(), body, is_script_load) {
         Some(change) => context.change_catalog(change)?,
-        None if catalog.script(sha.as_bytes()).is_none() => return Err(CACHE_FULL),
+        None if catalog.script(sha.as_bytes()).is_none() => return Err(CACHE_FULL_ERROR),
         None => {}
     }
     Ok(Reply::bulk_owned(sha))
@@ -82,7 +82,7 @@ pub fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 
 pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     if args.len() > 3 || (args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async")) {
-        return Err(INVALID_FLUSH_OPTION);
+        return Err(INVALID_FLUSH_OPTION_ERROR);
     }
     let change = context.latest_catalog().flush_scripts_change();
     context.change_catalog(change)?;

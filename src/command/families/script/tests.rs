@@ -1,21 +1,23 @@
-//! Tests of the commands that scripts may call, and of script behaviour at cluster version 1.
+//! Tests of the commands that scripts may call, and of script behaviour that must stay the same within a cluster
+//! version (the feature level that all nodes support).
 
 use crate::catalog::version;
 use crate::command::golden::Fixture;
 use crate::command::{Flags, Route, Spec, public_commands};
 use crate::net::resp::OwnedArgs;
 
-fn call(fixture: &mut Fixture, words: &[&str]) -> String {
+fn run_command(fixture: &mut Fixture, words: &[&str]) -> String {
     let reply = fixture.run(OwnedArgs::new(words).args());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")
 }
 
 fn eval(fixture: &mut Fixture, script: &str) -> String {
-    call(fixture, &["eval", script, "0"])
+    run_command(fixture, &["eval", script, "0"])
 }
 
-/// (script, part of its reply, final value of the key `at`), as recorded from the release at commit `1286908`.
-const VERSION_1_RESULTS: &[(&str, &str, &str)] = &[
+/// Each row has a script, a substring of its reply, and the final value of the key named `at`, in which the script
+/// records its progress. The results were recorded from the release at commit `1286908`.
+const CLUSTER_VERSION_1_RESULTS: &[(&str, &str, &str)] = &[
     (
         "return table.concat({tostring({}), tostring(collectgarbage('count')), redis.REDIS_VERSION}, ' ')",
         "table: 0x1000008e20 26.595703125 7.2.0",
@@ -89,26 +91,26 @@ const VERSION_1_RESULTS: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn version_1_scripts_give_the_results_recorded_from_the_release() {
+fn scripts_at_cluster_version_1_give_the_results_recorded_from_that_release() {
     let mut fixture = Fixture::at_version(version::FIRST);
     fixture.run_line(&format!("rpush l {}", "a b c d e f g h i j ".repeat(100)));
     fixture.run_line("sadd s c a b");
-    for (script, reply, at) in VERSION_1_RESULTS {
-        // First run a large script in engine version 2. Both versions use the same Lua arena, and this must not affect
-        // the result.
+    for (script, reply, at) in CLUSTER_VERSION_1_RESULTS {
+        // First run a script that allocates much memory on Lua engine version 2. Both engine versions allocate from the
+        // same memory arena, and this must not affect the result.
         eval(&mut Fixture::new(), "return #('x'):rep(4e7)");
         fixture.run_line("del at");
         let found = eval(&mut fixture, script);
         assert!(found.contains(reply), "{script}: {found}");
-        let found = call(&mut fixture, &["get", "at"]);
+        let found = run_command(&mut fixture, &["get", "at"]);
         assert_eq!(found.split('|').nth(1), Some(*at), "{script}");
     }
 }
 
-/// Scripts can observe table addresses and their work counter (`os.clock`), so neither may change within an engine
-/// version.
+/// Scripts can observe table addresses and the amount of work charged to them (through `os.clock`), so neither may
+/// change within a Lua engine version.
 #[test]
-fn version_2_addresses_and_work_counts_are_stable() {
+fn lua_engine_version_2_gives_the_recorded_table_addresses_and_work_counts() {
     let script =
         "local t = {} for i = 1, 1e4 do t[('k'):rep(40) .. i] = ('x'):rep(i):find('y+') or i end
         redis.call('sadd', 's', 1, 2) redis.call('sunion', 's') cjson.decode(cjson.encode(t))
@@ -118,8 +120,8 @@ fn version_2_addresses_and_work_counts_are_stable() {
     assert_eq!(eval(&mut Fixture::new(), script), format!("$82|{pinned}|"));
 }
 
-/// Commands that Redis allows in a script and that are refused here, since their reply depends on the node or on the
-/// release. A name that ends in `|` covers all refused subcommands of that container.
+/// Commands that Redis allows in a script but this server rejects, since their reply depends on the node or on the
+/// release. A name that ends in `|` covers all rejected subcommands of that command.
 const DISALLOWED_IN_SCRIPTS: &[&str] = &[
     "asking",
     "cluster|",
@@ -135,15 +137,16 @@ const DISALLOWED_IN_SCRIPTS: &[&str] = &[
     "slowlog|",
 ];
 
-/// Whether this is a node-level command that a Redis server does not have.
+/// Whether this is one of the administrative or connection commands that this server has and a Redis server does not.
 fn is_quorate_specific(spec: &Spec) -> bool {
     let names = ["raft", "sentinel", "with"];
     names.iter().any(|name| spec.name.starts_with(name))
 }
 
-/// Relies on the `noscript` flag, which `metadata_tests.rs` compares with Redis'.
+/// Takes the commands that Redis allows in scripts from the specs' `noscript` flag, which `metadata_tests.rs` checks
+/// against Redis.
 #[test]
-fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
+fn commands_that_redis_allows_in_scripts_are_allowed_or_documented_as_rejected() {
     let leaves = public_commands().flat_map(|spec| match spec.subcommands {
         [] => std::slice::from_ref(spec),
         subcommands => subcommands,
@@ -154,7 +157,7 @@ fn commands_redis_allows_in_scripts_are_allowed_or_documented() {
         let mut words: Vec<&str> = spec.name.split('|').collect();
         words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");
         let script = ["eval", "return redis.pcall(unpack(ARGV))", "0"];
-        let reply = call(&mut Fixture::new(), &[&script[..], &words].concat());
+        let reply = run_command(&mut Fixture::new(), &[&script[..], &words].concat());
         assert!(
             !reply.contains("called from script"),
             "{}: {reply}",
@@ -195,7 +198,8 @@ fn keyless_commands_in_scripts_reply_deterministically() {
             "-ERR value is not an integer or out of range|",
         ),
         ("'cluster', 'keyslot', 'foo'", ":12182|"),
-        // The fixture logs no subscriber counts, so every channel counts as having one subscriber.
+        // A script reads subscriber counts from its Raft log entry. The fixture provides none, so every channel is
+        // assumed to have one subscriber.
         ("'publish', 'c', 'm'", ":1|"),
         ("'pubsub', 'numsub', 'c'", "*2|$1|c|:1|"),
     ] {
@@ -206,7 +210,7 @@ fn keyless_commands_in_scripts_reply_deterministically() {
     }
     for name in ["publish", "spublish"] {
         let script = format!("return redis.pcall('{name}', 'c', 'm')");
-        let refused = call(&mut fixture, &["eval_ro", &script, "0"]);
+        let refused = run_command(&mut fixture, &["eval_ro", &script, "0"]);
         assert_eq!(
             refused,
             "-ERR Write commands are not allowed from read-only scripts.|"
@@ -215,7 +219,7 @@ fn keyless_commands_in_scripts_reply_deterministically() {
 }
 
 #[test]
-fn sort_by_nosort_orders_a_set_only_in_scripts() {
+fn sort_by_nosort_returns_a_set_in_lexicographic_order_only_in_scripts() {
     for mut fixture in [Fixture::new(), Fixture::with_shards(3)] {
         fixture.run_line("sadd s c a b");
         for (rest, expected) in [("", "abc"), (", 'desc'", "cba"), (", 'limit', 1, 1", "b")] {
@@ -225,13 +229,13 @@ fn sort_by_nosort_orders_a_set_only_in_scripts() {
                 assert_eq!(found.split('|').nth(1), Some(expected), "{sort}");
             }
         }
-        let outside = call(&mut fixture, &["sort", "s", "by", "nosort"]);
+        let outside = run_command(&mut fixture, &["sort", "s", "by", "nosort"]);
         assert_eq!(outside, "*3|$1|c|$1|a|$1|b|");
     }
 }
 
 #[test]
-fn fcall_ignores_case_from_version_2_on() {
+fn fcall_ignores_function_name_case_from_cluster_version_2_on() {
     let library = |name: &str, function: &str| {
         format!(
             "#!lua name={name}\nredis.register_function('{function}', function() return '{name}' end)"
@@ -247,24 +251,25 @@ fn fcall_ignores_case_from_version_2_on() {
     ] {
         let mut fixture = Fixture::at_version(version);
         assert_eq!(
-            call(&mut fixture, &["function", "load", &library("a", "Foo")]),
+            run_command(&mut fixture, &["function", "load", &library("a", "Foo")]),
             "$1|a|"
         );
-        assert_eq!(call(&mut fixture, &["fcall", "FOO", "0"]), other_case);
+        assert_eq!(run_command(&mut fixture, &["fcall", "FOO", "0"]), other_case);
         assert_eq!(
-            call(&mut fixture, &["function", "load", &library("b", "foo")]),
+            run_command(&mut fixture, &["function", "load", &library("b", "foo")]),
             second
         );
-        assert_eq!(call(&mut fixture, &["fcall", "Foo", "0"]), "$1|a|");
+        assert_eq!(run_command(&mut fixture, &["fcall", "Foo", "0"]), "$1|a|");
     }
     let valkey = library("v", "f").replace("redis.", "server.");
     assert_eq!(
-        call(&mut Fixture::new(), &["function", "load", &valkey]),
+        run_command(&mut Fixture::new(), &["function", "load", &valkey]),
         "$1|v|"
     );
 }
 
-/// Measures the work that `body` is charged for, in `os.clock` nanoseconds.
+/// Runs the Lua code `body` and returns the work charged to it, which `os.clock` reports as virtual time, in
+/// nanoseconds.
 fn measure_work(fixture: &mut Fixture, body: &str) -> u64 {
     let reply = eval(
         fixture,
@@ -275,7 +280,7 @@ fn measure_work(fixture: &mut Fixture, body: &str) -> u64 {
 }
 
 #[test]
-fn a_command_that_stops_early_is_not_charged_for_its_whole_value() {
+fn a_script_is_charged_only_for_the_part_of_a_value_that_a_command_scans() {
     let mut fixture = Fixture::with_shards(3);
     let fill = "for i = 1, 20000 do redis.call('rpush', 'l', i) redis.call('sadd', 'big', i) end
         for i = 1, 5000 do redis.call('geoadd', 'geo', 10 + i / 1e5, 50, i) end
@@ -316,15 +321,15 @@ fn a_command_that_stops_early_is_not_charged_for_its_whole_value() {
                 call,
             )
         });
-        assert!(quick.0 < 5000 && slow.0 > 50_000, "{quick:?} {slow:?}");
+        assert!(quick.0 < 5000 && slow.0 > 50_000, "work charged: quick {quick:?}, slow {slow:?}");
     }
 }
 
 #[test]
-fn long_keys_that_differ_in_a_few_digits_do_not_collide() {
+fn long_lua_strings_that_differ_only_in_a_suffix_cost_linear_work_to_create() {
     let fill = |count| {
         format!("local p, k = ('k'):rep(200), {{}} for i = 1, {count} do k[i] = p .. i end")
     };
     let [few, many] = [5000, 50_000].map(|count| measure_work(&mut Fixture::new(), &fill(count)));
-    assert!(many < 15 * few, "{few} {many}");
+    assert!(many < 15 * few, "work charged: {few} for 5000 strings, {many} for 50000");
 }

@@ -7,22 +7,22 @@ use crate::data::value::{EncodingLimits, Member, Set, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
+enum SetOperation {
     Intersection,
     Union,
     Difference,
 }
 
-pub(super) const SINTER: Handler = |context, args| compute(context, args, Operation::Intersection);
-pub(super) const SUNION: Handler = |context, args| compute(context, args, Operation::Union);
-pub(super) const SDIFF: Handler = |context, args| compute(context, args, Operation::Difference);
+pub(super) const SINTER: Handler = |context, args| reply_with_result(context, args, SetOperation::Intersection);
+pub(super) const SUNION: Handler = |context, args| reply_with_result(context, args, SetOperation::Union);
+pub(super) const SDIFF: Handler = |context, args| reply_with_result(context, args, SetOperation::Difference);
 
 pub(super) fn sinterstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    store(context, args, Operation::Intersection)
+    store_result(context, args, SetOperation::Intersection)
 }
 
-pub(super) const SUNIONSTORE: Handler = |context, args| store(context, args, Operation::Union);
-pub(super) const SDIFFSTORE: Handler = |context, args| store(context, args, Operation::Difference);
+pub(super) const SUNIONSTORE: Handler = |context, args| store_result(context, args, SetOperation::Union);
+pub(super) const SDIFFSTORE: Handler = |context, args| store_result(context, args, SetOperation::Difference);
 
 pub(super) fn sintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let count = parse_at_least(1, args.get(1), "ERR numkeys should be greater than 0")?;
@@ -51,33 +51,33 @@ fn read_sets<'c, 'a>(
     keys.map(|key| context.read::<Set>(key)).collect()
 }
 
-fn compute<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation) -> Outcome<'k> {
+fn reply_with_result<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: SetOperation) -> Outcome<'k> {
     let sets = read_sets(context, args.iter_from(1))?;
     Ok(Reply::Set(match operation {
-        Operation::Intersection => intersection(sets).map(Member::into_reply).collect(),
-        Operation::Difference => difference(sets).map(Member::into_reply).collect(),
-        Operation::Union => {
+        SetOperation::Intersection => intersection(sets).map(Member::into_reply).collect(),
+        SetOperation::Difference => difference(sets).map(Member::into_reply).collect(),
+        SetOperation::Union => {
             let union = union(sets, context.catalog.encodings());
             union.iter().map(|m| m.into_reply().into_owned()).collect()
         }
     }))
 }
 
-fn store<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation) -> Outcome<'k> {
+fn store_result<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: SetOperation) -> Outcome<'k> {
     let sets = read_sets(context, args.iter_from(2))?;
     let limits = context.catalog.encodings();
     let result = match operation {
-        Operation::Intersection => collect(intersection(sets), limits),
-        Operation::Difference => collect(difference(sets), limits),
-        Operation::Union => union(sets, limits),
+        SetOperation::Intersection => build_set(intersection(sets), limits),
+        SetOperation::Difference => build_set(difference(sets), limits),
+        SetOperation::Union => union(sets, limits),
     };
     let len = result.len();
     context.store(args.get(1), result.into_value());
     Ok(Reply::count(len))
 }
 
-/// The members that every set has, in the iteration order of the smallest set. O(N * M) for N members of the smallest
-/// of M sets.
+/// The members that are in every set, in the iteration order of the smallest set. O(N * M) for M sets, of which the
+/// smallest has N members.
 fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'c>> {
     // A missing set makes the intersection empty.
     let mut sets: Vec<&'c Set> = sets
@@ -93,7 +93,7 @@ fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'
         .filter(move |member| sets[1..].iter().all(|set| set.contains_member(*member)))
 }
 
-/// The members of the first set that no other has.
+/// The members of the first set that are in none of the other sets.
 fn difference(sets: Vec<Option<&Set>>) -> impl Iterator<Item = Member<'_>> {
     let first = sets.first().copied().flatten();
     first.into_iter().flat_map(Set::iter).filter(move |member| {
@@ -105,10 +105,10 @@ fn difference(sets: Vec<Option<&Set>>) -> impl Iterator<Item = Member<'_>> {
 }
 
 fn union(sets: Vec<Option<&Set>>, limits: &EncodingLimits) -> Set {
-    collect(sets.into_iter().flatten().flat_map(Set::iter), limits)
+    build_set(sets.into_iter().flatten().flat_map(Set::iter), limits)
 }
 
-fn collect<'c>(members: impl Iterator<Item = Member<'c>>, limits: &EncodingLimits) -> Set {
+fn build_set<'c>(members: impl Iterator<Item = Member<'c>>, limits: &EncodingLimits) -> Set {
     let (mut set, mut digits) = (Set::default(), itoa::Buffer::new());
     for member in members {
         set.insert(member.bytes(&mut digits), limits);

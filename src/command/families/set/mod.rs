@@ -1,4 +1,4 @@
-//! Set commands: on one set (`members`) and on several (`algebra`).
+//! Set commands: access to a set's members (`members`), and intersection, union and difference (`algebra`).
 
 mod algebra;
 mod members;
@@ -7,12 +7,12 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 
 const TWO_KEYS: Keys = Keys::from_first(2, 1);
 
-const EVERY_KEY: Keys = Keys::from_first(-1, 1);
+const ALL_ARGS_ARE_KEYS: Keys = Keys::from_first(-1, 1);
 
 /// Flags of a pop, whose cost depends on its count argument.
-const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
+const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
-/// A base spec for a command whose key is argument 1.
+/// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::Set, id, name, arity, flags)
 }
@@ -57,7 +57,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(members::spop),
         complexity: "O(N) for N members returned",
         summary: "Takes randomly chosen members out of a set and replies with them.",
-        ..spec(156, "spop", -2, POP)
+        ..spec(156, "spop", -2, POP_FLAGS)
     },
     Spec {
         handler: Some(members::srandmember),
@@ -73,42 +73,42 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(algebra::SINTER),
-        keys: EVERY_KEY,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(K * N) for K sets, the smallest with N members",
         summary: "Lists the members that all given sets share.",
         ..spec(159, "sinter", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::SUNION),
-        keys: EVERY_KEY,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(N) for N members in all sets",
         summary: "Lists the members found in any of the given sets.",
         ..spec(160, "sunion", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::SDIFF),
-        keys: EVERY_KEY,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(K * N) for K sets, the first with N members",
         summary: "Lists the members of the first set that are in none of the others.",
         ..spec(161, "sdiff", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::sinterstore),
-        keys: EVERY_KEY,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(K * N) for K sets, the smallest with N members",
         summary: "Writes the result of SINTER to a destination key.",
         ..spec(162, "sinterstore", -3, Flags::GROW)
     },
     Spec {
         handler: Some(algebra::SUNIONSTORE),
-        keys: EVERY_KEY,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(N) for N members in all sets",
         summary: "Writes the result of SUNION to a destination key.",
         ..spec(163, "sunionstore", -3, Flags::GROW)
     },
     Spec {
         handler: Some(algebra::SDIFFSTORE),
-        keys: EVERY_KEY,
+        keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(K * N) for K sets, the first with N members",
         summary: "Writes the result of SDIFF to a destination key.",
         ..spec(164, "sdiffstore", -3, Flags::GROW)

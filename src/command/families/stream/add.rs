@@ -16,7 +16,7 @@ use super::{delete, ids};
 /// The id argument of `XADD`.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NewId {
-    /// `*`: generated from the log entry's time.
+    /// `*`: generated from the timestamp of the Raft log entry, so that all replicas get the same id.
     Auto,
     /// `ms-*`: the next sequence number in this millisecond.
     AutoSequence(u64),
@@ -53,12 +53,12 @@ impl NewId {
 /// Which forms of the `XADD` and `XTRIM` options are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
-    /// Cluster version 1: the options of Redis 7.2.
-    V1,
+    /// The options of Redis 7.2, which apply at cluster version 1 (the initial feature level).
+    ClusterVersion1,
     /// The syntax that Redis 8.8 accepts from clients.
     Client,
-    /// Also the forms that Redis sends to replicas: `IDMP` with an explicit id, and `LIMIT` on an approximate trim that
-    /// was rewritten as exact.
+    /// The syntax accepted from the Redis primary named in `REPLICAOF`. It adds the forms that Redis sends only to its
+    /// replicas: `IDMP` with an explicit id, and `LIMIT` on an approximate trim that was rewritten as exact.
     Replicated,
 }
 
@@ -68,20 +68,23 @@ impl Syntax {
             context.version_at_least(version::SECOND),
             context.is_from_source(),
         ) {
-            (false, _) => Syntax::V1,
+            (false, _) => Syntax::ClusterVersion1,
             (true, false) => Syntax::Client,
             (true, true) => Syntax::Replicated,
         }
     }
 }
 
-/// The options between key and fields: `[NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid]
-/// [MAXLEN|MINID [=|~] threshold [LIMIT count]] id`. `XTRIM` has only those about trimming.
+/// The arguments of `XADD` between the key and the fields:
+/// `[NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id`.
+/// `XTRIM` accepts only the trimming options.
 pub(super) struct Options<'a> {
+    /// `NOMKSTREAM`: do not create a missing stream.
     pub must_exist: bool,
     pub trim: Option<Trim>,
+    /// `IDMP` or `IDMPAUTO`: the producer id (pid) and idempotent id (iid) by which duplicates are detected.
     pub dedup_key: Option<IdempotencyKey<'a>>,
-    /// `None` if the arguments end before the id.
+    /// The new entry's id. `None` for `XTRIM`, or if the arguments end before the id.
     pub id: Option<NewId>,
     /// The argument index of the first field.
     pub fields_start: usize,
@@ -96,7 +99,7 @@ impl<'a> Options<'a> {
     ) -> Result<Options<'a>, Error> {
         let (mut must_exist, mut threshold, mut is_approximate) = (false, None, false);
         let (mut limit, mut id, mut references, mut dedup_key) = (None, None, None, None);
-        let is_v2 = syntax != Syntax::V1;
+        let is_v2 = syntax != Syntax::ClusterVersion1;
         let mut arg_index = 2;
         while arg_index < args.len() && id.is_none() {
             let value = args.try_get(arg_index + 1);
@@ -210,7 +213,7 @@ fn parse_non_negative(argument: &[u8], error_message: &'static str) -> Result<us
 
 /// The default `LIMIT` of an approximate trim, as in Redis.
 fn default_trim_limit(limits: &EncodingLimits) -> usize {
-    // If the block size is unlimited, use the default size.
+    // The limit is a multiple of the entries per stream block. If that setting is 0 (unlimited), use its default.
     let entries = match limits.stream_entries {
         0 => EncodingLimits::default().stream_entries,
         entries => entries,
@@ -247,8 +250,8 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     };
     let dedup_key =
         dedup_key.map(|dedup_key| (dedup_key.producer, dedup_key.iid(args, fields_start)));
-    // A replication source has already deduplicated the message by its own clock. It sends an explicit id for a new
-    // entry, and `*` for a duplicate.
+    // The Redis primary named in `REPLICAOF` has already deduplicated the message, using its own clock. It sends an
+    // explicit id for a new entry, and `*` for a duplicate.
     if let (Some((producer, iid)), NewId::Auto) = (&dedup_key, id) {
         match idempotency::count_duplicate(context, key, producer, iid)? {
             Some(original) => return Ok(ids::to_reply(original)),
