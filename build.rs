@@ -1,4 +1,4 @@
-//! Compiles the C code (Lua, and the server's allocator), and records the commit.
+//! Compiles the C code (Lua, and the server's allocator), and embeds the Git commit hash in the build.
 
 use std::env;
 use std::path::Path;
@@ -20,9 +20,10 @@ fn main() {
     println!("cargo:rustc-env=QUORATE_BUILD_COMMIT={commit:.8}");
 }
 
-/// The checked-out commit. Only release builds record it, because each new commit would recompile the crate.
+/// The hash of the checked-out Git commit. Only release builds record it, because each new commit would recompile the
+/// crate.
 fn git_commit() -> Option<String> {
-    // A copy of the sources may lie inside another project's repository.
+    // Require `.git` here: if the sources are vendored in another project, Git would report that project's commit.
     if env::var("PROFILE").ok()? != "release" || !Path::new(".git").exists() {
         return None;
     }
@@ -45,9 +46,9 @@ fn git_commit() -> Option<String> {
     rev_parse(&["HEAD"])
 }
 
-/// Builds mimalloc with additional size classes of 24, 40 and 56 bytes. Most keys fit these, and `src/rt/memory.rs`
-/// relies on them. `libmimalloc-sys` has no option for that, so only its sources are used. Only the server binary links
-/// the result (`src/bin/quorate/mimalloc.rs`); a crate that depends on the library does not get it.
+/// Builds mimalloc with additional size classes of 24, 40 and 56 bytes. Most key allocations fit these classes, and
+/// `src/rt/memory.rs` relies on them. `libmimalloc-sys` has no option for that, so only its sources are used. Only the
+/// server binary links the result (`src/bin/quorate/mimalloc.rs`); a crate that depends on the library does not get it.
 fn build_mimalloc() {
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
     cc::Build::new()
@@ -73,8 +74,8 @@ fn build_lua() {
     let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let target = env::var("TARGET").expect("cargo sets TARGET");
 
-    // `lua-src` accepts no flags, but its compiler reads them from the environment. If that ever changed, linking would
-    // fail, because the header defines symbols that the engine needs.
+    // `lua-src` has no option for C compiler flags, but the `cc` crate that it uses reads them from the environment. If
+    // that ever changed, linking would fail, because the header defines symbols that the engine needs.
     let name = format!("CFLAGS_{target}");
     let others = env::var(&name).unwrap_or_default();
     // `-fwrapv`: some of Lua's checks expect integer overflow to wrap. `-fexceptions`: a Rust panic in a callback may
@@ -88,7 +89,7 @@ fn build_lua() {
         env::set_var("CC_SHELL_ESCAPED_FLAGS", "1");
     }
 
-    // Fixed options, so that a script behaves the same in every build profile.
+    // Use fixed compiler options, so that a Lua script behaves the same in every build profile.
     let mut lua = lua_src::Build::new();
     let lua = lua.debug(false).opt_level("2").build(lua_src::Lua51);
     lua.print_cargo_metadata();

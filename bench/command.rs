@@ -1,4 +1,4 @@
-//! Command lookup, ACL checks and slot hashing.
+//! Benchmarks of command lookup, ACL checks and slot hashing.
 
 use std::hint::black_box;
 
@@ -11,7 +11,7 @@ use quorate::net::resp::{Args, Decoder};
 
 use crate::encode_request;
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("command/find");
     for name in ["get", "SET", "zrangebyscore", "nonesuch"] {
         group.bench_function(name, |bencher| {

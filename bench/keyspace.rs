@@ -1,4 +1,4 @@
-//! Key lookups and writes, with the data in and out of the CPU caches.
+//! Benchmarks of key lookups and writes, both with data that fits in the CPU caches and with data that does not.
 
 use std::hint::black_box;
 
@@ -10,7 +10,7 @@ const KEY_COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_00
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-fn key(number: usize) -> [u8; 16] {
+fn numbered_key(number: usize) -> [u8; 16] {
     let mut key = *b"key:000000000000";
     let mut rest = number;
     for digit in key[4..].iter_mut().rev() {
@@ -31,26 +31,26 @@ fn random_indexes(count: usize) -> impl FnMut() -> usize {
     }
 }
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("keyspace");
     for (name, count) in KEY_COUNTS {
         let (mut keyspace, mut sink) = (Keyspace::new(1), ChangeSink::default());
         let database = keyspace.db_mut(0);
         for number in 0..count {
             WriteHandle::new(database, &mut sink, 0, NOW_MS, 1)
-                .set_string(&key(number), &[b'v'; 32]);
+                .set_string(&numbered_key(number), &[b'v'; 32]);
         }
         let mut next = random_indexes(count);
         group.bench_function(format!("get, {name}"), |bencher| {
             bencher.iter(|| {
                 database
-                    .get(&key(next()), NOW_MS)
+                    .get(&numbered_key(next()), NOW_MS)
                     .map(|entry| entry.version())
             });
         });
         group.bench_function(format!("get 16 asked for ahead, {name}"), |bencher| {
             bencher.iter(|| {
-                let keys: [[u8; 16]; 16] = std::array::from_fn(|_| key(next()));
+                let keys: [[u8; 16]; 16] = std::array::from_fn(|_| numbered_key(next()));
                 let hashes = keys.map(|key| database.prefetch_bucket(&key));
                 hashes
                     .iter()
@@ -63,7 +63,7 @@ pub fn measure(criterion: &mut Criterion) {
         group.bench_function(format!("set, {name}"), |bencher| {
             bencher.iter(|| {
                 let mut handle = WriteHandle::new(database, &mut sink, 0, NOW_MS, 2);
-                handle.set_string(&key(next()), &[b'w'; 32]);
+                handle.set_string(&numbered_key(next()), &[b'w'; 32]);
             });
         });
         group.bench_function(format!("set and remove, {name}"), |bencher| {

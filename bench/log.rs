@@ -1,4 +1,4 @@
-//! Appends to the segment log, without and with fsync.
+//! Benchmarks of appends to the Raft log's segment files, with and without fsync.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use quorate::rt::{self, Doorbell, Runtime};
 use quorate::storage::log::{self, Backend, Log, Options, Position, Record};
 
 /// The log is purged after this many appends.
-const PURGE_EVERY: u64 = 4096;
+const APPENDS_PER_PURGE: u64 = 4096;
 
 /// Times `count` sequential appends, excluding purges.
 fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
@@ -20,8 +20,8 @@ fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Du
         let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
         let (log, _) = opened.expect("the log opens");
         // Not timed: the first append after opening also updates the log's clean-shutdown marker.
-        ring.drive(append_all(&*log, 1, payload, sync)).await;
-        let elapsed = ring.drive(append_all(&*log, count, payload, sync)).await;
+        ring.drive(append_records(&*log, 1, payload, sync)).await;
+        let elapsed = ring.drive(append_records(&*log, count, payload, sync)).await;
         let closed = ring.drive(log.close()).await;
         closed.expect("the log closes");
         drop(log);
@@ -29,7 +29,8 @@ fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Du
     })
 }
 
-async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> Duration {
+/// Appends `count` records one at a time. Returns the time taken, excluding purges.
+async fn append_records(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> Duration {
     let first = log.last().map_or(1, |last| last.index + 1);
     let mut elapsed = Duration::ZERO;
     let mut started = Instant::now();
@@ -53,7 +54,7 @@ async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> D
         log.append(vec![record], Box::new(notify));
         let appended = appended.await.expect("the log answers");
         appended.expect("the append succeeds");
-        if index % PURGE_EVERY == 0 {
+        if index % APPENDS_PER_PURGE == 0 {
             elapsed += started.elapsed();
             log.purge(position).await.expect("the log is purged");
             started = Instant::now();
@@ -62,7 +63,7 @@ async fn append_all(log: &dyn Log, count: u64, payload: &Bytes, sync: bool) -> D
     elapsed + started.elapsed()
 }
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log/append to segments");
     group.sample_size(10);
     for (level, sync) in [("low", false), ("high", true)] {

@@ -1,4 +1,4 @@
-//! The overhead of scripts, excluding the commands they call.
+//! Benchmarks of the overhead of Lua scripts, excluding the Redis commands that they call.
 
 use std::hint::black_box;
 
@@ -21,7 +21,7 @@ impl Server for NoopServer {
     fn log(&mut self, _: u8, _: &[u8]) {}
 }
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("lua");
     group.throughput(Throughput::Elements(1));
     let input = Input {

@@ -1,7 +1,8 @@
-//! Microbenchmarks of the request path, with one file for each hot module.
+//! Microbenchmarks of the request path, with one file for each performance-critical module.
 //!
-//! `cargo bench -- --quick` runs all of them briefly; `cargo bench -- keyspace` runs one for longer. They show where to
-//! optimize, not how fast the server is: those figures come from `perf/`. Nothing asserts a time.
+//! `cargo bench -- --quick` runs all of them briefly; `cargo bench -- keyspace` runs one group of them for longer. They
+//! show where to optimize; the server's end-to-end performance is measured by `perf/`. No benchmark fails for being
+//! slow.
 
 mod command;
 mod keyspace;
@@ -22,13 +23,13 @@ fn main() {
         .measurement_time(Duration::from_secs(1))
         .sample_size(20)
         .configure_from_args();
-    resp::measure(&mut criterion);
-    command::measure(&mut criterion);
-    keyspace::measure(&mut criterion);
-    shard::measure(&mut criterion);
-    mesh::measure(&mut criterion);
-    log::measure(&mut criterion);
-    lua::measure(&mut criterion);
+    resp::run_benchmarks(&mut criterion);
+    command::run_benchmarks(&mut criterion);
+    keyspace::run_benchmarks(&mut criterion);
+    shard::run_benchmarks(&mut criterion);
+    mesh::run_benchmarks(&mut criterion);
+    log::run_benchmarks(&mut criterion);
+    lua::run_benchmarks(&mut criterion);
     criterion.final_summary();
 }
 

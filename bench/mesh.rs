@@ -1,4 +1,5 @@
-//! Round trips over the mesh (the message queues between cores), with the cores spinning or sleeping between messages.
+//! Benchmarks of round trips over the mesh (the message queues between cores), with the cores spinning or sleeping
+//! between messages.
 
 use std::time::{Duration, Instant};
 
@@ -6,12 +7,12 @@ use criterion::Criterion;
 use quorate::rt::mesh::{Mesh, create_mesh};
 use quorate::rt::{self, Backend, Doorbell, Ring, Runtime};
 
-const SLEEP_MAX: Duration = Duration::from_secs(1);
+const SLEEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The message that stops the echoing core.
-const STOP: u64 = u64::MAX;
+const STOP_MESSAGE: u64 = u64::MAX;
 
-fn runtime(doorbell: Doorbell) -> Runtime {
+fn uring_runtime(doorbell: Doorbell) -> Runtime {
     Runtime::new(Backend::Uring, doorbell).expect("io_uring is available")
 }
 
@@ -26,19 +27,19 @@ async fn receive(mesh: &mut Mesh<u64>, ring: &Ring, sleeps: bool) -> u64 {
             continue;
         }
         let (mut completions, has_messages) = (Vec::new(), || mesh.has_messages());
-        let waited = ring.submit_and_wait(&mut completions, false, SLEEP_MAX, has_messages);
+        let waited = ring.submit_and_wait(&mut completions, false, SLEEP_TIMEOUT, has_messages);
         waited.await.expect("the ring works");
     }
 }
 
-/// Echoes every message until it receives `STOP`.
+/// Echoes every message until it receives `STOP_MESSAGE`.
 fn echo(mut mesh: Mesh<u64>, doorbell: Doorbell, sleeps: bool) {
-    runtime(doorbell).run(async move |ring| {
+    uring_runtime(doorbell).run(async move |ring| {
         loop {
             let message = receive(&mut mesh, &ring, sleeps).await;
             mesh.send(0, message);
             mesh.flush();
-            if message == STOP {
+            if message == STOP_MESSAGE {
                 return;
             }
         }
@@ -54,7 +55,7 @@ fn time_round_trips(count: u64, sleeps: bool) -> Duration {
     let (remote, mut local) = (ends.pop().expect("two ends"), ends.pop().expect("two ends"));
     let bells = doorbells.clone();
     let thread = std::thread::spawn(move || echo(remote, bells[1].clone(), sleeps));
-    let elapsed = runtime(doorbells[0].clone()).run(async move |ring| {
+    let elapsed = uring_runtime(doorbells[0].clone()).run(async move |ring| {
         // The first round trip is not timed, because it waits for the other core to start.
         let mut started = Instant::now();
         for message in 0..=count {
@@ -66,7 +67,7 @@ fn time_round_trips(count: u64, sleeps: bool) -> Duration {
             }
         }
         let elapsed = started.elapsed();
-        local.send(1, STOP);
+        local.send(1, STOP_MESSAGE);
         local.flush();
         receive(&mut local, &ring, sleeps).await;
         elapsed
@@ -75,7 +76,7 @@ fn time_round_trips(count: u64, sleeps: bool) -> Duration {
     elapsed
 }
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("mesh/round trip");
     group.sample_size(10);
     for (name, sleeps) in [("awake", false), ("asleep", true)] {

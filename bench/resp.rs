@@ -1,4 +1,4 @@
-//! Decoding requests and encoding replies.
+//! Benchmarks of RESP request decoding and reply encoding.
 
 use std::hint::black_box;
 
@@ -9,7 +9,7 @@ use crate::encode_request;
 
 const PIPELINE_DEPTH: usize = 16;
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("resp/decode");
     let requests: [(&str, Vec<u8>); 3] = [
         ("get", encode_request(&[b"GET", b"key:000000012345"])),

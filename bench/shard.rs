@@ -1,4 +1,5 @@
-//! Applying a log entry of `SET`s on a shard, including their replies.
+//! Benchmarks how fast a shard (one core's partition of the keys) applies a Raft log entry of `SET`s and encodes their
+//! replies.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -14,18 +15,18 @@ use quorate::shard::{
     BatchOrigin, Caller, DeliveredBatch, Delivery, Host, Shard, ShardMessage, WaiterId,
 };
 
-/// Buffers replies as a connection does, and records metrics as a core does.
+/// A stand-in for the event loop that hosts a shard. It buffers replies and records command metrics like the real one.
 #[derive(Default)]
 struct BenchHost {
-    out: Vec<u8>,
+    reply_buffer: Vec<u8>,
     metrics: CoreMetrics,
 }
 
 impl Listener for BenchHost {}
 
 impl Host for BenchHost {
-    fn reply(&mut self, _origin: usize, _item: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        write(&mut self.out);
+    fn reply(&mut self, _origin: usize, _caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        write(&mut self.reply_buffer);
     }
 
     fn send(&mut self, _shard: usize, _message: ShardMessage) {}
@@ -45,7 +46,7 @@ impl Host for BenchHost {
         &mut self,
         spec: &Spec,
         _args: Args<'_>,
-        _item: Option<&Caller>,
+        _caller: Option<&Caller>,
         timing: Timing,
         _reply: &Reply<'_>,
     ) {
@@ -55,18 +56,19 @@ impl Host for BenchHost {
     fn on_blocked(
         &mut self,
         _origin: usize,
-        _item: &Caller,
+        _caller: &Caller,
         _waiter: WaiterId,
-        _ends: bool,
+        _may_end_now: bool,
     ) -> bool {
         false
     }
 
-    fn on_waiter_served(&mut self, _origin: usize, _item: &Caller, _index: u64) {}
+    fn on_waiter_served(&mut self, _origin: usize, _caller: &Caller, _index: u64) {}
 
     fn on_unblock_result(&mut self, _requester: (usize, u64), _was_blocked: bool) {}
 }
 
+/// Builds a committed log entry of `count` `SET`s, as a `Delivery`: the form in which a shard receives it.
 fn delivery_of_sets(count: usize) -> Arc<Delivery> {
     let set = by_name(b"set").expect("SET is in the table").id;
     let mut payload = Vec::new();
@@ -84,7 +86,7 @@ fn delivery_of_sets(count: usize) -> Arc<Delivery> {
             protocol: Protocol::Resp2,
         });
     }
-    let part = DeliveredBatch::new(
+    let batch = DeliveredBatch::new(
         0..payload.len(),
         Some(Arc::new(BatchOrigin {
             callers,
@@ -97,14 +99,14 @@ fn delivery_of_sets(count: usize) -> Arc<Delivery> {
         now_ms: 1_700_000_000_000,
         seed: 1,
         payload: payload.into(),
-        batches: vec![part],
+        batches: vec![batch],
         snapshot_sink: None,
         digest: None,
         snapshot_to_install: None,
     })
 }
 
-pub fn measure(criterion: &mut Criterion) {
+pub fn run_benchmarks(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("shard/apply");
     for count in [64, 1024] {
         let delivery = delivery_of_sets(count);
@@ -112,10 +114,10 @@ pub fn measure(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(count as u64));
         group.bench_function(format!("{count} SETs"), |bencher| {
             bencher.iter(|| {
-                host.out.clear();
+                host.reply_buffer.clear();
                 shard.deliver(delivery.clone());
                 shard.run(&mut host);
-                black_box(host.out.len())
+                black_box(host.reply_buffer.len())
             });
         });
         assert_eq!(shard.fault(), None);

@@ -1,7 +1,8 @@
-//! Compares the throughput of in-process calls with that of network clients of the same node. See `perf/README.md`.
+//! Compares the throughput of commands sent in process to an embedded node with that of its network clients. See
+//! `perf/README.md`.
 //!
-//! `cargo bench --bench embedded` prints a Markdown table. The node runs on CPU 0 and the caller on CPU 1, unless a row
-//! says otherwise. Needs `redis-benchmark`.
+//! `cargo bench --bench embedded` prints a Markdown table. The node runs on CPU 0 and the caller on CPU 1, unless a
+//! table row says otherwise. Needs `redis-benchmark`.
 
 use std::error::Error;
 use std::pin::pin;
@@ -14,13 +15,13 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use quorate::{Consistency, Durability, Node};
 
-const KEYS: usize = 100_000;
+const KEY_COUNT: usize = 100_000;
 const VALUE: &str = "0123456789abcdef0123456789abcdef";
 const ROUNDS: usize = 5;
-const BATCH: usize = 100;
+const COMMANDS_PER_BATCH: usize = 100;
 
-/// Measuring time per row and round.
-const WINDOW: Duration = Duration::from_secs(1);
+/// How long each row of the table is measured in each round.
+const MEASUREMENT_WINDOW: Duration = Duration::from_secs(1);
 
 fn main() -> Result<(), Box<dyn Error>> {
     // `cargo test --benches` only checks that this builds and starts.
@@ -37,7 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .durability(Durability::Low);
     let node = builder.start()?;
     node.ready().wait()?;
-    let keys: Vec<String> = (0..KEYS)
+    let keys: Vec<String> = (0..KEY_COUNT)
         .map(|number| format!("key:{number:012}"))
         .collect();
     for chunk in keys.chunks(1000) {
@@ -47,7 +48,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             .collect::<Result<Vec<_>, _>>()?;
     }
     let bench = Bench { node, keys, port };
-    let lines: [(&str, &dyn Fn() -> f64); 8] = [
+    let rows: [(&str, &dyn Fn() -> f64); 8] = [
         ("GET at `stale`, one after the other", &|| {
             bench.sequential_get_rate(1)
         }),
@@ -67,14 +68,14 @@ fn main() -> Result<(), Box<dyn Error>> {
             bench.redis_benchmark_rate("set")
         }),
     ];
-    let mut rates = vec![Vec::new(); lines.len()];
+    let mut rates = vec![Vec::new(); rows.len()];
     for _ in 0..ROUNDS {
-        for (line, (_, measure)) in lines.iter().enumerate() {
-            rates[line].push(measure());
+        for (row, (_, measure)) in rows.iter().enumerate() {
+            rates[row].push(measure());
         }
     }
     println!("| | a second, median | lowest and highest | us each |\n|---|---|---|---|");
-    for ((name, _), mut rates) in lines.iter().zip(rates) {
+    for ((name, _), mut rates) in rows.iter().zip(rates) {
         rates.sort_by(f64::total_cmp);
         let [low, median, high] = [0, ROUNDS / 2, ROUNDS - 1].map(|at| rates[at]);
         println!(
@@ -122,10 +123,11 @@ fn pin_to_cpu(cpu: usize) {
     }
 }
 
-/// Calls `work` repeatedly for `WINDOW`, and returns the operations per second.
+/// Calls `work` repeatedly for `MEASUREMENT_WINDOW`, and returns the operations per second. `work` receives the number
+/// of operations done so far, and returns how many more it has done.
 fn measure_rate(mut work: impl FnMut(usize) -> usize) -> f64 {
     let (started, mut done) = (Instant::now(), 0);
-    while started.elapsed() < WINDOW {
+    while started.elapsed() < MEASUREMENT_WINDOW {
         done += work(done);
     }
     done as f64 / started.elapsed().as_secs_f64()
@@ -134,7 +136,7 @@ fn measure_rate(mut work: impl FnMut(usize) -> usize) -> f64 {
 impl Bench {
     /// Picks keys in a cache-unfriendly order.
     fn key(&self, number: usize) -> &str {
-        &self.keys[number.wrapping_mul(7_919) % KEYS]
+        &self.keys[number.wrapping_mul(7_919) % KEY_COUNT]
     }
 
     fn sequential_get_rate(&self, cpu: usize) -> f64 {
@@ -152,15 +154,15 @@ impl Bench {
     fn batch_rate(&self, command: &str, count: usize) -> f64 {
         measure_rate(|done| {
             let batches = (0..count).map(|batch| {
-                let from = done + batch * BATCH;
+                let from = done + batch * COMMANDS_PER_BATCH;
                 let key = |number| self.key(number);
                 match command {
                     "GET" => {
-                        let gets = (from..from + BATCH).map(|number| ["GET", key(number)]);
+                        let gets = (from..from + COMMANDS_PER_BATCH).map(|number| ["GET", key(number)]);
                         self.node.execute_all(gets).at(Consistency::Stale)
                     }
                     _ => {
-                        let sets = (from..from + BATCH).map(|number| ["SET", key(number), VALUE]);
+                        let sets = (from..from + COMMANDS_PER_BATCH).map(|number| ["SET", key(number), VALUE]);
                         self.node.execute_all(sets)
                     }
                 }

@@ -1,9 +1,9 @@
-//! A minimal server that only receives and replies. It gives the upper bound for any server when the client is the
-//! bottleneck, as `redis-benchmark` is without pipelining.
+//! A minimal server that only receives and replies. It shows the highest throughput that any server can reach when the
+//! client is the bottleneck, as `redis-benchmark` is without pipelining.
 //!
-//! Like redis-server, it has one thread on epoll. It stores nothing: `GET` always returns the same value, `CONFIG` a
-//! fixed setting for `redis-benchmark`, `PING` `+PONG`, and everything else `+OK`. By contrast, the server in `ceiling`
-//! never sleeps, and serves only this tool's loads.
+//! Like redis-server, it has one thread on epoll. It stores nothing: `GET` always returns the same value, `CONFIG`
+//! returns a fixed setting for `redis-benchmark`, `PING` returns `+PONG_REPLY`, and all other commands return
+//! `+OK_REPLY`. By contrast, the server in `ceiling.rs` busy-polls, and works only with this crate's load generator.
 //!
 //! With followers, it replies to a `SET` once a majority has it on disk ([`Replicas`]). Writes that arrive while a log
 //! entry is in flight form the next entry.
@@ -14,14 +14,14 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use crate::replicas::Replicas;
 
-/// The most events per `epoll_wait`.
+/// The maximum number of events per `epoll_wait`.
 const EVENTS_MAX: usize = 128;
 
-/// The most bytes per read.
-const RECEIVE_BYTES: usize = 64 * 1024;
+/// The size of the buffer for socket reads.
+const RECEIVE_BUFFER_BYTES: usize = 64 * 1024;
 
-const OK: &[u8] = b"+OK\r\n";
-const PONG: &[u8] = b"+PONG\r\n";
+const OK_REPLY: &[u8] = b"+OK\r\n";
+const PONG_REPLY: &[u8] = b"+PONG\r\n";
 const CONFIG_REPLY: &[u8] = b"*2\r\n$4\r\nsave\r\n$0\r\n\r\n";
 
 /// A connection, with its incomplete request and pending replies.
@@ -31,13 +31,15 @@ struct Client {
     replies: Vec<u8>,
 }
 
-/// The writes collected for the next log entry (`bytes`), the clients that sent them (`clients`), and the clients that
-/// wait for the entry in flight (`sent`).
+/// The writes that are not committed yet. Clients are identified by their file descriptors.
 #[derive(Default)]
 struct PendingWrites {
-    bytes: Vec<u8>,
-    clients: Vec<usize>,
-    sent: Vec<usize>,
+    /// The `SET` requests collected for the next log entry.
+    next_entry: Vec<u8>,
+    /// The clients that sent the requests in `next_entry`.
+    next_entry_clients: Vec<usize>,
+    /// The clients that wait for the entry in flight to commit.
+    in_flight_clients: Vec<usize>,
 }
 
 /// Serves `listener` until the process is killed. `GET` returns a value of `value_bytes` bytes.
@@ -62,10 +64,10 @@ pub fn serve(
         epoll_add(epoll, descriptor)?;
     }
     let mut clients: Vec<Option<Client>> = Vec::new();
-    let (mut received, mut writes) = (vec![0; RECEIVE_BYTES], PendingWrites::default());
+    let (mut received, mut writes) = (vec![0; RECEIVE_BUFFER_BYTES], PendingWrites::default());
     let mut events = [libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX];
     loop {
-        // SAFETY: the array has room for as many events as are asked for.
+        // SAFETY: `events` has room for `EVENTS_MAX` events.
         let count = unsafe { libc::epoll_wait(epoll, events.as_mut_ptr(), EVENTS_MAX as i32, -1) };
         for event in &events[..usize::try_from(count).unwrap_or(0)] {
             let descriptor = event.u64 as usize;
@@ -90,42 +92,42 @@ pub fn serve(
             let Some(client) = clients.get_mut(descriptor).and_then(Option::as_mut) else {
                 continue;
             };
-            let (before, waits) = (writes.bytes.len(), !client.replies.is_empty());
-            let result = client.receive(&mut received, &value, &mut writes.bytes);
-            let writes_more = replicas.is_some() && writes.bytes.len() > before;
+            let (before, waits) = (writes.next_entry.len(), !client.replies.is_empty());
+            let result = client.receive(&mut received, &value, &mut writes.next_entry);
+            let writes_more = replicas.is_some() && writes.next_entry.len() > before;
             if writes_more {
-                writes.clients.push(descriptor);
+                writes.next_entry_clients.push(descriptor);
             }
-            // Closing a socket takes it out of epoll.
-            if result.is_err() || !writes_more && !waits && client.send().is_err() {
+            // Dropping the client closes its socket, which also removes it from the epoll set.
+            if result.is_err() || !writes_more && !waits && client.send_replies().is_err() {
                 clients[descriptor] = None;
             }
         }
         match &mut replicas {
-            Some(replicas) => writes.advance(replicas, &mut clients)?,
-            None => writes.bytes.clear(),
+            Some(replicas) => writes.advance_replication(replicas, &mut clients)?,
+            None => writes.next_entry.clear(),
         }
     }
 }
 
 impl PendingWrites {
     /// Once a majority has the entry in flight, proposes the next one and replies to the waiting clients.
-    fn advance(
+    fn advance_replication(
         &mut self,
         replicas: &mut Replicas,
         clients: &mut [Option<Client>],
     ) -> io::Result<()> {
-        if !replicas.is_committed() {
+        if !replicas.are_all_entries_committed() {
             return Ok(());
         }
-        let answered = std::mem::replace(&mut self.sent, std::mem::take(&mut self.clients));
-        if !self.sent.is_empty() {
-            replicas.propose(&self.bytes)?;
-            self.bytes.clear();
+        let answered = std::mem::replace(&mut self.in_flight_clients, std::mem::take(&mut self.next_entry_clients));
+        if !self.in_flight_clients.is_empty() {
+            replicas.propose(&self.next_entry)?;
+            self.next_entry.clear();
         }
         for index in answered {
             if let Some(client) = &mut clients[index]
-                && client.send().is_err()
+                && client.send_replies().is_err()
             {
                 clients[index] = None;
             }
@@ -166,9 +168,9 @@ impl Client {
             }
             self.replies.extend_from_slice(match command {
                 b"GET" => value,
-                b"PING" => PONG,
+                b"PING" => PONG_REPLY,
                 b"CONFIG" => CONFIG_REPLY,
-                _ => OK,
+                _ => OK_REPLY,
             });
             bytes = &bytes[length..];
         }
@@ -176,7 +178,7 @@ impl Client {
         Ok(())
     }
 
-    fn send(&mut self) -> io::Result<()> {
+    fn send_replies(&mut self) -> io::Result<()> {
         self.socket.write_all(&self.replies)?;
         self.replies.clear();
         Ok(())
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_answered_wherever_they_are_split() {
+    fn requests_are_answered_when_fragmented_at_any_byte() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
         // The thread runs until the test process exits.

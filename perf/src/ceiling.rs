@@ -1,7 +1,9 @@
-//! An ideal server: it stores nothing, and finds the end of a request by counting bytes instead of parsing.
+//! An idealized server that shows the throughput ceiling of the benchmark setup. It stores nothing, and finds the end
+//! of a request by counting bytes instead of parsing.
 //!
-//! All requests must have the same length, and all get the same reply. The closed loop's rate against this server is
-//! the combined limit of client, kernel and loopback: no server can be measured above it.
+//! All requests must have the same length, and all get the same reply. The rate that the closed-loop load generator
+//! reaches against this server is the combined limit of client, kernel and loopback: no real server can be measured at
+//! a higher rate.
 
 use std::net::TcpListener;
 
@@ -10,11 +12,11 @@ use crate::socket_ring::{Event, SocketRing};
 /// The maximum number of replies per send.
 const REPLIES_PER_SEND: usize = 1024;
 
-/// Serves one run after another until the process is killed. Each run accepts `connections` connections on `listener`,
-/// and ends when all have closed.
+/// Serves one benchmark run after another until the process is killed. For each run, accepts `connections` connections
+/// on `listener`, and serves them until all have closed.
 ///
 /// # Errors
-/// If the ring cannot be created or `accept` fails.
+/// If the io_uring cannot be created or `accept` fails.
 pub fn serve(
     listener: &TcpListener,
     connections: usize,
@@ -30,14 +32,14 @@ pub fn serve(
         let mut ring =
             SocketRing::from_sockets(sockets).map_err(|error| format!("io_uring: {error}"))?;
         if let Err(error) =
-            serve_round(&mut ring, connections, request_bytes, reply.len(), &replies)
+            serve_until_all_closed(&mut ring, connections, request_bytes, reply.len(), &replies)
         {
             eprintln!("ceiling: round ended: {error}");
         }
     }
 }
 
-fn serve_round<'reply>(
+fn serve_until_all_closed<'reply>(
     ring: &mut SocketRing<'reply>,
     connections: usize,
     request_bytes: usize,

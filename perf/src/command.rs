@@ -1,24 +1,24 @@
-//! The commands of a load: their requests and expected replies.
+//! The Redis commands that the load generator can send: their requests and expected replies.
 
 use crate::random::Random;
 
-/// Keys per request of `mset`, as redis-benchmark's `MSET (10 keys)`.
-const MSET_KEYS: usize = 10;
-/// Sets and sorted sets that members are spread over.
-const COLLECTIONS: u64 = 1000;
+/// The number of keys per `MSET`, as in redis-benchmark's `MSET (10 keys)` test.
+const KEYS_PER_MSET: usize = 10;
+/// The number of sets and sorted sets over which `SADD` and `ZADD` spread their members.
+const COLLECTION_COUNT: u64 = 1000;
 
-/// A command that the load is made of.
+/// The command, or mix of commands, that a workload consists of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     Get,
     Set,
-    /// `get_percent` percent `GET`s, and `SET`s for the rest.
+    /// A mix of `GET`s and `SET`s, in which `get_percent` is the percentage of `GET`s.
     Mixed {
         get_percent: u8,
     },
-    /// `sets` `SET`s, then one [`Command::Wait`], whose reply confirms that the batch is replicated.
+    /// Batches of `SET`s, each followed by one [`Command::Wait`], whose reply confirms that the batch is replicated.
     SetWait {
-        sets: usize,
+        sets_per_batch: usize,
     },
     /// `WAIT 1 0`: replies once one replica has acknowledged all writes of this connection.
     Wait,
@@ -42,7 +42,7 @@ impl Command {
             "get" => Self::Get,
             "set" => Self::Set,
             "mixed" => Self::Mixed { get_percent },
-            "set-wait" => Self::SetWait { sets: pipeline },
+            "set-wait" => Self::SetWait { sets_per_batch: pipeline },
             "incr" => Self::Incr,
             "mset" => Self::Mset,
             "lpush" => Self::Lpush,
@@ -58,16 +58,16 @@ impl Command {
         })
     }
 
-    /// The unit in which replies are counted: lines for `INCR` and `LPUSH`, which return numbers of varying width, and
-    /// otherwise bytes.
-    pub fn counting(self) -> Counting {
+    /// The unit in which reply sizes are measured: lines for `INCR` and `LPUSH`, which return numbers of varying width,
+    /// and otherwise bytes.
+    pub fn reply_size_unit(self) -> ReplySizeUnit {
         match self {
-            Self::Incr | Self::Lpush => Counting::Lines,
-            _ => Counting::Bytes,
+            Self::Incr | Self::Lpush => ReplySizeUnit::Lines,
+            _ => ReplySizeUnit::Bytes,
         }
     }
 
-    /// Whether every reply is known byte by byte beforehand.
+    /// Whether the exact bytes of every reply are known in advance.
     pub fn has_predictable_replies(self) -> bool {
         matches!(
             self,
@@ -83,26 +83,26 @@ impl Command {
 
     /// The number of requests in a batch of `pipeline` operations: one more for `SetWait`, whose `WAIT` is not counted
     /// as an operation.
-    pub fn batch_requests(self, pipeline: usize) -> usize {
+    pub fn requests_per_batch(self, pipeline: usize) -> usize {
         pipeline + usize::from(matches!(self, Self::SetWait { .. }))
     }
 
     /// Builds one request with keys from `next_key`. For `Mixed` and `SetWait`, the caller first picks the concrete
     /// command.
-    pub fn request(self, value_bytes: usize, mut next_key: impl FnMut() -> u64) -> Request {
+    pub fn build_request(self, value_bytes: usize, mut next_key: impl FnMut() -> u64) -> Request {
         let key = next_key();
-        let value = || value_of(key, value_bytes);
-        let (arguments, reply): (Vec<Vec<u8>>, Vec<u8>) = match self {
-            Self::Get => (vec![b"GET".into(), key_name("key", key)], bulk(&value())),
+        let value = || value_for_key(key, value_bytes);
+        let (arguments, expected_reply): (Vec<Vec<u8>>, Vec<u8>) = match self {
+            Self::Get => (vec![b"GET".into(), key_name("key", key)], encode_bulk_string(&value())),
             Self::Set | Self::Mixed { .. } | Self::SetWait { .. } => (
                 vec![b"SET".into(), key_name("key", key), value()],
                 b"+OK\r\n".into(),
             ),
             Self::Mset => {
                 let mut arguments = vec![b"MSET".into(), key_name("key", key), value()];
-                for _ in 1..MSET_KEYS {
+                for _ in 1..KEYS_PER_MSET {
                     let key = next_key();
-                    arguments.extend([key_name("key", key), value_of(key, value_bytes)]);
+                    arguments.extend([key_name("key", key), value_for_key(key, value_bytes)]);
                 }
                 (arguments, b"+OK\r\n".into())
             }
@@ -125,33 +125,34 @@ impl Command {
                 (arguments, b":0\r\n".into())
             }
             Self::Sadd => {
-                let set = key_name("set", key % COLLECTIONS);
+                let set = key_name("set", key % COLLECTION_COUNT);
                 (vec![b"SADD".into(), set, value()], b":0\r\n".into())
             }
             Self::Zadd => {
-                let set = key_name("zset", key % COLLECTIONS);
+                let set = key_name("zset", key % COLLECTION_COUNT);
                 let score = (key % 9973).to_string().into_bytes();
                 let arguments = vec![b"ZADD".into(), set, score, key_name("member", key)];
                 (arguments, b":0\r\n".into())
             }
         };
-        Request { arguments, reply }
+        Request { arguments, expected_reply }
     }
 }
 
-/// The unit in which replies are counted.
+/// The unit in which reply sizes are measured, so that the client can tell where replies end without parsing them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Counting {
-    /// Every reply has a known length: a chunk counts its length.
+pub enum ReplySizeUnit {
+    /// Every reply has a known length, so the client counts the received bytes.
     Bytes,
-    /// Every reply is one line: a chunk counts its line feeds.
+    /// Every reply is one line, so the client counts the received line feeds.
     Lines,
 }
 
-/// One request and its reply. If the reply is unpredictable, `reply` is a placeholder of the same type.
+/// One request and its expected reply. If the reply is unpredictable, `expected_reply` is a placeholder of the same
+/// RESP type.
 pub struct Request {
     arguments: Vec<Vec<u8>>,
-    pub reply: Vec<u8>,
+    pub expected_reply: Vec<u8>,
 }
 
 impl Request {
@@ -166,15 +167,15 @@ impl Request {
     }
 }
 
-/// The value that belongs to `key`: `value_bytes` bytes of printable text.
-pub fn value_of(key: u64, value_bytes: usize) -> Vec<u8> {
+/// Generates the value of key number `key`: `value_bytes` letters that depend only on that number.
+pub fn value_for_key(key: u64, value_bytes: usize) -> Vec<u8> {
     let mut random = Random::new(key.wrapping_add(0x7461_7571));
     (0..value_bytes)
         .map(|_| b'a' + random.below(26) as u8)
         .collect()
 }
 
-fn bulk(value: &[u8]) -> Vec<u8> {
+fn encode_bulk_string(value: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
 }
 

@@ -1,4 +1,4 @@
-//! A TCP proxy on loopback that delays each direction, as a distant link does.
+//! A TCP proxy on loopback that delays the traffic in both directions, to simulate the latency of a long-distance link.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -11,17 +11,17 @@ use crate::socket_ring;
 /// Forwards every connection to `target`, with `delay` in each direction. Returns only on an error.
 pub fn serve(listener: &TcpListener, target: SocketAddr, delay: Duration) -> io::Result<()> {
     loop {
-        let (near, _) = listener.accept()?;
+        let (client, _) = listener.accept()?;
         // If the target is not up yet, the client sees its connection closed, and retries.
-        let Ok(far) = TcpStream::connect(target) else {
+        let Ok(server) = TcpStream::connect(target) else {
             continue;
         };
-        forward(near.try_clone()?, far.try_clone()?, delay)?;
-        forward(far, near, delay)?;
+        forward_with_delay(client.try_clone()?, server.try_clone()?, delay)?;
+        forward_with_delay(server, client, delay)?;
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
+fn forward_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, receiver) = mpsc::channel::<(Instant, Vec<u8>)>();
     thread::spawn(move || {
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_directions_are_delayed() {
+    fn the_proxy_delays_both_directions() {
         let [proxy, target] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let (address, to) = (proxy.local_addr().unwrap(), target.local_addr().unwrap());
         let delay = Duration::from_millis(20);

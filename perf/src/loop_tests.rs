@@ -1,16 +1,16 @@
-//! Tests the closed and the open loop, each spinning and sleeping, against the ideal server in `ceiling`.
+//! Tests the closed-loop and open-loop load generators, in both wait modes, against the stub server in `ceiling.rs`.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use crate::command::Command;
-use crate::open_loop::Arrivals;
-use crate::socket_ring::Wait;
+use crate::open_loop::ArrivalProcess;
+use crate::socket_ring::WaitMode;
 use crate::workload::{Workload, WorkloadSpec};
 use crate::{ceiling, closed_loop, open_loop};
 
 const CONNECTIONS: usize = 3;
-const WINDOW: Duration = Duration::from_millis(50);
+const MEASUREMENT_WINDOW: Duration = Duration::from_millis(50);
 
 fn set_workload() -> Workload {
     Workload::random(&WorkloadSpec {
@@ -22,8 +22,8 @@ fn set_workload() -> Workload {
     })
 }
 
-/// Starts the ideal server on a thread that runs until the test process exits, and returns its address.
-fn ideal_server() -> SocketAddr {
+/// Starts the stub server on a thread that runs until the test process exits, and returns its address.
+fn start_stub_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let request_bytes = set_workload().requests(0, 1).len();
@@ -33,49 +33,49 @@ fn ideal_server() -> SocketAddr {
 
 #[test]
 fn the_closed_loop_counts_and_times_batches() {
-    let (address, workload) = (ideal_server(), set_workload());
-    for wait in [Wait::Spin, Wait::Sleep] {
-        let plan = closed_loop::Plan {
+    let (address, workload) = (start_stub_server(), set_workload());
+    for wait_mode in [WaitMode::Spin, WaitMode::Sleep] {
+        let config = closed_loop::RunConfig {
             address,
             connections: CONNECTIONS,
-            pipeline: 4,
+            pipeline_depth: 4,
             warm_up: Duration::from_millis(5),
-            window: WINDOW,
+            window: MEASUREMENT_WINDOW,
             server_pids: Vec::new(),
-            wait,
+            wait_mode,
         };
-        let outcome = closed_loop::run(&plan, &workload).unwrap();
-        assert_eq!(outcome.replies % 4, 0);
-        let batches = outcome.replies / 4;
+        let outcome = closed_loop::run(&config, &workload).unwrap();
+        assert_eq!(outcome.reply_count % 4, 0);
+        let batches = outcome.reply_count / 4;
         assert!(batches > 0 && outcome.latency.len() <= batches);
-        // Batches sent before the window are counted, but not timed.
+        // Batches sent before the measurement window are counted, but not timed.
         assert!(outcome.latency.len() + CONNECTIONS as u64 >= batches);
-        assert!(outcome.window >= WINDOW);
+        assert!(outcome.window >= MEASUREMENT_WINDOW);
         let window_ns = outcome.window.as_nanos() as u64;
         // Allows for the histogram's resolution.
         assert!(outcome.latency.max() <= outcome.latency.highest_equivalent(window_ns));
-        assert_eq!(outcome.idle_share.is_some(), wait == Wait::Spin);
+        assert_eq!(outcome.idle_fraction.is_some(), wait_mode == WaitMode::Spin);
         assert!(outcome.client_cpu_ns > 0);
     }
 }
 
 #[test]
 fn the_open_loop_times_every_scheduled_request() {
-    let (address, workload) = (ideal_server(), set_workload());
-    for wait in [Wait::Spin, Wait::Sleep] {
-        let plan = open_loop::Plan {
+    let (address, workload) = (start_stub_server(), set_workload());
+    for wait_mode in [WaitMode::Spin, WaitMode::Sleep] {
+        let config = open_loop::RunConfig {
             address,
             connections: CONNECTIONS,
             rate: 2000.0,
-            arrivals: Arrivals::Constant,
+            arrivals: ArrivalProcess::Constant,
             warm_up: Duration::from_millis(5),
-            window: WINDOW,
+            window: MEASUREMENT_WINDOW,
             server_pids: Vec::new(),
             seed: 1,
-            wait,
+            wait_mode,
         };
-        let outcome = open_loop::run(&plan, &workload).unwrap();
-        let due = 2000 * WINDOW.as_millis() as u64 / 1000;
+        let outcome = open_loop::run(&config, &workload).unwrap();
+        let due = 2000 * MEASUREMENT_WINDOW.as_millis() as u64 / 1000;
         assert!(outcome.latency.len().abs_diff(due) <= 1);
         assert_eq!(outcome.latency.len(), outcome.send_lag.len());
     }

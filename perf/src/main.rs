@@ -30,10 +30,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use command::Command;
-use open_loop::Arrivals;
+use open_loop::ArrivalProcess;
 use options::Options;
 use replicas::Replicas;
-use socket_ring::Wait;
+use socket_ring::WaitMode;
 use workload::{Workload, WorkloadSpec};
 
 const USAGE: &str = "\
@@ -62,8 +62,9 @@ delay:    --to PORT --delay-us 500 (each way)
 commands: get set mixed set-wait incr mset lpush hset sadd zadd ping
 ";
 
-/// The number of requests encoded before a run. With 32-byte values, they exceed a core's cache.
-const REQUESTS: usize = 1 << 17;
+/// The number of requests that are encoded before a benchmark run. With 32-byte values, they do not fit in one CPU
+/// core's cache.
+const PRE_ENCODED_REQUESTS: usize = 1 << 17;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -71,13 +72,13 @@ fn main() -> ExitCode {
     let outcome = Options::parse(arguments).and_then(|options| match mode.as_str() {
         "closed" => run_closed_loop(options),
         "open" => run_open_loop(options),
-        "etcd" => etcd_load(options),
+        "etcd" => run_etcd_load(options),
         "preload" => preload(options),
-        "ceiling" => ceiling_server(options),
-        "bare" => bare_server(options),
-        "follower" => bare_follower(options),
-        "delay" => delaying_proxy(options),
-        "probe" => probe_memory(options),
+        "ceiling" => run_ceiling_server(options),
+        "bare" => run_minimal_server(options),
+        "follower" => run_minimal_follower(options),
+        "delay" => run_delay_proxy(options),
+        "probe" => probe_memory_latency(options),
         _ => Err(USAGE.to_owned()),
     });
     match outcome {
@@ -89,33 +90,33 @@ fn main() -> ExitCode {
     }
 }
 
-fn address(options: &mut Options) -> Result<SocketAddr, String> {
+fn take_address(options: &mut Options) -> Result<SocketAddr, String> {
     let host: std::net::IpAddr = options.take("host", [127, 0, 0, 1].into())?;
     Ok(SocketAddr::new(host, options.take("port", 6379)?))
 }
 
-fn workload_spec(options: &mut Options, pipeline: usize) -> Result<WorkloadSpec, String> {
+fn take_workload_spec(options: &mut Options, pipeline: usize) -> Result<WorkloadSpec, String> {
     let get_percent = options.take("get-percent", 90)?;
     let command = options.take("command", "get".to_owned())?;
     let command = Command::parse(&command, get_percent, pipeline)?;
     Ok(WorkloadSpec {
         command,
-        keys: keys(options)?,
+        keys: take_key_count(options)?,
         value_bytes: options.take("value-bytes", 32)?,
         // Rounded down to whole batches.
-        requests: REQUESTS - REQUESTS % command.batch_requests(pipeline),
+        requests: PRE_ENCODED_REQUESTS - PRE_ENCODED_REQUESTS % command.requests_per_batch(pipeline),
         seed: options.take("seed", 1)?,
     })
 }
 
-fn keys(options: &mut Options) -> Result<u64, String> {
+fn take_key_count(options: &mut Options) -> Result<u64, String> {
     match options.take("keys", 100_000)? {
         0 => Err("--keys must be at least 1".to_owned()),
         keys => Ok(keys),
     }
 }
 
-fn connections(options: &mut Options) -> Result<usize, String> {
+fn take_connection_count(options: &mut Options) -> Result<usize, String> {
     match options.take("connections", 50)? {
         0 => Err("--connections must be at least 1".to_owned()),
         connections => Ok(connections),
@@ -123,29 +124,29 @@ fn connections(options: &mut Options) -> Result<usize, String> {
 }
 
 fn run_closed_loop(mut options: Options) -> Result<(), String> {
-    let pipeline = options.take("pipeline", 1)?.clamp(1, REQUESTS / 2);
-    let spec = workload_spec(&mut options, pipeline)?;
-    let batch = spec.command.batch_requests(pipeline);
-    let plan = closed_loop::Plan {
-        address: address(&mut options)?,
-        connections: connections(&mut options)?,
-        pipeline: batch,
+    let pipeline = options.take("pipeline", 1)?.clamp(1, PRE_ENCODED_REQUESTS / 2);
+    let spec = take_workload_spec(&mut options, pipeline)?;
+    let batch = spec.command.requests_per_batch(pipeline);
+    let config = closed_loop::RunConfig {
+        address: take_address(&mut options)?,
+        connections: take_connection_count(&mut options)?,
+        pipeline_depth: batch,
         warm_up: options.take_seconds("warm-up", 0.5)?,
         window: options.take_seconds("seconds", 2.0)?,
         server_pids: options.take_list("server-pid", "process id")?,
-        wait: options.take("wait", Wait::Spin)?,
+        wait_mode: options.take("wait", WaitMode::Spin)?,
     };
-    options.finish()?;
-    let outcome = closed_loop::run(&plan, &Workload::random(&spec))?;
-    let idle_share = number_or_null(outcome.idle_share, 4);
-    report(
-        // A batch's `WAIT` is not counted.
-        outcome.replies / batch as u64 * pipeline as u64,
+    options.reject_unknown()?;
+    let outcome = closed_loop::run(&config, &Workload::random(&spec))?;
+    let idle_fraction = number_or_null(outcome.idle_fraction, 4);
+    print_results(
+        // The `WAIT` that ends a `set-wait` batch does not count as an operation.
+        outcome.reply_count / batch as u64 * pipeline as u64,
         outcome.window,
         (outcome.server_cpu_ns, outcome.client_cpu_ns),
         &[
-            format!("\"client_idle_share\": {idle_share}"),
-            latency::json("latency", &outcome.latency),
+            format!("\"client_idle_share\": {idle_fraction}"),
+            latency::percentiles_json("latency", &outcome.latency),
         ],
     );
     Ok(())
@@ -153,96 +154,97 @@ fn run_closed_loop(mut options: Options) -> Result<(), String> {
 
 fn run_open_loop(mut options: Options) -> Result<(), String> {
     let arrivals = match options.take("arrivals", "poisson".to_owned())?.as_str() {
-        "poisson" => Arrivals::Poisson,
-        "constant" => Arrivals::Constant,
+        "poisson" => ArrivalProcess::Poisson,
+        "constant" => ArrivalProcess::Constant,
         other => {
             return Err(format!(
                 "--arrivals: '{other}' is neither poisson nor constant"
             ));
         }
     };
-    let plan = open_loop::Plan {
-        address: address(&mut options)?,
-        connections: connections(&mut options)?,
+    let config = open_loop::RunConfig {
+        address: take_address(&mut options)?,
+        connections: take_connection_count(&mut options)?,
         rate: options.take("rate", 50_000.0)?,
         arrivals,
         warm_up: options.take_seconds("warm-up", 0.5)?,
         window: options.take_seconds("seconds", 2.0)?,
         server_pids: options.take_list("server-pid", "process id")?,
         seed: 2,
-        wait: options.take("wait", Wait::Spin)?,
+        wait_mode: options.take("wait", WaitMode::Spin)?,
     };
-    if !(plan.rate > 0.0 && plan.rate.is_finite()) {
+    if !(config.rate > 0.0 && config.rate.is_finite()) {
         return Err("--rate must be above 0".to_owned());
     }
-    if plan.wait == Wait::Sleep {
+    if config.wait_mode == WaitMode::Sleep {
         socket_ring::minimize_timer_slack();
     }
-    let spec = workload_spec(&mut options, 1)?;
-    if spec.command.batch_requests(1) != 1 {
+    let spec = take_workload_spec(&mut options, 1)?;
+    if spec.command.requests_per_batch(1) != 1 {
         return Err("--command: only for closed, requests of a batch belong together".to_owned());
     }
-    options.finish()?;
-    let outcome = open_loop::run(&plan, &Workload::random(&spec))?;
-    report(
+    options.reject_unknown()?;
+    let outcome = open_loop::run(&config, &Workload::random(&spec))?;
+    print_results(
         outcome.latency.len(),
         outcome.window,
         (outcome.server_cpu_ns, outcome.client_cpu_ns),
         &[
-            format!("\"rate\": {:.1}", plan.rate),
-            latency::json("latency", &outcome.latency),
-            latency::json("send_lag", &outcome.send_lag),
+            format!("\"rate\": {:.1}", config.rate),
+            latency::percentiles_json("latency", &outcome.latency),
+            latency::percentiles_json("send_lag", &outcome.send_lag),
         ],
     );
     Ok(())
 }
 
-fn etcd_load(mut options: Options) -> Result<(), String> {
-    let plan = etcd::Plan {
-        address: address(&mut options)?,
-        connections: connections(&mut options)?,
-        calls: options.take("calls", 50)?,
+fn run_etcd_load(mut options: Options) -> Result<(), String> {
+    let config = etcd::RunConfig {
+        address: take_address(&mut options)?,
+        connections: take_connection_count(&mut options)?,
+        calls_in_flight: options.take("calls", 50)?,
         command: etcd::Command::parse(&options.take("command", "put".to_owned())?)?,
-        keys: keys(&mut options)?,
+        keys: take_key_count(&mut options)?,
         value_bytes: options.take("value-bytes", 32)?,
         warm_up: options.take_seconds("warm-up", 0.5)?,
         window: options.take_seconds("seconds", 2.0)?,
         server_pids: options.take_list("server-pid", "process id")?,
         seed: options.take("seed", 1)?,
     };
-    options.finish()?;
-    let outcome = etcd::run(&plan)?;
-    report(
-        outcome.replies,
+    options.reject_unknown()?;
+    let outcome = etcd::run(&config)?;
+    print_results(
+        outcome.reply_count,
         outcome.window,
         (outcome.server_cpu_ns, outcome.client_cpu_ns),
-        &[latency::json("latency", &outcome.latency)],
+        &[latency::percentiles_json("latency", &outcome.latency)],
     );
     Ok(())
 }
 
 fn preload(mut options: Options) -> Result<(), String> {
-    let plan = closed_loop::Plan {
-        address: address(&mut options)?,
-        connections: connections(&mut options)?,
-        pipeline: options.take("pipeline", 64)?.max(1),
+    let config = closed_loop::RunConfig {
+        address: take_address(&mut options)?,
+        connections: take_connection_count(&mut options)?,
+        pipeline_depth: options.take("pipeline", 64)?.max(1),
         warm_up: Duration::ZERO,
         window: Duration::ZERO,
         server_pids: Vec::new(),
-        wait: Wait::Sleep,
+        wait_mode: WaitMode::Sleep,
     };
-    let spec = workload_spec(&mut options, 1)?;
-    options.finish()?;
-    let loaded = closed_loop::send_all(&plan, &Workload::every_key(spec.keys, spec.value_bytes))?;
+    let spec = take_workload_spec(&mut options, 1)?;
+    options.reject_unknown()?;
+    let loaded = closed_loop::send_all(&config, &Workload::set_every_key(spec.keys, spec.value_bytes))?;
     println!("{{\"keys\": {loaded}}}");
     Ok(())
 }
 
-fn ceiling_server(mut options: Options) -> Result<(), String> {
-    let address = address(&mut options)?;
-    let connections = connections(&mut options)?;
-    let spec = workload_spec(&mut options, 1)?;
-    options.finish()?;
+/// Runs the stub server that shows the throughput ceiling of this load generator.
+fn run_ceiling_server(mut options: Options) -> Result<(), String> {
+    let address = take_address(&mut options)?;
+    let connections = take_connection_count(&mut options)?;
+    let spec = take_workload_spec(&mut options, 1)?;
+    options.reject_unknown()?;
     let sample = Workload::random(&WorkloadSpec {
         requests: 1,
         ..spec
@@ -254,12 +256,12 @@ fn ceiling_server(mut options: Options) -> Result<(), String> {
     ceiling::serve(&listener, connections, sample.requests(0, 1).len(), reply)
 }
 
-fn bare_server(mut options: Options) -> Result<(), String> {
-    let address = address(&mut options)?;
+fn run_minimal_server(mut options: Options) -> Result<(), String> {
+    let address = take_address(&mut options)?;
     let value_bytes = options.take("value-bytes", 32)?;
     let followers = options.take_list("followers", "port")?;
     let log: PathBuf = options.take("log", PathBuf::new())?;
-    options.finish()?;
+    options.reject_unknown()?;
     let replicas = match followers.is_empty() {
         true => None,
         false => Some(Replicas::connect(&log, &followers).map_err(|error| error.to_string())?),
@@ -268,18 +270,18 @@ fn bare_server(mut options: Options) -> Result<(), String> {
     bare::serve(&listener, value_bytes, replicas).map_err(|error| error.to_string())
 }
 
-fn delaying_proxy(mut options: Options) -> Result<(), String> {
-    let address = address(&mut options)?;
+fn run_delay_proxy(mut options: Options) -> Result<(), String> {
+    let address = take_address(&mut options)?;
     let target = SocketAddr::new(address.ip(), options.take("to", 0)?);
     let delay = Duration::from_micros(options.take("delay-us", 500)?);
-    options.finish()?;
+    options.reject_unknown()?;
     delay::serve(&listen(address)?, target, delay).map_err(|error| error.to_string())
 }
 
-fn bare_follower(mut options: Options) -> Result<(), String> {
-    let address = address(&mut options)?;
+fn run_minimal_follower(mut options: Options) -> Result<(), String> {
+    let address = take_address(&mut options)?;
     let log: PathBuf = options.take("log", PathBuf::new())?;
-    options.finish()?;
+    options.reject_unknown()?;
     let follow = |listener: TcpListener| {
         let log = replicas::create_log(&log)?;
         let (leader, _) = listener.accept()?;
@@ -293,8 +295,8 @@ fn listen(address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address).map_err(|error| format!("listening on {address}: {error}"))
 }
 
-fn probe_memory(options: Options) -> Result<(), String> {
-    options.finish()?;
+fn probe_memory_latency(options: Options) -> Result<(), String> {
+    options.reject_unknown()?;
     println!(
         "{{\"memory_ns\": {:.1}}}",
         probe::memory_latency_ns(Duration::from_millis(50))
@@ -306,8 +308,8 @@ fn number_or_null(number: Option<f64>, digits: usize) -> String {
     number.map_or("null".to_owned(), |number| format!("{number:.digits$}"))
 }
 
-/// Prints the results as JSON: the fields common to all loads, and `extra_fields`.
-fn report(
+/// Prints the results as JSON: the fields common to all load generators, and `extra_fields`.
+fn print_results(
     replies: u64,
     window: Duration,
     (server_cpu_ns, client_cpu_ns): (Option<u64>, u64),

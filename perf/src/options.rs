@@ -1,10 +1,10 @@
-//! `--name value` pairs of the command line.
+//! Parses the `--name value` pairs of the command line.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The parsed options. Each is taken once, and any left over is an error.
+/// The parsed options. Reading an option removes it, so any that remain at the end are unknown.
 pub struct Options(BTreeMap<String, String>);
 
 impl Options {
@@ -70,7 +70,7 @@ impl Options {
     ///
     /// # Errors
     /// If an option is left over, which means that it is unknown.
-    pub fn finish(self) -> Result<(), String> {
+    pub fn reject_unknown(self) -> Result<(), String> {
         match self.0.keys().next() {
             None => Ok(()),
             Some(name) => Err(format!("unknown option --{name}")),

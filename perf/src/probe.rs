@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use crate::random::Random;
 
 /// About the size of 100,000 small keys in a server: larger than a core's private cache, smaller than the shared one.
-const CHAIN_BYTES: usize = 16 * 1024 * 1024;
+const POINTER_CHAIN_BYTES: usize = 16 * 1024 * 1024;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Nanoseconds per dependent load, measured for `duration`.
+/// Chases pointers for `duration`, and returns the mean nanoseconds per memory access.
 pub fn memory_latency_ns(duration: Duration) -> f64 {
-    let chain = chain(CHAIN_BYTES / CACHE_LINE_BYTES);
+    let chain = build_chain(POINTER_CHAIN_BYTES / CACHE_LINE_BYTES);
     let (mut index, mut loads) = (0, 0u64);
     let started = Instant::now();
     while started.elapsed() < duration {
@@ -35,7 +35,7 @@ struct CacheLine {
 }
 
 /// Builds a linked list that visits all cache lines in one cycle, in random order (Sattolo's shuffle).
-fn chain(lines: usize) -> Vec<CacheLine> {
+fn build_chain(lines: usize) -> Vec<CacheLine> {
     let mut random = Random::new(5);
     let mut chain: Vec<CacheLine> = (0..lines).map(|next| CacheLine { next }).collect();
     for last in (1..lines).rev() {
@@ -49,8 +49,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chain_is_one_cycle() {
-        let chain = chain(100);
+    fn the_pointer_chain_is_a_single_cycle() {
+        let chain = build_chain(100);
         let mut index = 0;
         for step in 1..=100 {
             index = chain[index].next;

@@ -1,4 +1,4 @@
-//! A small seeded random number generator (SplitMix64, Steele et al. 2014), so that loads are reproducible.
+//! A small seeded random number generator (SplitMix64, Steele et al. 2014), so that workloads are reproducible.
 
 /// The generator's state.
 pub struct Random(u64);
@@ -17,12 +17,13 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Uniform in `0..bound` (`bound` above 0; the bias is below 2^-32 for the bounds used here).
+    /// Returns a uniformly distributed number in `0..bound`. `bound` must be positive. The bias is below 2^-32 for the
+    /// bounds used here.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Exponentially distributed with this mean: the gap between Poisson arrivals.
+    /// Returns an exponentially distributed number with this mean, for use as the time between Poisson arrivals.
     pub fn exponential(&mut self, mean: f64) -> f64 {
         let uniform = ((self.next() >> 11) as f64 + 1.0) / (1u64 << 53) as f64;
         -uniform.ln() * mean

@@ -1,6 +1,6 @@
-//! The minimum that a replicated write needs: a send to the followers, a synced write on every node, and
-//! acknowledgements from a majority. There are no terms or elections, and the log is never read. With this, `bare`
-//! gives the upper bound for any cluster on a machine.
+//! Stub replication that does only the minimum work of a replicated write: a send to the followers, a synced write on
+//! every node, and acknowledgements from a majority. There are no terms or elections, and the log is never read. The
+//! minimal server in `bare.rs` uses it to show the highest write throughput that any cluster can reach on a machine.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 const PAGE_BYTES: usize = 4096;
 
 /// The log wraps around at this size.
-const LOG_BYTES: usize = 64 << 20;
+const LOG_FILE_BYTES: usize = 64 << 20;
 
-/// The most bytes per read; more than all clients of a load send at once.
-const READ_BYTES: usize = 8 << 20;
+/// The size of a follower's read buffer. It is larger than what all benchmark clients together send at once.
+const READ_BUFFER_BYTES: usize = 8 << 20;
 
 /// How long a follower may take to start listening.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,8 +96,8 @@ impl Replicas {
         }
     }
 
-    /// Whether a majority has every entry.
-    pub fn is_committed(&self) -> bool {
+    /// Whether a majority of the nodes has every proposed entry on disk.
+    pub fn are_all_entries_committed(&self) -> bool {
         let has = |node: &&Node| node.written_entries == self.proposed_entries;
         self.nodes.iter().filter(has).count() * 2 > self.nodes.len()
     }
@@ -116,12 +116,13 @@ fn connect_follower(port: u16) -> io::Result<TcpStream> {
     }
 }
 
-/// Creates a log at `path` with all blocks already written, like a log in steady state.
+/// Creates a log file at `path` and fills it with zeros, so that later writes allocate no blocks, as in a log in steady
+/// state.
 ///
 /// # Errors
 /// Any file system error.
 pub fn create_log(path: &Path) -> io::Result<File> {
-    std::fs::write(path, vec![0; LOG_BYTES])?;
+    std::fs::write(path, vec![0; LOG_FILE_BYTES])?;
     let flags = libc::O_DIRECT | libc::O_DSYNC;
     let log = OpenOptions::new()
         .write(true)
@@ -131,15 +132,15 @@ pub fn create_log(path: &Path) -> io::Result<File> {
     Ok(log)
 }
 
-/// Writes the entries from `leader` to `log` in batches, and acknowledges each with one byte, until the leader
+/// Writes the entries from `leader` to `log` in batches, and acknowledges each entry with one byte, until the leader
 /// disconnects.
 ///
 /// # Errors
 /// If the socket or the log fails.
 pub fn run_follower(mut leader: &File, log: &File) -> io::Result<()> {
-    let mut memory = vec![0; READ_BYTES + PAGE_BYTES];
+    let mut memory = vec![0; READ_BUFFER_BYTES + PAGE_BYTES];
     let aligned = memory.as_ptr().align_offset(PAGE_BYTES);
-    let buffer = &mut memory[aligned..][..READ_BYTES];
+    let buffer = &mut memory[aligned..][..READ_BUFFER_BYTES];
     let (mut buffered, mut offset) = (0, 0);
     loop {
         let count = leader.read(&mut buffer[buffered..])?;
@@ -152,7 +153,7 @@ pub fn run_follower(mut leader: &File, log: &File) -> io::Result<()> {
             continue;
         }
         let pages = complete_bytes.next_multiple_of(PAGE_BYTES);
-        if offset + pages > LOG_BYTES {
+        if offset + pages > LOG_FILE_BYTES {
             offset = 0;
         }
         log.write_all_at(&buffer[..pages], offset as u64)?;
@@ -196,22 +197,22 @@ mod tests {
         let _second = listener.accept().expect("the second follower");
         std::thread::spawn(move || run_follower(&File::from(OwnedFd::from(first)), &log));
         let descriptors: Vec<_> = replicas.descriptors().collect();
-        assert!(replicas.is_committed(), "no entry is proposed yet");
+        assert!(replicas.are_all_entries_committed(), "no entry is proposed yet");
         for entry in [&b"first"[..], &[7; 100_000]] {
             replicas.propose(entry).expect("the nodes are connected");
-            assert!(!replicas.is_committed());
+            assert!(!replicas.are_all_entries_committed());
             assert!(
                 replicas
                     .read_acks(descriptors[0])
                     .expect("the leader's ack")
             );
-            assert!(!replicas.is_committed(), "one of three is no majority");
+            assert!(!replicas.are_all_entries_committed(), "one of three is no majority");
             assert!(
                 replicas
                     .read_acks(descriptors[1])
                     .expect("the first follower")
             );
-            assert!(replicas.is_committed());
+            assert!(replicas.are_all_entries_committed());
         }
         assert!(
             !replicas

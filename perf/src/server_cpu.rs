@@ -1,8 +1,8 @@
 //! CPU time of the measured servers, read from `/proc`, and of the client itself.
 //!
 //! `/proc/PID/task/*/schedstat` counts nanoseconds on a CPU per thread, including io_uring's kernel workers. It loses
-//! the time of a thread that exits during the window. In that case the coarser `/proc/PID/stat` is used, which has 10
-//! ms steps but includes exited threads.
+//! the time of a thread that exits during the window. In that case the coarser `/proc/PID/stat` is used, which has a
+//! resolution of 10 ms but includes exited threads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,6 +10,7 @@ use std::io;
 
 /// The CPU time that a set of processes has used so far, in nanoseconds: per thread, and in total.
 pub struct CpuTime {
+    /// Keyed by process id and thread id.
     thread_ns: BTreeMap<(u32, u32), u64>,
     process_ns: u64,
 }
@@ -40,7 +41,7 @@ impl CpuTime {
         })
     }
 
-    /// Nanoseconds spent between `earlier` and this reading.
+    /// The CPU nanoseconds used between `earlier` and this reading.
     pub fn since(&self, earlier: &Self) -> u64 {
         if earlier
             .thread_ns
@@ -78,7 +79,7 @@ impl CpuMeter {
     /// Returns the CPU nanoseconds of the servers and of this process since the start.
     ///
     /// # Errors
-    /// As [`CpuMeter::start`].
+    /// The same as for [`CpuMeter::start`].
     pub fn end(self, pids: &[u32]) -> Result<(Option<u64>, u64), String> {
         let now = Self::start(pids)?;
         let servers = now
@@ -96,7 +97,8 @@ fn first_number(text: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The sum of utime and stime (fields 14 and 15). Field 2, the process name, may contain spaces and parentheses.
+/// The sum of utime and stime (fields 14 and 15) in the text of `/proc/PID/stat`. Field 2, the process name, may
+/// contain spaces and parentheses.
 fn process_ticks(stat: &str) -> u64 {
     let after_name = stat.rfind(')').map_or(stat, |end| &stat[end + 1..]);
     after_name
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_are_parsed_after_a_name_with_parentheses() {
+    fn cpu_ticks_are_parsed_when_the_process_name_contains_parentheses() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 30 12 0 0 20 0 1 0 5 1 1";
         assert_eq!(process_ticks(stat), 42);
     }

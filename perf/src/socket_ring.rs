@@ -1,15 +1,16 @@
-//! Sockets on one io_uring: multishot receive into a ring of buffers, plain sends.
+//! Socket I/O on one io_uring, with multishot receives into a ring of provided buffers, and ordinary sends.
 //!
-//! With a dedicated core ([`Wait::Spin`]), the thread never waits in the kernel. It polls the completion and task-run
-//! flags in shared memory, and enters the kernel only to submit or collect. So the server does not pay for waking the
-//! client, and time spent in empty polls is the client's idle time. If servers and client share cores
-//! ([`Wait::Sleep`]), spinning would take CPU from the servers, so the thread sleeps in the kernel.
+//! With a dedicated core ([`WaitMode::Spin`]), the thread never waits in the kernel. It polls the completion and
+//! task-run flags in shared memory, and enters the kernel only to submit operations or collect completions. So the
+//! server does not pay for waking the client, and time spent in empty polls is the client's idle time. If servers and
+//! client share cores ([`WaitMode::Sleep`]), spinning would take CPU from the servers, so the thread sleeps in the
+//! kernel.
 //!
 //! Invariants
 //! - A received chunk stays valid until [`SocketRing::recycle`]; each buffer id is recycled once.
 //! - Sent bytes outlive the ring (`'bytes`): nothing is copied on the way to the kernel.
 //!
-//! The kernel does not order two sends in flight on one connection, so the load loops keep at most one.
+//! The kernel does not order two sends in flight on one connection, so the load generators keep at most one in flight.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::io;
@@ -22,27 +23,28 @@ use std::time::Duration;
 
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
-const ENTER_GETEVENTS: u32 = 1;
+const IORING_ENTER_GETEVENTS: u32 = 1;
 const BUFFER_GROUP: u16 = 0;
 /// The size of a receive buffer: several times the replies to a batch of 64 `GET`s of 32-byte values.
 const BUFFER_BYTES: usize = 16 * 1024;
-/// A power of two, as the kernel requires, and more than twice the connections that the benchmarks use.
+/// The number of receive buffers: a power of two, as the kernel requires, and more than twice the number of connections
+/// that the benchmarks use.
 const BUFFER_COUNT: u16 = 256;
 const SQ_ENTRIES: u32 = 4096;
-const SEND_TAG: u64 = 1 << 32;
+const SEND_USER_DATA_BIT: u64 = 1 << 32;
 /// The longest sleep between checks of the clock.
 pub const SLEEP_MAX: Duration = Duration::from_millis(10);
 
 /// How the thread waits for events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum WaitMode {
     /// Busy-polls: for a client with a dedicated core.
     Spin,
     /// Sleeps in the kernel: for a client that shares its core with servers.
     Sleep,
 }
 
-impl FromStr for Wait {
+impl FromStr for WaitMode {
     type Err = ();
 
     fn from_str(word: &str) -> Result<Self, ()> {
@@ -54,7 +56,7 @@ impl FromStr for Wait {
     }
 }
 
-impl Wait {
+impl WaitMode {
     /// The sleep limit for [`SocketRing::poll`]: `sleep_max` capped at [`SLEEP_MAX`], or `None` when spinning.
     pub fn sleep_limit(self, sleep_max: Duration) -> Option<Duration> {
         (self == Self::Sleep).then_some(sleep_max.min(SLEEP_MAX))
@@ -70,25 +72,25 @@ pub fn minimize_timer_slack() {
 /// An event on a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// `bytes` bytes arrived. Read them with [`SocketRing::chunk`], then call [`SocketRing::recycle`].
+    /// `bytes` bytes arrived. Read them with [`SocketRing::received_bytes`], then call [`SocketRing::recycle`].
     Received {
         connection: usize,
         buffer: u16,
         bytes: usize,
     },
-    /// A send with `notify` has completed.
+    /// A [`SocketRing::send`] with `notify` set has completed.
     Sent { connection: usize },
     /// The peer closed one of the connections.
     Closed,
 }
 
-/// Connected sockets and their ring.
+/// Connected sockets and the io_uring that serves them.
 pub struct SocketRing<'bytes> {
     ring: IoUring,
     buffers: BufferRing,
     sockets: Vec<TcpStream>,
     connections_to_rearm: Vec<usize>,
-    bytes: PhantomData<&'bytes [u8]>,
+    send_data_lifetime: PhantomData<&'bytes [u8]>,
 }
 
 impl<'bytes> SocketRing<'bytes> {
@@ -106,7 +108,7 @@ impl<'bytes> SocketRing<'bytes> {
     /// Puts connected sockets on a new ring and starts receiving.
     ///
     /// # Errors
-    /// When the ring cannot be made (kernel before 6.1, or io_uring forbidden).
+    /// If the ring cannot be created: the kernel is older than 6.1, or io_uring is disabled.
     pub fn from_sockets(sockets: Vec<TcpStream>) -> io::Result<Self> {
         let ring = IoUring::builder()
             .setup_single_issuer()
@@ -124,7 +126,7 @@ impl<'bytes> SocketRing<'bytes> {
             buffers,
             sockets,
             connections_to_rearm,
-            bytes: PhantomData,
+            send_data_lifetime: PhantomData,
         })
     }
 
@@ -138,7 +140,7 @@ impl<'bytes> SocketRing<'bytes> {
         let mut entry = opcode::Send::new(descriptor, bytes.as_ptr(), bytes.len() as u32)
             .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
             .build()
-            .user_data(SEND_TAG | connection as u64);
+            .user_data(SEND_USER_DATA_BIT | connection as u64);
         if !notify {
             entry = entry.flags(squeue::Flags::SKIP_SUCCESS);
         }
@@ -146,8 +148,8 @@ impl<'bytes> SocketRing<'bytes> {
         unsafe { self.push(&entry) }
     }
 
-    /// Submits queued operations and appends completions to `events`. With `sleep_max`, waits up to that long for one.
-    /// Otherwise it never sleeps, and returns false if there was nothing to do.
+    /// Submits queued operations and appends completions to `events`. With `sleep_max`, waits up to that long for a
+    /// completion. Otherwise it never sleeps, and returns false if there was nothing to do.
     ///
     /// # Errors
     /// A failed send or receive, with its cause.
@@ -183,8 +185,8 @@ impl<'bytes> SocketRing<'bytes> {
                 return Ok(false);
             }
         } else {
-            // SAFETY: no argument is passed.
-            unsafe { submitter.enter::<()>(pending, 0, ENTER_GETEVENTS, None)? };
+            // SAFETY: no pointer is passed to `io_uring_enter`.
+            unsafe { submitter.enter::<()>(pending, 0, IORING_ENTER_GETEVENTS, None)? };
             completions.sync();
         }
         for completion in completions {
@@ -196,7 +198,7 @@ impl<'bytes> SocketRing<'bytes> {
     }
 
     /// The bytes of a `Received` event.
-    pub fn chunk(&self, buffer: u16, bytes: usize) -> &[u8] {
+    pub fn received_bytes(&self, buffer: u16, bytes: usize) -> &[u8] {
         self.buffers.get(buffer, bytes)
     }
 
@@ -205,7 +207,10 @@ impl<'bytes> SocketRing<'bytes> {
         self.buffers.provide(buffer);
     }
 
-    /// Safety: whatever `entry` points to must live as long as the ring.
+    /// Queues `entry` for submission.
+    ///
+    /// # Safety
+    /// The memory that `entry` points to must live as long as the ring.
     unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         // SAFETY: the caller guarantees that the memory `entry` points to outlives the ring.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
@@ -216,9 +221,9 @@ impl<'bytes> SocketRing<'bytes> {
 }
 
 fn to_event(completion: &cqueue::Entry, rearm: &mut Vec<usize>) -> io::Result<Option<Event>> {
-    let connection = (completion.user_data() & !SEND_TAG) as usize;
+    let connection = (completion.user_data() & !SEND_USER_DATA_BIT) as usize;
     let result = completion.result();
-    if completion.user_data() & SEND_TAG != 0 {
+    if completion.user_data() & SEND_USER_DATA_BIT != 0 {
         if result < 0 {
             return Err(io::Error::from_raw_os_error(-result));
         }
@@ -302,7 +307,7 @@ impl BufferRing {
 
     fn get(&self, buffer: u16, bytes: usize) -> &[u8] {
         assert!(buffer < BUFFER_COUNT && bytes <= BUFFER_BYTES);
-        // SAFETY: within the allocation, and the kernel does not write to a buffer it handed out.
+        // SAFETY: the slice is within the allocation, and the kernel does not write to the buffer until it is recycled.
         unsafe {
             std::slice::from_raw_parts(self.memory.add(usize::from(buffer) * BUFFER_BYTES), bytes)
         }
@@ -311,8 +316,8 @@ impl BufferRing {
     fn provide(&mut self, buffer: u16) {
         assert!(buffer < BUFFER_COUNT);
         let slot = usize::from(self.tail & (BUFFER_COUNT - 1));
-        // SAFETY: `slot` is within the ring, `buffer` within the memory; the tail lies in the
-        // first entry's reserved field and is published last.
+        // SAFETY: `slot` is in bounds of `entries`, and `buffer` is in bounds of `memory`. The ring's tail is stored in
+        // the first entry's reserved field, and is updated only after the new entry is written.
         unsafe {
             let entry = &mut *self.entries.add(slot);
             entry.set_addr(self.memory.add(usize::from(buffer) * BUFFER_BYTES) as u64);
@@ -329,7 +334,7 @@ impl BufferRing {
 
 impl Drop for BufferRing {
     fn drop(&mut self) {
-        // SAFETY: allocated in `register` with these layouts.
+        // SAFETY: `register` allocated both pointers with these layouts.
         unsafe {
             dealloc(self.entries.cast(), Self::ENTRIES_LAYOUT);
             dealloc(self.memory, Self::MEMORY_LAYOUT);

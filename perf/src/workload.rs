@@ -1,17 +1,18 @@
-//! Pre-encoded requests, which the load loops cycle through.
+//! Pre-encoded requests, which the load generators cycle through.
 //!
 //! A [`Workload`] is a buffer of encoded requests over random keys, with the size of the reply that each must get. The
-//! load loops only slice it, so one operation costs the client little more than the kernel's work for a send and a
-//! receive.
+//! load generators only send slices of it, so one operation costs the client little more than the kernel's work for a
+//! send and a receive.
 //!
 //! Invariants
-//! - The generator is seeded, so the same options give the same bytes, and compared servers get identical loads.
-//! - A key's value depends on the key alone ([`crate::command::value_of`]), so a `GET` has one right answer whatever
-//!   `SET`s ran before it, and replies can be compared byte by byte.
+//! - The random number generator is seeded, so the same options give the same bytes, and the servers under comparison
+//!   get identical requests.
+//! - A key's value depends on the key alone ([`crate::command::value_for_key`]), so a `GET` has one right answer
+//!   whatever `SET`s ran before it, and replies can be compared byte by byte.
 //! - Each data type has its own key prefix, so types never conflict. Strings use redis-benchmark's `key:%012d`, so that
 //!   its `GET`s hit the preloaded keys.
 
-use crate::command::{Command, Counting};
+use crate::command::{Command, ReplySizeUnit};
 use crate::random::Random;
 
 /// The parameters of a workload.
@@ -20,9 +21,9 @@ pub struct WorkloadSpec {
     pub command: Command,
     /// Keys are drawn uniformly from `0..keys`.
     pub keys: u64,
-    /// Bytes of a value.
+    /// The size of each value.
     pub value_bytes: usize,
-    /// Requests in the buffer before it repeats.
+    /// The number of requests to encode. The load generators repeat them in a cycle.
     pub requests: usize,
     pub seed: u64,
 }
@@ -30,19 +31,20 @@ pub struct WorkloadSpec {
 /// Encoded requests and the replies they must get.
 pub struct Workload {
     bytes: Vec<u8>,
-    /// `starts[i]` is the offset of request `i`. A final element marks the end.
-    starts: Vec<usize>,
-    /// `units[i]` is the total reply size, in bytes or lines (see [`Counting`]), of all requests before `i`.
-    units: Vec<u64>,
-    /// Exact replies, where a reply can be known beforehand.
-    replies: Option<Replies>,
-    counting: Counting,
-    first_byte: Vec<u8>,
+    /// `offsets[i]` is the offset of request `i`. A final element marks the end.
+    offsets: Vec<usize>,
+    /// `cumulative_reply_sizes[i]` is the total reply size, in bytes or lines (see [`ReplySizeUnit`]), of all requests
+    /// before `i`.
+    cumulative_reply_sizes: Vec<u64>,
+    /// The exact replies, if they are known in advance.
+    replies: Option<ExpectedReplies>,
+    reply_size_unit: ReplySizeUnit,
+    first_reply_bytes: Vec<u8>,
 }
 
-struct Replies {
+struct ExpectedReplies {
     bytes: Vec<u8>,
-    starts: Vec<usize>,
+    offsets: Vec<usize>,
 }
 
 impl Workload {
@@ -53,11 +55,11 @@ impl Workload {
         for _ in 0..spec.requests {
             builder.push(spec, || random.below(spec.keys));
         }
-        builder.finish(spec.command.counting())
+        builder.finish(spec.command.reply_size_unit())
     }
 
     /// Encodes one `SET` for every key, in order, to preload a server.
-    pub fn every_key(keys: u64, value_bytes: usize) -> Self {
+    pub fn set_every_key(keys: u64, value_bytes: usize) -> Self {
         let spec = WorkloadSpec {
             command: Command::Set,
             keys,
@@ -69,52 +71,52 @@ impl Workload {
         for key in 0..keys {
             builder.push(&spec, || key);
         }
-        builder.finish(Counting::Bytes)
+        builder.finish(ReplySizeUnit::Bytes)
     }
 
-    /// Requests in the buffer.
+    /// The number of encoded requests.
     pub fn len(&self) -> usize {
-        self.starts.len() - 1
+        self.offsets.len() - 1
     }
 
     /// The encoded requests `from..to`.
     pub fn requests(&self, from: usize, to: usize) -> &[u8] {
-        &self.bytes[self.starts[from]..self.starts[to]]
+        &self.bytes[self.offsets[from]..self.offsets[to]]
     }
 
     /// The total size, in bytes or lines, of the replies that the requests `from..to` must get.
-    pub fn reply_units(&self, from: usize, to: usize) -> u64 {
-        self.units[to] - self.units[from]
+    pub fn expected_reply_size(&self, from: usize, to: usize) -> u64 {
+        self.cumulative_reply_sizes[to] - self.cumulative_reply_sizes[from]
     }
 
-    /// The exact replies of `from..to`, where they can be known.
+    /// The exact replies to the requests `from..to`, if they are known in advance.
     pub fn replies(&self, from: usize, to: usize) -> Option<&[u8]> {
         let replies = self.replies.as_ref()?;
-        Some(&replies.bytes[replies.starts[from]..replies.starts[to]])
+        Some(&replies.bytes[replies.offsets[from]..replies.offsets[to]])
     }
 
-    /// The byte with which the reply of `request` must begin.
+    /// The RESP type byte with which the reply to request number `request` must begin.
     pub fn first_reply_byte(&self, request: usize) -> u8 {
-        self.first_byte[request]
+        self.first_reply_bytes[request]
     }
 
     /// The size of a received chunk in the workload's unit: bytes or lines.
-    pub fn count_reply_units(&self, chunk: &[u8]) -> u64 {
-        match self.counting {
-            Counting::Bytes => chunk.len() as u64,
-            Counting::Lines => chunk.iter().filter(|byte| **byte == b'\n').count() as u64,
+    pub fn chunk_size_in_reply_units(&self, chunk: &[u8]) -> u64 {
+        match self.reply_size_unit {
+            ReplySizeUnit::Bytes => chunk.len() as u64,
+            ReplySizeUnit::Lines => chunk.iter().filter(|byte| **byte == b'\n').count() as u64,
         }
     }
 }
 
 struct WorkloadBuilder {
     bytes: Vec<u8>,
-    starts: Vec<usize>,
-    units: Vec<u64>,
-    replies: Replies,
+    offsets: Vec<usize>,
+    cumulative_reply_sizes: Vec<u64>,
+    replies: ExpectedReplies,
     has_exact_replies: bool,
-    first_byte: Vec<u8>,
-    /// Chooses which requests of a mixed load are reads, independently of the keys.
+    first_reply_bytes: Vec<u8>,
+    /// Chooses which requests of a mixed workload are reads, independently of the keys.
     mix_rng: Random,
 }
 
@@ -122,14 +124,14 @@ impl WorkloadBuilder {
     fn new(spec: &WorkloadSpec) -> Self {
         Self {
             bytes: Vec::with_capacity(spec.requests * (spec.value_bytes + 48)),
-            starts: vec![0],
-            units: vec![0],
-            replies: Replies {
+            offsets: vec![0],
+            cumulative_reply_sizes: vec![0],
+            replies: ExpectedReplies {
                 bytes: Vec::new(),
-                starts: vec![0],
+                offsets: vec![0],
             },
             has_exact_replies: spec.command.has_predictable_replies(),
-            first_byte: Vec::with_capacity(spec.requests),
+            first_reply_bytes: Vec::with_capacity(spec.requests),
             mix_rng: Random::new(spec.seed ^ 0xc011),
         }
     }
@@ -139,35 +141,35 @@ impl WorkloadBuilder {
             Command::Mixed { get_percent } if self.mix_rng.below(100) < u64::from(get_percent) => {
                 Command::Get
             }
-            Command::SetWait { sets } if self.starts.len().is_multiple_of(sets + 1) => {
+            Command::SetWait { sets_per_batch } if self.offsets.len().is_multiple_of(sets_per_batch + 1) => {
                 Command::Wait
             }
             Command::Mixed { .. } | Command::SetWait { .. } => Command::Set,
             other => other,
         };
-        let request = command.request(spec.value_bytes, next_key);
+        let request = command.build_request(spec.value_bytes, next_key);
         request.encode(&mut self.bytes);
-        self.starts.push(self.bytes.len());
-        self.first_byte.push(request.reply[0]);
-        let units = match spec.command.counting() {
-            Counting::Bytes => request.reply.len() as u64,
-            Counting::Lines => 1,
+        self.offsets.push(self.bytes.len());
+        self.first_reply_bytes.push(request.expected_reply[0]);
+        let reply_size = match spec.command.reply_size_unit() {
+            ReplySizeUnit::Bytes => request.expected_reply.len() as u64,
+            ReplySizeUnit::Lines => 1,
         };
-        self.units.push(self.units[self.units.len() - 1] + units);
+        self.cumulative_reply_sizes.push(self.cumulative_reply_sizes[self.cumulative_reply_sizes.len() - 1] + reply_size);
         if self.has_exact_replies {
-            self.replies.bytes.extend(request.reply);
-            self.replies.starts.push(self.replies.bytes.len());
+            self.replies.bytes.extend(request.expected_reply);
+            self.replies.offsets.push(self.replies.bytes.len());
         }
     }
 
-    fn finish(self, counting: Counting) -> Workload {
+    fn finish(self, reply_size_unit: ReplySizeUnit) -> Workload {
         Workload {
             bytes: self.bytes,
-            starts: self.starts,
-            units: self.units,
+            offsets: self.offsets,
+            cumulative_reply_sizes: self.cumulative_reply_sizes,
             replies: self.has_exact_replies.then_some(self.replies),
-            counting,
-            first_byte: self.first_byte,
+            reply_size_unit,
+            first_reply_bytes: self.first_reply_bytes,
         }
     }
 }
@@ -175,7 +177,7 @@ impl WorkloadBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::value_of;
+    use crate::command::value_for_key;
 
     fn spec(command: Command) -> WorkloadSpec {
         WorkloadSpec {
@@ -193,7 +195,7 @@ mod tests {
             keys: 1,
             ..spec(Command::Get)
         });
-        let value = String::from_utf8(value_of(0, 4)).unwrap();
+        let value = String::from_utf8(value_for_key(0, 4)).unwrap();
         assert_eq!(
             workload.requests(0, 1),
             b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000000\r\n"
@@ -202,25 +204,25 @@ mod tests {
             workload.replies(0, 1).unwrap(),
             format!("$4\r\n{value}\r\n").as_bytes()
         );
-        assert_eq!(workload.reply_units(0, 3), 3 * 10);
+        assert_eq!(workload.expected_reply_size(0, 3), 3 * 10);
     }
 
     #[test]
-    fn a_mixed_load_counts_each_reply_by_its_own_length() {
+    fn a_mixed_workload_expects_the_sum_of_its_get_and_set_reply_sizes() {
         let workload = Workload::random(&spec(Command::Mixed { get_percent: 50 }));
         let replies = workload.replies(0, 64).unwrap();
-        assert_eq!(workload.reply_units(0, 64), replies.len() as u64);
+        assert_eq!(workload.expected_reply_size(0, 64), replies.len() as u64);
         let reads = (0..64)
             .filter(|request| workload.first_reply_byte(*request) == b'$')
             .count();
-        assert!((16..48).contains(&reads), "{reads} of 64 read");
+        assert!((16..48).contains(&reads), "{reads} of 64 requests are reads");
     }
 
     #[test]
-    fn each_batch_of_writes_ends_in_a_wait() {
+    fn each_set_wait_batch_ends_in_a_wait_command() {
         let workload = Workload::random(&WorkloadSpec {
             requests: 6,
-            ..spec(Command::SetWait { sets: 2 })
+            ..spec(Command::SetWait { sets_per_batch: 2 })
         });
         for batch in [0, 3] {
             let replies = workload.replies(batch, batch + 3).unwrap();
@@ -233,13 +235,13 @@ mod tests {
     #[test]
     fn integer_replies_are_counted_in_lines() {
         let workload = Workload::random(&spec(Command::Incr));
-        assert_eq!(workload.count_reply_units(b":1\r\n:100\r\n:2"), 2);
-        assert_eq!(workload.reply_units(0, 64), 64);
+        assert_eq!(workload.chunk_size_in_reply_units(b":1\r\n:100\r\n:2"), 2);
+        assert_eq!(workload.expected_reply_size(0, 64), 64);
         assert!(workload.replies(0, 1).is_none());
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_bytes() {
+    fn the_same_seed_gives_the_same_requests() {
         let (one, two) = (
             Workload::random(&spec(Command::Set)),
             Workload::random(&spec(Command::Set)),
@@ -249,7 +251,7 @@ mod tests {
 
     #[test]
     fn the_preload_workload_sets_every_key_once() {
-        let workload = Workload::every_key(3, 4);
+        let workload = Workload::set_every_key(3, 4);
         assert_eq!(workload.len(), 3);
         assert!(
             workload

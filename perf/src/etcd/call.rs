@@ -10,22 +10,22 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use prost::Message;
 use tokio::net::TcpStream;
 
-/// The gRPC message prefix: a compression flag and the length.
-const PREFIX_BYTES: usize = 5;
-/// The HTTP/2 flow-control window. Larger than all responses in flight, so that no call waits for it.
-const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+/// The size of the gRPC message prefix: a 1-byte compression flag and a 4-byte message length.
+const MESSAGE_PREFIX_BYTES: usize = 5;
+/// The HTTP/2 flow-control window. Larger than all responses in flight, so that flow control never stalls a call.
+const FLOW_CONTROL_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// One HTTP/2 connection; clones share it.
 #[derive(Clone)]
 pub struct Connection {
-    requests: SendRequest<Bytes>,
+    request_sender: SendRequest<Bytes>,
     address: SocketAddr,
 }
 
-/// One method of a service on a connection.
+/// A handle for calling one gRPC method over a connection.
 #[derive(Clone)]
 pub struct Endpoint {
-    requests: SendRequest<Bytes>,
+    request_sender: SendRequest<Bytes>,
     uri: Uri,
     headers: HeaderMap,
 }
@@ -35,26 +35,26 @@ impl Connection {
     /// connection.
     ///
     /// # Errors
-    /// When the server refuses, or does not speak HTTP/2.
+    /// If the server refuses the connection, or does not speak HTTP/2.
     pub async fn open(address: SocketAddr) -> Result<Self, String> {
         let failed = |error: &dyn Display| format!("connecting to {address}: {error}");
         let socket = TcpStream::connect(address)
             .await
             .map_err(|error| failed(&error))?;
         socket.set_nodelay(true).map_err(|error| failed(&error))?;
-        let (requests, connection) = h2::client::Builder::new()
-            .initial_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
+        let (request_sender, connection) = h2::client::Builder::new()
+            .initial_window_size(FLOW_CONTROL_WINDOW_BYTES)
+            .initial_connection_window_size(FLOW_CONTROL_WINDOW_BYTES)
             .enable_push(false)
             .handshake(socket)
             .await
             .map_err(|error| failed(&error))?;
-        // Connection errors surface in the calls.
+        // Ignore the result: a connection error also fails the calls on the connection, which report it.
         tokio::task::spawn_local(async move { drop(connection.await) });
-        Ok(Self { requests, address })
+        Ok(Self { request_sender, address })
     }
 
-    /// The method at `path`, such as `/etcdserverpb.KV/Put`.
+    /// Returns a handle for the gRPC method at `path`, such as `/etcdserverpb.KV/Put`.
     ///
     /// # Errors
     /// If `path` is not a valid URI path.
@@ -62,7 +62,7 @@ impl Connection {
         let uri = format!("http://{}{path}", self.address);
         let fixed = [("content-type", "application/grpc"), ("te", "trailers")];
         Ok(Endpoint {
-            requests: self.requests.clone(),
+            request_sender: self.request_sender.clone(),
             uri: uri.parse().map_err(|error| format!("{uri}: {error}"))?,
             headers: fixed
                 .into_iter()
@@ -80,20 +80,20 @@ impl Endpoint {
     ///
     /// # Errors
     /// A broken connection, a non-zero gRPC status, or a malformed response.
-    pub async fn call<Answer: Message + Default>(
+    pub async fn call<Response: Message + Default>(
         &mut self,
         message: &impl Message,
-    ) -> Result<Answer, String> {
-        self.exchange(frame(message))
+    ) -> Result<Response, String> {
+        self.send_and_receive(encode_frame(message))
             .await
             .map_err(|error| format!("{}: {error}", self.uri.path()))
     }
 
-    async fn exchange<Answer: Message + Default>(
+    async fn send_and_receive<Response: Message + Default>(
         &mut self,
         message: Bytes,
-    ) -> Result<Answer, String> {
-        std::future::poll_fn(|context| self.requests.poll_ready(context))
+    ) -> Result<Response, String> {
+        std::future::poll_fn(|context| self.request_sender.poll_ready(context))
             .await
             .map_err(|error| error.to_string())?;
         let mut request = Request::new(());
@@ -102,7 +102,7 @@ impl Endpoint {
         *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = self.headers.clone();
         let (response, mut body) = self
-            .requests
+            .request_sender
             .send_request(request, false)
             .map_err(|error| error.to_string())?;
         body.send_data(message, true)
@@ -116,9 +116,9 @@ impl Endpoint {
         }
         let payload = read_body(&mut body).await?;
         let trailers = body.trailers().await.map_err(|error| error.to_string())?;
-        // An error without a body has its status in the headers.
-        check_status(trailers.as_ref().unwrap_or(&head.headers))?;
-        unframe(&payload)
+        // An error response without a body has its gRPC status in the headers instead of the trailers.
+        check_grpc_status(trailers.as_ref().unwrap_or(&head.headers))?;
+        decode_frame(&payload)
     }
 }
 
@@ -138,7 +138,7 @@ async fn read_body(body: &mut RecvStream) -> Result<Bytes, String> {
     Ok(whole)
 }
 
-fn check_status(headers: &HeaderMap) -> Result<(), String> {
+fn check_grpc_status(headers: &HeaderMap) -> Result<(), String> {
     let text = |name| {
         let value = headers.get(name).map(HeaderValue::as_bytes);
         value.map(|value| value.escape_ascii().to_string())
@@ -154,9 +154,9 @@ fn check_status(headers: &HeaderMap) -> Result<(), String> {
 }
 
 /// Encodes `message` with its gRPC prefix.
-pub(super) fn frame(message: &impl Message) -> Bytes {
+pub(super) fn encode_frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + length);
+    let mut framed = BytesMut::with_capacity(MESSAGE_PREFIX_BYTES + length);
     framed.put_u8(0);
     framed.put_u32(length as u32);
     message
@@ -165,10 +165,10 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
     framed.freeze()
 }
 
-fn unframe<Answer: Message + Default>(mut framed: &[u8]) -> Result<Answer, String> {
+fn decode_frame<Response: Message + Default>(mut framed: &[u8]) -> Result<Response, String> {
     let whole = framed.len();
-    if whole < PREFIX_BYTES || framed.get_u8() != 0 || framed.get_u32() as usize != framed.len() {
-        return Err(format!("{whole} bytes that are not one plain message"));
+    if whole < MESSAGE_PREFIX_BYTES || framed.get_u8() != 0 || framed.get_u32() as usize != framed.len() {
+        return Err(format!("{whole} bytes that are not one uncompressed gRPC message"));
     }
-    Answer::decode(framed).map_err(|error| error.to_string())
+    Response::decode(framed).map_err(|error| error.to_string())
 }

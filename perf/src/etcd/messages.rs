@@ -1,5 +1,5 @@
-//! The subset of etcd's v3 messages (`rpc.proto` and `kv.proto`) that this client uses. Protobuf skips the fields that
-//! are left out.
+//! The subset of etcd's v3 messages (`rpc.proto` and `kv.proto`) that this client uses. The protobuf decoder skips the
+//! fields that are not declared here.
 
 /// `etcdserverpb.ResponseHeader`
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,16 +1,16 @@
-//! Closed loop against etcd, in its own protocol: gRPC over persistent HTTP/2 connections.
+//! A closed-loop load generator for etcd, in etcd's own protocol: gRPC over persistent HTTP/2 connections.
 //!
-//! A fixed number of calls is always in flight, spread evenly over the connections. The client shares its machine with
-//! the servers, so it is kept light: one thread that sleeps when idle, and minimal message definitions instead of code
-//! generated from etcd's `.proto` files.
+//! A fixed number of gRPC calls is always in flight, spread evenly over the connections. The client shares its machine
+//! with the servers, so it is kept light: one thread that sleeps when idle, and minimal message definitions instead of
+//! code generated from etcd's `.proto` files.
 //!
 //! Invariants
-//! - A call counts only with gRPC status 0 and the right content: the store's new revision for a put, the key's value
-//!   for a get.
-//! - Keys and values are those of the Redis loads ([`crate::command::value_of`]).
+//! - A call counts as successful only if it returns gRPC status 0 and the right content: the store's new revision for a
+//!   put, or the key's value for a get.
+//! - Keys and values are the same as in the Redis workloads ([`crate::command::value_for_key`]).
 //!
-//! Not supported: TLS and authentication, which the measured clusters do not use, and finding the leader, which the
-//! runner does.
+//! Not supported: TLS and authentication, which the measured clusters do not use, and leader discovery, which the
+//! benchmark harness (`perf/runner`) does.
 
 mod call;
 mod messages;
@@ -25,26 +25,26 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use tokio::task::{JoinHandle, LocalSet};
 
-use crate::command::{key_name, value_of};
+use crate::command::{key_name, value_for_key};
 use crate::latency;
 use crate::random::Random;
 use crate::server_cpu::CpuMeter;
 use call::{Connection, Endpoint};
 use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 
-/// Keys per transaction of a preload. etcd accepts at most 128 operations in a transaction.
-const PRELOAD_KEYS: u64 = 100;
-/// How long to wait for outstanding responses after the window.
+/// The number of keys per transaction when preloading the store. etcd accepts at most 128 operations in a transaction.
+const KEYS_PER_PRELOAD_TXN: u64 = 100;
+/// How long to wait for outstanding responses after the measurement window.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The kind of call to make.
+/// The etcd operation to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// A put of a random key.
     Put,
     /// A linearizable read (`Range`) of one random key.
     Get,
-    /// Puts every key once, `PRELOAD_KEYS` per transaction.
+    /// Puts every key once, `KEYS_PER_PRELOAD_TXN` per transaction.
     Preload,
 }
 
@@ -62,7 +62,7 @@ impl Command {
         }
     }
 
-    fn path(self) -> &'static str {
+    fn grpc_path(self) -> &'static str {
         match self {
             Self::Put => "/etcdserverpb.KV/Put",
             Self::Get => "/etcdserverpb.KV/Range",
@@ -71,26 +71,26 @@ impl Command {
     }
 }
 
-/// The parameters of a run.
-pub struct Plan {
+/// The parameters of a benchmark run.
+pub struct RunConfig {
     pub address: SocketAddr,
     pub connections: usize,
-    /// Calls in flight, over all connections.
-    pub calls: usize,
+    /// The number of gRPC calls in flight, summed over all connections.
+    pub calls_in_flight: usize,
     pub command: Command,
     pub keys: u64,
     pub value_bytes: usize,
     pub warm_up: Duration,
-    /// Ignored by a preload, which runs until all keys are written.
+    /// How long to measure after the warm-up. Ignored by a preload, which runs until all keys are written.
     pub window: Duration,
     pub server_pids: Vec<u32>,
     pub seed: u64,
 }
 
 /// The results of the measurement window.
-pub struct Outcome {
+pub struct Measurements {
     /// Responses received in the window.
-    pub replies: u64,
+    pub reply_count: u64,
     pub window: Duration,
     /// Latency in ns of the calls that started and ended in the window.
     pub latency: Histogram<u64>,
@@ -102,48 +102,48 @@ pub struct Outcome {
 ///
 /// # Errors
 /// A failed call, a wrong response, a broken connection, or no response at all.
-pub fn run(plan: &Plan) -> Result<Outcome, String> {
+pub fn run(config: &RunConfig) -> Result<Measurements, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| format!("the runtime: {error}"))?;
-    LocalSet::new().block_on(&runtime, load(plan))
+    LocalSet::new().block_on(&runtime, generate_load(config))
 }
 
-async fn load(plan: &Plan) -> Result<Outcome, String> {
-    let shared = Rc::new(Shared::new(plan)?);
-    let workers = spawn_workers(plan, &shared).await?;
-    if plan.command != Command::Preload {
-        tokio::time::sleep(plan.warm_up).await;
+async fn generate_load(config: &RunConfig) -> Result<Measurements, String> {
+    let shared = Rc::new(SharedWorkerState::new(config)?);
+    let workers = spawn_workers(config, &shared).await?;
+    if config.command != Command::Preload {
+        tokio::time::sleep(config.warm_up).await;
     }
-    let cpu = CpuMeter::start(&plan.server_pids)?;
+    let cpu = CpuMeter::start(&config.server_pids)?;
     let started = Instant::now();
-    if plan.command == Command::Preload {
+    if config.command == Command::Preload {
         join_workers(workers, None).await?;
-        return shared.outcome(started.elapsed(), cpu.end(&plan.server_pids)?);
+        return shared.measurements(started.elapsed(), cpu.end(&config.server_pids)?);
     }
-    shared.replies.set(0);
+    shared.reply_count.set(0);
     shared.window_start.set(Some(started));
-    tokio::time::sleep(plan.window).await;
-    let outcome = shared.outcome(started.elapsed(), cpu.end(&plan.server_pids)?);
+    tokio::time::sleep(config.window).await;
+    let measurements = shared.measurements(started.elapsed(), cpu.end(&config.server_pids)?);
     shared.stopped.set(true);
     join_workers(workers, Some(DRAIN_TIMEOUT)).await?;
-    outcome
+    measurements
 }
 
 async fn spawn_workers(
-    plan: &Plan,
-    shared: &Rc<Shared>,
+    config: &RunConfig,
+    shared: &Rc<SharedWorkerState>,
 ) -> Result<Vec<JoinHandle<Result<(), String>>>, String> {
     let mut endpoints = Vec::new();
-    for _ in 0..plan.connections.min(plan.calls) {
-        let connection = Connection::open(plan.address).await?;
-        endpoints.push(connection.endpoint(plan.command.path())?);
+    for _ in 0..config.connections.min(config.calls_in_flight) {
+        let connection = Connection::open(config.address).await?;
+        endpoints.push(connection.endpoint(config.command.grpc_path())?);
     }
     let worker = |endpoint: &Endpoint| {
         tokio::task::spawn_local(run_worker(endpoint.clone(), Rc::clone(shared)))
     };
-    let spread = endpoints.iter().cycle().take(plan.calls);
+    let spread = endpoints.iter().cycle().take(config.calls_in_flight);
     Ok(spread.map(worker).collect())
 }
 
@@ -168,16 +168,16 @@ async fn join_workers(
     }
 }
 
-/// Makes calls one at a time until the run ends.
-async fn run_worker(mut endpoint: Endpoint, shared: Rc<Shared>) -> Result<(), String> {
+/// Makes gRPC calls one at a time until the benchmark run ends.
+async fn run_worker(mut endpoint: Endpoint, shared: Rc<SharedWorkerState>) -> Result<(), String> {
     while let Some(key) = shared.next_key() {
         let sent = Instant::now();
         match shared.command {
             Command::Put => put(&mut endpoint, key, shared.value_bytes).await?,
             Command::Get => get(&mut endpoint, key, shared.value_bytes).await?,
             Command::Preload => {
-                let keys = key..(key + PRELOAD_KEYS).min(shared.keys);
-                put_all(&mut endpoint, keys, shared.value_bytes).await?;
+                let keys = key..(key + KEYS_PER_PRELOAD_TXN).min(shared.keys);
+                put_in_transaction(&mut endpoint, keys, shared.value_bytes).await?;
             }
         }
         shared.record_response(sent);
@@ -190,7 +190,7 @@ async fn put(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<()
     check_revision(&response)
 }
 
-async fn put_all(
+async fn put_in_transaction(
     endpoint: &mut Endpoint,
     keys: std::ops::Range<u64>,
     value_bytes: usize,
@@ -210,7 +210,7 @@ async fn get(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<()
     };
     let response: RangeResponse = endpoint.call(&request).await?;
     match &response.kvs[..] {
-        [found] if found.key == request.key && found.value == value_of(key, value_bytes) => Ok(()),
+        [found] if found.key == request.key && found.value == value_for_key(key, value_bytes) => Ok(()),
         found => Err(format!("a get of key {key} found {found:?}")),
     }
 }
@@ -218,7 +218,7 @@ async fn get(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<()
 fn put_request(key: u64, value_bytes: usize) -> PutRequest {
     PutRequest {
         key: key_name("key", key),
-        value: value_of(key, value_bytes),
+        value: value_for_key(key, value_bytes),
     }
 }
 
@@ -229,32 +229,32 @@ fn check_revision(response: &PutResponse) -> Result<(), String> {
     }
 }
 
-/// State shared by the workers of one run, which are all on one thread.
-struct Shared {
+/// State shared by the workers of one benchmark run, which are all on one thread.
+struct SharedWorkerState {
     command: Command,
     keys: u64,
     value_bytes: usize,
     random: RefCell<Random>,
-    /// The next key of a preload.
+    /// The number of the first key in the next preload transaction.
     next_preload_key: Cell<u64>,
     stopped: Cell<bool>,
-    replies: Cell<u64>,
+    reply_count: Cell<u64>,
     window_start: Cell<Option<Instant>>,
     latency: RefCell<Histogram<u64>>,
 }
 
-impl Shared {
-    fn new(plan: &Plan) -> Result<Self, String> {
+impl SharedWorkerState {
+    fn new(config: &RunConfig) -> Result<Self, String> {
         Ok(Self {
-            command: plan.command,
-            keys: plan.keys,
-            value_bytes: plan.value_bytes,
-            random: RefCell::new(Random::new(plan.seed)),
+            command: config.command,
+            keys: config.keys,
+            value_bytes: config.value_bytes,
+            random: RefCell::new(Random::new(config.seed)),
             next_preload_key: Cell::new(0),
             stopped: Cell::new(false),
-            replies: Cell::new(0),
+            reply_count: Cell::new(0),
             window_start: Cell::new(None),
-            latency: RefCell::new(latency::histogram()?),
+            latency: RefCell::new(latency::new_histogram()?),
         })
     }
 
@@ -266,12 +266,12 @@ impl Shared {
             return Some(self.random.borrow_mut().below(self.keys));
         }
         let key = self.next_preload_key.get();
-        self.next_preload_key.set(key + PRELOAD_KEYS);
+        self.next_preload_key.set(key + KEYS_PER_PRELOAD_TXN);
         (key < self.keys).then_some(key)
     }
 
     fn record_response(&self, sent: Instant) {
-        self.replies.set(self.replies.get() + 1);
+        self.reply_count.set(self.reply_count.get() + 1);
         if self
             .window_start
             .get()
@@ -282,15 +282,15 @@ impl Shared {
         }
     }
 
-    fn outcome(
+    fn measurements(
         &self,
         window: Duration,
         (server_cpu_ns, client_cpu_ns): (Option<u64>, u64),
-    ) -> Result<Outcome, String> {
-        match self.replies.get() {
+    ) -> Result<Measurements, String> {
+        match self.reply_count.get() {
             0 => Err("no answer at all".to_owned()),
-            replies => Ok(Outcome {
-                replies,
+            reply_count => Ok(Measurements {
+                reply_count,
                 window,
                 latency: self.latency.borrow().clone(),
                 server_cpu_ns,

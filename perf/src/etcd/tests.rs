@@ -1,4 +1,4 @@
-//! Tests the client against a mock server built on the same HTTP/2 library.
+//! Tests the etcd load generator against a mock server built on the same HTTP/2 library.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use http::{HeaderMap, Response};
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
-use super::call::frame;
+use super::call::encode_frame;
 use super::messages::{KeyValue, PutResponse, RangeResponse, ResponseHeader};
-use super::{Command, Plan, load};
-use crate::command::value_of;
+use super::{Command, RunConfig, generate_load};
+use crate::command::value_for_key;
 
-/// Responds to every call with `message`, if any, and `status`.
-async fn serve(listener: TcpListener, message: Option<Bytes>, status: &'static str) {
+/// Responds to every gRPC call with `message`, if any, and the gRPC status code `status`.
+async fn serve_mock(listener: TcpListener, message: Option<Bytes>, status: &'static str) {
     loop {
         let (socket, _) = listener.accept().await.unwrap();
         let message = message.clone();
@@ -49,11 +49,11 @@ fn run_against_mock(
     LocalSet::new().block_on(&runtime, async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address: SocketAddr = listener.local_addr().unwrap();
-        tokio::task::spawn_local(serve(listener, message, status));
-        let plan = Plan {
+        tokio::task::spawn_local(serve_mock(listener, message, status));
+        let config = RunConfig {
             address,
             connections: 2,
-            calls: 5,
+            calls_in_flight: 5,
             command,
             keys: 1,
             value_bytes: 4,
@@ -62,9 +62,9 @@ fn run_against_mock(
             server_pids: Vec::new(),
             seed: 1,
         };
-        let outcome = load(&plan).await?;
-        assert!(command == Command::Preload || outcome.latency.len() <= outcome.replies);
-        Ok(outcome.replies)
+        let outcome = generate_load(&config).await?;
+        assert!(command == Command::Preload || outcome.latency.len() <= outcome.reply_count);
+        Ok(outcome.reply_count)
     })
 }
 
@@ -73,7 +73,7 @@ fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 fn put_response(revision: i64) -> Option<Bytes> {
-    Some(frame(&PutResponse {
+    Some(encode_frame(&PutResponse {
         header: header(revision),
     }))
 }
@@ -83,7 +83,7 @@ fn get_response(value: Vec<u8>) -> Option<Bytes> {
         key: b"key:000000000000".into(),
         value,
     };
-    Some(frame(&RangeResponse {
+    Some(encode_frame(&RangeResponse {
         header: header(7),
         kvs: vec![found],
     }))
@@ -92,7 +92,7 @@ fn get_response(value: Vec<u8>) -> Option<Bytes> {
 #[test]
 fn correct_responses_are_counted() {
     assert!(run_against_mock(Command::Put, put_response(2), "0").unwrap() > 5);
-    assert!(run_against_mock(Command::Get, get_response(value_of(0, 4)), "0").unwrap() > 5);
+    assert!(run_against_mock(Command::Get, get_response(value_for_key(0, 4)), "0").unwrap() > 5);
     // Preloading the single key takes one transaction.
     let loaded = run_against_mock(Command::Preload, put_response(2), "0");
     assert_eq!(loaded, Ok(1));
@@ -100,14 +100,14 @@ fn correct_responses_are_counted() {
 
 #[test]
 fn wrong_responses_and_errors_end_the_run() {
-    let refused = |command, message, status, reason: &str| {
+    let assert_fails = |command, message, status, reason: &str| {
         let error = run_against_mock(command, message, status).unwrap_err();
         assert!(error.contains(reason), "{error}");
     };
-    refused(Command::Put, put_response(0), "0", "without a revision");
-    refused(Command::Put, put_response(2), "14", "gRPC status 14");
-    refused(Command::Put, None, "14", "gRPC status 14");
-    refused(Command::Get, get_response(b"else".into()), "0", "found");
+    assert_fails(Command::Put, put_response(0), "0", "without a revision");
+    assert_fails(Command::Put, put_response(2), "14", "gRPC status 14");
+    assert_fails(Command::Put, None, "14", "gRPC status 14");
+    assert_fails(Command::Get, get_response(b"else".into()), "0", "found");
     let truncated = put_response(2).map(|whole| whole.slice(..6));
-    refused(Command::Put, truncated, "0", "not one plain message");
+    assert_fails(Command::Put, truncated, "0", "not one uncompressed gRPC message");
 }

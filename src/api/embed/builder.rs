@@ -19,15 +19,15 @@ use super::node::{Node, start};
 #[derive(Clone, Default)]
 pub struct Builder {
     address: Option<String>,
-    /// Directive names and values. The last value for a name wins.
+    /// The names and values of configuration directives. The last value for a name wins.
     settings: Vec<(String, String)>,
-    /// An invalid argument, which `start` reports.
+    /// The error message for an invalid argument to a builder method. `start` returns it.
     error: Option<String>,
 }
 
 impl Builder {
     /// Sets the data directory. The default is `./quorate-data`. Only one node at a time can use a directory. A node
-    /// that finds existing data there restarts as the same member.
+    /// that finds existing data there restarts as the same cluster member.
     pub fn dir(mut self, dir: impl AsRef<Path>) -> Builder {
         match dir.as_ref().to_str() {
             Some(text) => self.setting("dir", text),
@@ -62,7 +62,7 @@ impl Builder {
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
-        self.setting("cluster-peers", &join_addresses(peers))
+        self.setting("cluster-peers", &space_separated_addresses(peers))
     }
 
     /// Sets how many of the [`peers`](Builder::peers) must be reachable to bootstrap the cluster. The default is all of
@@ -71,34 +71,36 @@ impl Builder {
         self.setting("expect", &count.to_string())
     }
 
-    /// Joins the cluster of these members, at least one of which must respond. Ignored once the node has data.
+    /// Joins the existing cluster that the nodes at these addresses belong to. At least one of them must respond.
+    /// Ignored once the node has data.
     pub fn join<I>(self, members: I) -> Builder
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
-        self.setting("join", &join_addresses(members))
+        self.setting("join", &space_separated_addresses(members))
     }
 
-    /// Bootstraps a cluster with the nodes that `source` finds, once [`expect`](Builder::expect) of them are present,
-    /// or joins their existing cluster. For the built-in sources, use the `discover` setting instead. `source` is
-    /// consumed by the first node that starts from this builder or a clone.
+    /// Bootstraps a cluster with the nodes that `source` finds, once it has found the number set with
+    /// [`expect`](Builder::expect). If they already form a cluster, joins it. For the built-in sources, use the
+    /// `discover` setting instead. `source` is consumed by the first node that starts from this builder or a clone.
     pub fn discover(self, source: impl Discover + 'static) -> Builder {
         let word = discovery::register(Box::new(source));
         self.setting("discover", &word)
     }
 
     /// Sets the number of event-loop threads, each of which owns a shard of the keys. The default is 1. With three or
-    /// more, the first is dedicated to Raft. Threads are pinned only if `core-list` is set.
+    /// more, the first is dedicated to Raft instead. Threads are pinned to CPUs only if `core-list` is set.
     pub fn cores(self, cores: usize) -> Builder {
         self.setting("cores", &cores.to_string())
     }
 
-    /// Sets the durability level of writes, which a session or call can override. The default is `High`.
+    /// Sets the durability level of writes, which a session or a single command can override. The default is `High`.
     pub fn durability(self, level: Durability) -> Builder {
         self.setting("durability", level.name())
     }
 
-    /// Sets the consistency level of reads, which a session or call can override. The default is `Linearizable`.
+    /// Sets the consistency level of reads, which a session or a single command can override. The default is
+    /// `Linearizable`.
     pub fn consistency(self, level: Consistency) -> Builder {
         self.setting("consistency", &level.to_string())
     }
@@ -116,21 +118,21 @@ impl Builder {
         self
     }
 
-    /// Starts the node, and waits until its cores run, its log is open and it listens for peers. Calls can be made at
-    /// once, but may wait until the node is [ready](Node::ready).
+    /// Starts the node, and waits until its event-loop threads are running, its Raft log is open and it listens for
+    /// peers. Commands can be sent immediately, but may wait until the node is [ready](Node::ready).
     ///
     /// The node only spawns threads and installs no signal handlers. It logs to `tracing`, but installs no subscriber.
     ///
     /// # Errors
     /// Returns [`Fatal`] if a setting is invalid, the directory is in use, corrupt or not writable, the peer port is
-    /// taken, or the kernel refuses the `io-backend`. Nothing is left running.
+    /// taken, or the kernel does not support or allow the configured `io-backend`. Nothing is left running.
     pub fn start(self) -> Result<Node, Fatal> {
-        let config = self.config()?;
+        let config = self.into_config()?;
         let (layout, cpus) = placement::of_embedded(&config);
         for notice in config.notices() {
             tracing::warn!("{notice}");
         }
-        let node = supervise(Parts {
+        let node = start_supervised(Parts {
             listening: Listening::of(&config)?,
             config,
             layout,
@@ -141,7 +143,7 @@ impl Builder {
         Ok(node)
     }
 
-    fn config(self) -> Result<Config, Fatal> {
+    fn into_config(self) -> Result<Config, Fatal> {
         if let Some(error) = self.error {
             return Err(Fatal::Setup(error));
         }
@@ -180,7 +182,7 @@ impl Builder {
 }
 
 impl fmt::Debug for Builder {
-    /// Omits the values, which may be secrets.
+    /// Omits the values of the settings, which may be secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.settings.iter().map(|(name, _)| &name[..]).collect();
         f.debug_struct("Builder")
@@ -190,7 +192,7 @@ impl fmt::Debug for Builder {
     }
 }
 
-fn join_addresses<I>(addresses: I) -> String
+fn space_separated_addresses<I>(addresses: I) -> String
 where
     I: IntoIterator<Item: AsRef<str>>,
 {
@@ -202,8 +204,8 @@ where
     text
 }
 
-/// Starts the node on a supervisor thread, which waits for it to exit and logs a failure.
-fn supervise(parts: Parts) -> Result<Node, Fatal> {
+/// Starts the node on a supervisor thread, which waits for the node to exit, and logs the error if it has failed.
+fn start_supervised(parts: Parts) -> Result<Node, Fatal> {
     let (started, outcome) = bounded(1);
     let supervisor = move || match start(parts) {
         Ok((node, running)) => {

@@ -1,4 +1,4 @@
-//! The change feed for embedding applications.
+//! The change feed (change data capture) for applications that embed a node.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,11 +8,11 @@ use std::task::{Context, Poll, ready};
 use crate::base::sync::block_on;
 use crate::features::changes::{ChangeSet, Consumer, Gone};
 
-/// Key changes in log order, from [`Node::changes`](super::Node::changes). Use it as a blocking iterator, or await
-/// [`Changes::next_set`]. The feed ends when the node stops.
+/// A feed of key changes in Raft log order, created by [`Node::changes`](super::Node::changes). Use it as a blocking
+/// iterator, or await [`Changes::next_set`]. The feed ends when the node stops.
 ///
-/// Each item holds the changes of one log index. A consumer that stores that index with its results can resume after
-/// it, even after a restart or on another node: indexes are the same on all nodes.
+/// Each item holds the changes made by the log entry at one index. A consumer that stores that index with its results
+/// can resume after it, even after a restart or on another node: indexes are the same on all nodes.
 ///
 /// ```
 /// use quorate::Node;
@@ -40,27 +40,28 @@ use crate::features::changes::{ChangeSet, Consumer, Gone};
 /// # }
 /// ```
 ///
-/// An error reports a gap: the changes are older than `change-feed-size` retains, or the node has installed another
-/// node's checkpoint. The error gives the index at which the feed resumes. Re-read the keys before continuing.
+/// An error reports a gap: the changes are older than `change-feed-size` retains, or the node has installed a Raft
+/// snapshot in place of those log entries. The error gives the index at which the feed resumes. Re-read the keys before
+/// continuing.
 ///
 /// In a cluster that is sharded over several Raft groups, each group has a separate feed, which only its nodes serve. A
 /// change without a key and with the event `split:SLOT` means that the slots from `SLOT` on have moved to a new group,
-/// whose id is `SLOT`. Nodes of the new group then emit `group:SLOT`. To read the other group's feed, request the
-/// split's index from one of its nodes.
+/// whose id is `SLOT`. Nodes of the new group then emit `group:SLOT`. To follow the other group's feed, connect to one
+/// of its nodes and read from the index of the `split:SLOT` change.
 ///
 /// Writes acknowledged at durability `low` or `medium` may be lost if the machines of a quorum crash. The log then
-/// reuses their indexes for other changes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version
-/// 3 on.
+/// reuses their indexes for other changes. In contrast, a forced recovery (an operator restarting the cluster from a
+/// surviving node after the quorum is lost) is reported as [`Gone`] if the cluster version is 3 or later.
 pub struct Changes {
     consumer: Consumer,
-    sets: VecDeque<ChangeSet>,
+    buffered_sets: VecDeque<ChangeSet>,
 }
 
 impl Changes {
     pub(super) fn new(consumer: Consumer) -> Changes {
         Changes {
             consumer,
-            sets: VecDeque::new(),
+            buffered_sets: VecDeque::new(),
         }
     }
 
@@ -72,17 +73,17 @@ impl Changes {
     /// # Cancel safety
     /// Dropping the future loses no changes.
     pub async fn next_set(&mut self) -> Option<Result<ChangeSet, Gone>> {
-        poll_fn(|context| self.poll_set(context)).await
+        poll_fn(|context| self.poll_change_set(context)).await
     }
 
-    fn poll_set(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ChangeSet, Gone>>> {
+    fn poll_change_set(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ChangeSet, Gone>>> {
         loop {
-            if let Some(set) = self.sets.pop_front() {
+            if let Some(set) = self.buffered_sets.pop_front() {
                 return Poll::Ready(Some(Ok(set)));
             }
             match ready!(self.poll_batch(context)) {
                 None => return Poll::Ready(None),
-                Some(Ok(sets)) => self.sets = sets.into(),
+                Some(Ok(sets)) => self.buffered_sets = sets.into(),
                 Some(Err(gap)) => return Poll::Ready(Some(Err(gap))),
             }
         }
@@ -100,7 +101,7 @@ impl Changes {
 impl Iterator for Changes {
     type Item = Result<ChangeSet, Gone>;
 
-    /// Blocks, so do not call it from async code.
+    /// Blocks the thread until the next change set arrives, so do not call it from async code.
     fn next(&mut self) -> Option<Result<ChangeSet, Gone>> {
         block_on(self.next_set())
     }

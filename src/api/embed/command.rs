@@ -7,8 +7,8 @@ use crate::command::{Flags, Keys, custom};
 use crate::net::resp::{self, Protocol, encode};
 use crate::server::inprocess::{Error, Reply, parse};
 
-/// A custom command, replicated like a built-in one: it is logged with its arguments, and every node executes it at the
-/// same log position on the same data. It is atomic, and runs only if a quorum commits it.
+/// A custom command, replicated like a built-in one: it is written to the Raft log with its arguments, and every node
+/// executes it at the same log position on the same data. It is atomic, and runs only if a quorum commits it.
 ///
 /// Redis clients, scripts and transactions call it by name. `COMMAND` lists it in the category `@scripting`. A user
 /// needs ACL permission for it and for the commands that it calls.
@@ -17,7 +17,7 @@ use crate::server::inprocess::{Error, Reply, parse};
 /// use quorate::{Command, Error, Node, Reply};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// // Before the first node of the process starts.
+/// // Register the command before this process starts its first node.
 /// Command::write("transfer", |replica, args| {
 ///     let [_, from, to, amount] = args else { unreachable!("it has three arguments") };
 ///     let left = replica.execute([&b"DECRBY"[..], from, amount])?;
@@ -47,7 +47,8 @@ use crate::server::inprocess::{Error, Reply, parse};
 /// the log stops with an error. To change a command's behaviour, give the new version another name.
 ///
 /// If the command panics, the caller gets an error and its changes are not rolled back. If it hangs or exits the
-/// process, it does so on every node and at every restart, until `skip-scripts-of-entry` names its log entry.
+/// process, it does so on every node and at every restart, until the setting `skip-scripts-of-entry` is set to the
+/// index of its log entry.
 pub struct Command {
     name: String,
     /// The number of arguments after the name, and whether more are allowed.
@@ -58,12 +59,13 @@ pub struct Command {
     callback: CustomHandler,
 }
 
-/// The execution context of a custom command.
+/// The execution context of a custom command: access to this node's copy of the data, and a deterministic clock and
+/// random number generator.
 pub struct Replica<'r>(pub(super) &'r mut dyn custom::CommandContext);
 
 impl Replica<'_> {
-    /// Executes a command as part of this one. Any command that a script may call is allowed, except custom commands.
-    /// Its changes are not rolled back if this command fails later.
+    /// Executes a Redis command from within the custom command. Any command that a script may call is allowed, except
+    /// custom commands. Its changes are not rolled back if the custom command fails later.
     ///
     /// # Errors
     /// [`Error::Command`] with the command's error reply.
@@ -87,8 +89,8 @@ impl Replica<'_> {
 }
 
 impl Command {
-    /// Defines a write command. `run` receives the arguments, starting with the command name. Its error is returned to
-    /// the caller.
+    /// Defines a write command. `run` receives the arguments, starting with the command name. An error from `run` is
+    /// returned to the client.
     pub fn write<F>(name: &str, run: F) -> Command
     where
         F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,

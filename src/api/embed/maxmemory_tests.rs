@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use super::{Error, Node, Reply};
 use crate::base::config::Durability;
 
-const LIMIT_BYTES: u64 = 2 << 20;
+const MAXMEMORY_BYTES: u64 = 2 << 20;
 const VALUE_BYTES: u64 = 16_000;
-const KEYS_AT_LIMIT: u64 = LIMIT_BYTES / VALUE_BYTES;
+const KEYS_AT_MAXMEMORY: u64 = MAXMEMORY_BYTES / VALUE_BYTES;
 
-fn start(directory: &Path, cores: usize, settings: &[(&str, &str)]) -> Node {
+fn start_node(directory: &Path, cores: usize, settings: &[(&str, &str)]) -> Node {
     let mut builder = Node::builder()
         .dir(directory)
         .cores(cores)
         .durability(Durability::Low)
         .setting("log-segment-size", "4mb")
-        .setting("maxmemory", &LIMIT_BYTES.to_string());
+        .setting("maxmemory", &MAXMEMORY_BYTES.to_string());
     for (name, value) in settings {
         builder = builder.setting(name, value);
     }
@@ -28,7 +28,7 @@ fn start(directory: &Path, cores: usize, settings: &[(&str, &str)]) -> Node {
     node
 }
 
-/// Runs `command key value` for each key.
+/// Runs `command` once for each key, with the key and a value as its last two arguments.
 fn write_keys(node: &Node, command: &[&str], keys: Range<u64>) -> Result<(), Error> {
     let value = "v".repeat(VALUE_BYTES as usize);
     for key in keys {
@@ -57,10 +57,10 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn assert_evicted_to_limit(node: &Node) {
-    eventually("eviction", || key_count(node) <= KEYS_AT_LIMIT);
+fn assert_evicted_down_to_maxmemory(node: &Node) {
+    eventually("eviction brings the key count within maxmemory", || key_count(node) <= KEYS_AT_MAXMEMORY);
     let keys = key_count(node);
-    assert!(keys > KEYS_AT_LIMIT / 2, "only {keys} keys are left");
+    assert!(keys > KEYS_AT_MAXMEMORY / 2, "only {keys} keys are left");
 }
 
 fn is_oom(result: Result<(), Error>) -> bool {
@@ -68,38 +68,38 @@ fn is_oom(result: Result<(), Error>) -> bool {
 }
 
 #[test]
-fn eviction_enforces_maxmemory_without_any_info_call() {
-    for (cores, eventual) in [(1, "1"), (4, "1"), (2, "0")] {
+fn eviction_enforces_maxmemory_even_if_no_client_runs_info() {
+    for (cores, eventual_databases) in [(1, "1"), (4, "1"), (2, "0")] {
         let folder = tempfile::tempdir().unwrap();
         let settings = [
             ("maxmemory-policy", "allkeys-lru"),
-            ("eventual-databases", eventual),
+            ("eventual-databases", eventual_databases),
         ];
-        let node = start(folder.path(), cores, &settings);
-        write_keys(&node, &["SET"], 0..3 * KEYS_AT_LIMIT).unwrap();
-        assert_evicted_to_limit(&node);
+        let node = start_node(folder.path(), cores, &settings);
+        write_keys(&node, &["SET"], 0..3 * KEYS_AT_MAXMEMORY).unwrap();
+        assert_evicted_down_to_maxmemory(&node);
         node.stop().wait().unwrap();
     }
 }
 
 #[test]
-fn memory_of_the_application_and_of_another_node_does_not_count() {
+fn maxmemory_excludes_the_host_application_and_other_nodes_in_the_process() {
     let application = black_box(vec![1u8; 64 << 20]);
     let folder = tempfile::tempdir().unwrap();
-    let large = start(&folder.path().join("large"), 1, &[("maxmemory", "0")]);
-    let small = start(
+    let large = start_node(&folder.path().join("large"), 1, &[("maxmemory", "0")]);
+    let small = start_node(
         &folder.path().join("small"),
         2,
         &[("maxmemory-policy", "allkeys-lru")],
     );
-    write_keys(&large, &["SET"], 0..2 * KEYS_AT_LIMIT).unwrap();
-    assert!(memory_info_field(&large, "used_memory") > LIMIT_BYTES);
-    write_keys(&small, &["SET"], 0..KEYS_AT_LIMIT / 2).unwrap();
-    assert_eq!(key_count(&small), KEYS_AT_LIMIT / 2);
+    write_keys(&large, &["SET"], 0..2 * KEYS_AT_MAXMEMORY).unwrap();
+    assert!(memory_info_field(&large, "used_memory") > MAXMEMORY_BYTES);
+    write_keys(&small, &["SET"], 0..KEYS_AT_MAXMEMORY / 2).unwrap();
+    assert_eq!(key_count(&small), KEYS_AT_MAXMEMORY / 2);
     for field in ["used_memory", "used_memory_peak"] {
         let bytes = memory_info_field(&small, field);
         assert!(
-            (LIMIT_BYTES / 3..LIMIT_BYTES).contains(&bytes),
+            (MAXMEMORY_BYTES / 3..MAXMEMORY_BYTES).contains(&bytes),
             "{field}: {bytes}"
         );
     }
@@ -108,22 +108,23 @@ fn memory_of_the_application_and_of_another_node_does_not_count() {
     large.stop().wait().unwrap();
 }
 
-/// The script case matters because a script temporarily takes over the keyspaces of all shards.
+/// Also writes from a script: one without declared keys temporarily moves the data of all shards to one core, and that
+/// data must still count towards `maxmemory`.
 #[test]
-fn noeviction_rejects_writes_at_the_limit_and_after_a_restart() {
+fn noeviction_rejects_writes_at_maxmemory_before_and_after_a_restart() {
     let script = ["EVAL", "return redis.call('SET', ARGV[1], ARGV[2])", "0"];
     for (cores, command) in [(1, &["SET"][..]), (4, &script)] {
         let folder = tempfile::tempdir().unwrap();
-        let node = start(folder.path(), cores, &[]);
-        assert!(is_oom(write_keys(&node, command, 0..2 * KEYS_AT_LIMIT)));
-        assert!(key_count(&node) > KEYS_AT_LIMIT * 3 / 4);
+        let node = start_node(folder.path(), cores, &[]);
+        assert!(is_oom(write_keys(&node, command, 0..2 * KEYS_AT_MAXMEMORY)));
+        assert!(key_count(&node) > KEYS_AT_MAXMEMORY * 3 / 4);
         node.stop().wait().unwrap();
 
-        let node = start(folder.path(), cores, &[]);
+        let node = start_node(folder.path(), cores, &[]);
         assert!(is_oom(write_keys(
             &node,
             command,
-            1000..1000 + KEYS_AT_LIMIT / 2
+            1000..1000 + KEYS_AT_MAXMEMORY / 2
         )));
         assert!(
             node.execute(["FLUSHALL"])
@@ -131,7 +132,7 @@ fn noeviction_rejects_writes_at_the_limit_and_after_a_restart() {
                 .as_ref()
                 .is_ok_and(Reply::is_ok)
         );
-        eventually("a write is accepted", || {
+        eventually("a write is accepted after FLUSHALL", || {
             write_keys(&node, command, 0..1).is_ok()
         });
         node.stop().wait().unwrap();
@@ -139,14 +140,14 @@ fn noeviction_rejects_writes_at_the_limit_and_after_a_restart() {
 }
 
 #[test]
-fn evicted_keys_recorded_for_the_next_checkpoint_do_not_count() {
+fn maxmemory_excludes_evicted_key_names_kept_for_the_next_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
-    let node = start(folder.path(), 1, &[("maxmemory-policy", "allkeys-random")]);
+    let node = start_node(folder.path(), 1, &[("maxmemory-policy", "allkeys-random")]);
     node.execute(["SAVE"]).wait().unwrap();
-    for number in 0..3 * KEYS_AT_LIMIT {
+    for number in 0..3 * KEYS_AT_MAXMEMORY {
         let key = format!("{number:0width$}", width = VALUE_BYTES as usize);
         node.execute(["SET", &key, "v"]).wait().unwrap();
     }
-    assert_evicted_to_limit(&node);
+    assert_evicted_down_to_maxmemory(&node);
     node.stop().wait().unwrap();
 }

@@ -1,8 +1,9 @@
 //! The embedding API, which the crate root re-exports and documents.
 //!
-//! Its paths and signatures are stable across releases (`tests/it/releases/paths.rs`).
+//! Its import paths and signatures are stable across releases (`tests/it/releases/paths.rs`).
 //!
-//! `server::assembly` starts the node's threads, and `server::inprocess` passes calls to the cores.
+//! `server::assembly` starts the node's threads, and `server::inprocess` passes the application's commands to the
+//! event-loop threads.
 
 mod builder;
 mod changes;

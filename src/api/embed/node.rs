@@ -1,4 +1,4 @@
-//! The application's handle to its node.
+//! The application's handle to its embedded node.
 
 use std::fmt;
 use std::io;
@@ -23,25 +23,26 @@ use super::ready::Ready;
 use super::session::Session;
 use super::watch::Watch;
 
-/// A node embedded in this process, with its cores, log and data. It runs standalone or as a member of a cluster.
+/// A node embedded in this process, with its event-loop threads (cores), Raft log and data. It runs standalone or as a
+/// member of a cluster.
 ///
 /// A `Node` is a handle that is cheap to clone and usable from any thread. Dropping the last handle and the last
 /// [`Session`] requests a shutdown. Use [`Node::stop`] to also wait for it.
 #[derive(Clone)]
 pub struct Node(Arc<Handle>);
 
-/// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts calls at
-/// once, and replies when it is ready.
+/// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts commands
+/// immediately, and replies to them once it is ready.
 ///
 /// # Errors
-/// The directory cannot be used, or the process has no descriptors or threads left.
+/// The data directory cannot be used, or the process has run out of file descriptors or threads.
 pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
     let (handle, running) = assembly::start(parts)?;
     Ok((Node(Arc::new(handle)), running))
 }
 
 impl Node {
-    /// Waits until all cores run.
+    /// Waits until all event-loop threads are running.
     ///
     /// # Errors
     /// The node exited during startup.
@@ -58,9 +59,9 @@ impl Node {
     /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`), or that need a [`Session`] (such as `MULTI` and
     /// `SELECT`).
     ///
-    /// Concurrent calls are unordered. A call made after another has completed is ordered after it; at `linearizable`,
-    /// this also holds across nodes. Costs O(argument bytes) on the calling thread, plus the command's cost on its
-    /// core.
+    /// Concurrent commands are unordered. A command sent after another has completed is ordered after it; at
+    /// consistency level `linearizable`, this also holds across nodes. Costs O(argument bytes) on the calling thread,
+    /// plus the command's own cost on the event-loop thread that executes it.
     pub fn execute<I>(&self, args: I) -> Call
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
@@ -71,7 +72,7 @@ impl Node {
         });
         match checked {
             Ok((request, spec)) => {
-                let queue = self.queue_for(&request, spec).clone();
+                let queue = self.queue_for_request(&request, spec).clone();
                 Call::new(Origin::Standalone(queue), request)
             }
             Err(error) => Call::refused(error),
@@ -88,30 +89,31 @@ impl Node {
     }
 
     /// Picks the queue of the core that owns the command's key, so that a read needs no cross-core hop.
-    fn queue_for(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
+    fn queue_for_request(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
         let shards = self.0.layout.shards;
         let shard = match spec {
             _ if shards == 1 => 0,
             Some(spec) if spec.is_single_key() => shard_of(slot_of(request.args().get(1)), shards),
-            _ => self.next_shard(),
+            _ => self.next_shard_round_robin(),
         };
         &self.0.queues[self.0.layout.core_of(shard)]
     }
 
-    fn next_shard(&self) -> usize {
+    fn next_shard_round_robin(&self) -> usize {
         self.0.next_shard.fetch_add(1, Ordering::Relaxed) % self.0.layout.shards
     }
 
-    /// Opens a session, which provides ordered calls, transactions, and its own durability and consistency levels.
+    /// Opens a session, which provides ordered execution of commands, transactions, and its own durability and
+    /// consistency levels.
     pub fn session(&self) -> Session {
-        self.session_on(self.next_shard())
+        self.session_on_shard(self.next_shard_round_robin())
     }
 
     pub(super) fn session_per_shard(&self) -> impl Iterator<Item = Session> {
-        (0..self.0.layout.shards).map(|shard| self.session_on(shard))
+        (0..self.0.layout.shards).map(|shard| self.session_on_shard(shard))
     }
 
-    fn session_on(&self, shard: usize) -> Session {
+    fn session_on_shard(&self, shard: usize) -> Session {
         let core = self.0.layout.core_of(shard);
         Session::new(self.clone(), self.0.queues[core].clone())
     }
@@ -120,10 +122,10 @@ impl Node {
     /// starts in RESP2, as the default user. `CLIENT LIST` shows `name` as its address. The node closes it on shutdown.
     ///
     /// # Errors
-    /// The process has no descriptors left.
+    /// The process has run out of file descriptors.
     pub fn connect(&self, name: &str) -> io::Result<UnixStream> {
         let (client_end, server_end) = UnixStream::pair()?;
-        let core = self.0.layout.core_of(self.next_shard());
+        let core = self.0.layout.core_of(self.next_shard_round_robin());
         self.0.handoffs[core].push_unix(server_end.into(), name);
         Ok(client_end)
     }
@@ -139,26 +141,25 @@ impl Node {
         Ready::new(self.clone())
     }
 
-    /// Whether the node is catching up after its start, or has not loaded the catalog (replicated settings and users)
-    /// yet. Clients may then get `-LOADING` even though the application's reads succeed. The result may be slightly
-    /// stale.
+    /// Whether the node is catching up after its start, or has not loaded the replicated settings and ACL users yet.
+    /// Clients may then get `-LOADING` even though the application's reads succeed. The result may be slightly stale.
     pub(crate) fn is_loading(&self) -> bool {
         self.0.node_state.is_loading()
     }
 
     /// Why the node has failed, if it has.
-    pub(super) fn failure(&self) -> Option<Error> {
+    pub(super) fn fatal_error(&self) -> Option<Error> {
         self.0.lifecycle.exit_result().and_then(Result::err)
     }
 
-    /// Whether this node is the leader and in contact with a quorum. The result may be slightly stale, so use a write
-    /// for decisions that must be made only once.
+    /// Whether this node is the leader and in contact with a quorum. The result may be slightly stale, and two nodes
+    /// may briefly both return true. Guard an action that must happen only once with a write, such as `SET NX`.
     pub fn is_leader(&self) -> bool {
         self.0.node_state.is_leader()
     }
 
     /// Whether this node's Raft group owns slot 0.
-    pub(super) fn is_in_first_group(&self) -> bool {
+    pub(super) fn group_owns_slot_zero(&self) -> bool {
         self.0.node_state.slots().start == 0
     }
 
@@ -178,11 +179,11 @@ impl Node {
         self.0.node_state.connections.watch()
     }
 
-    /// Reads the change feed from the log index `from`, or from now on if that is 0: see [`Changes`].
+    /// Reads the change feed from the log index `from`, or from now on if `from` is 0: see [`Changes`].
     ///
     /// # Errors
-    /// [`Error::Command`] if `change-feed-size` is 0, or if `from` is an index of another Raft group, which has split
-    /// off from this node's group. (An index encodes its group.)
+    /// [`Error::Command`] if `change-feed-size` is 0, or if `from` belongs to another Raft group, which has split off
+    /// from this node's group. (An index in the feed includes the id of its Raft group.)
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
@@ -198,13 +199,13 @@ impl Node {
         Ok(Changes::new(changes.consumer(from.checked_sub(1))))
     }
 
-    pub(super) fn wake_on_cluster_view(&self, waker: &Waker) {
+    pub(super) fn wake_on_next_cluster_view(&self, waker: &Waker) {
         self.0.node_state.wake_on_publish(waker);
     }
 
-    /// Stops the node. Queued and new calls are rejected, and calls in flight get two seconds to finish. Every future
-    /// resolves. Acknowledged writes stay in the data directory, where a node can be started again once the [`Ending`]
-    /// has resolved.
+    /// Stops the node. Queued and new commands are rejected, and commands in flight get two seconds to finish. Every
+    /// pending [`Call`] resolves. Acknowledged writes stay in the data directory, where a node can be started again
+    /// once the [`Ending`] has resolved.
     pub fn stop(&self) -> Ending {
         self.0.stop();
         self.ended()

@@ -24,7 +24,7 @@ pub struct Ready(Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync>>)
 
 impl Ready {
     pub(super) fn new(node: Node) -> Ready {
-        Ready(Box::pin(node.become_ready()))
+        Ready(Box::pin(node.probe_until_ready()))
     }
 
     /// Blocks until the node is ready.
@@ -45,23 +45,25 @@ impl Future for Ready {
 }
 
 impl Node {
-    /// Checks readiness with a read at `level` in a replicated database, and with a read in an eventually consistent
-    /// database if there is one.
+    /// Checks readiness with a read at consistency `level` in a Raft-replicated database, and with a read in an
+    /// eventually consistent database if there is one.
     ///
     /// # Errors
     /// Returns the first error of a read.
-    pub(crate) async fn probe(&self, level: Consistency) -> Result<(), Error> {
-        let mut eventual = self.eventual_databases().await?;
+    pub(crate) async fn probe_readiness(&self, level: Consistency) -> Result<(), Error> {
+        let mut eventual = self.eventually_consistent_databases().await?;
         while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
             probe_database(&self.session().at(level), db).await?;
-            // A restarted node may have learned `eventual-databases` only during that read, so check it again.
-            eventual = self.eventual_databases().await?;
+            // A restarted node may have applied the `eventual-databases` setting only during that read, so read the
+            // setting again.
+            eventual = self.eventually_consistent_databases().await?;
             if !eventual.contains(&db) {
                 break;
             }
         }
         if let Some(db) = eventual.first() {
-            // Each core is notified separately that the initial sync from other nodes has ended, so probe them all.
+            // Each shard is notified separately that the eventually consistent databases have finished their initial
+            // sync from other nodes, so probe every shard.
             for session in self.session_per_shard() {
                 probe_database(&session, *db).await?;
             }
@@ -69,7 +71,7 @@ impl Node {
         Ok(())
     }
 
-    async fn eventual_databases(&self) -> Result<Vec<usize>, Error> {
+    async fn eventually_consistent_databases(&self) -> Result<Vec<usize>, Error> {
         let get = self.execute(["CONFIG", "GET", "eventual-databases"]);
         let setting = get.ignoring_renames().await?;
         let numbers = match &setting {
@@ -80,30 +82,30 @@ impl Node {
         Ok(numbers.map(|db| db.parse().expect("a number")).collect())
     }
 
-    async fn become_ready(self) -> Result<(), Error> {
+    async fn probe_until_ready(self) -> Result<(), Error> {
         loop {
-            match self.probe(Consistency::Linearizable).await {
+            match self.probe_readiness(Consistency::Linearizable).await {
                 Ok(()) => return Ok(()),
-                // The engine timed out waiting for a leader. If the node has stopped meanwhile, the next probe reports
+                // The read timed out waiting for a leader. If the node has stopped meanwhile, the next probe reports
                 // it.
                 Err(Error::Uncertain(_)) => {}
                 Err(error) if error.text().starts_with("CLUSTERDOWN") => {}
                 Err(error) if error.text().starts_with("LOADING") => {
-                    self.await_cluster_view().await
+                    self.wait_for_next_cluster_view().await
                 }
-                Err(error) => return Err(self.failure().unwrap_or(error)),
+                Err(error) => return Err(self.fatal_error().unwrap_or(error)),
             }
         }
     }
 
-    /// Waits until the node next publishes its view of the cluster, or has ended.
-    async fn await_cluster_view(&self) {
+    /// Waits until the node next publishes its view of the cluster, or has stopped.
+    async fn wait_for_next_cluster_view(&self) {
         let (mut ended, mut is_registered) = (self.ended(), false);
         poll_fn(|context| {
             if std::mem::replace(&mut is_registered, true) {
                 return Poll::Ready(());
             }
-            self.wake_on_cluster_view(context.waker());
+            self.wake_on_next_cluster_view(context.waker());
             Pin::new(&mut ended).poll(context).map(drop)
         })
         .await;

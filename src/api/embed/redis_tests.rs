@@ -14,26 +14,26 @@ use crate::server::inprocess::parse;
 
 use super::{Error, Node, Reply, Session};
 
-type Words = Vec<String>;
+type CommandArgs = Vec<String>;
 
 /// One logical client, connected to both the node and Redis.
-struct ClientPair {
+struct MirroredClient {
     session: Session,
-    connection: Connection,
+    redis_connection: Connection,
 }
 
-impl ClientPair {
-    fn new(node: &Node, redis: &Redis) -> ClientPair {
-        let mut connection = redis.connect();
-        connection.run_line("HELLO 3");
-        ClientPair {
+impl MirroredClient {
+    fn new(node: &Node, redis: &Redis) -> MirroredClient {
+        let mut redis_connection = redis.connect();
+        redis_connection.run_line("HELLO 3");
+        MirroredClient {
             session: node.session().with(Durability::Low),
-            connection,
+            redis_connection,
         }
     }
 
     /// Pipelines the commands to both servers. Returns our reply and Redis' reply for each.
-    fn run(&mut self, commands: &[Words]) -> Vec<(Reply, Reply)> {
+    fn run_on_both(&mut self, commands: &[CommandArgs]) -> Vec<(Reply, Reply)> {
         let calls = commands.iter().map(|words| self.session.execute(words));
         let ours = block_on(join_all(calls))
             .into_iter()
@@ -44,10 +44,10 @@ impl ClientPair {
             });
         let ours: Vec<Reply> = ours.collect();
         for words in commands {
-            with_args(words, |args| self.connection.send(args));
+            with_args(words, |args| self.redis_connection.send(args));
         }
         let redis_replies = commands.iter().map(|_| {
-            let bytes = self.connection.read_reply();
+            let bytes = self.redis_connection.read_reply();
             parse(&bytes).expect("a reply")
         });
         ours.into_iter().zip(redis_replies).collect()
@@ -76,10 +76,10 @@ fn format_reply(reply: &Reply) -> String {
 /// Describes the first mismatch between our replies and Redis' replies.
 fn first_mismatch(
     known: &KnownDifferences,
-    commands: &[Words],
+    commands: &[CommandArgs],
     replies: &[(Reply, Reply)],
 ) -> Option<String> {
-    let mut queued: &[Words] = &[];
+    let mut queued: &[CommandArgs] = &[];
     for (index, (words, (ours, redis_reply))) in commands.iter().zip(replies).enumerate() {
         if words[0] == "MULTI" {
             queued = &commands[index + 1..];
@@ -109,45 +109,46 @@ fn first_mismatch(
     None
 }
 
-fn words(line: &str) -> Words {
+fn parse_command(line: &str) -> CommandArgs {
     line.split(' ').map(String::from).collect()
 }
 
-fn random_commands(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Words> {
+fn random_commands(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<CommandArgs> {
     (0..count).map(|_| generate(rng, vocabulary)).collect()
 }
 
-/// Runs a random pipeline, or a transaction in which `other` may write between `WATCH` and `MULTI`.
-fn run_random_step(
+/// Runs a random pipeline, or a transaction in which `other` may write between `WATCH` and `MULTI`. Returns a
+/// description of the first mismatch, if any.
+fn run_random_pipeline_or_transaction(
     known: &KnownDifferences,
     rng: &mut Rng,
     vocabulary: &[&str],
-    client: &mut ClientPair,
-    other: &mut ClientPair,
+    client: &mut MirroredClient,
+    other: &mut MirroredClient,
 ) -> Option<String> {
     let count = 1 + rng.below(12);
     let commands = random_commands(rng, vocabulary, count);
     if rng.below(2) == 0 {
-        let replies = client.run(&commands);
+        let replies = client.run_on_both(&commands);
         return first_mismatch(known, &commands, &replies);
     }
     let mut between = Vec::new();
     if rng.below(3) > 0 {
         let watch = format!("WATCH {} {}", pick(rng, KEY_NAMES), pick(rng, KEY_NAMES));
-        let watch = words(&watch);
-        client.run(std::slice::from_ref(&watch));
+        let watch = parse_command(&watch);
+        client.run_on_both(std::slice::from_ref(&watch));
         let count = 1 + rng.below(2);
         between = random_commands(rng, vocabulary, count);
         // Unlike in Redis, `SWAPDB` also invalidates watched keys that exist in neither database.
         between.retain(|words| words[0] != "SWAPDB" && words[0] != "SELECT");
-        let replies = other.run(&between);
+        let replies = other.run_on_both(&between);
         if let Some(text) = first_mismatch(known, &between, &replies) {
             return Some(text);
         }
         between.insert(0, watch);
     }
-    let transaction = [vec![words("MULTI")], commands, vec![words("EXEC")]].concat();
-    let replies = client.run(&transaction);
+    let transaction = [vec![parse_command("MULTI")], commands, vec![parse_command("EXEC")]].concat();
+    let replies = client.run_on_both(&transaction);
     first_mismatch(known, &transaction, &replies)
         .map(|text| format!("after {between:?}, in {transaction:?}\n{text}"))
 }
@@ -168,12 +169,12 @@ fn redis_replies_match_for_pipelines_and_transactions() {
             let mut rng = Rng::new(seed);
             let vocabulary = [STRINGS, COLLECTIONS][(seed % 2) as usize];
             let (mut client, mut other) = (
-                ClientPair::new(&node, &redis),
-                ClientPair::new(&node, &redis),
+                MirroredClient::new(&node, &redis),
+                MirroredClient::new(&node, &redis),
             );
-            client.run(&[words("FLUSHALL")]);
+            client.run_on_both(&[parse_command("FLUSHALL")]);
             let found = (0..10).find_map(|_| {
-                run_random_step(&known, &mut rng, vocabulary, &mut client, &mut other)
+                run_random_pipeline_or_transaction(&known, &mut rng, vocabulary, &mut client, &mut other)
             });
             differing.extend(found.map(|text| format!("{cores} cores, seed {seed}: {text}")));
         }

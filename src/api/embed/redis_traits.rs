@@ -11,22 +11,23 @@ use crate::server::inprocess::{Error, Reply, parse};
 use super::session::Session;
 
 impl Session {
-    /// Pipelines RESP-encoded commands, and returns their replies without the first `offset`.
+    /// Pipelines RESP-encoded commands, and returns their replies, skipping the first `offset` of them.
     ///
     /// # Errors
-    /// Fails if the bytes are invalid, or with the first error among the skipped replies, which aborts a transaction.
+    /// The bytes are not valid RESP commands, or a skipped reply is an error. In a transaction, such an error means
+    /// that a command could not be queued, which aborts the transaction.
     fn execute_packed<'s>(
         &'s mut self,
         packed: &[u8],
         offset: usize,
     ) -> impl Future<Output = RedisResult<Vec<Value>>> + Send + use<'s> {
-        let commands = unpack(packed);
+        let commands = parse_packed_commands(packed);
         let calls = commands.as_ref().map(|commands| self.execute_all(commands));
         let calls = calls.ok_or_else(|| RedisError::from((ErrorKind::Client, "invalid command")));
         async move {
             let replies: Vec<Value> = calls?.await.into_iter().map(to_redis_value).collect();
             for (args, reply) in commands.iter().flatten().zip(&replies) {
-                self.track_select(args, reply);
+                self.track_selected_database(args, reply);
             }
             let mut replies = replies.into_iter();
             for queued in replies.by_ref().take(offset) {
@@ -36,18 +37,18 @@ impl Session {
         }
     }
 
-    fn track_select(&mut self, args: &[Vec<u8>], reply: &Value) {
+    fn track_selected_database(&mut self, args: &[Vec<u8>], reply: &Value) {
         let [name, number] = args else {
             return;
         };
         if name.eq_ignore_ascii_case(b"SELECT") && *reply == Value::Okay {
             let number = std::str::from_utf8(number).ok();
-            self.database = number.and_then(|text| text.parse().ok()).unwrap_or(0);
+            self.selected_database = number.and_then(|text| text.parse().ok()).unwrap_or(0);
         }
     }
 }
 
-/// Blocks. In async code, use [`redis::aio::ConnectionLike`].
+/// These methods block the thread. In async code, use [`redis::aio::ConnectionLike`].
 impl redis::ConnectionLike for Session {
     fn req_packed_command(&mut self, command: &[u8]) -> RedisResult<Value> {
         first_reply(block_on(self.execute_packed(command, 0)))
@@ -63,7 +64,7 @@ impl redis::ConnectionLike for Session {
     }
 
     fn get_db(&self) -> i64 {
-        self.database
+        self.selected_database
     }
 
     fn check_connection(&mut self) -> bool {
@@ -75,7 +76,7 @@ impl redis::ConnectionLike for Session {
     }
 }
 
-/// Works on any executor.
+/// The returned futures work on any async executor.
 impl redis::aio::ConnectionLike for Session {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
         let replies = self.execute_packed(&command.get_packed_command(), 0);
@@ -93,7 +94,7 @@ impl redis::aio::ConnectionLike for Session {
     }
 
     fn get_db(&self) -> i64 {
-        self.database
+        self.selected_database
     }
 }
 
@@ -103,7 +104,7 @@ fn first_reply(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
 }
 
 /// Splits RESP bytes into the arguments of each command. Returns `None` if they are invalid.
-fn unpack(mut packed: &[u8]) -> Option<Vec<Vec<Vec<u8>>>> {
+fn parse_packed_commands(mut packed: &[u8]) -> Option<Vec<Vec<Vec<u8>>>> {
     let mut commands = Vec::new();
     while !packed.is_empty() {
         let (command, rest) = packed.split_at_checked(reply_len(packed)?)?;
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_match_those_of_a_server_connection() {
+    fn session_errors_match_those_of_a_network_connection() {
         use redis::Commands;
 
         let (_folder, node) = start_node();

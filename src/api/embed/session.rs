@@ -1,4 +1,4 @@
-//! Sessions: ordered calls with connection state.
+//! Sessions: the in-process equivalent of a client connection, with ordered commands and per-connection state.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use crate::server::inprocess::{Call, CallQueue, Calls, Origin, Request, SessionK
 
 use super::node::Node;
 
-/// A sequence of calls with the state of a client connection: transactions (`MULTI`, `WATCH`, `EXEC`), the selected
-/// database, consistency and durability levels, and a name.
+/// The in-process equivalent of a client connection. It holds the same state: transactions (`MULTI`, `WATCH`, `EXEC`),
+/// the selected database, consistency and durability levels, and a client name.
 ///
-/// Calls execute and complete in the order in which they were first polled, and several may be in flight. A session is
-/// bound to one core, and keeps the node running.
+/// Commands execute and complete in the order in which their [`Call`] futures were first polled, and several may be in
+/// flight. A session is bound to one event-loop thread, and keeps the node running.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -27,13 +27,13 @@ use super::node::Node;
 /// # }
 /// ```
 pub struct Session {
-    key: Arc<SessionKey>,
+    session_key: Arc<SessionKey>,
     consistency: Option<Consistency>,
     durability: Option<Durability>,
     remote_address: Option<Arc<str>>,
     /// The database selected through the `redis` crate's traits.
     #[cfg(feature = "redis")]
-    pub(super) database: i64,
+    pub(super) selected_database: i64,
     node: Node,
 }
 
@@ -41,32 +41,32 @@ impl Session {
     pub(super) fn new(node: Node, queue: Arc<CallQueue>) -> Session {
         let id = queue.open_session();
         Session {
-            key: Arc::new(SessionKey { queue, id }),
+            session_key: Arc::new(SessionKey { queue, id }),
             consistency: None,
             durability: None,
             remote_address: None,
             #[cfg(feature = "redis")]
-            database: 0,
+            selected_database: 0,
             node,
         }
     }
 
-    /// Sets the consistency level of the session's reads, which a call can override. The default is the node's
-    /// `consistency`.
+    /// Sets the consistency level of the session's reads, which [`Call::at`] can override for one command. The default
+    /// is the node's `consistency` setting.
     pub fn at(mut self, consistency: Consistency) -> Session {
         self.consistency = Some(consistency);
         self
     }
 
-    /// Sets the durability level of the session's writes, which a call can override. The default is the node's
-    /// `durability`.
+    /// Sets the durability level of the session's writes, which [`Call::with`] can override for one command. The
+    /// default is the node's `durability` setting.
     pub fn with(mut self, durability: Durability) -> Session {
         self.durability = Some(durability);
         self
     }
 
-    /// Makes the session act for a remote client at `address` (`ip:port`). ACL rules then apply as on a client
-    /// connection: the session starts as the default user, and `AUTH` switches users.
+    /// Makes the session act on behalf of a remote client (a guest) at `address` (`ip:port`). ACL rules then apply as
+    /// on a client connection: the session starts as the default user, and `AUTH` switches users.
     pub fn of_guest(mut self, address: &str) -> Session {
         self.remote_address = Some(address.into());
         self
@@ -78,7 +78,7 @@ impl Session {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        self.call(args, true)
+        self.new_call(args, true)
     }
 
     /// Whether the session's node has stopped or failed.
@@ -92,7 +92,7 @@ impl Session {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        self.call(args, false)
+        self.new_call(args, false)
     }
 
     /// Sends several commands together, to be executed in order: see [`Calls`].
@@ -104,7 +104,7 @@ impl Session {
         Calls::new(calls.collect())
     }
 
-    fn call<I>(&self, args: I, bypasses_acl: bool) -> Call
+    fn new_call<I>(&self, args: I, bypasses_acl: bool) -> Call
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
@@ -119,7 +119,7 @@ impl Session {
                 request.durability = self.durability;
                 request.remote_address = self.remote_address.clone();
                 request.bypasses_acl = bypasses_acl;
-                Call::new(Origin::Session(self.key.clone()), request)
+                Call::new(Origin::Session(self.session_key.clone()), request)
             }
         }
     }

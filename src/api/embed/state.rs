@@ -30,7 +30,7 @@ use super::map::{Codec, CodecError, MessagePack};
 /// }
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// // Before the first node of the process starts.
+/// // Register the type and the command before this process starts its first node.
 /// Hotel::register()?;
 /// Command::write("queue", |replica, args| {
 ///     let [_, hotel, room, guest] = args else { unreachable!("it has three arguments") };
@@ -58,14 +58,15 @@ use super::map::{Codec, CodecError, MessagePack};
 ///
 /// Every node holds the value in memory as a Rust value, and serializes it when a checkpoint or another node needs it.
 /// Generic commands treat it like any other value: `EXPIRE`, `DEL`, `RENAME`, `COPY`, `WATCH`, `DUMP` and `SCAN` with
-/// `TYPE` work, and the `maxmemory` policy may evict it. Typed commands such as `GET` reply `WRONGTYPE`.
+/// `TYPE` work, and the `maxmemory` policy may evict it. Type-specific commands such as `GET` reply `WRONGTYPE`.
 ///
-/// Equal states must serialize to equal bytes: a `BTreeMap` does, but a `HashMap` does not. Serializing a value blocks
-/// its core, so keep values under about 10 MB and spread larger data over several keys.
+/// Equal values must serialize to equal bytes: a `BTreeMap` does, but a `HashMap` does not. Serializing a value blocks
+/// the event-loop thread that owns its key, so keep values under about 10 MB and spread larger data over several keys.
 ///
 /// Register a type on all nodes before using it. A node stops with an error if a checkpoint holds an unknown type or a
-/// newer version. `RESTORE` of such a value fails only on the nodes that lack the type, so do not restore dumps while
-/// nodes have different types: they would diverge and raise `raft_digest_alarm`.
+/// newer format version of a type. `RESTORE` of such a value fails only on the nodes that lack the type, so do not
+/// restore dumps while nodes have different types registered: their data would diverge, which `INFO raft` reports as
+/// `raft_digest_alarm`.
 pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The name that `TYPE` returns. It may contain letters, digits and `._-:`.
     const NAME: &'static str;
@@ -74,25 +75,25 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     /// older versions.
     const VERSION: u32 = 1;
 
-    /// Serializes the state. The default is MessagePack with field names.
+    /// Serializes the value. The default is MessagePack with field names.
     ///
     /// # Errors
-    /// The state cannot be serialized. This must not happen: the node stops.
+    /// The value cannot be serialized. Implementations must avoid this, because an error stops the node.
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
         MessagePack::encode(self)
     }
 
-    /// Deserializes bytes written by `version`, which is [`State::VERSION`] or older.
+    /// Deserializes bytes in the format `version`, which is [`State::VERSION`] or older.
     ///
     /// # Errors
-    /// The bytes are not a valid state.
+    /// The bytes are not a valid value of this type.
     fn decode(version: u32, bytes: &[u8]) -> Result<Self, CodecError> {
         let _ = version;
         MessagePack::decode(bytes)
     }
 
-    /// The bytes that nodes continuously compare to detect divergence. The default is the full encoding. The result
-    /// must be the same in all versions of the type.
+    /// The bytes that represent this value in the checksums that nodes continuously compare to detect divergence. The
+    /// default is the full encoding. The result must be the same in all versions of the type.
     ///
     /// # Errors
     /// The same as for [`State::encode`].
@@ -100,7 +101,7 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
         self.encode()
     }
 
-    /// The approximate size in bytes, for `MEMORY USAGE` and `maxmemory`. Called after each change.
+    /// The value's approximate memory usage in bytes, for `MEMORY USAGE` and `maxmemory`. Called after each change.
     fn memory(&self) -> usize {
         size_of::<Self>()
     }
@@ -129,14 +130,14 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
 
 const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
-/// The engine's descriptor of the type.
+/// The descriptor under which the server knows the type `T`: its name, format version and deserializer.
 fn type_descriptor<T: State>() -> &'static CustomType {
     const {
         &CustomType {
             name: T::NAME,
             version: T::VERSION,
             read: |version, bytes| match T::decode(version, bytes) {
-                Ok(state) => Ok(Box::new(StoredState(state))),
+                Ok(state) => Ok(Box::new(CustomDataAdapter(state))),
                 Err(reason) => Err(reason.to_string()),
             },
         }
@@ -144,17 +145,17 @@ fn type_descriptor<T: State>() -> &'static CustomType {
 }
 
 /// Adapts a [`State`] to the engine's interface for custom values.
-struct StoredState<T>(T);
+struct CustomDataAdapter<T>(T);
 
 fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
     match bytes {
         Ok(bytes) => out.extend_from_slice(&bytes),
-        // Continuing would lose the state.
+        // Continuing without the serialized bytes would lose the value.
         Err(reason) => unreachable!("cannot serialize a custom state: {reason}"),
     }
 }
 
-impl<T: State> CustomData for StoredState<T> {
+impl<T: State> CustomData for CustomDataAdapter<T> {
     fn write(&self, out: &mut Vec<u8>) {
         append_or_panic(self.0.encode(), out);
     }
@@ -168,7 +169,7 @@ impl<T: State> CustomData for StoredState<T> {
     }
 
     fn copy(&self) -> Box<dyn CustomData> {
-        Box::new(StoredState(self.0.clone()))
+        Box::new(CustomDataAdapter(self.0.clone()))
     }
 }
 
@@ -177,8 +178,8 @@ fn to_public_error(error: resp::Error) -> Error {
 }
 
 impl Replica<'_> {
-    /// Calls `look` with the state under `key`, or with `None` if the key is absent. If the command declares keys,
-    /// `key` must be one of them.
+    /// Reads a custom value: calls `look` with the value stored under `key`, or with `None` if the key is absent. If
+    /// the command declares keys, `key` must be one of them.
     ///
     /// # Errors
     /// [`Error::Command`] if the key holds another type or may not be read.
@@ -189,7 +190,7 @@ impl Replica<'_> {
     ) -> Result<R, Error> {
         let (mut look, mut output) = (Some(look), None);
         let result = self.0.read_value(key.as_ref(), &mut |custom| {
-            let state = custom.map(Custom::get::<StoredState<T>>);
+            let state = custom.map(Custom::get::<CustomDataAdapter<T>>);
             // `Some(None)` means that the key holds another type.
             if state.is_none_or(|state| state.is_some())
                 && let Some(look) = look.take()
@@ -201,11 +202,12 @@ impl Replica<'_> {
         output.ok_or_else(|| to_public_error(resp::Error::WRONG_TYPE))
     }
 
-    /// Calls `change` with the state under `key`, creating the default state if the key is absent. The key is
-    /// restricted as for [`Replica::look`]. Changes are not rolled back if the command fails later.
+    /// Modifies a custom value: calls `change` with the value stored under `key`, after creating a default value if the
+    /// key is absent. If the command declares keys, `key` must be one of them. Changes are not rolled back if the
+    /// command fails later.
     ///
     /// # Errors
-    /// [`Error::Command`] if the key holds another type or may not be written, memory is full, the command is
+    /// [`Error::Command`] if the key holds another type or may not be written, `maxmemory` is reached, the command is
     /// read-only, or the type is not registered.
     pub fn change<T: State, R>(
         &mut self,
@@ -217,14 +219,14 @@ impl Replica<'_> {
             return Err(Error::Command(text));
         }
         let (mut change, mut output) = (Some(change), None);
-        let create = || Custom::new(type_descriptor::<T>(), Box::new(StoredState(T::default())));
+        let create = || Custom::new(type_descriptor::<T>(), Box::new(CustomDataAdapter(T::default())));
         let changed = self.0.update_value(
             key.as_ref(),
             type_descriptor::<T>(),
             &create,
             &mut |custom| {
                 if let Some(change) = change.take() {
-                    output = custom.change(|stored: &mut StoredState<T>| change(&mut stored.0));
+                    output = custom.change(|stored: &mut CustomDataAdapter<T>| change(&mut stored.0));
                 }
             },
         );

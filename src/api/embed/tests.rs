@@ -134,7 +134,7 @@ fn start_fails_if_the_peer_port_is_taken() {
 }
 
 #[test]
-fn a_session_orders_its_calls_and_keeps_its_state() {
+fn a_session_runs_commands_in_order_and_keeps_its_own_database_and_consistency_level() {
     let folder = tempfile::tempdir().unwrap();
     for cores in [1, 3] {
         let node = start_standalone(&folder.path().join(cores.to_string()), cores);
@@ -170,7 +170,7 @@ fn a_session_orders_its_calls_and_keeps_its_state() {
 }
 
 #[test]
-fn session_transactions_commit_or_abort_on_a_watched_write() {
+fn a_session_transaction_commits_unless_a_watched_key_changed() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 3);
     let session = node.session().with(Durability::Low);
@@ -193,11 +193,11 @@ fn session_transactions_commit_or_abort_on_a_watched_write() {
 }
 
 #[test]
-fn dropped_calls_are_released_and_block_nothing() {
+fn dropped_call_futures_are_freed_and_do_not_block_other_commands_or_shutdown() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 1);
     let session = node.session();
-    // This call never completes, but the core must still release it once it is dropped.
+    // Without replicas this `WAIT` never completes, but the event loop must still free it once its future is dropped.
     let mut endless = session.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut endless).is_pending());
     let mut queued = session.execute(["SET", "never", "1"]);
@@ -209,7 +209,7 @@ fn dropped_calls_are_released_and_block_nothing() {
     assert!(poll_once(&mut endless).is_pending());
     let mut standalone = node.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut standalone).is_pending());
-    // Calls are dequeued in order: once this one completes, the core has dequeued the earlier ones.
+    // Commands are dequeued in order: once this one completes, the event loop has dequeued the earlier ones.
     node.execute(["PING"]).wait().unwrap();
     let dropped = [&queued, &endless, &standalone].map(|call| match &call.stage {
         Stage::Sent(_, pending) => Arc::downgrade(pending),
@@ -228,8 +228,8 @@ fn dropped_calls_are_released_and_block_nothing() {
     let count = session.execute(["GET", "n"]).wait().unwrap();
     assert!(count.as_int().is_none_or(|count| count <= 1000));
     drop(queued);
-    // A WAIT that the core still held would delay the stop.
-    eventually("the dropped calls are released", || {
+    // A `WAIT` that the event loop still held would delay the shutdown below.
+    eventually("the node frees the dropped calls", || {
         dropped.iter().all(|call| call.strong_count() == 0)
     });
     assert_eq!(node.stop().wait(), Ok(()));
@@ -247,7 +247,7 @@ fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 #[test]
-fn dropping_queued_calls_removes_them_from_the_queue() {
+fn dropping_call_futures_removes_their_commands_from_the_queue() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 1);
     let queue = Arc::new(CallQueue::default());
@@ -274,9 +274,9 @@ fn dropping_queued_calls_removes_them_from_the_queue() {
 }
 
 #[test]
-fn concurrent_calls_from_several_threads_all_apply() {
+fn concurrent_commands_from_several_threads_are_all_applied() {
     const THREADS: usize = 4;
-    const CALLS: usize = 5000;
+    const COMMANDS_PER_THREAD: usize = 5000;
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 3);
     let threads: Vec<_> = (0..THREADS)
@@ -284,12 +284,12 @@ fn concurrent_calls_from_several_threads_all_apply() {
             let node = node.clone();
             std::thread::spawn(move || {
                 let key = |number: usize| format!("{thread}:{}", number % 100);
-                let calls = (0..CALLS).map(|number| node.execute(["INCR", &key(number)]));
+                let calls = (0..COMMANDS_PER_THREAD).map(|number| node.execute(["INCR", &key(number)]));
                 let done = block_on(join_all(calls));
                 assert!(done.iter().all(Result::is_ok));
                 let calls = (0..100).map(|number| node.execute(["GET", &key(number)]));
                 for reply in block_on(join_all(calls)) {
-                    assert_eq!(reply.unwrap().as_int(), Some(CALLS as i64 / 100));
+                    assert_eq!(reply.unwrap().as_int(), Some(COMMANDS_PER_THREAD as i64 / 100));
                 }
             })
         })
@@ -304,7 +304,7 @@ fn concurrent_calls_from_several_threads_all_apply() {
 }
 
 #[test]
-fn a_stop_resolves_every_future() {
+fn stopping_a_node_resolves_every_pending_call_and_keeps_acknowledged_writes() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 3);
     let acknowledged = Arc::new(AtomicUsize::new(0));
@@ -397,7 +397,7 @@ fn three_embedded_nodes_replicate_and_fail_over() {
     assert_eq!(view.members.len(), 3);
     assert_eq!(view.leader_id, Some(view.node_id));
     assert_eq!(stopped.stop().wait(), Ok(()));
-    // A call waits for the next leader, or fails with a retryable error.
+    // A write either waits for the next leader, or fails with a retryable error.
     let written = loop {
         match nodes[0].execute(["SET", "b", "1"]).wait() {
             Err(Error::Unavailable(_)) => {}
@@ -479,7 +479,7 @@ fn watch_reports_voters_ticks_and_leader_changes() {
 }
 
 #[test]
-fn ready_waits_for_eventual_databases() {
+fn ready_waits_for_eventually_consistent_databases() {
     let cluster = Cluster::new(2);
     let start = |number| {
         let builder = cluster.builder(number).setting("eventual-databases", "0");
@@ -502,7 +502,7 @@ fn ready_waits_for_eventual_databases() {
 
 /// Without a checkpoint, the restarted node learns only from the log that database 0 is eventually consistent.
 #[test]
-fn calls_right_after_a_restart_do_not_bypass_an_eventual_database() {
+fn an_early_write_to_an_eventually_consistent_database_after_restart_is_readable_or_fails_with_loading() {
     let cluster = Cluster::new(2);
     let start = |number| {
         let builder = cluster.builder(number).setting("eventual-databases", "0");

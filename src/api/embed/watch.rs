@@ -1,4 +1,4 @@
-//! Cluster events for embedding applications.
+//! Cluster events for applications that embed a node.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,13 +20,14 @@ use super::node::Node;
 pub enum Event {
     /// This node has become the leader.
     Leads,
-    /// The leader has changed to another node, or to `None` if no leader is known.
+    /// The leader has changed, and is not this node. Holds the address of the new leader, or `None` if no leader is
+    /// known.
     Follows(Option<String>),
-    /// A node has become a member, possibly as a learner.
+    /// The node at this address has become a cluster member, possibly as a learner.
     Added(String),
-    /// A member has become a voter (`true`) or a learner (`false`).
+    /// The member at this address has become a voter (`true`) or a learner (`false`).
     Votes(String, bool),
-    /// A member has been removed.
+    /// The member at this address has been removed from the cluster.
     Removed(String),
     /// The interval of [`Watch::every`] has elapsed, and this node is the leader. In a cluster of several Raft groups,
     /// only the leader of the group that owns slot 0 gets ticks.
@@ -43,13 +44,13 @@ pub enum Event {
 /// [`Watch::next_event`]. It ends when the node stops.
 ///
 /// Events come from comparing the node's view of the cluster with the previous one, about ten times a second. A slow
-/// consumer sees only the net change; only connection events, if enabled, are buffered. Do not rely on leadership
-/// events for actions that must happen only once: use a write instead.
+/// consumer sees only the net change; only connection events, if enabled, are buffered. Leadership events may be stale,
+/// so guard an action that must happen only once with a write, such as `SET NX`.
 ///
 /// ```no_run
 /// # use std::time::Duration;
 /// # let node = quorate::Node::builder().start().unwrap();
-/// // Once a minute, on the leader.
+/// // Runs a periodic task once a minute, only on the leader.
 /// for event in node.watch().every(Duration::from_secs(60)) {
 ///     if event == quorate::Event::Tick {
 ///         println!("time to tidy up");
@@ -58,8 +59,8 @@ pub enum Event {
 /// ```
 pub struct Watch {
     node: Node,
-    ended: Ending,
-    last_reported: ReportedView,
+    node_exit: Ending,
+    last_reported_view: ReportedView,
     events: VecDeque<Event>,
     tick_interval: Option<Duration>,
     last_tick: Instant,
@@ -71,15 +72,16 @@ pub struct Watch {
 struct ReportedView {
     is_leader: bool,
     leader: Option<String>,
+    /// Each member's address, and whether it is a voter.
     members: Vec<(String, bool)>,
 }
 
 impl Watch {
     pub(super) fn new(node: Node) -> Watch {
         Watch {
-            ended: node.ended(),
+            node_exit: node.ended(),
             node,
-            last_reported: ReportedView::default(),
+            last_reported_view: ReportedView::default(),
             events: VecDeque::new(),
             tick_interval: None,
             last_tick: Instant::now(),
@@ -109,8 +111,8 @@ impl Watch {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
         if self.events.is_empty() {
             // Register the waker first, so that no update is missed.
-            self.node.wake_on_cluster_view(context.waker());
-            if Pin::new(&mut self.ended).poll(context).is_ready() {
+            self.node.wake_on_next_cluster_view(context.waker());
+            if Pin::new(&mut self.node_exit).poll(context).is_ready() {
                 return Poll::Ready(None);
             }
             self.collect_events();
@@ -123,11 +125,11 @@ impl Watch {
 
     fn collect_events(&mut self) {
         let (view, is_leader) = (self.node.cluster(), self.node.is_leader());
-        self.last_reported
+        self.last_reported_view
             .update_and_emit_events(is_leader, &view, &mut self.events);
         if let Some(tick) = self.tick_interval
             && is_leader
-            && self.node.is_in_first_group()
+            && self.node.group_owns_slot_zero()
             && self.last_tick.elapsed() >= tick
         {
             self.last_tick = Instant::now();
@@ -192,7 +194,7 @@ impl ReportedView {
 impl Iterator for Watch {
     type Item = Event;
 
-    /// Blocks, so do not call it from async code.
+    /// Blocks the thread until the next event, so do not call it from async code.
     fn next(&mut self) -> Option<Event> {
         block_on(self.next_event())
     }

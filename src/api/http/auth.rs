@@ -1,8 +1,9 @@
 //! Origin and authentication checks for HTTP requests.
 //!
-//! A browser sends requests on behalf of any page, so cross-origin requests are rejected. They are detected by the
-//! `Sec-Fetch-Site` and `Origin` headers, and DNS rebinding by `Host`. Without a CORS preflight, a page cannot send
-//! `PUT` or `DELETE` to another origin, nor the JSON content type that `POST` requires here.
+//! Any web page can make a browser send requests to this server (CSRF), so cross-origin requests are rejected. They are
+//! detected by the `Sec-Fetch-Site` and `Origin` headers. DNS rebinding is detected by the `Host` header. Without a
+//! CORS preflight, a page cannot send `PUT` or `DELETE` to another origin, nor the JSON content type that `POST`
+//! requires here.
 //!
 //! A remote client must give a user name and a password, even if it connects through a proxy on this machine.
 
@@ -38,11 +39,11 @@ pub enum Credentials {
     /// A user's name and password.
     Basic(Vec<u8>, Vec<u8>),
     /// A bearer token: a password that also identifies its user.
-    Token(Vec<u8>),
+    Bearer(Vec<u8>),
 }
 
-const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const PROXY_HEADERS: [HeaderName; 3] = [
     header::FORWARDED,
     HeaderName::from_static("x-forwarded-for"),
@@ -52,7 +53,8 @@ const PROXY_HEADERS: [HeaderName; 3] = [
 /// Checks a request's origin and host, and extracts its credentials.
 ///
 /// # Errors
-/// The request must be rejected.
+/// The request is cross-origin, its `Authorization` header is malformed, or it has no credentials and an unknown
+/// `Host`.
 pub fn check_request(
     state: &HttpState,
     connection: ConnectionInfo,
@@ -81,6 +83,8 @@ fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
+/// Checks the `Sec-Fetch-Site` and `Origin` headers.
+///
 /// # Errors
 /// The request is cross-origin.
 pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), HttpError> {
@@ -88,10 +92,10 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
     let headers = &request.headers;
     let is_navigation = request.method == Method::GET
         && request.uri.path() == "/"
-        && header_text(headers, FETCH_MODE) == Some("navigate");
-    match header_text(headers, FETCH_SITE) {
+        && header_text(headers, SEC_FETCH_MODE) == Some("navigate");
+    match header_text(headers, SEC_FETCH_SITE) {
         None | Some("same-origin" | "none") => {}
-        // Allow following a link to the console.
+        // Allow following a link from another site to the web console.
         Some(_) if is_navigation => {}
         Some(_) => return Err(forbidden(CROSS_ORIGIN)),
     }
@@ -99,7 +103,7 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
         return Ok(());
     };
     let (scheme, host) = origin.split_once("://").unwrap_or_default();
-    // A proxy may have terminated TLS.
+    // Accept an `https` origin even on a plaintext connection, because a proxy may have terminated TLS.
     let is_scheme = scheme == "https" || (scheme == "http" && !connection.is_tls);
     let is_same_origin = is_scheme && header_text(headers, header::HOST) == Some(host);
     is_same_origin
@@ -107,6 +111,8 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
         .ok_or_else(|| forbidden(CROSS_ORIGIN))
 }
 
+/// Checks the `Host` header.
+///
 /// # Errors
 /// `Host` is not one of this node's names, which may mean DNS rebinding.
 fn check_host(state: &HttpState, headers: &HeaderMap) -> Result<(), HttpError> {
@@ -122,7 +128,7 @@ fn check_host(state: &HttpState, headers: &HeaderMap) -> Result<(), HttpError> {
     ))
 }
 
-/// `Host` without its port.
+/// Strips the port from the value of a `Host` header.
 fn host_name(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -130,6 +136,8 @@ fn host_name(host: &str) -> &str {
     }
 }
 
+/// Parses the `Authorization` header, if there is one.
+///
 /// # Errors
 /// `Authorization` is malformed.
 fn parse_credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpError> {
@@ -139,7 +147,7 @@ fn parse_credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpErr
     let invalid = || {
         let text = "WRONGPASS Authorization should be 'Basic' with name:password in base64, or 'Bearer' with a \
                     user's password";
-        HttpError::from_message(text.into())
+        HttpError::from_resp_error(text.into())
     };
     let value = value.as_bytes().trim_ascii();
     let space = value
@@ -148,7 +156,7 @@ fn parse_credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpErr
         .ok_or_else(invalid)?;
     let (scheme, rest) = (&value[..space], value[space..].trim_ascii());
     if scheme.eq_ignore_ascii_case(b"bearer") && !rest.is_empty() {
-        return Ok(Some(Credentials::Token(rest.to_vec())));
+        return Ok(Some(Credentials::Bearer(rest.to_vec())));
     }
     if !scheme.eq_ignore_ascii_case(b"basic") {
         return Err(invalid());
@@ -257,7 +265,7 @@ mod tests {
         assert_eq!(read("basic Og==").unwrap(), basic("", ""));
         assert_eq!(
             read("Bearer x.y").unwrap(),
-            Some(Credentials::Token(b"x.y".into()))
+            Some(Credentials::Bearer(b"x.y".into()))
         );
         for invalid in ["", "Basic", "Basic !", "Basic YQ==", "Bearer ", "Digest a"] {
             assert!(read(invalid).is_err(), "{invalid}");

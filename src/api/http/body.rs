@@ -1,4 +1,4 @@
-//! Request and response bodies.
+//! HTTP request and response bodies, which count against a shared memory budget.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 
-use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_TIMEOUT_S, HTTP_FRAME_BYTES};
+use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_TIMEOUT_S, HTTP_BODY_CHUNK_BYTES};
 
 use super::connections::RequestGuard;
 use super::response::HttpError;
@@ -21,7 +21,7 @@ pub struct ResponseBody {
     content: Content,
     /// Counts against the memory budget until the body is sent.
     _reservation: Option<BodyReservation>,
-    _request: Option<RequestGuard>,
+    _request_guard: Option<RequestGuard>,
 }
 
 enum Content {
@@ -50,10 +50,10 @@ impl ResponseBody {
         })
     }
 
-    /// Keeps the request marked as active until the body is sent.
-    pub fn with_guard(self, request: RequestGuard) -> ResponseBody {
+    /// Holds the guard until the body is sent, so that the connection is not evicted as idle meanwhile.
+    pub fn with_request_guard(self, request: RequestGuard) -> ResponseBody {
         ResponseBody {
-            _request: Some(request),
+            _request_guard: Some(request),
             ..self
         }
     }
@@ -63,12 +63,12 @@ impl ResponseBody {
 ///
 /// # Errors
 /// The memory budget is exhausted.
-pub fn reserve(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
+pub fn reserve_body_memory(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
     budget.reserve(bytes).ok_or_else(busy_error)
 }
 
 fn busy_error() -> HttpError {
-    HttpError::from_message("BUSY the memory limit for request bodies is reached".into())
+    HttpError::from_resp_error("BUSY the memory limit for request bodies is reached".into())
 }
 
 impl From<Content> for ResponseBody {
@@ -76,7 +76,7 @@ impl From<Content> for ResponseBody {
         ResponseBody {
             content,
             _reservation: None,
-            _request: None,
+            _request_guard: None,
         }
     }
 }
@@ -108,9 +108,10 @@ impl Body for ResponseBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut self.content {
-            // Send in chunks, so that the reservation is held while a client does not read.
+            // Hand the body to hyper in chunks. It then keeps this value, and with it the memory reservation, while a
+            // client does not read.
             Content::Buffered(bytes) => {
-                let chunk = bytes.split_to(bytes.len().min(HTTP_FRAME_BYTES));
+                let chunk = bytes.split_to(bytes.len().min(HTTP_BODY_CHUNK_BYTES));
                 Poll::Ready((!chunk.is_empty()).then_some(chunk))
             }
             Content::Streamed(next) => next(context),
@@ -158,7 +159,7 @@ pub async fn read_body(mut body: Incoming, budget: &BodyBudget) -> Result<Reques
     }
     let read = async {
         let mut bytes = Vec::new();
-        let mut reservation = reserve(budget, 0)?;
+        let mut reservation = reserve_body_memory(budget, 0)?;
         while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
             let frame = frame.map_err(|_| HttpError::bad_request("incomplete request body"))?;
             let Ok(chunk) = frame.into_data() else {

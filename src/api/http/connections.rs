@@ -1,5 +1,5 @@
-//! The table of HTTP connections. When it is full, the longest idle connection is closed, so idle clients
-//! cannot lock others out.
+//! The table of HTTP connections. When it is full, the connection that has been idle the longest is closed, so idle
+//! clients cannot lock others out.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,8 +12,8 @@ pub struct ConnectionTable {
     count: Cell<usize>,
     count_max: usize,
     /// The abort handles of idle connections, in the order in which they became idle.
-    idle: RefCell<BTreeMap<u64, AbortHandle>>,
-    next_idle_id: Cell<u64>,
+    idle_connections: RefCell<BTreeMap<u64, AbortHandle>>,
+    next_idle_sequence_number: Cell<u64>,
 }
 
 impl ConnectionTable {
@@ -21,21 +21,22 @@ impl ConnectionTable {
         Rc::new(ConnectionTable {
             count: Cell::new(0),
             count_max,
-            idle: RefCell::default(),
-            next_idle_id: Cell::new(0),
+            idle_connections: RefCell::default(),
+            next_idle_sequence_number: Cell::new(0),
         })
     }
 
-    /// Admits a connection whose task `abort` cancels. Returns `None` if the table is full and no connection is idle.
+    /// Adds a connection to the table, and evicts an idle one if the table is full. `abort` cancels the task of the new
+    /// connection. Returns `None` if the table is full and no connection is idle.
     pub fn admit(self: &Rc<Self>, abort: AbortHandle) -> Option<Rc<ConnectionEntry>> {
         if self.count.get() >= self.count_max {
-            let (_, longest) = self.idle.borrow_mut().pop_first()?;
+            let (_, longest) = self.idle_connections.borrow_mut().pop_first()?;
             longest.abort();
         }
         self.count.update(|count| count + 1);
         let entry = ConnectionEntry {
-            connections: self.clone(),
-            idle_id: Cell::new(0),
+            table: self.clone(),
+            idle_sequence_number: Cell::new(0),
             abort,
         };
         entry.mark_idle();
@@ -45,40 +46,40 @@ impl ConnectionTable {
 
 /// A connection's entry in the table, removed on drop.
 pub struct ConnectionEntry {
-    connections: Rc<ConnectionTable>,
-    /// The connection's key in `idle`.
-    idle_id: Cell<u64>,
+    table: Rc<ConnectionTable>,
+    /// The connection's key in `ConnectionTable::idle_connections`.
+    idle_sequence_number: Cell<u64>,
     abort: AbortHandle,
 }
 
 impl ConnectionEntry {
     fn mark_idle(&self) {
-        let idle_id = self
-            .connections
-            .next_idle_id
-            .replace(self.connections.next_idle_id.get() + 1);
-        self.idle_id.set(idle_id);
-        let mut idle = self.connections.idle.borrow_mut();
-        idle.insert(idle_id, self.abort.clone());
+        let idle_sequence_number = self
+            .table
+            .next_idle_sequence_number
+            .replace(self.table.next_idle_sequence_number.get() + 1);
+        self.idle_sequence_number.set(idle_sequence_number);
+        let mut idle = self.table.idle_connections.borrow_mut();
+        idle.insert(idle_sequence_number, self.abort.clone());
     }
 
     /// Protects the connection from eviction until the returned guard is dropped.
     pub fn start_request(self: &Rc<Self>) -> RequestGuard {
-        self.connections
-            .idle
+        self.table
+            .idle_connections
             .borrow_mut()
-            .remove(&self.idle_id.get());
+            .remove(&self.idle_sequence_number.get());
         RequestGuard(self.clone())
     }
 }
 
 impl Drop for ConnectionEntry {
     fn drop(&mut self) {
-        self.connections
-            .idle
+        self.table
+            .idle_connections
             .borrow_mut()
-            .remove(&self.idle_id.get());
-        self.connections.count.update(|count| count - 1);
+            .remove(&self.idle_sequence_number.get());
+        self.table.count.update(|count| count - 1);
     }
 }
 
@@ -111,7 +112,7 @@ mod tests {
         drop(requests);
         drop((first, third));
         assert_eq!(
-            (connections.count.get(), connections.idle.borrow().len()),
+            (connections.count.get(), connections.idle_connections.borrow().len()),
             (0, 0)
         );
         assert!(connections.admit(handles[4].clone()).is_some());

@@ -33,11 +33,11 @@ pub fn liveness(state: &HttpState) -> HttpResponse {
     }
 }
 
-/// `/readyz`: whether the node can serve clients. `?leader` also requires it to be the leader, and `?linearizable`
-/// performs a read that needs a quorum.
+/// `/readyz`: whether the node can serve clients. The query parameter `?leader` also requires the node to be the
+/// leader, and `?linearizable` performs a read that needs a quorum.
 pub async fn readiness(state: &HttpState, mut query: Query) -> HttpResult {
     let (leader, linearizable) = (query.take_flag("leader")?, query.take_flag("linearizable")?);
-    query.finish()?;
+    query.reject_unknown_parameters()?;
     Ok(match not_ready_reason(state, leader, linearizable).await {
         None => text_response(StatusCode::OK, "ok"),
         Some(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, &reason),
@@ -49,14 +49,14 @@ async fn not_ready_reason(state: &HttpState, leader: bool, linearizable: bool) -
     if let Some(reason) = cluster.failure {
         return Some(format!("failed: {reason}"));
     }
-    // After a restart, a stale read can succeed on outdated data. So probe with a linearizable read until the node has
-    // caught up once.
+    // After a restart, a stale read can succeed on outdated data. So probe with a linearizable read until one such
+    // probe has succeeded.
     let must_catch_up = cluster.has_quorum && !state.has_caught_up.get();
     let level = match linearizable || must_catch_up {
         true => Consistency::Linearizable,
         false => Consistency::Stale,
     };
-    let read = state.node.probe(level);
+    let read = state.node.probe_readiness(level);
     match tokio::time::timeout(Duration::from_millis(HTTP_PROBE_TIMEOUT_MS), read).await {
         Err(_) if cluster.role == Role::Down => return Some("starting".into()),
         Err(_) => return Some("the probe read timed out".into()),

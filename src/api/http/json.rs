@@ -1,10 +1,10 @@
-//! Lossless conversion of replies to JSON, and of JSON to arguments.
+//! Lossless conversion of RESP replies to JSON, and of JSON values to command arguments.
 //!
 //! | RESP | JSON |
 //! |---|---|
 //! | a UTF-8 string | a string |
 //! | a binary string | `{"base64": ".."}` |
-//! | a map | an object; an array of pairs if a key is binary or repeated, or the only key is `base64` |
+//! | a map | an object, or an array of pairs if a key is binary or repeated or if the only key is `base64` |
 //! | a non-finite double | `"inf"`, `"-inf"`, `"nan"` |
 
 use base64::Engine;
@@ -64,8 +64,8 @@ fn from_map(pairs: Vec<(Reply, Reply)>) -> Value {
         .collect()
 }
 
-/// Iterates over the raw number literals of a valid JSON text, except those inside objects. Arguments use these,
-/// because a parsed [`Number`] loses precision beyond 64 bits.
+/// Iterates over the raw number literals of a valid JSON text, except those inside objects. Numeric command arguments
+/// are taken from these literals, because a parsed [`Number`] loses precision beyond 64 bits.
 pub struct NumberLiterals<'j>(pub &'j [u8]);
 
 impl<'j> Iterator for NumberLiterals<'j> {

@@ -1,41 +1,42 @@
-//! The HTTP server's limits, each with its reason. The engine's limits ([`crate::base::limits`]) also apply.
+//! The HTTP server's limits, each with its reason. The general limits in [`crate::base::limits`] also apply.
 
-/// Maximum size of a request's headers. Browsers send 2 KB, and the path may hold a long key.
+/// Maximum size of a request's headers. Browsers send about 2 KB of headers, and the URL path may contain a long key.
 pub const HTTP_HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// The timeout for request headers, for the TLS handshake, and between requests.
+/// The timeout for receiving a request's headers. It also limits the TLS handshake and the idle time between requests.
 pub const HTTP_HEADER_TIMEOUT_S: u64 = 30;
 
-/// Maximum size of a request body. Larger values need RESP.
+/// Maximum size of a request body. Larger values must be written over a RESP connection.
 pub const HTTP_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The timeout for receiving a request body.
 pub const HTTP_BODY_TIMEOUT_S: u64 = 120;
 
-/// The memory budget for all request and response bodies. A body may exceed it if it is the only one.
+/// The memory budget for all request and response bodies. A single body may exceed it while no other body uses the
+/// budget.
 pub const HTTP_BODY_BUDGET_BYTES: usize = 256 * 1024 * 1024;
 
 /// The chunk size for sending a body.
-pub const HTTP_FRAME_BYTES: usize = 256 * 1024;
+pub const HTTP_BODY_CHUNK_BYTES: usize = 256 * 1024;
 
-/// The TCP timeout for a client that does not read or has vanished.
+/// The TCP timeout after which a connection is closed if its client does not read or has become unreachable.
 pub const HTTP_TCP_TIMEOUT_S: u64 = 30;
 
-/// The keepalive interval of event streams. Proxies close idle connections after 60 s.
-pub const HTTP_KEEPALIVE_S: u64 = 15;
+/// The keepalive interval of server-sent event streams. Proxies commonly close idle connections after 60 s.
+pub const HTTP_KEEPALIVE_INTERVAL_S: u64 = 15;
 
-/// The timeout of a readiness probe. Kubernetes waits one second.
+/// The timeout of a readiness probe. It is just below Kubernetes' default probe timeout of one second.
 pub const HTTP_PROBE_TIMEOUT_MS: u64 = 900;
 
-/// Maximum number of command requests that execute concurrently: enough for their writes to share an fsync, and few
-/// enough that replies of many megabytes fit in memory.
+/// Maximum number of `POST /v1/command` requests that execute concurrently: enough for their writes to share an fsync,
+/// and few enough that replies of many megabytes fit in memory.
 pub const HTTP_CONCURRENCY_MAX: usize = 16;
 
-/// Maximum number of commands in one request. Each has about 500 bytes of overhead.
-pub const HTTP_PIPELINE_MAX: usize = 10_000;
+/// Maximum number of commands in one request. Each has about 500 bytes of memory overhead.
+pub const HTTP_PIPELINE_COMMANDS_MAX: usize = 10_000;
 
-/// Maximum `count` of `GET /v1/keys`.
-pub const HTTP_KEYS_MAX: usize = 10_000;
+/// Maximum value of the `count` parameter of `GET /v1/keys`.
+pub const HTTP_KEYS_PER_PAGE_MAX: usize = 10_000;
 
 const _: () = assert!(HTTP_BODY_BYTES_MAX <= HTTP_BODY_BUDGET_BYTES);
-const _: () = assert!(HTTP_KEEPALIVE_S < HTTP_TCP_TIMEOUT_S);
+const _: () = assert!(HTTP_KEEPALIVE_INTERVAL_S < HTTP_TCP_TIMEOUT_S);

@@ -51,7 +51,8 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     addresses.next().ok_or(ErrorKind::AddrNotAvailable.into())
 }
 
-/// The IPv6 wildcard also accepts IPv4, unless IPv4 has a separate listener.
+/// Binds a listener to `address`. The IPv6 wildcard also accepts IPv4, unless `has_ipv4` says that IPv4 has a separate
+/// listener.
 fn bind(address: SocketAddr, has_ipv4: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;

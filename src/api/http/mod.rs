@@ -8,21 +8,21 @@
 //! | `server.rs` | the thread, its sockets and timeouts |
 //! | `connections.rs` | the connection limit, and eviction of idle connections |
 //! | `auth.rs` | origin checks and credentials |
-//! | `session.rs` | a request's engine session, authenticated as an ACL user |
+//! | `session.rs` | the in-process session that runs a request's commands as an ACL user |
 //! | `routes.rs` | maps paths to handlers |
 //! | `api/` | keys, commands, pub/sub and the change feed |
 //! | `console/` | the web console |
 //! | `health.rs` | liveness and readiness probes |
 //!
 //! Invariants
-//! - The engine performs all data access on behalf of an ACL user. Only the two probes of `health.rs` need no
-//!   authentication.
+//! - All data is accessed through ordinary commands, executed on behalf of an ACL user. Only the two probes of
+//!   `health.rs` need no authentication.
 //! - A user who may run a command over RESP may also run it over HTTP. The metadata that HTTP adds to a response (key
 //!   version, TTL) needs no further permissions.
-//! - Request data and unread response data are bounded in size and time.
-//! - The thread may stop at any time: the engine does not wait for it.
+//! - Buffered requests, and responses that a client has not read yet, are limited in size and subject to timeouts.
+//! - The HTTP thread may stop at any time: the rest of the node never waits for it.
 //!
-//! Not done here: HTTP/2, which a reverse proxy can provide.
+//! Not supported: HTTP/2, which a reverse proxy can provide.
 
 mod api;
 mod auth;

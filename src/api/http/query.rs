@@ -9,6 +9,8 @@ use super::response::HttpError;
 pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Query {
+    /// Parses and percent-decodes a query string.
+    ///
     /// # Errors
     /// A `%` is not followed by two hex digits.
     pub fn parse(text: Option<&str>) -> Result<Query, HttpError> {
@@ -27,6 +29,8 @@ impl Query {
         taken.map(|(_, value)| value).collect()
     }
 
+    /// Removes and returns the value of a parameter that may occur only once.
+    ///
     /// # Errors
     /// The parameter is repeated.
     pub fn take_one(&mut self, name: &str) -> Result<Option<Vec<u8>>, HttpError> {
@@ -42,7 +46,7 @@ impl Query {
     /// Removes a parameter and parses it with `parse`.
     ///
     /// # Errors
-    /// The value is invalid. `expected` describes valid values for the message.
+    /// The value is invalid. The error message uses `expected` to describe the valid values.
     pub fn take_parsed<T>(
         &mut self,
         name: &str,
@@ -57,7 +61,8 @@ impl Query {
         found.map(Some).ok_or_else(invalid)
     }
 
-    /// Parses `true` or `false`. A bare name means `true`.
+    /// Removes a boolean parameter and parses it. A name without a value means `true`, and an absent parameter means
+    /// `false`.
     pub fn take_flag(&mut self, name: &str) -> Result<bool, HttpError> {
         let parse = |text: &str| match text {
             "" | "true" => Some(true),
@@ -69,9 +74,11 @@ impl Query {
             .unwrap_or(false))
     }
 
+    /// Checks that the handler has taken all parameters.
+    ///
     /// # Errors
     /// An unknown parameter remains.
-    pub fn finish(self) -> Result<(), HttpError> {
+    pub fn reject_unknown_parameters(self) -> Result<(), HttpError> {
         match self.0.first() {
             None => Ok(()),
             Some((name, _)) => {
@@ -93,6 +100,8 @@ pub struct RequestOptions {
 }
 
 impl RequestOptions {
+    /// Removes the parameters `db`, `consistency` and `durability` from `query`, and parses them.
+    ///
     /// # Errors
     /// `db`, `consistency` or `durability` is invalid.
     pub fn take_from(query: &mut Query) -> Result<RequestOptions, HttpError> {
@@ -131,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_parsed_and_invalid_ones_rejected() {
+    fn query_parameters_are_parsed_and_invalid_ones_rejected() {
         let mut query =
             Query::parse(Some("a=1&b=%41+%2B&b=&c&db=3&consistency=bounded:7")).unwrap();
         assert_eq!(query.take_one("a").unwrap(), Some(b"1".to_vec()));
@@ -140,10 +149,10 @@ mod tests {
         let options = RequestOptions::take_from(&mut query).unwrap();
         let consistency = Some(Consistency::Bounded(7));
         assert_eq!((options.db, options.consistency), (3, consistency));
-        assert!(query.finish().is_ok());
+        assert!(query.reject_unknown_parameters().is_ok());
         for invalid in ["db=16", "db=x", "db=1&db=1", "durability=hi", "x=1"] {
             let mut query = Query::parse(Some(invalid)).unwrap();
-            let taken = RequestOptions::take_from(&mut query).and_then(|_| query.finish());
+            let taken = RequestOptions::take_from(&mut query).and_then(|_| query.reject_unknown_parameters());
             assert!(taken.is_err(), "{invalid}");
         }
         for invalid in ["%", "%4", "%+1", "%zz", "a%C3%A"] {

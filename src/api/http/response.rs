@@ -1,4 +1,4 @@
-//! HTTP responses, and the mapping from engine errors to status codes.
+//! HTTP responses, and the mapping from RESP error replies to HTTP status codes.
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -11,11 +11,11 @@ use super::body::ResponseBody;
 pub type HttpResponse = Response<ResponseBody>;
 pub type HttpResult = Result<HttpResponse, HttpError>;
 
-/// The header with the leader's address, sent with status 421.
+/// The header with the leader's address, sent with status 421 (Misdirected Request) for a `MOVED` error.
 const LEADER_HEADER: HeaderName = HeaderName::from_static("quorate-leader");
 
 /// The `WWW-Authenticate` challenge, which makes a browser prompt for credentials.
-const CHALLENGE: &str = "Basic realm=\"quorate\", charset=\"UTF-8\"";
+const AUTH_CHALLENGE: &str = "Basic realm=\"quorate\", charset=\"UTF-8\"";
 
 /// An error response: a status, and a message that starts with an error code, as in RESP.
 #[derive(Debug)]
@@ -26,10 +26,10 @@ pub struct HttpError {
 }
 
 impl HttpError {
-    /// Prepends `ERR` if `text` has no error code.
+    /// Creates an error with this status. Prepends `ERR` to `text` if it does not start with an error code.
     pub fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
         let text = text.into();
-        let has_code = code_of(&text).is_some();
+        let has_code = error_code(&text).is_some();
         HttpError {
             status,
             message: if has_code {
@@ -46,10 +46,10 @@ impl HttpError {
     }
 
     /// Derives the status and headers from the error code that `text` starts with.
-    pub fn from_message(text: String) -> HttpError {
-        let error = HttpError::new(status_of(&text), text);
+    pub fn from_resp_error(text: String) -> HttpError {
+        let error = HttpError::new(http_status_for_error(&text), text);
         match error.status {
-            StatusCode::UNAUTHORIZED => error.with_header(header::WWW_AUTHENTICATE, CHALLENGE),
+            StatusCode::UNAUTHORIZED => error.with_header(header::WWW_AUTHENTICATE, AUTH_CHALLENGE),
             StatusCode::SERVICE_UNAVAILABLE => error.with_header(header::RETRY_AFTER, "1"),
             StatusCode::MISDIRECTED_REQUEST => {
                 let leader = error
@@ -73,7 +73,7 @@ impl HttpError {
 
     /// The error as JSON.
     pub fn json(&self) -> Value {
-        json!({ "code": code_of(&self.message), "error": self.message })
+        json!({ "code": error_code(&self.message), "error": self.message })
     }
 
     pub fn into_response(self) -> HttpResponse {
@@ -86,25 +86,25 @@ impl HttpError {
 
 impl From<Error> for HttpError {
     fn from(error: Error) -> HttpError {
-        HttpError::from_message(error.text().to_string())
+        HttpError::from_resp_error(error.text().to_string())
     }
 }
 
 /// The error code at the start of a message.
-fn code_of(text: &str) -> Option<&str> {
+fn error_code(text: &str) -> Option<&str> {
     let word = text.split(' ').next()?;
     let is_code = word.len() > 1 && word.bytes().all(|byte| byte.is_ascii_uppercase());
     is_code.then_some(word)
 }
 
 /// Maps an error message to its HTTP status.
-fn status_of(text: &str) -> StatusCode {
-    match code_of(text).unwrap_or_default() {
+fn http_status_for_error(text: &str) -> StatusCode {
+    match error_code(text).unwrap_or_default() {
         "NOAUTH" | "WRONGPASS" => StatusCode::UNAUTHORIZED,
         "NOPERM" | "DENIED" => StatusCode::FORBIDDEN,
         "WRONGTYPE" | "BUSYKEY" | "BUSYGROUP" | "EXECABORT" | "NOTBUSY" => StatusCode::CONFLICT,
         "MOVED" => StatusCode::MISDIRECTED_REQUEST,
-        // Nothing was done: the client can retry later or on another node.
+        // The command was not executed: the client can retry later or on another node.
         "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "LOADING" | "MISCONF" | "NOREPLICAS" | "SHUTDOWN" => {
             StatusCode::SERVICE_UNAVAILABLE
         }
@@ -134,9 +134,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn engine_errors_map_to_statuses_and_headers() {
+    fn error_replies_map_to_http_statuses_and_headers() {
         let convert = |text: &str| {
-            let response = HttpError::from_message(text.into()).into_response();
+            let response = HttpError::from_resp_error(text.into()).into_response();
             let header_text = |name: HeaderName| {
                 let value = response.headers().get(name);
                 value
@@ -149,7 +149,7 @@ mod tests {
         };
         for (text, status, headers) in [
             ("ERR syntax error", 400, ""),
-            ("NOAUTH Authentication required.", 401, CHALLENGE),
+            ("NOAUTH Authentication required.", 401, AUTH_CHALLENGE),
             ("NOPERM no", 403, ""),
             ("WRONGTYPE Operation", 409, ""),
             ("MOVED 7 10.0.0.1:6379", 421, "10.0.0.1:6379"),

@@ -40,8 +40,8 @@ enum Route {
     Metrics,
     Console,
     OpenApi,
-    Keys,
-    Key,
+    ListKeys,
+    SingleKey,
     Command,
     Subscribe,
     Changes,
@@ -55,19 +55,19 @@ impl Route {
             "/" => Route::Console,
             "/metrics" => Route::Metrics,
             "/v1/openapi.json" => Route::OpenApi,
-            "/v1/keys" => Route::Keys,
+            "/v1/keys" => Route::ListKeys,
             "/v1/command" => Route::Command,
             "/v1/subscribe" => Route::Subscribe,
             "/v1/changes" => Route::Changes,
-            _ if path.starts_with(api::KEY_PATH) => Route::Key,
+            _ if path.starts_with(api::KEY_PATH_PREFIX) => Route::SingleKey,
             _ => return None,
         })
     }
 
     /// The allowed methods, formatted for the `Allow` header.
-    fn methods(self) -> &'static str {
+    fn allowed_methods(self) -> &'static str {
         match self {
-            Route::Key => "GET, HEAD, PUT, DELETE",
+            Route::SingleKey => "GET, HEAD, PUT, DELETE",
             Route::Command => "POST",
             Route::Subscribe | Route::Changes => "GET",
             _ => "GET, HEAD",
@@ -75,14 +75,14 @@ impl Route {
     }
 
     fn allows(self, method: &Method) -> bool {
-        self.methods()
+        self.allowed_methods()
             .split(", ")
             .any(|allowed| allowed == method.as_str())
     }
 }
 
-/// Handles a request. Errors become responses.
-pub async fn handle(
+/// Handles a request, converts an error into an error response, and adds the security headers.
+pub async fn handle_request(
     state: Rc<HttpState>,
     connection: ConnectionInfo,
     request: Request<Incoming>,
@@ -122,15 +122,15 @@ async fn route(
         ));
     };
     if !endpoint.allows(&parts.method) {
-        let text = format!("method not allowed: {path} takes {}", endpoint.methods());
+        let text = format!("method not allowed: {path} takes {}", endpoint.allowed_methods());
         let error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, text);
-        return Err(error.with_header(header::ALLOW, endpoint.methods()));
+        return Err(error.with_header(header::ALLOW, endpoint.allowed_methods()));
     }
     let query = Query::parse(parts.uri.query())?;
     if matches!(endpoint, Route::Liveness | Route::Readiness) {
         auth::check_origin(connection, &parts)?;
         return match endpoint {
-            Route::Liveness => query.finish().map(|()| health::liveness(state)),
+            Route::Liveness => query.reject_unknown_parameters().map(|()| health::liveness(state)),
             _ => health::readiness(state, query).await,
         };
     }
@@ -144,11 +144,11 @@ async fn route(
     };
     match endpoint {
         Route::Liveness | Route::Readiness => unreachable!("answered above"),
-        Route::Metrics => api::metrics(request).await,
+        Route::Metrics => api::serve_metrics(request).await,
         Route::Console => serve_console(request).await,
-        Route::OpenApi => api::openapi(request).await,
-        Route::Keys => api::list_keys(request).await,
-        Route::Key => api::handle_key(request).await,
+        Route::OpenApi => api::serve_openapi(request).await,
+        Route::ListKeys => api::list_keys(request).await,
+        Route::SingleKey => api::handle_key(request).await,
         Route::Command => api::execute_commands(request).await,
         Route::Subscribe => api::subscribe(request).await,
         Route::Changes => api::stream_changes(request).await,
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn every_openapi_operation_has_a_route() {
-        let described: serde_json::Value = serde_json::from_str(api::OPENAPI).unwrap();
+        let described: serde_json::Value = serde_json::from_str(api::OPENAPI_JSON).unwrap();
         let paths = described["paths"].as_object().unwrap();
         assert!(paths.contains_key("/v1/keys/{key}"));
         for (path, operations) in paths {

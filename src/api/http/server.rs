@@ -32,7 +32,7 @@ use super::auth::ConnectionInfo;
 use super::connections::{ConnectionEntry, ConnectionTable};
 use super::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADER_TIMEOUT_S, HTTP_TCP_TIMEOUT_S};
 use super::listening::listen;
-use super::routes::handle;
+use super::routes::handle_request;
 use super::state::{HttpState, host_names};
 
 /// How often the certificate files are checked for changes.
@@ -41,7 +41,7 @@ const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// An HTTP server whose listeners are bound, but which is not serving yet.
 pub struct Server {
     listeners: Vec<TcpListener>,
-    certificate: Option<ReloadingTlsConfig>,
+    tls: Option<ReloadingTlsConfig>,
     host_names: Vec<String>,
 }
 
@@ -55,13 +55,13 @@ impl Server {
         if port == 0 {
             return Ok(None);
         }
-        let certificate = match config.http_tls() {
+        let tls = match config.http_tls() {
             true => Some(ReloadingTlsConfig::load(config).map_err(Fatal::Setup)?),
             false => None,
         };
         Ok(Some(Server {
             listeners: listen(config.http_bind(), port)?,
-            certificate,
+            tls,
             host_names: host_names(config),
         }))
     }
@@ -95,18 +95,18 @@ impl Server {
     async fn run(self, node: Node) {
         let ended = node.ended();
         let state = Rc::new(HttpState::new(node, self.host_names));
-        let certificate = self.certificate.map(|one| Rc::new(RefCell::new(one)));
+        let tls = self.tls.map(|one| Rc::new(RefCell::new(one)));
         let connections = ConnectionTable::new(descriptor_budget().http_connections());
         for listener in self.listeners {
             match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => {
-                    let (state, certificate) = (state.clone(), certificate.clone());
-                    spawn_local(accept(listener, state, certificate, connections.clone()));
+                    let (state, tls) = (state.clone(), tls.clone());
+                    spawn_local(accept_connections(listener, state, tls, connections.clone()));
                 }
                 Err(error) => tracing::error!("HTTP: {error}"),
             }
         }
-        // Returning cancels the spawned tasks.
+        // Wait for the node to stop. Returning from this function then cancels the spawned tasks.
         let _ = ended.await;
     }
 }
@@ -118,7 +118,7 @@ impl fmt::Display for Server {
             .iter()
             .flat_map(|listener| listener.local_addr());
         let texts: Vec<String> = addresses.map(|address| address.to_string()).collect();
-        let secured = if self.certificate.is_some() {
+        let secured = if self.tls.is_some() {
             " (TLS)"
         } else {
             ""
@@ -127,10 +127,10 @@ impl fmt::Display for Server {
     }
 }
 
-async fn accept(
+async fn accept_connections(
     listener: tokio::net::TcpListener,
     state: Rc<HttpState>,
-    certificate: Option<Rc<RefCell<ReloadingTlsConfig>>>,
+    tls: Option<Rc<RefCell<ReloadingTlsConfig>>>,
     connections: Rc<ConnectionTable>,
 ) {
     let mut is_failing = false;
@@ -151,9 +151,9 @@ async fn accept(
             continue;
         }
         let (abort, registration) = AbortHandle::new_pair();
-        // A connection that is not admitted is closed.
+        // If the table is full and has no idle connection to evict, the new socket is dropped, which closes it.
         if let Some(entry) = connections.admit(abort) {
-            let tls_config = certificate.as_ref().map(|one| one.borrow_mut().current());
+            let tls_config = tls.as_ref().map(|one| one.borrow_mut().current());
             let task = handle_connection(socket, address, tls_config, state.clone(), entry);
             spawn_local(Abortable::new(task, registration));
             // Yield, so that the task of a connection that `admit` evicted runs and closes its socket.
@@ -197,8 +197,8 @@ async fn serve_http(
     let service = service_fn(|request| {
         let (state, guard) = (state.clone(), entry.start_request());
         async move {
-            let response = handle(state, connection, request).await;
-            Ok::<_, Infallible>(response.map(|payload| payload.with_guard(guard)))
+            let response = handle_request(state, connection, request).await;
+            Ok::<_, Infallible>(response.map(|payload| payload.with_request_guard(guard)))
         }
     });
     let served = http1::Builder::new()
@@ -217,7 +217,7 @@ struct ReloadingTlsConfig {
     settings: Settings,
     tls_config: Arc<ServerConfig>,
     modified_times: [Option<SystemTime>; 2],
-    last_poll: Instant,
+    last_file_check: Instant,
 }
 
 impl ReloadingTlsConfig {
@@ -227,14 +227,14 @@ impl ReloadingTlsConfig {
             modified_times: settings.modified_times(),
             tls_config: load_tls_config(&settings)?,
             settings,
-            last_poll: Instant::now(),
+            last_file_check: Instant::now(),
         })
     }
 
     /// Returns the configuration for a new connection, after reloading it if necessary.
     fn current(&mut self) -> Arc<ServerConfig> {
-        if self.last_poll.elapsed() > CERTIFICATE_POLL_INTERVAL {
-            self.last_poll = Instant::now();
+        if self.last_file_check.elapsed() > CERTIFICATE_POLL_INTERVAL {
+            self.last_file_check = Instant::now();
             let changed = self.settings.modified_times();
             if changed != self.modified_times {
                 self.modified_times = changed;

@@ -1,4 +1,4 @@
-//! The engine session of one HTTP request, authenticated as an ACL user.
+//! The in-process session that executes the commands of one HTTP request, authenticated as an ACL user.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -17,17 +17,17 @@ use super::query::RequestOptions;
 use super::response::HttpError;
 use super::state::HttpState;
 
-/// An engine session that acts for the request's user.
+/// An in-process [`Session`] that executes commands as the request's ACL user.
 pub struct HttpSession<'s> {
     state: &'s HttpState,
     session: Session,
     address: SocketAddr,
     /// The user name and password. `None` means the default user, which may still require a password.
-    login: Option<[Vec<u8>; 2]>,
+    credentials: Option<[Vec<u8>; 2]>,
 }
 
 /// One command of a transaction.
-pub enum TransactionStep<'a> {
+pub enum TransactionCommand<'a> {
     /// The client's command, subject to its ACL rules.
     User(Vec<&'a [u8]>),
     /// A command that the server adds to build the response. It bypasses ACL rules.
@@ -35,8 +35,11 @@ pub enum TransactionStep<'a> {
 }
 
 impl<'s> HttpSession<'s> {
+    /// Opens a session, authenticates it, and applies the request's options.
+    ///
     /// # Errors
-    /// The credentials are wrong, or the user may not choose this database or these levels.
+    /// The credentials are wrong, or the user may not choose the requested database, consistency level or durability
+    /// level.
     pub async fn open(
         state: &'s HttpState,
         identity: ClaimedIdentity,
@@ -50,10 +53,10 @@ impl<'s> HttpSession<'s> {
         if let Some(level) = options.durability {
             session = session.with(level);
         }
-        let login = match identity.credentials {
+        let credentials = match identity.credentials {
             Some(Credentials::Basic(name, password)) => Some([name, password]),
-            Some(Credentials::Token(token)) => {
-                Some([resolve_token(state, &session, &token).await?, token])
+            Some(Credentials::Bearer(token)) => {
+                Some([user_name_for_token(state, &session, &token).await?, token])
             }
             None if identity.is_local => None,
             None => {
@@ -62,7 +65,7 @@ impl<'s> HttpSession<'s> {
                 ));
             }
         };
-        if let Some([name, password]) = &login {
+        if let Some([name, password]) = &credentials {
             session.execute([b"AUTH", &name[..], password]).await?;
             let users = state.node.users();
             // Assume `nopass` for a user that is not yet in this node's snapshot of the ACL users.
@@ -79,27 +82,27 @@ impl<'s> HttpSession<'s> {
             state,
             session,
             address,
-            login,
+            credentials,
         };
         if let Some(level) = options.consistency {
             session
-                .check_level_permission("CONSISTENCY", &level.to_string())
+                .check_consistency_or_durability_permission("CONSISTENCY", &level.to_string())
                 .await?;
         }
         if let Some(level) = options.durability {
             session
-                .check_level_permission("DURABILITY", level.name())
+                .check_consistency_or_durability_permission("DURABILITY", level.name())
                 .await?;
         }
         if options.db != 0 {
-            session.call(&["SELECT", &options.db.to_string()]).await?;
+            session.execute(&["SELECT", &options.db.to_string()]).await?;
         }
         Ok(session)
     }
 
-    /// Checks that the user may choose `level` over RESP, with either `WITH kind level` or `CLIENT kind level`. `kind`
-    /// is `CONSISTENCY` or `DURABILITY`.
-    async fn check_level_permission(&self, kind: &str, level: &str) -> Result<(), HttpError> {
+    /// Checks that the user's ACL rules would allow choosing this consistency or durability level over RESP, with
+    /// either `WITH <kind> <level>` or `CLIENT <kind> <level>`. `kind` is `CONSISTENCY` or `DURABILITY`.
+    async fn check_consistency_or_durability_permission(&self, kind: &str, level: &str) -> Result<(), HttpError> {
         let words = || {
             std::iter::once(kind)
                 .chain(level.split(' '))
@@ -121,9 +124,11 @@ impl<'s> HttpSession<'s> {
     }
 
     fn user_name(&self) -> &[u8] {
-        self.login.as_ref().map_or(DEFAULT, |[name, _]| name)
+        self.credentials.as_ref().map_or(DEFAULT, |[name, _]| name)
     }
 
+    /// Checks that the session is authenticated, without requiring any permission.
+    ///
     /// # Errors
     /// The session is not authenticated.
     pub async fn check_authenticated(&self) -> Result<(), HttpError> {
@@ -134,56 +139,56 @@ impl<'s> HttpSession<'s> {
         }
     }
 
-    /// Sets the client name that quorate's tools use, which excludes this session from the count of commands that would
-    /// stop working if the Raft group were split.
-    pub async fn identify_as_tool(&self) {
+    /// Sets the client name that quorate's own tools use. `RAFT SPLIT` requires `FORCE` once clients have sent commands
+    /// whose behaviour a split of the Raft group would change; commands sent under this name are exempt.
+    pub async fn identify_as_builtin_tool(&self) {
         let name = self
             .session
             .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
-        // Ignore a failure: its only effect is that the session's commands are counted.
+        // Ignore a failure: its only effect is that the session's commands are not exempt.
         let _ = name.ignoring_renames().await;
     }
 
     /// Executes a command as the user.
-    pub fn call<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+    pub fn execute<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
         self.session.execute(args)
     }
 
     /// Executes a command without ACL checks.
-    pub fn call_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+    pub fn execute_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
         self.session.execute_freely(args)
     }
 
     /// Executes commands in order as the user, and returns their replies.
-    pub async fn call_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
-        join_all(commands.iter().map(|command| self.call(command))).await
+    pub async fn execute_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
+        join_all(commands.iter().map(|command| self.execute(command))).await
     }
 
-    /// Executes the steps atomically, and returns one reply for each.
+    /// Executes the commands atomically, and returns one reply for each.
     ///
     /// # Errors
-    /// A step is denied or invalid. Nothing is executed then.
-    pub async fn transaction(
+    /// A command is denied or invalid. Nothing is executed then.
+    pub async fn execute_transaction(
         &self,
-        steps: &[TransactionStep<'_>],
+        commands: &[TransactionCommand<'_>],
     ) -> Result<Vec<Reply>, HttpError> {
-        self.queue_transaction(steps).await?;
-        let replies = self.exec().await?;
+        self.queue_transaction(commands).await?;
+        let replies = self.exec_queued_transaction().await?;
         replies
-            .ok_or_else(|| HttpError::from_message("TRYAGAIN the transaction was aborted".into()))
+            .ok_or_else(|| HttpError::from_resp_error("TRYAGAIN the transaction was aborted".into()))
     }
 
-    /// Starts a transaction and queues the steps.
+    /// Sends `MULTI` and queues the commands.
     ///
     /// # Errors
-    /// The same as for [`HttpSession::transaction`].
-    pub async fn queue_transaction(&self, steps: &[TransactionStep<'_>]) -> Result<(), HttpError> {
-        let steps = steps.iter().map(|step| match step {
-            TransactionStep::User(args) => self.call(args),
-            TransactionStep::Internal(args) => self.call_without_acl(args),
+    /// The same as for [`HttpSession::execute_transaction`].
+    pub async fn queue_transaction(&self, commands: &[TransactionCommand<'_>]) -> Result<(), HttpError> {
+        let commands = commands.iter().map(|command| match command {
+            TransactionCommand::User(args) => self.execute(args),
+            TransactionCommand::Internal(args) => self.execute_without_acl(args),
         });
-        let multi = std::iter::once(self.call_without_acl(&["MULTI"]));
-        let queued = join_all(multi.chain(steps)).await;
+        let multi = std::iter::once(self.execute_without_acl(&["MULTI"]));
+        let queued = join_all(multi.chain(commands)).await;
         queued.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(())
     }
@@ -192,8 +197,8 @@ impl<'s> HttpSession<'s> {
     ///
     /// # Errors
     /// The transaction failed, or its outcome is uncertain.
-    pub async fn exec(&self) -> Result<Option<Vec<Reply>>, HttpError> {
-        match self.call_without_acl(&["EXEC"]).await? {
+    pub async fn exec_queued_transaction(&self) -> Result<Option<Vec<Reply>>, HttpError> {
+        match self.execute_without_acl(&["EXEC"]).await? {
             Reply::Array(replies) => Ok(Some(replies)),
             _ => Ok(None),
         }
@@ -205,7 +210,8 @@ impl<'s> HttpSession<'s> {
         move |key| user.as_ref().is_some_and(|user| may_access(user, key))
     }
 
-    /// Returns a closure that looks up the session's current ACL user, or `None` once it is deleted or disabled.
+    /// Returns a closure that looks up the session's current ACL user, and yields `None` once that user is deleted or
+    /// disabled.
     pub fn user_lookup(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
         let (name, node) = (self.user_name().to_vec(), self.state.node.clone());
         move || {
@@ -223,12 +229,12 @@ impl<'s> HttpSession<'s> {
         if !crate::rt::descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }
-        let login = self
-            .login
+        let auth_command = self
+            .credentials
             .iter()
             .map(|[name, password]| vec![b"AUTH", &name[..], password]);
         let mut bytes = Vec::new();
-        for command in login.chain(commands.iter().cloned()) {
+        for command in auth_command.chain(commands.iter().cloned()) {
             crate::net::resp::encode_command(&command, &mut bytes);
         }
         // This cannot block: the commands come from the request headers, which are far smaller than the socket buffer.
@@ -238,7 +244,7 @@ impl<'s> HttpSession<'s> {
 
     /// The number of `AUTH` replies that precede the replies to the commands of [`HttpSession::connect`].
     pub fn auth_reply_count(&self) -> usize {
-        usize::from(self.login.is_some())
+        usize::from(self.credentials.is_some())
     }
 }
 
@@ -251,14 +257,15 @@ pub fn may_access(user: &User, key: &[u8]) -> bool {
 }
 
 fn noauth_error(text: &str) -> HttpError {
-    HttpError::from_message(format!("NOAUTH {text}"))
+    HttpError::from_resp_error(format!("NOAUTH {text}"))
 }
 
 /// Finds the user whose password is `token`.
 ///
 /// # Errors
-/// No user, or more than one, has this password. The error comes from a failed `AUTH`, so the engine throttles it.
-async fn resolve_token(
+/// No user, or more than one, has this password. The error is produced by running an `AUTH` that fails, so guessing
+/// tokens is throttled like guessing passwords.
+async fn user_name_for_token(
     state: &HttpState,
     session: &Session,
     token: &[u8],

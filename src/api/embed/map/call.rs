@@ -10,7 +10,7 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::sync::block_on;
 use crate::server::inprocess::{Call, Error};
 
-/// A call's overrides of the node's consistency and durability levels.
+/// One map operation's overrides of the node's consistency and durability levels.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct LevelOverrides {
     consistency: Option<Consistency>,
@@ -30,8 +30,8 @@ impl LevelOverrides {
     }
 }
 
-/// A pending [`Map`](super::Map) operation. Await it on any executor, or block with [`wait`](Asked::wait). Nothing is
-/// sent until it is first polled.
+/// The future of a [`Map`](super::Map) operation. Await it on any executor, or block with [`wait`](Asked::wait).
+/// Nothing is sent until it is first polled.
 ///
 /// # Errors
 /// The same as for a [`Call`], and `WRONGTYPE` if the stored data does not match the map's types.
@@ -40,14 +40,14 @@ impl LevelOverrides {
 /// The same as for a [`Call`].
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Asked<T> {
-    levels: LevelOverrides,
-    stage: Stage<T>,
+    overrides: LevelOverrides,
+    state: OperationState<T>,
 }
 
 type StartFn<T> = Box<dyn FnOnce(LevelOverrides) -> BoxFuture<'static, Result<T, Error>> + Send>;
 
-enum Stage<T> {
-    New(Option<StartFn<T>>),
+enum OperationState<T> {
+    NotStarted(Option<StartFn<T>>),
     Running(BoxFuture<'static, Result<T, Error>>),
 }
 
@@ -57,20 +57,20 @@ impl<T> Asked<T> {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         Asked {
-            levels: LevelOverrides::default(),
-            stage: Stage::New(Some(Box::new(|levels| Box::pin(start(levels))))),
+            overrides: LevelOverrides::default(),
+            state: OperationState::NotStarted(Some(Box::new(|overrides| Box::pin(start(overrides))))),
         }
     }
 
     /// Sets the consistency level of the operation's reads.
     pub fn at(mut self, consistency: Consistency) -> Self {
-        self.levels.consistency = Some(consistency);
+        self.overrides.consistency = Some(consistency);
         self
     }
 
     /// Sets the durability level that the operation's writes must reach before it completes.
     pub fn with(mut self, durability: Durability) -> Self {
-        self.levels.durability = Some(durability);
+        self.overrides.durability = Some(durability);
         self
     }
 
@@ -87,15 +87,15 @@ impl<T> Future for Asked<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let levels = self.levels;
-        if let Stage::New(start) = &mut self.stage
+        let overrides = self.overrides;
+        if let OperationState::NotStarted(start) = &mut self.state
             && let Some(start) = start.take()
         {
-            self.stage = Stage::Running(start(levels));
+            self.state = OperationState::Running(start(overrides));
         }
-        match &mut self.stage {
-            Stage::Running(future) => future.as_mut().poll(context),
-            Stage::New(_) => unreachable!("the call has started"),
+        match &mut self.state {
+            OperationState::Running(future) => future.as_mut().poll(context),
+            OperationState::NotStarted(_) => unreachable!("the call has started"),
         }
     }
 }
@@ -103,7 +103,7 @@ impl<T> Future for Asked<T> {
 impl<T> fmt::Debug for Asked<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Asked")
-            .field("levels", &self.levels)
+            .field("levels", &self.overrides)
             .finish_non_exhaustive()
     }
 }

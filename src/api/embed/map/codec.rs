@@ -42,11 +42,12 @@ pub trait Codec: Send + Sync + 'static {
     }
 }
 
-/// The default codec: [MessagePack](https://msgpack.org) with named struct fields. A new field can have a default
-/// (`#[serde(default)]`), a removed field is skipped, and scripts can read values with `cmsgpack.unpack`.
+/// The default codec: [MessagePack](https://msgpack.org) with named struct fields. Structs can therefore evolve: a new
+/// field can have a default (`#[serde(default)]`), and a removed field is skipped when decoding. Lua scripts can read
+/// values with `cmsgpack.unpack`.
 ///
 /// String and integer keys are stored as plain text, so that `HGET sessions ada` and `HGET visits 7` find them. A key
-/// type that can be either (an untagged enum) needs a custom codec.
+/// type that can be both a string and an integer (an untagged enum) needs a custom codec.
 #[derive(Debug, Clone, Copy)]
 pub struct MessagePack;
 
@@ -96,7 +97,7 @@ impl Codec for MessagePack {
         };
         match as_text.or_else(as_number) {
             Some(key) => Ok(key),
-            None if bytes.first().copied().is_some_and(is_text_or_number) => {
+            None if bytes.first().copied().is_some_and(is_string_or_integer_marker) => {
                 Err("this is text or a number".into())
             }
             None => Self::decode(bytes),
@@ -105,7 +106,7 @@ impl Codec for MessagePack {
 }
 
 /// Whether this MessagePack marker starts a string or an integer. Such keys are stored as plain text instead.
-fn is_text_or_number(first: u8) -> bool {
+fn is_string_or_integer_marker(first: u8) -> bool {
     matches!(first, 0x00..=0x7f | 0xa0..=0xbf | 0xcc..=0xd3 | 0xd9..=0xdb | 0xe0..=0xff)
 }
 
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum Kind {
+    enum UserKind {
         Guest,
         User { id: u32 },
     }
@@ -148,36 +149,36 @@ mod tests {
         assert_key_stored_as(u64::MAX, b"18446744073709551615");
         assert_key_stored_as(i64::MIN, b"-9223372036854775808");
         assert_key_stored_as(-7_i16, b"-7");
-        assert_key_stored_as(Kind::Guest, b"Guest");
-        assert_key_stored_as(Kind::User { id: 7 }, b"\x81\xa4User\x81\xa2id\x07");
+        assert_key_stored_as(UserKind::Guest, b"Guest");
+        assert_key_stored_as(UserKind::User { id: 7 }, b"\x81\xa4User\x81\xa2id\x07");
         assert_key_stored_as((1_u8, "a".to_string()), b"\x92\x01\xa1a");
         assert_key_stored_as(true, b"\xc3");
         assert_key_stored_as('x', b"x");
     }
 
     #[test]
-    fn struct_fields_may_change_but_other_types_are_rejected() {
+    fn decoding_tolerates_added_and_removed_fields_but_rejects_other_types() {
         #[derive(Serialize)]
-        struct Before {
+        struct OldSchema {
             name: String,
             gone: u8,
         }
         #[derive(Debug, PartialEq, Deserialize)]
-        struct After {
+        struct NewSchema {
             name: String,
             #[serde(default)]
             new: Vec<u32>,
         }
-        let before = Before {
+        let before = OldSchema {
             name: "ada".into(),
             gone: 1,
         };
         let bytes = MessagePack::encode(&before).unwrap();
-        let after = After {
+        let after = NewSchema {
             name: "ada".into(),
             new: vec![],
         };
-        assert_eq!(MessagePack::decode::<After>(&bytes).unwrap(), after);
+        assert_eq!(MessagePack::decode::<NewSchema>(&bytes).unwrap(), after);
         assert!(MessagePack::decode::<BTreeMap<String, u8>>(&bytes).is_err());
         assert!(MessagePack::decode::<u8>(&bytes).is_err());
         assert!(

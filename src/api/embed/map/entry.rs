@@ -13,8 +13,8 @@ use super::codec::{Codec, MessagePack};
 
 type ModifyFn<V> = Box<dyn FnMut(&mut V) + Send>;
 
-/// A key's entry in a [`Map`], from [`Map::entry`]. Nothing happens until the result of an `or_` method is awaited or
-/// waited for.
+/// A key's entry in a [`Map`], from [`Map::entry`]. Nothing is sent until you await the result of an `or_*` method, or
+/// block on it with `wait`.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -32,7 +32,7 @@ type ModifyFn<V> = Box<dyn FnMut(&mut V) + Send>;
 pub struct Entry<K, V, C = MessagePack> {
     map: Map<K, V, C>,
     key: Result<Vec<u8>, Error>,
-    changes: Vec<ModifyFn<V>>,
+    modifiers: Vec<ModifyFn<V>>,
 }
 
 impl<K, V, C> Entry<K, V, C>
@@ -45,13 +45,14 @@ where
         Entry {
             map,
             key,
-            changes: Vec::new(),
+            modifiers: Vec::new(),
         }
     }
 
-    /// Modifies the value if the key exists. `change` is called again after a concurrent write.
+    /// Modifies the value if the key exists. If a concurrent write changes the value first, `change` is called again on
+    /// the new value.
     pub fn and_modify(mut self, change: impl FnMut(&mut V) + Send + 'static) -> Self {
-        self.changes.push(Box::new(change));
+        self.modifiers.push(Box::new(change));
         self
     }
 
@@ -73,13 +74,13 @@ where
 
     /// Inserts the result of `make` if the key is absent. Returns the inserted or modified value.
     pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
-        let mut changes = self.changes;
-        self.map.lazy_call(self.key, |map, key, levels| async move {
-            let changed = map.cas_loop(&key, levels, |found| {
+        let mut modifiers = self.modifiers;
+        self.map.lazy_operation(self.key, |map, key, overrides| async move {
+            let changed = map.update_with_cas_retries(&key, overrides, |found| {
                 Some(match found {
                     None => make(),
                     Some(mut value) => {
-                        changes.iter_mut().for_each(|change| change(&mut value));
+                        modifiers.iter_mut().for_each(|change| change(&mut value));
                         value
                     }
                 })

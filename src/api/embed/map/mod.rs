@@ -1,4 +1,4 @@
-//! A typed, replicated map, stored as a hash under one key.
+//! A typed, replicated map, stored as a Redis hash under one key.
 
 mod call;
 mod codec;
@@ -30,7 +30,8 @@ pub use codec::{Codec, CodecError, MessagePack};
 pub use entry::Entry;
 
 /// Compare-and-swap script for one field; returns 1 if it swapped. Its arguments are the field, the expected value and
-/// the new value. Each value is a pair: `1` and the bytes, or `0` and an empty string if absent.
+/// the new value. Each value takes two arguments: `1` and its bytes if it is present, or `0` and an empty string if it
+/// is absent.
 const CAS_SCRIPT: &str = "\
 local found = redis.call('HGET', KEYS[1], ARGV[1]) \
 if found ~= (ARGV[2] == '1' and ARGV[3]) then return 0 end \
@@ -74,14 +75,14 @@ type TypeMarker<K, V, C> = fn() -> (K, V, C);
 /// ```
 ///
 /// The map is an ordinary hash in database 0, which Redis clients can read: `HGETALL visitors`. Keys and values are
-/// encoded with [`MessagePack`] or another [`Codec`]. One shard holds the entire map. Operations are O(1) unless
-/// documented otherwise.
+/// encoded with [`MessagePack`] or another [`Codec`]. Because the map is a single Redis key, it is not spread over the
+/// node's cores. Operations are O(1) unless documented otherwise.
 ///
 /// A `Map` is a handle: it is cheap to clone, and keeps the node running.
 pub struct Map<K, V, C = MessagePack> {
     node: Node,
     name: Arc<[u8]>,
-    types: PhantomData<TypeMarker<K, V, C>>,
+    type_marker: PhantomData<TypeMarker<K, V, C>>,
 }
 
 impl Node {
@@ -94,7 +95,7 @@ impl Node {
         Map {
             node: self.clone(),
             name: name.as_bytes().into(),
-            types: PhantomData,
+            type_marker: PhantomData,
         }
     }
 }
@@ -111,8 +112,8 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
-            Ok(map.fetch(&key, levels).await?.1)
+        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
+            Ok(map.fetch(&key, overrides).await?.1)
         })
     }
 
@@ -122,31 +123,31 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
-            let reply = map.execute("HEXISTS", &[&key], levels).await?;
+        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
+            let reply = map.execute("HEXISTS", &[&key], overrides).await?;
             Ok(reply.as_int() == Some(1))
         })
     }
 
     /// Sets the value of a key, without expiry. Returns whether the key is new.
     pub fn insert(&self, key: &K, value: &V) -> Asked<bool> {
-        self.lazy_call(
+        self.lazy_operation(
             self.encode_entry(key, value),
-            |map, (key, value), levels| async move {
-                let reply = map.execute("HSET", &[&key, &value], levels).await?;
+            |map, (key, value), overrides| async move {
+                let reply = map.execute("HSET", &[&key, &value], overrides).await?;
                 Ok(reply.as_int() == Some(1))
             },
         )
     }
 
-    /// Sets the value of a key, which expires after `time` (millisecond precision).
+    /// Sets the value of a key, with `time` as its TTL (millisecond precision).
     pub fn insert_for(&self, key: &K, value: &V, time: Duration) -> Asked<()> {
-        self.lazy_call(
+        self.lazy_operation(
             self.encode_entry(key, value),
-            move |map, (key, value), levels| async move {
+            move |map, (key, value), overrides| async move {
                 let ms = time.as_millis().to_string();
                 let args: [&[u8]; 6] = [b"PX", ms.as_bytes(), b"FIELDS", b"1", &key, &value];
-                map.execute("HSETEX", &args, levels).await?;
+                map.execute("HSETEX", &args, overrides).await?;
                 Ok(())
             },
         )
@@ -158,10 +159,10 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.encode_key(key), move |map, key, levels| async move {
+        self.lazy_operation(self.encode_key(key), move |map, key, overrides| async move {
             let ms = time.as_millis().to_string();
             let args: [&[u8]; 4] = [ms.as_bytes(), b"FIELDS", b"1", &key];
-            let reply = map.execute("HPEXPIRE", &args, levels).await?;
+            let reply = map.execute("HPEXPIRE", &args, overrides).await?;
             Ok(reply.items().first().and_then(Reply::as_int) > Some(0))
         })
     }
@@ -172,9 +173,9 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
+        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
             let reply = map
-                .execute("HGETDEL", &[b"FIELDS", b"1", &key], levels)
+                .execute("HGETDEL", &[b"FIELDS", b"1", &key], overrides)
                 .await?;
             let found = reply.items().first().and_then(Reply::as_bytes);
             found.map(|bytes| map.decode_value(bytes)).transpose()
@@ -183,30 +184,31 @@ where
 
     /// Returns the number of keys.
     pub fn len(&self) -> Asked<usize> {
-        self.lazy_call(Ok(()), |map, (), levels| async move {
-            let reply = map.execute("HLEN", &[], levels).await?;
+        self.lazy_operation(Ok(()), |map, (), overrides| async move {
+            let reply = map.execute("HLEN", &[], overrides).await?;
             Ok(reply.as_int().unwrap_or(0) as usize)
         })
     }
 
     /// Returns whether the map is empty.
     pub fn is_empty(&self) -> Asked<bool> {
-        self.lazy_call(Ok(()), |map, (), levels| async move {
-            let reply = map.execute("HLEN", &[], levels).await?;
+        self.lazy_operation(Ok(()), |map, (), overrides| async move {
+            let reply = map.execute("HLEN", &[], overrides).await?;
             Ok(reply.as_int() == Some(0))
         })
     }
 
-    /// Removes all keys. The O(keys) work of freeing them runs in the background.
+    /// Removes all keys. Their memory is freed in the background, which takes O(keys).
     pub fn clear(&self) -> Asked<()> {
-        self.lazy_call(Ok(()), |map, (), levels| async move {
-            map.execute("UNLINK", &[], levels).await?;
+        self.lazy_operation(Ok(()), |map, (), overrides| async move {
+            map.execute("UNLINK", &[], overrides).await?;
             Ok(())
         })
     }
 
-    /// Atomically inserts, updates or removes a key. `change` maps the current value to the new one, with `None` for
-    /// absent, and is called again after a concurrent write. Returns the new value.
+    /// Atomically inserts, updates or removes a key. `change` maps the current value to the new one, where `None` means
+    /// that the key is absent. If a concurrent write changes the value first, `change` is called again. Returns the new
+    /// value.
     ///
     /// # Errors
     /// The same as for a [`Call`](crate::Call). After [`Error::Uncertain`], the change may have been applied.
@@ -219,8 +221,8 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
-            map.cas_loop(&key, levels, change).await
+        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
+            map.update_with_cas_retries(&key, overrides, change).await
         })
     }
 
@@ -232,15 +234,15 @@ where
         Q: Serialize + ?Sized,
         V: PartialEq,
     {
-        self.lazy_call(self.encode_key(key), |map, key, levels| async move {
+        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
             let new = new.map(|value| map.encode_value(&value)).transpose()?;
             loop {
-                let (before, value) = map.fetch(&key, levels).await?;
+                let (before, value) = map.fetch(&key, overrides).await?;
                 if value != expected {
                     return Ok(false);
                 }
                 if map
-                    .compare_and_swap(&key, before, new.clone(), levels)
+                    .compare_and_swap(&key, before, new.clone(), overrides)
                     .await?
                 {
                     return Ok(true);
@@ -259,7 +261,8 @@ where
     }
 
     /// Iterates over all entries in arbitrary order, and stops after an error. Keys that are inserted or removed
-    /// meanwhile may be missed; all others are returned. Blocks, so do not use it from async code.
+    /// meanwhile may be missed; all others are returned. The iterator blocks the thread, so do not use it from async
+    /// code.
     pub fn iter(&self) -> impl Iterator<Item = Result<(K, V), Error>> + Send + use<K, V, C> {
         let mut stream = Box::pin(self.stream());
         std::iter::from_fn(move || block_on(stream.next()))
@@ -306,12 +309,12 @@ where
         Map {
             node: self.node,
             name: self.name,
-            types: PhantomData,
+            type_marker: PhantomData,
         }
     }
 
-    /// Builds a lazy call that runs `work` on a clone of this handle when first polled.
-    fn lazy_call<T, A, F>(
+    /// Builds a future that runs `work` with `args` on a clone of this handle when it is first polled.
+    fn lazy_operation<T, A, F>(
         &self,
         args: Result<A, Error>,
         work: impl FnOnce(Self, A, LevelOverrides) -> F + Send + 'static,
@@ -321,17 +324,17 @@ where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let map = self.clone();
-        Asked::new(move |levels| async move { work(map, args?, levels).await })
+        Asked::new(move |overrides| async move { work(map, args?, overrides).await })
     }
 
     async fn execute(
         &self,
         command: &str,
         args: &[&[u8]],
-        levels: LevelOverrides,
+        overrides: LevelOverrides,
     ) -> Result<Reply, Error> {
         let words = [command.as_bytes(), &self.name].into_iter();
-        levels
+        overrides
             .apply(self.node.execute(words.chain(args.iter().copied())))
             .await
     }
@@ -340,29 +343,29 @@ where
     async fn fetch(
         &self,
         key: &[u8],
-        levels: LevelOverrides,
+        overrides: LevelOverrides,
     ) -> Result<(Option<Vec<u8>>, Option<V>), Error> {
-        let reply = self.execute("HGET", &[key], levels).await?;
+        let reply = self.execute("HGET", &[key], overrides).await?;
         let bytes = reply.as_bytes().map(<[u8]>::to_vec);
         let value = bytes.as_deref().map(|bytes| self.decode_value(bytes));
         let value = value.transpose()?;
         Ok((bytes, value))
     }
 
-    async fn cas_loop(
+    async fn update_with_cas_retries(
         &self,
         key: &[u8],
-        levels: LevelOverrides,
+        overrides: LevelOverrides,
         mut change: impl FnMut(Option<V>) -> Option<V>,
     ) -> Result<Option<V>, Error> {
         loop {
-            let (before, value) = self.fetch(key, levels).await?;
+            let (before, value) = self.fetch(key, overrides).await?;
             let value = change(value);
             let after = value
                 .as_ref()
                 .map(|value| self.encode_value(value))
                 .transpose()?;
-            if before == after || self.compare_and_swap(key, before, after, levels).await? {
+            if before == after || self.compare_and_swap(key, before, after, overrides).await? {
                 return Ok(value);
             }
         }
@@ -373,7 +376,7 @@ where
         key: &[u8],
         before: Option<Vec<u8>>,
         after: Option<Vec<u8>>,
-        levels: LevelOverrides,
+        overrides: LevelOverrides,
     ) -> Result<bool, Error> {
         let presence = |value: &Option<Vec<u8>>| if value.is_some() { b"1" } else { b"0" };
         let args: [&[u8]; 9] = [
@@ -387,7 +390,7 @@ where
             presence(&after),
             after.as_deref().unwrap_or_default(),
         ];
-        let reply = levels.apply(self.node.execute(args)).await?;
+        let reply = overrides.apply(self.node.execute(args)).await?;
         Ok(reply.as_int() == Some(1))
     }
 
@@ -430,7 +433,7 @@ impl<K, V, C> Clone for Map<K, V, C> {
         Map {
             node: self.node.clone(),
             name: self.name.clone(),
-            types: PhantomData,
+            type_marker: PhantomData,
         }
     }
 }

@@ -15,13 +15,13 @@ fn start_node() -> (tempfile::TempDir, Node) {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Session {
+struct UserSession {
     user: String,
     seen: Vec<u64>,
 }
 
-fn session(user: &str) -> Session {
-    Session {
+fn user_session(user: &str) -> UserSession {
+    UserSession {
         user: user.into(),
         seen: vec![1, 1 << 40],
     }
@@ -30,21 +30,21 @@ fn session(user: &str) -> Session {
 #[test]
 fn map_supports_insert_get_remove_and_clear() {
     let (_folder, node) = start_node();
-    let map = node.map::<String, Session>("sessions");
+    let map = node.map::<String, UserSession>("sessions");
     assert_eq!(map.get("a").wait(), Ok(None));
     assert!(map.is_empty().wait().unwrap());
-    assert_eq!(map.insert(&"a".into(), &session("ada")).wait(), Ok(true));
-    let again = map.insert(&"a".into(), &session("eve"));
+    assert_eq!(map.insert(&"a".into(), &user_session("ada")).wait(), Ok(true));
+    let again = map.insert(&"a".into(), &user_session("eve"));
     assert_eq!(again.with(Durability::Low).wait(), Ok(false));
     assert_eq!(
         map.get("a").at(Consistency::Stale).wait(),
-        Ok(Some(session("eve")))
+        Ok(Some(user_session("eve")))
     );
     assert_eq!(map.contains("b").wait(), Ok(false));
     assert_eq!(map.len().wait(), Ok(1));
-    assert_eq!(map.remove("a").wait(), Ok(Some(session("eve"))));
+    assert_eq!(map.remove("a").wait(), Ok(Some(user_session("eve"))));
     assert_eq!(map.remove("a").wait(), Ok(None));
-    map.insert(&"a".into(), &session("ada")).wait().unwrap();
+    map.insert(&"a".into(), &user_session("ada")).wait().unwrap();
     map.clear().wait().unwrap();
     assert_eq!(map.len().wait(), Ok(0));
 }
@@ -130,7 +130,7 @@ fn a_type_mismatch_returns_wrongtype() {
         .wait()
         .unwrap();
     let error = node
-        .map::<String, Session>("m")
+        .map::<String, UserSession>("m")
         .get("a")
         .wait()
         .unwrap_err();

@@ -1,4 +1,4 @@
-//! `GET /v1/changes`: the change feed as server-sent events.
+//! `GET /v1/changes`: the change feed (key changes in Raft log order) as server-sent events.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::time::{Interval, interval};
 use crate::api::embed::Changes;
 use crate::api::http::body::ChunkSource;
 use crate::api::http::json;
-use crate::api::http::limits::HTTP_KEEPALIVE_S;
+use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, may_access};
@@ -27,7 +27,7 @@ use super::ApiRequest;
 /// A reconnecting browser sends the last `id` that it received in this header.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// The header with the first retained log index, sent with status 410.
+/// The response header with the oldest log index that the feed still retains. Sent with status 410 (Gone).
 const FIRST_INDEX_HEADER: HeaderName = HeaderName::from_static("quorate-first");
 
 /// Streams changes from the log index `from`, or from now on. Requires permission for `SCAN`. Keys are filtered by the
@@ -35,7 +35,7 @@ const FIRST_INDEX_HEADER: HeaderName = HeaderName::from_static("quorate-first");
 pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let from = query.take_parsed("from", "a log index", |text| text.parse::<u64>().ok())?;
-    query.finish()?;
+    query.reject_unknown_parameters()?;
     let last_id = request.parts.headers.get(LAST_EVENT_ID);
     let last_id = last_id.filter(|id| !id.is_empty()).map(|id| {
         let index = id.to_str().ok().and_then(|id| id.parse::<u64>().ok());
@@ -46,10 +46,11 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     // The `SCAN` below only checks that the user may run it; its reply is ignored.
-    session.identify_as_tool().await;
-    session.call(&["SCAN", "0", "COUNT", "1"]).await?;
+    session.identify_as_builtin_tool().await;
+    session.execute(&["SCAN", "0", "COUNT", "1"]).await?;
     let mut changes = request.state.node.changes(from.unwrap_or(0))?;
-    // The first batch arrives at once, so an expired position can be reported with status 410.
+    // The first batch arrives at once, so a start index that is no longer retained can still be reported with status
+    // 410.
     let first = match poll_fn(|context| changes.poll_batch(context)).await {
         Some(Ok(sets)) => sets,
         Some(Err(gap)) => {
@@ -57,7 +58,7 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
             return Err(error.with_header(FIRST_INDEX_HEADER, &gap.first.to_string()));
         }
         None => {
-            return Err(HttpError::from_message(
+            return Err(HttpError::from_resp_error(
                 "SHUTDOWN the node is shutting down".into(),
             ));
         }
@@ -65,7 +66,7 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let current_user = session.user_lookup();
     let mut stream = ChangeStream {
         changes,
-        keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
+        keepalive_timer: interval(Duration::from_secs(HTTP_KEEPALIVE_INTERVAL_S)),
     };
     let mut first = Some(first).filter(|sets| !sets.is_empty());
     let chunks: ChunkSource = Box::new(move |context| {
@@ -91,7 +92,7 @@ fn may_scan(user: &Arc<User>) -> bool {
 
 struct ChangeStream {
     changes: Changes,
-    keepalive: Interval,
+    keepalive_timer: Interval,
 }
 
 impl ChangeStream {
@@ -100,13 +101,13 @@ impl ChangeStream {
         if let Poll::Ready(batch) = self.changes.poll_batch(context) {
             return Poll::Ready(batch);
         }
-        ready!(self.keepalive.poll_tick(context));
+        ready!(self.keepalive_timer.poll_tick(context));
         Poll::Ready(Some(Ok(Vec::new())))
     }
 }
 
-/// Converts a feed position to JSON. Positions of any Raft group but the first become strings, because JavaScript would
-/// round such large numbers.
+/// Converts a feed position (a log index combined with the id of its Raft group) to JSON. Outside group 0, positions
+/// are so large that JavaScript would round them, so they become strings.
 fn position_json(position: u64) -> Value {
     match group_of(position) {
         0 => position.into(),

@@ -1,4 +1,4 @@
-//! `POST /v1/command`: any command, or several.
+//! `POST /v1/command`: executes a Redis command, a pipeline or a transaction, given as JSON.
 
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap};
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use crate::api::embed::{Error, Reply};
 use crate::api::http::body::{ResponseBody, read_body};
 use crate::api::http::json;
-use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_FRAME_BYTES, HTTP_PIPELINE_MAX};
+use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_PIPELINE_COMMANDS_MAX};
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
-use crate::api::http::session::{HttpSession, TransactionStep};
+use crate::api::http::session::{HttpSession, TransactionCommand};
 use crate::command::{Flags, by_name};
 
 use super::ApiRequest;
@@ -40,10 +40,11 @@ impl Commands {
     }
 }
 
-/// The size of a pipeline's first batch, and the factor by which batches grow.
-const BATCH_LEN: usize = 8;
+/// A pipeline is executed in batches. This is the number of commands in the first batch, and also the factor by which
+/// the batch size grows.
+const FIRST_BATCH_COMMANDS: usize = 8;
 
-/// Commands that this endpoint rejects, each with an alternative.
+/// Commands that this endpoint rejects, each with the alternative that its error message suggests.
 const UNSUPPORTED_COMMANDS: &[(&str, &str)] = &[
     ("subscribe", "use GET /v1/subscribe?channel="),
     ("psubscribe", "use GET /v1/subscribe?pattern="),
@@ -61,7 +62,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let options = RequestOptions::take_from(&mut query)?;
     let is_atomic = query.take_flag("atomic")?;
-    query.finish()?;
+    query.reject_unknown_parameters()?;
     check_content_type(&request.parts.headers)?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
     let body = read_body(request.body, &request.state.budget).await?;
@@ -75,15 +76,15 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     };
     let text = match commands {
         Commands::One(command) => {
-            let reply = session.call(&command).await?;
+            let reply = session.execute(&command).await?;
             json!({ "result": json::from_reply(reply) }).to_string()
         }
         Commands::Several(commands) if is_atomic => {
             let steps = commands.iter().map(|command| {
                 let args = command.iter().map(|arg| &arg[..]);
-                TransactionStep::User(args.collect())
+                TransactionCommand::User(args.collect())
             });
-            let replies = session.transaction(&steps.collect::<Vec<_>>()).await?;
+            let replies = session.execute_transaction(&steps.collect::<Vec<_>>()).await?;
             let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
             replies.collect::<Value>().to_string()
         }
@@ -91,7 +92,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     };
     let reservation = request.state.budget.reserve(text.len()).ok_or_else(|| {
         let text = "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
-        HttpError::from_message(text.into())
+        HttpError::from_resp_error(text.into())
     })?;
     let text = ResponseBody::with_reservation(text.into_bytes(), reservation)?;
     Ok(ok_response("application/json", text))
@@ -99,37 +100,39 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
 
 /// Executes commands in order, until their replies reach the body size limit.
 async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String {
-    let (mut text, mut batch_len) = (String::new(), BATCH_LEN);
+    let (mut text, mut batch_len) = (String::new(), FIRST_BATCH_COMMANDS);
     let mut remaining = commands;
     while !remaining.is_empty() && text.len() < HTTP_BODY_BYTES_MAX {
         let (batch, rest) = remaining.split_at(batch_len.min(remaining.len()));
         let before = text.len();
-        for reply in session.call_all(batch).await {
+        for reply in session.execute_all(batch).await {
             text += &format!(",{}", result_json(reply));
         }
         // Grow the batch while replies are small.
-        batch_len = match text.len() - before < HTTP_FRAME_BYTES {
-            true => batch_len * BATCH_LEN,
+        batch_len = match text.len() - before < HTTP_BODY_CHUNK_BYTES {
+            true => batch_len * FIRST_BATCH_COMMANDS,
             false => 1,
         };
         remaining = rest;
     }
     let skipped = "ERR not executed: the replies to the preceding commands are too large";
     for _ in remaining {
-        text += &format!(",{}", HttpError::from_message(skipped.into()).json());
+        text += &format!(",{}", HttpError::from_resp_error(skipped.into()).json());
     }
     format!("[{}]", &text[1..])
 }
 
-/// Converts one reply of a pipeline or transaction.
+/// Converts one reply of a pipeline or transaction to a JSON result or error object.
 fn result_json(reply: Result<Reply, Error>) -> Value {
     match reply {
-        Ok(Reply::Error(text)) => HttpError::from_message(text).json(),
+        Ok(Reply::Error(text)) => HttpError::from_resp_error(text).json(),
         Ok(reply) => json!({ "result": json::from_reply(reply) }),
         Err(error) => HttpError::from(error).json(),
     }
 }
 
+/// Checks that the request body is declared as JSON.
+///
 /// # Errors
 /// The content type is not JSON. Requiring JSON prevents CSRF, because an HTML form cannot send that type.
 fn check_content_type(headers: &HeaderMap) -> Result<(), HttpError> {
@@ -158,9 +161,9 @@ fn parse_body(body: &[u8]) -> Result<Commands, HttpError> {
     if !items[0].is_array() {
         return parse_command(items, 1, &mut numbers).map(Commands::One);
     }
-    if items.len() > HTTP_PIPELINE_MAX {
+    if items.len() > HTTP_PIPELINE_COMMANDS_MAX {
         return Err(HttpError::bad_request(format!(
-            "at most {HTTP_PIPELINE_MAX} commands at a time"
+            "at most {HTTP_PIPELINE_COMMANDS_MAX} commands at a time"
         )));
     }
     let commands = items.iter().enumerate().map(|(index, item)| {

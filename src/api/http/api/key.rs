@@ -5,10 +5,10 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 
 use crate::api::embed::Reply;
-use crate::api::http::body::{ResponseBody, read_body, reserve};
+use crate::api::http::body::{ResponseBody, read_body, reserve_body_memory};
 use crate::api::http::query::{Query, RequestOptions, percent_decode};
 use crate::api::http::response::{HttpError, HttpResponse, HttpResult};
-use crate::api::http::session::{HttpSession, TransactionStep};
+use crate::api::http::session::{HttpSession, TransactionCommand};
 use crate::api::http::state::{BodyBudget, BodyReservation};
 use crate::base::config::Consistency;
 
@@ -16,7 +16,7 @@ use super::ApiRequest;
 use super::versions::{Preconditions, format_etag, precondition_failed};
 
 /// The path prefix before the key. The key may contain slashes.
-pub const KEY_PATH: &str = "/v1/keys/";
+pub const KEY_PATH_PREFIX: &str = "/v1/keys/";
 
 /// The header with the key's remaining TTL in seconds.
 const TTL_HEADER: HeaderName = HeaderName::from_static("quorate-ttl");
@@ -36,26 +36,26 @@ pub async fn handle_key(request: ApiRequest<'_>) -> HttpResult {
         parts,
         body,
     } = request;
-    let key = percent_decode(parts.uri.path().strip_prefix(KEY_PATH).unwrap_or_default())?;
+    let key = percent_decode(parts.uri.path().strip_prefix(KEY_PATH_PREFIX).unwrap_or_default())?;
     let options = RequestOptions::take_from(&mut query)?;
     let conditions = Preconditions::from_headers(&parts.headers)?;
     let expiry = match parts.method {
         Method::PUT => expiry_arguments(&mut query)?,
         _ => None,
     };
-    query.finish()?;
+    query.reject_unknown_parameters()?;
     let session = HttpSession::open(state, identity, options).await?;
     match parts.method {
         Method::PUT => {
             let value = read_body(body, &state.budget).await?;
             let mut set = vec![&b"SET"[..], &key, &value];
             set.extend(expiry.iter().flatten().map(String::as_bytes));
-            write(&session, &key, set, conditions).await
+            write_if_preconditions_hold(&session, &key, set, conditions).await
         }
-        Method::DELETE => write(&session, &key, vec![b"DEL", &key], conditions).await,
+        Method::DELETE => write_if_preconditions_hold(&session, &key, vec![b"DEL", &key], conditions).await,
         _ => {
-            let (value, reservation) = read(&session, &key, &conditions, &state.budget).await?;
-            let headers = value.headers(&parts.headers);
+            let (value, reservation) = read_value(&session, &key, &conditions, &state.budget).await?;
+            let headers = value.response_headers(&parts.headers);
             if conditions.fails_if_none_match(Some(value.version)) {
                 return Ok(empty_response(StatusCode::NOT_MODIFIED, headers));
             }
@@ -74,7 +74,8 @@ fn expiry_arguments(query: &mut Query) -> Result<Option<Vec<String>>, HttpError>
         "keep" => Some(vec!["KEEPTTL".to_string()]),
         _ => {
             let seconds: f64 = text.parse().ok()?;
-            // Round up, but ignore floating-point error: 2.007 * 1000 is above 2007.
+            // Round up to whole milliseconds. A plain `ceil` would be wrong: in floating point, 2.007 * 1000 is
+            // slightly above 2007.
             let nearest = (seconds * 1000.0).round();
             let ms = nearest + f64::from(nearest / 1000.0 < seconds);
             let is_possible = (1.0..=TTL_MS_MAX).contains(&ms);
@@ -98,7 +99,7 @@ struct VersionedValue {
 }
 
 impl VersionedValue {
-    fn headers(&self, request: &HeaderMap) -> HeaderMap {
+    fn response_headers(&self, request: &HeaderMap) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, content_type(request));
         if let Ok(tag) = format_etag(self.version).parse() {
@@ -113,7 +114,7 @@ impl VersionedValue {
     }
 }
 
-/// The type in `Accept` if it names exactly one, or else the default.
+/// The response's content type: the media type in the `Accept` header if it names exactly one, or else the default.
 fn content_type(request: &HeaderMap) -> HeaderValue {
     let accepted = request.get(header::ACCEPT).filter(|value| {
         let text = value.to_str().unwrap_or_default();
@@ -125,32 +126,33 @@ fn content_type(request: &HeaderMap) -> HeaderValue {
         .unwrap_or(HeaderValue::from_static(DEFAULT_CONTENT_TYPE))
 }
 
-/// Reserves buffer memory for a value, then reads it.
-async fn read(
+/// Reserves memory for the response body, then reads the key's value, version and TTL in one transaction.
+async fn read_value(
     session: &HttpSession<'_>,
     key: &[u8],
     conditions: &Preconditions,
     budget: &BodyBudget,
 ) -> Result<(VersionedValue, BodyReservation), HttpError> {
-    // The length is only an estimate, so a stale read is enough.
+    // The length only sizes the initial memory reservation, so a stale read is enough.
     let length = session
-        .call_without_acl(&[&b"STRLEN"[..], key])
+        .execute_without_acl(&[&b"STRLEN"[..], key])
         .at(Consistency::Stale);
-    let steps = [
-        TransactionStep::User(vec![b"GET", key]),
-        TransactionStep::Internal(vec![b"OBJECT", b"VERSION", key]),
-        TransactionStep::Internal(vec![b"PTTL", key]),
+    let commands = [
+        TransactionCommand::User(vec![b"GET", key]),
+        TransactionCommand::Internal(vec![b"OBJECT", b"VERSION", key]),
+        TransactionCommand::Internal(vec![b"PTTL", key]),
     ];
-    // Report a permission error before anything that depends on the length.
-    let (length, queued) = join(length, session.queue_transaction(&steps)).await;
+    // Report a permission error before reserving memory, because a failed reservation would reveal something about the
+    // value's length.
+    let (length, queued) = join(length, session.queue_transaction(&commands)).await;
     queued?;
     let length = length.ok().and_then(|length| length.as_int());
-    let reservation = reserve(budget, length.unwrap_or(0) as usize)?;
-    let replies = session.exec().await?.unwrap_or_default();
+    let reservation = reserve_body_memory(budget, length.unwrap_or(0) as usize)?;
+    let replies = session.exec_queued_transaction().await?.unwrap_or_default();
     let [value, version, ttl] =
         <[Reply; 3]>::try_from(replies).unwrap_or([Reply::Nil, Reply::Nil, Reply::Nil]);
     if let Reply::Error(text) = value {
-        return Err(HttpError::from_message(text));
+        return Err(HttpError::from_resp_error(text));
     }
     conditions.check_if_match(version.as_int())?;
     let (Reply::Bytes(bytes), Some(version)) = (value, version.as_int()) else {
@@ -169,7 +171,7 @@ fn not_found() -> HttpError {
 }
 
 /// Executes a `SET` or `DEL` if the preconditions hold.
-async fn write(
+async fn write_if_preconditions_hold(
     session: &HttpSession<'_>,
     key: &[u8],
     command: Vec<&[u8]>,
@@ -178,26 +180,26 @@ async fn write(
     let is_delete = command.len() == 2;
     let version = match conditions.is_conditional() {
         true => {
-            session.call_without_acl(&[b"WATCH", key]).await?;
-            let version = session.call_without_acl(&[&b"OBJECT"[..], b"VERSION", key]);
+            session.execute_without_acl(&[b"WATCH", key]).await?;
+            let version = session.execute_without_acl(&[&b"OBJECT"[..], b"VERSION", key]);
             version.await?.as_int()
         }
         false => None,
     };
-    // Report a permission error before a failed precondition.
+    // Queue the commands first, so that a permission error takes precedence over a failed precondition.
     session
         .queue_transaction(&[
-            TransactionStep::Internal(vec![b"EXISTS", key]),
-            TransactionStep::User(command),
-            TransactionStep::Internal(vec![b"OBJECT", b"VERSION", key]),
+            TransactionCommand::Internal(vec![b"EXISTS", key]),
+            TransactionCommand::User(command),
+            TransactionCommand::Internal(vec![b"OBJECT", b"VERSION", key]),
         ])
         .await?;
     if conditions.is_conditional() {
         conditions.check(version)?;
     }
-    let replies = session.exec().await?.ok_or_else(precondition_failed)?;
+    let replies = session.exec_queued_transaction().await?.ok_or_else(precondition_failed)?;
     if let Some(Reply::Error(text)) = replies.get(1) {
-        return Err(HttpError::from_message(text.clone()));
+        return Err(HttpError::from_resp_error(text.clone()));
     }
     let existed = replies.first().and_then(Reply::as_int) == Some(1);
     let mut headers = HeaderMap::new();

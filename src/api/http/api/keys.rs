@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::api::embed::Reply;
 use crate::api::http::json;
-use crate::api::http::limits::HTTP_KEYS_MAX;
+use crate::api::http::limits::HTTP_KEYS_PER_PAGE_MAX;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, json_response};
 use crate::api::http::session::HttpSession;
@@ -20,16 +20,16 @@ const CONSOLE_HEADER: &str = "quorate-console";
 
 const BUILTIN_TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
-/// Works like `SCAN`: the cursor `"0"` marks the end. Lists only keys that the user may access.
+/// Works like `SCAN`: the cursor `"0"` marks the last page. Lists only keys that the user may access.
 pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let options = RequestOptions::take_from(&mut query)?;
     let cursor = query.take_one("cursor")?.unwrap_or_else(|| b"0".to_vec());
-    let expected = format!("1 to {HTTP_KEYS_MAX}");
+    let expected = format!("1 to {HTTP_KEYS_PER_PAGE_MAX}");
     let read = |text: &str| {
         text.parse()
             .ok()
-            .filter(|count| (1..=HTTP_KEYS_MAX).contains(count))
+            .filter(|count| (1..=HTTP_KEYS_PER_PAGE_MAX).contains(count))
     };
     let count = query
         .take_parsed("count", &expected, read)?
@@ -44,10 +44,10 @@ pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {
             .copied()
             .or_else(custom)
     })?;
-    query.finish()?;
+    query.reject_unknown_parameters()?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
     if request.parts.headers.contains_key(CONSOLE_HEADER) {
-        session.identify_as_tool().await;
+        session.identify_as_builtin_tool().await;
     }
     let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
     if let Some(pattern) = &pattern {
@@ -56,7 +56,7 @@ pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {
     if let Some(kind) = &kind {
         scan.extend([b"TYPE", kind.as_bytes()]);
     }
-    let reply = session.call(&scan).await?;
+    let reply = session.execute(&scan).await?;
     let [next, found] = reply.items() else {
         return Err(HttpError::bad_request("unexpected reply to SCAN"));
     };

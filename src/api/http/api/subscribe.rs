@@ -15,7 +15,7 @@ use tokio::time::{Interval, interval};
 use crate::api::embed::Reply;
 use crate::api::http::body::ChunkSource;
 use crate::api::http::json;
-use crate::api::http::limits::HTTP_KEEPALIVE_S;
+use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::HttpSession;
@@ -25,13 +25,14 @@ use crate::server::inprocess::parse;
 use super::ApiRequest;
 
 /// The size of one socket read.
-const READ_BYTES: usize = 16 * 1024;
+const SOCKET_READ_BYTES: usize = 16 * 1024;
 
-/// Subscribes to each `channel` and `pattern`. The response starts once all subscriptions are active.
+/// Subscribes to the channels and patterns in the query parameters `channel` and `pattern`. The response starts once
+/// all subscriptions are active.
 pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let (channels, patterns) = (query.take_all("channel"), query.take_all("pattern"));
-    query.finish()?;
+    query.reject_unknown_parameters()?;
     if channels.is_empty() && patterns.is_empty() {
         return Err(HttpError::bad_request(
             "at least one 'channel' or 'pattern' is required",
@@ -46,7 +47,7 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
         std::iter::once(name).chain(names).collect()
     });
     let failed = |error: io::Error| {
-        HttpError::from_message(format!("BUSY cannot open a connection: {error}"))
+        HttpError::from_resp_error(format!("BUSY cannot open a connection: {error}"))
     };
     let socket = session
         .connect(&commands.collect::<Vec<_>>())
@@ -54,15 +55,15 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     socket.set_nonblocking(true).map_err(failed)?;
     let mut subscriber = Subscriber {
         socket: UnixStream::from_std(socket).map_err(failed)?,
-        received: Vec::new(),
-        keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
+        read_buffer: Vec::new(),
+        keepalive_timer: interval(Duration::from_secs(HTTP_KEEPALIVE_INTERVAL_S)),
     };
     for _ in 0..session.auth_reply_count() + channels.len() + patterns.len() {
         match poll_fn(|context| subscriber.poll_message(context)).await {
-            Some(Reply::Error(text)) => return Err(HttpError::from_message(text)),
+            Some(Reply::Error(text)) => return Err(HttpError::from_resp_error(text)),
             Some(_) => {}
             None => {
-                return Err(HttpError::from_message(
+                return Err(HttpError::from_resp_error(
                     "SHUTDOWN the node closed the connection".into(),
                 ));
             }
@@ -75,38 +76,38 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
 /// A subscribed RESP connection to the node.
 struct Subscriber {
     socket: UnixStream,
-    received: Vec<u8>,
-    keepalive: Interval,
+    read_buffer: Vec<u8>,
+    keepalive_timer: Interval,
 }
 
 impl Subscriber {
-    /// The next message; `None` when the node has ended the connection.
+    /// Returns the next RESP message, or `None` once the node has closed the connection.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Reply>> {
         loop {
-            if let Some(length) = reply_len(&self.received) {
-                let message = parse(&self.received[..length]);
-                self.received.drain(..length);
+            if let Some(length) = reply_len(&self.read_buffer) {
+                let message = parse(&self.read_buffer[..length]);
+                self.read_buffer.drain(..length);
                 return Poll::Ready(message);
             }
-            let mut bytes = [0; READ_BYTES];
+            let mut bytes = [0; SOCKET_READ_BYTES];
             let mut buffer = ReadBuf::new(&mut bytes);
             let read = ready!(Pin::new(&mut self.socket).poll_read(context, &mut buffer));
             if read.is_err() || buffer.filled().is_empty() {
                 return Poll::Ready(None);
             }
-            self.received.extend_from_slice(buffer.filled());
+            self.read_buffer.extend_from_slice(buffer.filled());
         }
     }
 
-    /// Returns the next message as an event. When idle, sends a keepalive comment, so that both sides detect a dead
-    /// connection.
+    /// Returns the next message as a server-sent event. When idle, returns an SSE comment line as a keepalive, so that
+    /// both sides detect a dead connection.
     fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         match self.poll_message(context) {
             Poll::Ready(message) => {
                 Poll::Ready(message.map(|message| format_event(message).into()))
             }
             Poll::Pending => {
-                ready!(self.keepalive.poll_tick(context));
+                ready!(self.keepalive_timer.poll_tick(context));
                 Poll::Ready(Some(Bytes::from_static(b":\n\n")))
             }
         }

@@ -56,6 +56,8 @@ impl Versions {
 }
 
 impl Preconditions {
+    /// Parses the `If-Match` and `If-None-Match` headers.
+    ///
     /// # Errors
     /// A header is malformed.
     pub fn from_headers(headers: &HeaderMap) -> Result<Preconditions, HttpError> {
@@ -91,7 +93,8 @@ impl Preconditions {
             .is_some_and(|versions| versions.contains(version))
     }
 
-    /// Checks only `If-Match`. For reads, where a matching `If-None-Match` is not an error.
+    /// Checks only `If-Match`. Reads use this, because for them a matching `If-None-Match` means status 304, not an
+    /// error.
     pub fn check_if_match(&self, version: Option<i64>) -> Result<(), HttpError> {
         let is_expected = self
             .if_match

@@ -28,7 +28,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
 
 /// `GET /`
 pub async fn serve_console(request: ApiRequest<'_>) -> HttpResult {
-    request.query.finish()?;
+    request.query.reject_unknown_parameters()?;
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     session.check_authenticated().await?;
