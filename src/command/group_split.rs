@@ -1,6 +1,8 @@
-//! The internal commands that split a Raft group: they transfer slots, drop keys in slots that the group no longer
-//! owns, measure slot sizes and mirror the catalog that all groups share. Numeric arguments are decimal. A `slice`
-//! argument selects a part of the keyspace, as a range of scan positions.
+//! The internal commands that split a Raft group. They transfer hash slots, drop the keys of slots that the group no
+//! longer owns, measure slot sizes, and update the shared catalog: the replicated state other than keys, such as
+//! settings and users, that all groups have in common.
+//!
+//! Numeric arguments are decimal. A `slice` argument selects a portion of the keyspace, as a range of scan positions.
 
 use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::{Change, version};
@@ -10,24 +12,27 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Keys, Outcome, Route, Spec};
 
-/// `__release slot`: the group stops serving the slots from `slot` on. The log entry that starts a split is applied as
-/// this command.
+/// `__release slot`: the old group stops serving `slot` and all higher slots. The log entry that starts a split is
+/// applied as this command.
 pub const RELEASE_SLOTS_ID: u16 = 550;
-/// `__acquire slot`: the new group starts serving the slots from `slot` on. The new group's first log entry (its fork
-/// entry) is applied as this command.
+/// `__acquire slot`: the new group starts serving the released slots, which begin at `slot`. The log entry at which the
+/// new group's log forks from the old group's is applied as this command.
 pub const ACQUIRE_SLOTS_ID: u16 = 551;
-/// `__drop end slice`: silently removes other groups' keys from a slice of the keyspace, and returns the number of keys
-/// visited. It fails unless the group's slots end at `end`. Only logged at cluster version 2.
+/// `__drop end slice`: removes the keys of other groups' slots from a slice of the keyspace, without keyspace events,
+/// and returns the number of keys visited. It fails unless this group's slot range ends at `end`. Proposed only at
+/// cluster version 2; later versions use `__allowdrop`.
 pub const DROP_UNOWNED_ID: u16 = 552;
-/// `__allowdrop end`: lets every shard remove other groups' keys in the background. Fails like `__drop`.
+/// `__allowdrop end`: lets every shard remove the keys of other groups' slots in the background. It fails unless this
+/// group's slot range ends at `end`.
 pub const ALLOW_DROP_ID: u16 = 557;
-/// `__dropped end`: records that all keys of other groups are removed. A shard that is still removing them finishes
-/// first. Fails like `__drop`.
+/// `__dropped end`: records that all keys of other groups' slots have been removed. A shard that is still removing them
+/// finishes first. It fails unless this group's slot range ends at `end`.
 pub const FINISH_DROP_ID: u16 = 556;
 /// `__weigh slice`: returns one string per shard, holding the slot (`u16`) and memory size (`u64`) of each key in the
 /// slice.
 pub const MEASURE_SLOTS_ID: u16 = 553;
-/// `__mirror revision difference`: applies a change of the shared catalog.
+/// `__mirror revision difference`: applies `difference`, a serialized change, to this group's copy of the shared
+/// catalog. Does nothing unless that copy is at `revision`.
 pub const MIRROR_CATALOG_ID: u16 = 554;
 /// `__revision`: returns the revision of the shared catalog.
 pub const CATALOG_REVISION_ID: u16 = 555;
@@ -47,32 +52,32 @@ pub(super) const fn spec(id: u16, name: &'static str, arity: i32, route: Route) 
     }
 }
 
-pub(super) const CATALOG_ROUTE: Route = Route::WriteAll(Combine::Catalog);
+pub(super) const CATALOG_WRITE_ROUTE: Route = Route::WriteAll(Combine::Catalog);
 
 pub(super) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(release_slots),
-        ..spec(RELEASE_SLOTS_ID, "__release", 2, CATALOG_ROUTE)
+        ..spec(RELEASE_SLOTS_ID, "__release", 2, CATALOG_WRITE_ROUTE)
     },
     Spec {
         handler: Some(acquire_slots),
-        ..spec(ACQUIRE_SLOTS_ID, "__acquire", 2, CATALOG_ROUTE)
+        ..spec(ACQUIRE_SLOTS_ID, "__acquire", 2, CATALOG_WRITE_ROUTE)
     },
     Spec {
-        handler: Some(drop_unowned),
+        handler: Some(drop_unowned_keys),
         ..spec(DROP_UNOWNED_ID, "__drop", 3, Route::WriteAll(Combine::Sum))
     },
     Spec {
-        handler: Some(allow_drop),
+        handler: Some(allow_dropping_unowned_keys),
         version: version::THIRD,
-        ..spec(ALLOW_DROP_ID, "__allowdrop", 2, CATALOG_ROUTE)
+        ..spec(ALLOW_DROP_ID, "__allowdrop", 2, CATALOG_WRITE_ROUTE)
     },
     Spec {
-        handler: Some(finish_drop),
-        ..spec(FINISH_DROP_ID, "__dropped", 2, CATALOG_ROUTE)
+        handler: Some(mark_unowned_keys_dropped),
+        ..spec(FINISH_DROP_ID, "__dropped", 2, CATALOG_WRITE_ROUTE)
     },
     Spec {
-        handler: Some(measure_slots),
+        handler: Some(measure_slot_sizes),
         ..spec(
             MEASURE_SLOTS_ID,
             "__weigh",
@@ -81,8 +86,8 @@ pub(super) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        handler: Some(mirror_catalog),
-        ..spec(MIRROR_CATALOG_ID, "__mirror", 3, CATALOG_ROUTE)
+        handler: Some(update_shared_catalog),
+        ..spec(MIRROR_CATALOG_ID, "__mirror", 3, CATALOG_WRITE_ROUTE)
     },
     Spec {
         handler: Some(|context, _| Ok(Reply::Int(context.latest_catalog().revision() as i64))),
@@ -90,39 +95,42 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
+/// Whether `spec` is one of the internal commands of this file or of `handover.rs`, other than `__recovered`.
 pub(super) fn is_partitioning_command(spec: &Spec) -> bool {
     (RELEASE_SLOTS_ID..=super::handover::BUMP_REVISION_ID).contains(&spec.id)
 }
 
-pub(super) fn parse_first_number<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
+/// Parses argument 1 as an integer.
+pub(super) fn parse_first_arg<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Error> {
     let number = parse_int(args.get(1)).and_then(|number| number.try_into().ok());
     number.ok_or(Error::NOT_INTEGER)
 }
 
 /// Parses the last argument as a range of scan positions.
-fn parse_slice(args: Args<'_>) -> Result<ScanOrderRange, Error> {
-    ScanOrderRange::from_code(parse_first_number(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
+fn parse_scan_range(args: Args<'_>) -> Result<ScanOrderRange, Error> {
+    ScanOrderRange::from_code(parse_first_arg(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
 }
 
-/// The group's slots. Fails unless they end at the slot given in argument 1.
-fn expected_slots(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Error> {
+/// Returns the group's slot range. Fails unless it ends at the slot given in argument 1, which means that the group has
+/// not split again since the command was proposed.
+fn slots_if_unchanged(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Error> {
     let slots = context.latest_catalog().slots();
-    match slots.end == parse_first_number::<u16>(args)? {
+    match slots.end == parse_first_arg::<u16>(args)? {
         true => Ok(slots),
         false => Err(Error::fixed("ERR the group has split again")),
     }
 }
 
-fn allow_drop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    expected_slots(context, args)?;
+fn allow_dropping_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    slots_if_unchanged(context, args)?;
     if context.latest_catalog().has_unowned_keys() {
         context.change_catalog(Change::allow_dropping_unowned())?;
     }
     Ok(Reply::Ok)
 }
 
-fn finish_drop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    expected_slots(context, args)?;
+fn mark_unowned_keys_dropped<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    slots_if_unchanged(context, args)?;
     context.change_catalog(Change::mark_unowned_dropped())?;
     Ok(Reply::Ok)
 }
@@ -130,7 +138,7 @@ fn finish_drop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
 fn release_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let change = context
         .latest_catalog()
-        .release_change(parse_first_number(args)?);
+        .release_change(parse_first_arg(args)?);
     context.change_catalog(change.ok_or(Error::SYNTAX)?)?;
     Ok(Reply::Ok)
 }
@@ -138,35 +146,35 @@ fn release_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k
 fn acquire_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let change = context
         .latest_catalog()
-        .acquire_change(parse_first_number(args)?);
+        .acquire_change(parse_first_arg(args)?);
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }
 
-fn drop_unowned<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let slots = expected_slots(context, args)?;
+fn drop_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let slots = slots_if_unchanged(context, args)?;
     Ok(Reply::count(
-        context.keyspace.retain_slots(parse_slice(args)?, slots),
+        context.keyspace.retain_slots(parse_scan_range(args)?, slots),
     ))
 }
 
-fn measure_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn measure_slot_sizes<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut weights = Vec::new();
     context
         .keyspace
-        .for_each_in_range(parse_slice(args)?, |_, entry| {
+        .for_each_in_range(parse_scan_range(args)?, |_, entry| {
             weights.extend(slot_of(entry.key()).to_le_bytes());
             weights.extend((entry.allocated_bytes() as u64).to_le_bytes());
         });
     Ok(Reply::Array(vec![Reply::bulk_owned(weights)]))
 }
 
-fn mirror_catalog<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn update_shared_catalog<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let difference = Change::from_bytes(args.get(2));
     let difference = difference.map_err(|reason| Error::new(format!("ERR {reason}")))?;
     if let Some(change) = context
         .latest_catalog()
-        .mirror_change(parse_first_number(args)?, difference)
+        .mirror_change(parse_first_arg(args)?, difference)
     {
         context.change_catalog(change)?;
     }

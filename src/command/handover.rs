@@ -1,36 +1,46 @@
-//! The internal commands that hand slots over between Raft groups (`catalog/handover.rs`). Numeric arguments are
-//! decimal.
+//! The internal commands that transfer hash slots between Raft groups, in a group split (a two-phase commit) or in a
+//! forced recovery after quorum loss. They change only the catalog, the replicated state other than keys;
+//! `catalog/handover.rs` describes the protocol.
 //!
-//! A command is a no-op if the catalog is already past that step, so a leader may propose it twice or from stale state.
+//! Numeric arguments are decimal. `group` is a group's id, which is its first slot, and `epoch` identifies one attempt
+//! at a split.
+//!
+//! A command is a no-op if the catalog shows that its step has already happened, so a leader may safely propose it
+//! twice or from stale state.
 
 use crate::catalog::{Catalog, Change, SplitAttempt, version};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
-use super::group_split::{CATALOG_ROUTE, parse_first_number};
+use super::group_split::{CATALOG_WRITE_ROUTE, parse_first_arg};
 use super::spec::{Outcome, Spec};
 
-/// `__freeze group epoch`: freezes the slots that are to move to the new group. The log entry that starts a split is
-/// applied as this command.
+/// `__freeze group epoch`: the old group stops serving the slots that are to move to the new group, but keeps their
+/// keys. The log entry that starts a split is applied as this command.
 pub const FREEZE_SLOTS_ID: u16 = 558;
-/// `__await group epoch`: makes the new group wait until the split is committed or aborted. The new group's first log
-/// entry (its fork entry) is applied as this command.
+/// `__await group epoch`: makes the new group wait, serving no slots, until the split is committed or aborted. The log
+/// entry at which the new group's log forks from the old group's is applied as this command.
 pub const AWAIT_SLOTS_ID: u16 = 559;
-/// `__give group epoch address..` commits a split. Returns 1 if the slots were handed over, now or earlier.
+/// `__give group epoch address..`: commits a split, which moves the nodes at the given addresses to the new group.
+/// Returns 1 if the split is committed, by this command or an earlier one, and 0 otherwise.
 pub const COMMIT_SPLIT_ID: u16 = 560;
-/// `__abort group epoch` aborts a split unless it is already committed. Returns the same as `__give`.
+/// `__abort group epoch`: aborts a split unless it is already committed. Returns 1 if it is committed, and 0 otherwise.
 pub const ABORT_SPLIT_ID: u16 = 561;
 /// `__own group`: the new group takes ownership of its slots and starts serving them.
 pub const OWN_SLOTS_ID: u16 = 562;
-/// `__cede group epoch`: gives up slots that this group still claims but the given group owns.
+/// `__cede group epoch`: gives up the slots that `group` owns but this group still claims, because the commit of their
+/// split is missing from this group's log.
 pub const CEDE_SLOTS_ID: u16 = 563;
-/// `__become group`: turns a single-group cluster, restored from a backup, into that group of a partitioned cluster.
+/// `__become group`: turns a single-group cluster, restored from a backup, into the group `group` of a cluster with
+/// several Raft groups.
 pub const BECOME_GROUP_ID: u16 = 564;
-/// `__adopt copy`: replaces the shared catalog with another group's copy, unless the copy is older.
+/// `__adopt copy`: replaces the shared catalog (the part of the catalog that all groups have in common) with another
+/// group's serialized copy, unless that copy is older.
 pub const ADOPT_CATALOG_ID: u16 = 565;
 /// `__outrank revision`: raises the shared catalog's revision above both the given and the current one.
 pub const BUMP_REVISION_ID: u16 = 566;
-/// `__recovered generation group..`: records a forced recovery, with its generation and the groups that are missing.
+/// `__recovered generation group..`: records a forced recovery: its generation number, which each recovery raises, and
+/// the groups that it assumed to be down.
 pub const RECORD_RECOVERY_ID: u16 = 567;
 
 type Handler = for<'k> fn(&'k mut Context<'_>, Args<'_>) -> Outcome<'k>;
@@ -39,7 +49,7 @@ const fn spec(id: u16, name: &'static str, arity: i32, handler: Handler) -> Spec
     Spec {
         version: version::THIRD,
         handler: Some(handler),
-        ..super::group_split::spec(id, name, arity, CATALOG_ROUTE)
+        ..super::group_split::spec(id, name, arity, CATALOG_WRITE_ROUTE)
     }
 }
 
@@ -59,38 +69,38 @@ pub(super) const SPECS: &[Spec] = &[
         apply_split_step(context, args, Catalog::abort_split_change)
     }),
     spec(OWN_SLOTS_ID, "__own", 2, |context, args| {
-        let group = parse_first_number(args)?;
-        apply(context, |catalog| catalog.take_ownership_change(group))
+        let group = parse_first_arg(args)?;
+        apply_catalog_change(context, |catalog| catalog.take_ownership_change(group))
     }),
     spec(CEDE_SLOTS_ID, "__cede", 3, |context, args| {
         apply_split_step(context, args, Catalog::cede_change)
     }),
     spec(BECOME_GROUP_ID, "__become", 2, |context, args| {
-        let id = parse_first_number(args)?;
-        apply(context, |catalog| catalog.become_group_change(id))
+        let id = parse_first_arg(args)?;
+        apply_catalog_change(context, |catalog| catalog.become_group_change(id))
     }),
     spec(ADOPT_CATALOG_ID, "__adopt", 2, |context, args| {
         let copy = Change::from_bytes(args.get(1))
             .map_err(|reason| Error::new(format!("ERR {reason}")))?;
-        apply(context, |catalog| catalog.adopt_change(copy))
+        apply_catalog_change(context, |catalog| catalog.adopt_change(copy))
     }),
     spec(BUMP_REVISION_ID, "__outrank", 2, |context, args| {
-        let revision: u64 = parse_first_number(args)?;
-        apply(context, |catalog| {
+        let revision: u64 = parse_first_arg(args)?;
+        apply_catalog_change(context, |catalog| {
             Some(Change::jump_revision_past(revision.max(catalog.revision())))
         })
     }),
     spec(RECORD_RECOVERY_ID, "__recovered", -2, |context, args| {
-        let generation = parse_first_number(args)?;
-        let missing = (1..args.len() - 1).map(|index| parse_first_number(args.skip(index)));
+        let generation = parse_first_arg(args)?;
+        let missing = (1..args.len() - 1).map(|index| parse_first_arg(args.skip(index)));
         let missing: Vec<u16> = missing.collect::<Result<_, _>>()?;
-        apply(context, |catalog| {
+        apply_catalog_change(context, |catalog| {
             catalog.recovery_change(generation, &missing)
         })
     }),
 ];
 
-fn apply(
+fn apply_catalog_change(
     context: &mut Context<'_>,
     change: impl FnOnce(&Catalog) -> Option<Change>,
 ) -> Outcome<'static> {
@@ -100,17 +110,17 @@ fn apply(
     Ok(Reply::Ok)
 }
 
-/// Applies one step of the split that the arguments identify.
+/// Applies one step of the split given by the arguments `group epoch`. Replies 1 if that split is committed, else 0.
 fn apply_split_step(
     context: &mut Context<'_>,
     args: Args<'_>,
     change: impl FnOnce(&Catalog, SplitAttempt) -> Option<Change>,
 ) -> Outcome<'static> {
     let handover = SplitAttempt {
-        group: parse_first_number(args)?,
-        epoch: parse_first_number(args.skip(1))?,
+        group: parse_first_arg(args)?,
+        epoch: parse_first_arg(args.skip(1))?,
     };
-    apply(context, |catalog| change(catalog, handover))?;
+    apply_catalog_change(context, |catalog| change(catalog, handover))?;
     Ok(Reply::Int(
         context.latest_catalog().is_split_committed(handover).into(),
     ))

@@ -1,4 +1,5 @@
-//! `HELP` for container commands, generated from the command table and the argument syntax.
+//! `HELP` for container commands (commands with subcommands, such as `CONFIG`), generated from the command table and
+//! the argument syntax.
 
 use std::sync::LazyLock;
 
@@ -15,10 +16,10 @@ pub fn help(container: &str) -> Reply<'static> {
     help_at_version(container, version::NEWEST)
 }
 
-/// Like [`help`], with the summaries of a cluster version.
+/// Like [`help`], but with the summary texts that apply at the cluster version `version`.
 pub(super) fn help_at_version(container: &str, version: u16) -> Reply<'static> {
-    type Containers = Vec<(&'static str, Vec<String>)>;
-    static LINES: LazyLock<[Containers; 2]> = LazyLock::new(|| {
+    type LinesByContainer = Vec<(&'static str, Vec<String>)>;
+    static LINES_BY_VERSION: LazyLock<[LinesByContainer; 2]> = LazyLock::new(|| {
         [version::SECOND, version::THIRD].map(|version| {
             public_commands()
                 .filter(|spec| !spec.subcommands.is_empty())
@@ -26,7 +27,7 @@ pub(super) fn help_at_version(container: &str, version: u16) -> Reply<'static> {
                 .collect()
         })
     });
-    let containers = &LINES[usize::from(version >= version::THIRD)];
+    let containers = &LINES_BY_VERSION[usize::from(version >= version::THIRD)];
     let lines = containers.iter().find(|(name, _)| *name == container);
     let lines = lines.map_or(&[][..], |(_, lines)| lines.as_slice());
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_shows_the_arguments() {
+    fn usage_shows_optional_alternative_and_repeated_arguments() {
         for (name, expected) in [
             ("acl|whoami", ""),
             ("acl|cat", " [<category>]"),
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn every_container_has_help() {
+    fn help_lists_every_subcommand_of_every_container_command() {
         for spec in public_commands().filter(|spec| !spec.subcommands.is_empty()) {
             let Reply::Array(lines) = help(spec.name) else {
                 panic!("{} has no help", spec.name)

@@ -24,11 +24,12 @@ pub fn command(args: Args<'_>) -> Result<Reply<'static>, Error> {
     command_at_version(args, version::supported())
 }
 
-/// As [`command`], with the table of a cluster version: every replica must give a script the same reply.
+/// Like [`command`], but describes the commands as of the cluster version `version`. Scripts need this: they run on
+/// every replica, and must get the same reply whichever build the replica runs.
 pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
     let all = || public_commands().filter(move |spec| spec.version <= version);
     let find = |name| by_full_name(name).filter(|spec| spec.version <= version);
-    let info = |spec| info(spec, version);
+    let info = |spec| info_reply(spec, version);
     let Some(word) = args.try_get(1) else {
         return Ok(Reply::Array(all().map(info).collect()));
     };
@@ -40,12 +41,12 @@ pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'
                 .map(|name| find(name).map_or(Reply::Null, info))
                 .collect(),
         ),
-        b"docs" if args.len() == 2 => docs_of(all(), version),
-        b"docs" => docs_of(args.iter_from(2).filter_map(find), version),
-        b"list" => list(args, version)?,
+        b"docs" if args.len() == 2 => docs_by_name(all(), version),
+        b"docs" => docs_by_name(args.iter_from(2).filter_map(find), version),
+        b"list" => list_reply(args, version)?,
         b"getkeys" => getkeys(args.skip(2), version, |key, _| Reply::bulk_owned(key))?,
         b"getkeysandflags" => getkeys(args.skip(2), version, |key, access| {
-            Reply::Array(vec![Reply::bulk_owned(key), name_set(access.flags())])
+            Reply::Array(vec![Reply::bulk_owned(key), simple_string_set(access.flags())])
         })?,
         b"help" => help_at_version("command", version),
         _ => return Err(Error::SYNTAX),
@@ -91,8 +92,8 @@ fn bulk(text: &'static str) -> Reply<'static> {
     Reply::bulk(text.as_bytes())
 }
 
-/// A set of simple strings.
-fn name_set(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
+/// A set reply whose elements are simple strings.
+fn simple_string_set(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
     Reply::Set(names.map(Reply::Simple).collect())
 }
 
@@ -104,8 +105,8 @@ fn subcommands_at_version(
     all.filter(move |spec| spec.version <= version)
 }
 
-/// The ten elements of `COMMAND INFO`.
-fn info(spec: &Spec, version: u16) -> Reply<'static> {
+/// The `COMMAND INFO` reply for one command: an array of ten elements.
+fn info_reply(spec: &Spec, version: u16) -> Reply<'static> {
     let (first, last, step) = match spec.keys {
         Keys::Range { first, last, step } => (first, last, step),
         Keys::Counted {
@@ -120,25 +121,25 @@ fn info(spec: &Spec, version: u16) -> Reply<'static> {
     } else {
         Reply::Array(
             subcommands_at_version(spec, version)
-                .map(|spec| info(spec, version))
+                .map(|spec| info_reply(spec, version))
                 .collect(),
         )
     };
     Reply::Array(vec![
         bulk(spec.name),
         Reply::Int(spec.arity as i64),
-        name_set(flags(spec)),
+        simple_string_set(flag_names(spec)),
         Reply::Int(first as i64),
         Reply::Int(last as i64),
         Reply::Int(step as i64),
-        name_set(categories(spec)),
+        simple_string_set(category_names(spec)),
         Reply::Set(tips(spec.name).map(bulk).collect()),
         Reply::Set(key_specs(spec)),
         subcommands,
     ])
 }
 
-fn flags(spec: &Spec) -> impl Iterator<Item = &'static str> {
+fn flag_names(spec: &Spec) -> impl Iterator<Item = &'static str> {
     let mut bits = spec.flags.0;
     if !matches!(spec.keys, Keys::None | Keys::Range { .. }) {
         bits |= Flags::MOVABLE_KEYS.0;
@@ -146,7 +147,7 @@ fn flags(spec: &Spec) -> impl Iterator<Item = &'static str> {
     bit_names(bits, &Flags::NAMES)
 }
 
-fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
+fn category_names(spec: &Spec) -> impl Iterator<Item = &'static str> {
     bit_names(spec.categories().0, &Category::NAMES)
 }
 
@@ -175,8 +176,8 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
         Keys::None => vec![],
         _ if spec.name == "sort" || spec.name == "sort_ro" => {
             let key = key_spec(first_access, 1, find_keys_range(0, 1, 0));
-            let patterns = unknown(name_set(first_access.flags()));
-            let destination = (!same_access).then(|| unknown(name_set(rest_access.flags())));
+            let patterns = unknown(simple_string_set(first_access.flags()));
+            let destination = (!same_access).then(|| unknown(simple_string_set(rest_access.flags())));
             [key, patterns].into_iter().chain(destination).collect()
         }
         // A destination key may follow the radius and its unit.
@@ -228,19 +229,19 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
                 ids,
             )]
         }
-        Keys::Custom(_) => vec![unknown(name_set(
+        Keys::Custom(_) => vec![unknown(simple_string_set(
             first_access.flags().chain(["incomplete"]),
         ))],
     }
 }
 
-/// A key specification that starts at argument `index`; `find` is its `find_keys` part.
+/// A key specification whose keys start at argument `index`. `find` is its `find_keys` value.
 fn key_spec(access: Access, index: i32, find: Reply<'static>) -> Reply<'static> {
     let search = map_reply([("index", Reply::Int(index as i64))]);
     key_spec_with_search(access, "index", search, find)
 }
 
-/// A key specification that starts after a keyword, which is searched from argument `from` on.
+/// A key specification whose keys start after the keyword `word`. The search for the keyword begins at argument `from`.
 fn key_spec_after_keyword(
     access: Access,
     word: &'static str,
@@ -261,14 +262,15 @@ fn key_spec_with_search(
 ) -> Reply<'static> {
     let begin_search = map_reply([("type", bulk(kind)), ("spec", search)]);
     map_reply([
-        ("flags", name_set(access.flags())),
+        ("flags", simple_string_set(access.flags())),
         ("begin_search", begin_search),
         ("find_keys", find),
     ])
 }
 
-/// A `find_keys` range up to argument `last`. If `last` is negative, a nonzero `limit` keeps only the first 1/`limit`
-/// of the arguments.
+/// A `find_keys` specification of type `range`. `last` is the position of the last key, relative to the first. If
+/// `last` is negative, it counts from the end, and with a nonzero `limit` only the first 1/`limit` of the remaining
+/// arguments are keys.
 fn find_keys_range(last: i32, step: i32, limit: i64) -> Reply<'static> {
     let spec = map_reply([
         ("lastkey", Reply::Int(last as i64)),
@@ -296,15 +298,15 @@ fn map_reply<const N: usize>(pairs: [(&'static str, Reply<'static>); N]) -> Repl
     )
 }
 
-fn docs_of(specs: impl Iterator<Item = &'static Spec>, version: u16) -> Reply<'static> {
+fn docs_by_name(specs: impl Iterator<Item = &'static Spec>, version: u16) -> Reply<'static> {
     Reply::Map(
         specs
-            .flat_map(|spec| [bulk(spec.name), docs(spec, version)])
+            .flat_map(|spec| [bulk(spec.name), docs_reply(spec, version)])
             .collect(),
     )
 }
 
-fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
+fn docs_reply(spec: &'static Spec, version: u16) -> Reply<'static> {
     let docs = Docs::for_version(spec, version);
     let mut map = vec![
         bulk("summary"),
@@ -332,7 +334,7 @@ fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
     }
     if !spec.subcommands.is_empty() {
         map.push(bulk("subcommands"));
-        map.push(docs_of(subcommands_at_version(spec, version), version));
+        map.push(docs_by_name(subcommands_at_version(spec, version), version));
     }
     Reply::Map(map)
 }
@@ -359,13 +361,13 @@ pub(super) fn group_name(group: Group) -> &'static str {
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN glob]`.
-fn list(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
+fn list_reply(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
     let filter: Box<dyn Fn(&Spec) -> bool> = match args.len() {
         2 => Box::new(|_| true),
         5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|_| false),
         5 if args.is(2, "filterby") && args.is(3, "aclcat") => {
             let wanted = args.get(4).to_ascii_lowercase();
-            Box::new(move |spec| categories(spec).any(|name| name.as_bytes()[1..] == wanted))
+            Box::new(move |spec| category_names(spec).any(|name| name.as_bytes()[1..] == wanted))
         }
         5 if args.is(2, "filterby") && args.is(3, "pattern") => {
             let pattern = glob::Pattern::new(args.get(4), true)?;

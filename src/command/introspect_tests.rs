@@ -162,7 +162,7 @@ fn getkeys_returns_the_keys_of_a_request() {
     }
 }
 
-/// Scripts can call `COMMAND`, so a log of cluster version 1 needs the replies of that version.
+/// Scripts can call `COMMAND`, so replaying a Raft log written at cluster version 1 must give that version's replies.
 #[test]
 fn command_replies_are_unchanged_at_cluster_version_1() {
     let at_v1 = |line: &str| {

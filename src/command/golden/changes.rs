@@ -1,5 +1,5 @@
-//! Checks that every write command reports exactly its changes to the change sink, and that the commands it propagates
-//! keep a Redis replica identical to its source.
+//! Checks that every write command reports exactly the key changes that it makes (as `Change` events), and that the
+//! commands it propagates keep a Redis replica identical to its primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::grammar::{
     COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, KEY_NAMES, SORTS,
     STREAMS, STRINGS, generate, with_args,
 };
-use super::newer_commands::{REDIS_8, VALKEY_9};
+use super::newer_commands::{REDIS_8, VALKEY_9_TEMPLATES};
 use super::replica::Replica;
 use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
 use super::{Fixture, keyspaces};
@@ -58,7 +58,7 @@ pub const OTHER_WRITES: &[&str] = &[
     "SELECT b",
 ];
 
-/// The value and expiry of every live key, by database and name.
+/// The serialized value and the expiry of every unexpired key, by database and key name.
 type LiveKeys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64)>;
 
 fn live_keys(fixture: &Fixture) -> LiveKeys {
@@ -91,9 +91,9 @@ fn key_versions(fixture: &Fixture) -> BTreeMap<(u8, Vec<u8>), u64> {
     keys.map(version).collect()
 }
 
-/// Runs a command and checks its reported changes against the dataset before and after. Returns whether it reported any
-/// change.
-fn run_and_check(fixture: &mut Fixture, words: &[Vec<u8>]) -> bool {
+/// Runs a command, and checks the key changes that it reported against the keys before and after it. Returns whether it
+/// reported any change.
+fn run_and_check_changes(fixture: &mut Fixture, words: &[Vec<u8>]) -> bool {
     let (before, versions_before) = (live_keys(fixture), key_versions(fixture));
     with_args(words, |args| fixture.run(args));
     let (after, versions_after) = (live_keys(fixture), key_versions(fixture));
@@ -110,7 +110,7 @@ fn run_and_check(fixture: &mut Fixture, words: &[Vec<u8>]) -> bool {
                 replaced_dbs.insert(change.db);
                 continue;
             }
-            // A miss changes nothing.
+            // A keyspace miss is reported as an event, but changes no key.
             Event::Missed => continue,
             Event::Created | Event::Expired => {
                 assert!(!existed, "{:?}", fixture.changes);
@@ -142,15 +142,15 @@ fn run_and_check(fixture: &mut Fixture, words: &[Vec<u8>]) -> bool {
     !existence.is_empty() || !replaced_dbs.is_empty()
 }
 
-/// Builds a command that evicts a random key at its current version.
-fn random_evict(fixture: &Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
+/// Builds the internal `__EVICT` command for a random key. It takes the key's current version.
+fn random_evict_command(fixture: &Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = KEY_NAMES[rng.below(KEY_NAMES.len())].as_bytes().to_vec();
     let version = key_versions(fixture)[&(fixture.db as u8, name.clone())];
     vec![b"__EVICT".to_vec(), name, version.to_le_bytes().to_vec()]
 }
 
 /// Builds a `DELIFEQ` for a random key and its current value.
-fn random_delifeq(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
+fn random_delifeq_command(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = KEY_NAMES[rng.below(KEY_NAMES.len())].as_bytes().to_vec();
     let reply = with_args(&[b"GET", &name[..]], |args| fixture.run(args));
     let start = reply.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
@@ -158,8 +158,8 @@ fn random_delifeq(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
     vec![b"DELIFEQ".to_vec(), name, value.to_vec()]
 }
 
-/// Builds a `RESTORE` of one random key's `DUMP` payload to another.
-fn random_restore(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
+/// Builds a `RESTORE` that writes the `DUMP` payload of one random key to another random key.
+fn random_restore_command(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = |rng: &mut Rng| KEY_NAMES[rng.below(KEY_NAMES.len())].as_bytes().to_vec();
     let dumped = with_args(&[b"DUMP".to_vec(), name(rng)], |args| fixture.run(args));
     let start = dumped.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
@@ -186,7 +186,7 @@ fn check_rare_writes() -> BTreeSet<String> {
         "XACK ab g 1",
     ] {
         let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
-        if run_and_check(&mut fixture, &words) {
+        if run_and_check_changes(&mut fixture, &words) {
             reported.insert(with_args(&words, resolve).unwrap().name.to_string());
         }
         replica.replay(&fixture, &words);
@@ -195,7 +195,7 @@ fn check_rare_writes() -> BTreeSet<String> {
 }
 
 #[test]
-fn every_write_reports_exactly_its_changes() {
+fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
     let mut reported = check_rare_writes();
     let all = [
         STRINGS,
@@ -207,7 +207,7 @@ fn every_write_reports_exactly_its_changes() {
         GEO,
         FIELD_EXPIRY_AND_CLAIMS,
         REDIS_8,
-        VALKEY_9,
+        VALKEY_9_TEMPLATES,
         OTHER_WRITES,
         GROUP_REFERENCES,
         IDEMPOTENCY,
@@ -221,7 +221,7 @@ fn every_write_reports_exactly_its_changes() {
             _ => Fixture::with_shards(3),
         };
         let mut replica = Replica::new();
-        // Mostly commands of one family, so that they find keys of the right type.
+        // Use mostly commands for one data type, selected by first letter, so that they find keys of that type.
         let initials = ["LR", "S", "H", "Z", "X", "P", "G", ""][seed as usize / 2 % 8];
         let is_kind = |command: &&str| {
             // Blocking commands have the prefix `B`.
@@ -234,14 +234,14 @@ fn every_write_reports_exactly_its_changes() {
         };
         for _ in 0..100 {
             let words = match rng.below(20) {
-                0 => random_restore(&mut fixture, &mut rng),
+                0 => random_restore_command(&mut fixture, &mut rng),
                 1 => ["__EXPIRE"]
                     .iter()
                     .chain(KEY_NAMES)
                     .map(|&word| word.into())
                     .collect(),
-                2 => random_evict(&fixture, &mut rng),
-                3 => random_delifeq(&mut fixture, &mut rng),
+                2 => random_evict_command(&fixture, &mut rng),
+                3 => random_delifeq_command(&mut fixture, &mut rng),
                 4..7 => generate(&mut rng, &all)
                     .into_iter()
                     .map(Into::into)
@@ -256,7 +256,7 @@ fn every_write_reports_exactly_its_changes() {
                 continue;
             }
             fixture.now_ms += rng.below(300_000) as u64;
-            let has_reported = run_and_check(&mut fixture, &words);
+            let has_reported = run_and_check_changes(&mut fixture, &words);
             replica.replay(&fixture, &words);
             if has_reported {
                 let name = with_args(&words, |args| resolve(args).map(|spec| spec.name));
@@ -270,9 +270,9 @@ fn every_write_reports_exactly_its_changes() {
     let differing = specs.filter(|spec| {
         // Function libraries are not keys.
         let is_write = spec.flags.has(Flags::WRITE) && spec.group != Group::Scripting;
-        // Catalog changes touch no key.
+        // Commands that change only the catalog (settings, users, scripts) touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
-        // Keys that have moved to another group are dropped silently.
+        // Keys whose slots have moved to another Raft group are dropped without reporting a change.
         let is_silent = spec.id == crate::command::group_split::DROP_UNOWNED_ID;
         let is_write = is_write && spec.handler.is_some() && affects_keys && !is_silent;
         reported.contains(spec.name) != is_write

@@ -6,14 +6,17 @@ use crate::command::{Flags, Rng, by_name};
 use crate::net::resp::Protocol;
 
 use super::fuzz::round_count;
-use super::grammar::{generate_with, pick, with_args};
+use super::grammar::{generate_with_placeholders, pick, with_args};
 use super::redis::Redis;
 use super::{Fixture, render};
 
-/// Command templates. Placeholders: `l` `s` `h` `z` a key, usually of that type, `y` a sorted set whose scores are all
-/// 0, `m` a member, `n` a small number, `f` a score, `r` a score bound, `x` a lexical bound, `e` a list end, `a` an
-/// aggregate, `p` a pattern. A group in brackets is omitted at random.
-const COMMANDS: &[&str] = &[
+/// Command templates. Words in brackets are omitted at random. The placeholders are:
+/// - `l`, `s`, `h`, `z`: a key that usually holds a list, a set, a hash or a sorted set, respectively;
+/// - `y`: the key of a sorted set whose scores are all 0;
+/// - `m`: a member; `n`: a small number; `w`: a `COUNT` for a scan, often invalid;
+/// - `f`: a score; `r`: a score bound; `x`: a lexicographic bound;
+/// - `e`: `LEFT` or `RIGHT`; `a`: an `AGGREGATE` function; `p`: a glob pattern.
+const COMMAND_TEMPLATES: &[&str] = &[
     "LPUSH l m [m m m]",
     "RPUSH l m [m m m]",
     "LPUSHX l m [m]",
@@ -230,7 +233,7 @@ fn replies_match(command: &str, ours: &str, theirs: &str) -> bool {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_well_typed_collection_commands() {
+fn replies_match_redis_for_random_collection_commands_on_keys_of_the_right_type() {
     let mut redis = Redis::start();
     let mut differing = BTreeMap::new();
     for seed in 0..round_count() {
@@ -243,7 +246,7 @@ fn redis_matches_on_random_well_typed_collection_commands() {
         }
         let mut history = Vec::new();
         for _ in 0..200 {
-            let words = generate_with(&mut rng, COMMANDS, random_argument);
+            let words = generate_with_placeholders(&mut rng, COMMAND_TEMPLATES, random_argument);
             history.push(words.join(" "));
             let theirs = with_args(&words, |args| redis.run(args));
             let ours = with_args(&words, |args| fixture.run(args));
@@ -261,8 +264,8 @@ fn redis_matches_on_random_well_typed_collection_commands() {
     assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
-/// Commands that bump the key version even if the value stays the same, as in Redis.
-const ALWAYS_BUMP_VERSION: &[&str] = &[
+/// Commands that bump the key version (which `WATCH` compares) even if the value stays the same, as in Redis.
+const COMMANDS_THAT_ALWAYS_BUMP_VERSION: &[&str] = &[
     "LTRIM",
     "HSET",
     "HMSET",
@@ -298,13 +301,13 @@ fn key_version_changes_exactly_when_the_value_does() {
         let mut rng = Rng::new(seed);
         let mut fixture = Fixture::new();
         for _ in 0..150 {
-            let words = generate_with(&mut rng, COMMANDS, random_argument);
+            let words = generate_with_placeholders(&mut rng, COMMAND_TEMPLATES, random_argument);
             let before = snapshot_keys(&fixture);
             let reply = with_args(&words, |args| fixture.run(args));
             let after = snapshot_keys(&fixture);
             let writes = by_name(words[0].as_bytes()).is_some_and(|s| s.flags.has(Flags::WRITE));
             // A `ZADD` with two score-member pairs may change a member's score and then restore it.
-            let may_only_touch = ALWAYS_BUMP_VERSION.contains(&words[0].as_str())
+            let may_only_touch = COMMANDS_THAT_ALWAYS_BUMP_VERSION.contains(&words[0].as_str())
                 || (words[0] == "ZADD" && words.len() > 5);
             if !writes || reply.starts_with(b"-") {
                 assert_eq!(before, after, "seed {seed}: {words:?}");
@@ -325,13 +328,13 @@ fn key_version_changes_exactly_when_the_value_does() {
 }
 
 #[test]
-fn equal_command_histories_serialize_identically() {
+fn the_same_command_sequence_produces_identical_serialized_values() {
     for seed in 0..30 {
         let run = || {
             let mut rng = Rng::new(seed);
             let mut fixture = Fixture::new();
             for _ in 0..400 {
-                let words = generate_with(&mut rng, COMMANDS, random_argument);
+                let words = generate_with_placeholders(&mut rng, COMMAND_TEMPLATES, random_argument);
                 with_args(&words, |args| fixture.run(args));
             }
             snapshot_keys(&fixture)

@@ -1,16 +1,16 @@
-//! Known differences from a reference server, read from `tests/differences/`.
+//! Known differences between quorate and a reference server (Redis or Valkey), which the differential tests tolerate.
 //!
-//! `docs/internals/testing.md` has the format.
+//! They are read from `tests/differences/`; `docs/internals/testing.md` describes the file format.
 
 use std::path::Path;
 
 enum Rule {
     /// The replies may differ if quorate's matches the first pattern and the reference server's matches the second.
-    Differs(String, String),
+    AllowDifference(String, String),
     /// The text between the two markers, inclusive, is not compared.
-    Ignore(String, String),
+    IgnoreBetween(String, String),
     /// Decimal numbers are compared by value, not by their text.
-    Decimals,
+    CompareDecimalsByValue,
 }
 
 /// Rules, each with the pattern of the commands that it applies to.
@@ -29,10 +29,10 @@ impl KnownDifferences {
         let rules = lines.map(|line| {
             let fields: Vec<&str> = line.split(" | ").collect();
             let rule = match fields[..] {
-                ["differs", _] => Rule::Differs("*".into(), "*".into()),
-                ["differs", _, ours, theirs] => Rule::Differs(ours.into(), theirs.into()),
-                ["ignore", _, from, to] => Rule::Ignore(from.into(), to.into()),
-                ["decimals", _] => Rule::Decimals,
+                ["differs", _] => Rule::AllowDifference("*".into(), "*".into()),
+                ["differs", _, ours, theirs] => Rule::AllowDifference(ours.into(), theirs.into()),
+                ["ignore", _, from, to] => Rule::IgnoreBetween(from.into(), to.into()),
+                ["decimals", _] => Rule::CompareDecimalsByValue,
                 _ => panic!("malformed rule: {line}"),
             };
             (fields[1].to_string(), rule)
@@ -40,7 +40,7 @@ impl KnownDifferences {
         KnownDifferences(rules.collect())
     }
 
-    /// Whether `subject` is listed as differing, regardless of the replies.
+    /// Whether a rule lets `subject` (a command line, setting or metadata item) differ, whatever the replies are.
     pub fn is_listed(&self, subject: &str) -> bool {
         self.replies_match(subject, "", "", |_, _| false)
     }
@@ -61,19 +61,19 @@ impl KnownDifferences {
         for (_, rule) in self
             .0
             .iter()
-            .filter(|(pattern, _)| matches(pattern, subject))
+            .filter(|(pattern, _)| matches_wildcard(pattern, subject))
         {
             match rule {
-                Rule::Differs(our_pattern, their_pattern)
-                    if matches(our_pattern, ours) && matches(their_pattern, theirs) =>
+                Rule::AllowDifference(our_pattern, their_pattern)
+                    if matches_wildcard(our_pattern, ours) && matches_wildcard(their_pattern, theirs) =>
                 {
                     return true;
                 }
-                Rule::Differs(..) => {}
-                Rule::Ignore(from, to) => {
+                Rule::AllowDifference(..) => {}
+                Rule::IgnoreBetween(from, to) => {
                     replies = replies.map(|reply| remove_between(reply, from, to))
                 }
-                Rule::Decimals => replies = replies.map(|reply| with_fixed_decimals(&reply)),
+                Rule::CompareDecimalsByValue => replies = replies.map(|reply| with_fixed_decimals(&reply)),
             }
         }
         same(&replies[0], &replies[1])
@@ -82,18 +82,18 @@ impl KnownDifferences {
 
 /// Whether a command with `STORE` failed on only one of the two servers. Their data then differs, so the rest of the
 /// test round cannot be compared.
-pub fn has_diverged(words: &[String], ours: &str, theirs: &str) -> bool {
+pub fn store_failed_on_one_server(words: &[String], ours: &str, theirs: &str) -> bool {
     words.iter().any(|word| word == "STORE") && ours.starts_with('-') != theirs.starts_with('-')
 }
 
-/// Matches with `*` as the only wildcard, because replies often contain the other glob characters.
-fn matches(pattern: &str, text: &str) -> bool {
+/// Whether `text` matches `pattern`. `*` is the only wildcard, because replies often contain the other glob characters.
+fn matches_wildcard(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else {
         return pattern == text;
     };
     text.strip_prefix(head).is_some_and(|rest| {
         let mut suffixes = (0..=rest.len()).filter_map(|at| rest.get(at..));
-        suffixes.any(|suffix| matches(tail, suffix))
+        suffixes.any(|suffix| matches_wildcard(tail, suffix))
     })
 }
 
@@ -106,7 +106,7 @@ fn remove_between(mut text: String, from: &str, to: &str) -> String {
     text
 }
 
-/// Prints every decimal with 17 places, the precision of Redis 7.
+/// Rewrites every decimal number in `text` with 17 decimal places, the precision of Redis 7.
 fn with_fixed_decimals(text: &str) -> String {
     let ends = ['"', ',', ']'];
     let pieces = text.split_inclusive(ends).map(|token| {
@@ -141,10 +141,11 @@ fn a_rule_allows_only_the_difference_it_describes() {
     assert!(!known.is_listed("A key"));
 }
 
-/// One example for each rule about a reply: a reference server, and commands whose last reply differs between it and
-/// quorate. Rules about settings and `COMMAND` are checked in `redis.rs`, those about events in the notification tests.
+/// One example for each rule about a command's reply: the name of a reference server, and commands whose last reply
+/// differs between that server and quorate. Rules about settings and `COMMAND` are checked in `redis.rs`, and rules
+/// about keyspace events in the notification tests.
 #[rustfmt::skip]
-const EXAMPLES: &[(&str, &str)] = &[
+const DIFFERENCE_EXAMPLES: &[(&str, &str)] = &[
     ("redis-8", "GEOADD g 1 1 a; GEOPOS g a"),
     ("redis-8", "RPUSH l \"\"; SORT l"),
     ("redis-8", "SET edge 0123456789012345678901234567890123456789abcd; OBJECT ENCODING edge"),
@@ -181,7 +182,7 @@ fn every_listed_reply_difference_is_reproducible() {
         let Some(mut redis) = Redis::start_pinned(server) else {
             return;
         };
-        let examples = EXAMPLES.iter().filter(|example| example.0 == server);
+        let examples = DIFFERENCE_EXAMPLES.iter().filter(|example| example.0 == server);
         let replies = examples.map(|(_, lines)| {
             let mut fixture = Fixture::new();
             redis.reset();

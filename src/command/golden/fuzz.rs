@@ -1,4 +1,5 @@
-//! Runs random commands on a few keys. Replies must match `redis-server`, and reads must change nothing.
+//! Runs random commands on a few keys. Replies must match those of `redis-server`, and reads must change nothing. The
+//! commands are generated from grammars: lists of command templates (`grammar.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,12 +9,12 @@ use crate::catalog::Change;
 use crate::command::{Flags, Rng, resolve};
 use crate::data::keyspace::{Database, Keyspace};
 
-use super::differences::{KnownDifferences, has_diverged};
+use super::differences::{KnownDifferences, store_failed_on_one_server};
 use super::grammar::{
     COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, KEY_NAMES, SORTS,
     STREAMS, STRINGS, generate, pick, with_args,
 };
-use super::newer_commands::{REDIS_8, VALKEY_9};
+use super::newer_commands::{REDIS_8, VALKEY_9_TEMPLATES};
 use super::redis::{Connection, Redis};
 use super::{Fixture, render};
 
@@ -77,7 +78,8 @@ pub fn replies_match_except(
     ours == theirs || known.replies_match(&words.join(" "), ours, theirs, same)
 }
 
-/// The number of rounds: `FUZZ_ROUNDS`, or a default that takes a few seconds.
+/// The number of fuzzing rounds, each with its own seed: the environment variable `FUZZ_ROUNDS`, or a default that
+/// takes a few seconds.
 pub fn round_count() -> u64 {
     std::env::var("FUZZ_ROUNDS")
         .ok()
@@ -87,7 +89,8 @@ pub fn round_count() -> u64 {
 
 /// An `XINFO` reply without the consumer counts and the size of Redis' radix tree, which may have empty nodes.
 fn strip_xinfo_internals<'i>(info: &'i str) -> Vec<&'i str> {
-    // Before Redis 7.2 a group could be ahead of its stream and report a negative lag. Treat that as 0.
+    // Before Redis 7.2, a consumer group's read count could exceed the entries added, giving a negative lag. Treat such
+    // a lag as 0.
     let counted = |item: &'i str| match item.starts_with(":-") {
         true => ":0",
         false => item.trim_end_matches(']'),
@@ -117,53 +120,53 @@ fn strip_idle_times(pending: &str) -> Vec<&str> {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_consumer_group_commands() {
-    compare(&mut Redis::start(), CONSUMER_GROUPS, Fixture::new);
+fn replies_match_redis_for_random_consumer_group_commands() {
+    compare_random_commands(&mut Redis::start(), CONSUMER_GROUPS, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_hyperloglog_and_geo_commands() {
+fn replies_match_redis_for_random_hyperloglog_and_geo_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, HYPERLOGLOGS, Fixture::new);
-    compare(&mut redis, GEO, Fixture::new);
+    compare_random_commands(&mut redis, HYPERLOGLOGS, Fixture::new);
+    compare_random_commands(&mut redis, GEO, Fixture::new);
 }
 
 #[test]
-fn redis_matches_on_random_field_expiry_and_claim_commands() {
+fn replies_match_redis_for_random_field_expiry_and_claim_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare(&mut redis, FIELD_EXPIRY_AND_CLAIMS, Fixture::new);
+        compare_random_commands(&mut redis, FIELD_EXPIRY_AND_CLAIMS, Fixture::new);
     }
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_sort_commands() {
+fn replies_match_redis_for_random_sort_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, SORTS, Fixture::new);
-    compare(&mut redis, SORTS, || Fixture::with_shards(4));
+    compare_random_commands(&mut redis, SORTS, Fixture::new);
+    compare_random_commands(&mut redis, SORTS, || Fixture::with_shards(4));
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_string_commands() {
-    compare(&mut Redis::start(), STRINGS, Fixture::new);
+fn replies_match_redis_for_random_string_commands() {
+    compare_random_commands(&mut Redis::start(), STRINGS, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_collection_commands() {
-    compare(&mut Redis::start(), COLLECTIONS, Fixture::new);
+fn replies_match_redis_for_random_collection_commands() {
+    compare_random_commands(&mut Redis::start(), COLLECTIONS, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_random_stream_commands() {
+fn replies_match_redis_for_random_stream_commands() {
     let mut redis = Redis::start();
-    compare(&mut redis, STREAMS, Fixture::new);
-    // Short blocks, so that approximate trimming has whole blocks to remove.
+    compare_random_commands(&mut redis, STREAMS, Fixture::new);
+    // Use small stream nodes, so that approximate trimming (`~`) has whole nodes to remove.
     redis.run_line("CONFIG SET stream-node-max-entries 3");
-    compare(&mut redis, STREAMS, || {
+    compare_random_commands(&mut redis, STREAMS, || {
         let mut fixture = Fixture::new();
         let blocks = ("stream-node-max-entries".to_string(), "3".to_string());
         let change = Change::from_settings(&[blocks]).to_bytes();
@@ -173,7 +176,7 @@ fn redis_matches_on_random_stream_commands() {
 }
 
 /// Runs random commands on both servers and compares the replies, with a fresh keyspace for each seed.
-pub(super) fn compare(redis: &mut Redis, commands: &[&str], fixture: impl Fn() -> Fixture) {
+pub(super) fn compare_random_commands(redis: &mut Redis, commands: &[&str], fixture: impl Fn() -> Fixture) {
     let known = redis.known_differences();
     let mut differing = BTreeMap::new();
     for seed in 0..round_count() {
@@ -200,7 +203,7 @@ pub(super) fn compare(redis: &mut Redis, commands: &[&str], fixture: impl Fn() -
                 });
                 break;
             }
-            if has_diverged(&words, &ours, &theirs) {
+            if store_failed_on_one_server(&words, &ours, &theirs) {
                 break;
             }
         }
@@ -213,7 +216,7 @@ pub(super) fn compare(redis: &mut Redis, commands: &[&str], fixture: impl Fn() -
 /// keyspace hits and misses are counted the same.
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_watch_aborts_and_hit_counts() {
+fn watch_aborts_and_keyspace_hit_counts_match_redis_for_random_commands() {
     let mut redis = Redis::start();
     let mut watcher = redis.connect();
     let mut grammars = vec![STRINGS, COLLECTIONS, SORTS, STREAMS];
@@ -231,7 +234,7 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
             history.push(words.join(" "));
             fixture.now_ms = now_ms();
             if ["SWAPDB", "XSETID"].contains(&&words[0][..]) {
-                // Unlike in Redis, `SWAPDB` changes the version of absent keys, and `XSETID` that of its stream.
+                // Unlike in Redis, `SWAPDB` aborts a `WATCH` of an absent key, and `XSETID` a `WATCH` of its stream.
                 continue;
             }
             let named = words.iter().filter(|word| KEY_NAMES.contains(&&word[..]));
@@ -254,7 +257,7 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
                 database.version_of(watched.as_bytes(), fixture.now_ms)
             };
             let version_before = version(&fixture);
-            let our_reply = run_generated(&mut fixture, &words);
+            let our_reply = run_generated_command(&mut fixture, &words);
             if words[0].starts_with("SORT") {
                 let our_reply = render::reply(&our_reply);
                 // If only one server rejects the command, the lookups and changes differ too.
@@ -312,17 +315,17 @@ fn redis_lookup_counts(connection: &mut Connection) -> (u64, u64) {
 
 #[test]
 fn reads_and_failed_writes_change_no_key_version() {
-    (0..200).for_each(|seed| check_versions(seed, STRINGS));
-    (200..400).for_each(|seed| check_versions(seed, COLLECTIONS));
-    (400..600).for_each(|seed| check_versions(seed, STREAMS));
-    (600..800).for_each(|seed| check_versions(seed, CONSUMER_GROUPS));
-    (800..900).for_each(|seed| check_versions(seed, HYPERLOGLOGS));
-    (900..1000).for_each(|seed| check_versions(seed, GEO));
-    (1000..1100).for_each(|seed| check_versions(seed, REDIS_8));
-    (1100..1200).for_each(|seed| check_versions(seed, VALKEY_9));
+    (0..200).for_each(|seed| check_key_versions(seed, STRINGS));
+    (200..400).for_each(|seed| check_key_versions(seed, COLLECTIONS));
+    (400..600).for_each(|seed| check_key_versions(seed, STREAMS));
+    (600..800).for_each(|seed| check_key_versions(seed, CONSUMER_GROUPS));
+    (800..900).for_each(|seed| check_key_versions(seed, HYPERLOGLOGS));
+    (900..1000).for_each(|seed| check_key_versions(seed, GEO));
+    (1000..1100).for_each(|seed| check_key_versions(seed, REDIS_8));
+    (1100..1200).for_each(|seed| check_key_versions(seed, VALKEY_9_TEMPLATES));
 }
 
-fn check_versions(seed: u64, commands: &[&str]) {
+fn check_key_versions(seed: u64, commands: &[&str]) {
     {
         let mut rng = Rng::new(seed);
         let mut fixture = Fixture::new();
@@ -356,7 +359,7 @@ fn key_versions(fixture: &Fixture) -> Vec<u64> {
 }
 
 /// Runs one generated command. `SELECT` sets the fixture's database directly.
-fn run_generated(fixture: &mut Fixture, words: &[String]) -> Vec<u8> {
+fn run_generated_command(fixture: &mut Fixture, words: &[String]) -> Vec<u8> {
     if words[0] == "SELECT" {
         fixture.db = words[1].parse().unwrap();
         return Vec::new();
@@ -364,7 +367,7 @@ fn run_generated(fixture: &mut Fixture, words: &[String]) -> Vec<u8> {
     with_args(words, |args| fixture.run(args))
 }
 
-/// Two replicas with different hash seeds have the same data and replies.
+/// Two replicas whose hash tables have different seeds must still have the same data and give the same replies.
 #[test]
 fn results_do_not_depend_on_hash_table_order() {
     for seed in 0..200 {
@@ -386,13 +389,13 @@ fn results_do_not_depend_on_hash_table_order() {
             let words = generate(&mut rng, commands);
             let [first, second] = fixtures
                 .each_mut()
-                .map(|fixture| run_generated(fixture, &words));
+                .map(|fixture| run_generated_command(fixture, &words));
             assert!(
                 words[0] == "KEYS" || first == second,
                 "seed {seed}: {words:?}"
             );
         }
-        let [first, second] = fixtures.map(|fixture| contents(&fixture));
+        let [first, second] = fixtures.map(|fixture| key_states(&fixture));
         assert_eq!(first, second, "seed {seed}");
     }
 }
@@ -401,7 +404,7 @@ fn results_do_not_depend_on_hash_table_order() {
 type KeyState = (Vec<u8>, u64, u64);
 
 /// The state of every key in every database.
-fn contents(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
+fn key_states(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     let databases = fixture.keyspace.databases().enumerate();
     let entries = databases.flat_map(|(db, database)| {
         database.table().iter().map(move |entry| {
@@ -416,12 +419,12 @@ fn contents(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
 
 /// After any commands that set, move or clear expiries, the expiry queue returns exactly the keys that have a TTL.
 #[test]
-fn exactly_the_keys_with_a_ttl_expire() {
+fn the_expiry_queue_returns_exactly_the_keys_with_a_ttl() {
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
         let mut fixture = Fixture::new();
         for _ in 0..100 {
-            run_generated(&mut fixture, &generate(&mut rng, STRINGS));
+            run_generated_command(&mut fixture, &generate(&mut rng, STRINGS));
             fixture.now_ms += rng.below(100_000) as u64;
         }
         for db in 0..2 {

@@ -3,8 +3,11 @@
 use crate::command::Rng;
 use crate::net::resp::{Args, OwnedArgs};
 
-/// Command templates. Placeholders: `k` key, `v` value, `n` small number, `i` any number, `f` float, `t` time in
-/// seconds, `p` pattern, `b` 0 or 1. A group in brackets is omitted at random; anything else is literal.
+/// Templates of string, bitmap and generic key commands.
+///
+/// In all grammars, words in brackets are omitted at random, and a word that is not a placeholder is literal. The main
+/// placeholders are `k` (key), `v` (value), `n` (small integer), `i` (any integer), `f` (float), `t` (time in seconds),
+/// `p` (glob pattern) and `b` (0 or 1). [`random_argument`] defines all of them.
 pub const STRINGS: &[&str] = &[
     "GET k",
     "SET k v",
@@ -65,8 +68,8 @@ pub const STRINGS: &[&str] = &[
     "SELECT b",
 ];
 
-/// Collection commands on a few keys and members. Commands with random results or an implementation-defined order are
-/// left to the golden scripts.
+/// Templates of collection commands, on a few keys and members. Commands with random results or an
+/// implementation-defined order are covered by the golden scripts (`tests/golden/`) instead.
 pub const COLLECTIONS: &[&str] = &[
     "RPUSH k m m m",
     "LPUSH k m [m]",
@@ -179,7 +182,7 @@ pub const SORTS: &[&str] = &[
     "SORT_RO k ALPHA [DESC] [LIMIT n n]",
 ];
 
-/// Streams, on two keys so that they grow long enough.
+/// Templates of stream commands. They use mostly two keys, so that the streams grow long.
 pub const STREAMS: &[&str] = &[
     "XADD stream new m v",
     "XADD stream new event v job v",
@@ -212,7 +215,7 @@ pub const STREAMS: &[&str] = &[
     "SET k v",
 ];
 
-/// Consumer groups, on the same streams.
+/// Templates of consumer group commands, on the same keys as the stream templates.
 pub const CONSUMER_GROUPS: &[&str] = &[
     "XADD stream new m v",
     "XADD stream new event v job v",
@@ -246,7 +249,7 @@ pub const CONSUMER_GROUPS: &[&str] = &[
     "SET k v",
 ];
 
-/// Additions of Redis 8: hash field expiry and more consumer group commands.
+/// Templates of commands added in Redis 8: hash field expiry, `XREADGROUP .. CLAIM`, `XACKDEL` and `XDELEX`.
 pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
     "HSET k m v m v",
     "HSETNX k m v",
@@ -285,7 +288,7 @@ pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
     "XRANGE stream - +",
 ];
 
-/// HyperLogLogs, in sparse and dense encoding.
+/// Templates of HyperLogLog commands, which cover the sparse and the dense encoding.
 pub const HYPERLOGLOGS: &[&str] = &[
     "PFADD sketch m m m [m]",
     "PFADD sketch i i i i i i i i i i i i",
@@ -304,7 +307,7 @@ pub const HYPERLOGLOGS: &[&str] = &[
     "DEL sketch",
 ];
 
-/// Geo commands, away from the poles and the antimeridian, where Redis can miss members.
+/// Templates of geo commands. Coordinates avoid the poles and the antimeridian, where Redis' searches can miss members.
 pub const GEO: &[&str] = &[
     "GEOADD place lon lat m lon lat m lon lat m",
     "GEOADD place [NX] [XX] [CH] lon lat m",
@@ -334,6 +337,7 @@ pub fn pick<'a>(rng: &mut Rng, items: &[&'a str]) -> &'a str {
     items[rng.below(items.len())]
 }
 
+/// Generates a value for the placeholder `kind`. Returns any other word unchanged.
 fn random_argument(rng: &mut Rng, kind: &str) -> String {
     match kind {
         "k" => pick(rng, KEY_NAMES).into(),
@@ -355,8 +359,8 @@ fn random_argument(rng: &mut Rng, kind: &str) -> String {
                 _ => format!("0.{}", rng.below(100)),
             }
         }
-        // Draw TTLs from a wide range, so that two are rarely equal: which of two equal TTLs ends later would depend on
-        // timing.
+        // Draw TTLs from a wide range, so that two are rarely equal. With equal TTLs, the result of `EXPIRE .. GT` or
+        // `LT` would depend on timing.
         "t" if rng.below(4) > 0 => (100 + rng.below(1_000_000)).to_string(),
         "t" => pick(rng, &["0", "-1", "x"]).into(),
         "o" => (rng.below(200) as i64 - 3).to_string(),
@@ -399,12 +403,12 @@ fn random_argument(rng: &mut Rng, kind: &str) -> String {
             ];
             (0..1 + rng.below(4)).map(|_| pick(rng, &parts)).collect()
         }
-        other => extended_argument(rng, other),
+        other => random_named_argument(rng, other),
     }
 }
 
-/// Generates an argument for a stream, HyperLogLog, geo or field expiry command.
-fn extended_argument(rng: &mut Rng, kind: &str) -> String {
+/// Like [`random_argument`], for the placeholders with longer names, such as those of stream and geo commands.
+fn random_named_argument(rng: &mut Rng, kind: &str) -> String {
     match kind {
         "stream" if rng.below(60) > 0 => pick(rng, &["a", "ab"]).into(),
         "stream" => pick(rng, KEY_NAMES).into(),
@@ -470,11 +474,11 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
 
 /// Generates a command from a random template.
 pub fn generate(rng: &mut Rng, commands: &[&str]) -> Vec<String> {
-    generate_with(rng, commands, random_argument)
+    generate_with_placeholders(rng, commands, random_argument)
 }
 
 /// Like [`generate`], with a custom generator for the placeholders.
-pub fn generate_with(
+pub fn generate_with_placeholders(
     rng: &mut Rng,
     commands: &[&str],
     argument: impl Fn(&mut Rng, &str) -> String,

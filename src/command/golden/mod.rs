@@ -1,14 +1,15 @@
-//! Golden scripts: `tests/golden/<family>/<scenario>.txt`, run directly on a keyspace, without a node or a log.
+//! Golden tests for commands. A golden script, `tests/golden/<family>/<scenario>.txt`, lists commands with their
+//! expected replies. It runs directly on a keyspace, without a server or a Raft log. Its lines have these forms:
 //!
 //! | line | meaning |
 //! |---|---|
 //! | `# text` | a comment; the first line must be one, describing the scenario |
-//! | `> SET a b` | a command, words quoted as in redis-cli; its reply follows |
-//! | `~ DUMP a` | a command whose reply differs from Redis', by design or at random |
+//! | `> SET a b` | a command, quoted as in redis-cli; the next line is its expected reply |
+//! | `~ DUMP a` | like `>`, but not compared with Redis, because the reply is random or differs by design |
 //! | `!now 5000` | sets the clock, in ms; such a script cannot be compared with Redis |
 //! | `!advance 10` | advances the clock, in ms |
 //! | `!db 1` | selects a database |
-//! | `!resp 3` | chooses the protocol |
+//! | `!resp 3` | selects the RESP version |
 //! | `!redis 8`, `!valkey 9` | the script is compared only with that server, at that major version or later |
 //!
 //! `GOLDEN_UPDATE=1 cargo test golden` regenerates the replies: review the diff before you commit it. `cargo test redis
@@ -39,9 +40,9 @@ use crate::net::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table};
 
 /// The default clock: a day in 2023.
-const NOW_MS: u64 = 1_700_000_000_000;
+const DEFAULT_NOW_MS: u64 = 1_700_000_000_000;
 
-/// A test fixture: a keyspace, with the state that a connection and the log would supply.
+/// A test fixture: a keyspace, with the state that a client connection and the Raft log would otherwise supply.
 pub(crate) struct Fixture {
     pub keyspace: Keyspace,
     /// The other shards' keyspaces, as in `Context::other_keyspaces`.
@@ -51,11 +52,12 @@ pub(crate) struct Fixture {
     pub now_ms: u64,
     /// Whether commands run as if they came from a replication stream or an AOF.
     pub is_from_source: bool,
-    pub version: u64,
+    /// The number of commands run so far. It stands in for the log position, which changed keys get as their version.
+    pub log_position: u64,
     pub protocol: Protocol,
     pub shard: usize,
     pub shard_count: usize,
-    /// The changes that the last command reported.
+    /// The key changes that the last command reported.
     pub changes: Vec<Change>,
     /// The commands that the last command propagated to Redis replicas.
     pub propagated: PropagationBuffer,
@@ -89,9 +91,9 @@ impl Fixture {
             other_keyspaces: Vec::new(),
             catalog: Arc::new(Catalog::at_version(version::NEWEST)),
             db: 0,
-            now_ms: NOW_MS,
+            now_ms: DEFAULT_NOW_MS,
             is_from_source: false,
-            version: 0,
+            log_position: 0,
             protocol: Protocol::Resp2,
             shard: 0,
             shard_count: 1,
@@ -100,7 +102,8 @@ impl Fixture {
         }
     }
 
-    /// A fixture at an earlier cluster version, for results that old log entries must keep.
+    /// A fixture at an earlier cluster version (feature level), to test that old log entries replay with their original
+    /// results.
     pub fn at_version(version: u16) -> Fixture {
         Fixture {
             catalog: Arc::new(Catalog::at_version(version)),
@@ -108,7 +111,8 @@ impl Fixture {
         }
     }
 
-    /// A fixture with several shards. Commands run nested, as in a transaction or a script.
+    /// A fixture whose keys are spread over several shards. Each command runs through `run_nested`, like a command
+    /// inside a transaction or a Lua script, and so can reach every shard.
     pub fn with_shards(shard_count: usize) -> Fixture {
         let others = (1..shard_count).map(|_| Keyspace::new(1));
         Fixture {
@@ -123,7 +127,7 @@ impl Fixture {
 
     /// Runs one command and returns its encoded reply.
     pub fn run(&mut self, args: Args<'_>) -> Vec<u8> {
-        self.version += 1;
+        self.log_position += 1;
         self.changes.clear();
         let (mut changed_catalog, mut sink) = (None, ChangeSink::default());
         let mut context = Context {
@@ -136,8 +140,8 @@ impl Fixture {
             db: self.db,
             now_ms: self.now_ms,
             expiry_cutoff_ms: if self.is_from_source { 0 } else { self.now_ms },
-            version: self.version,
-            rng: &mut Rng::new(self.version),
+            version: self.log_position,
+            rng: &mut Rng::new(self.log_position),
             shard: self.shard,
             shard_count: self.shard_count,
             resp3: self.protocol == Protocol::Resp3,
@@ -162,7 +166,7 @@ impl Fixture {
         bytes
     }
 
-    /// Runs a command given as words with redis-cli's quotes.
+    /// Runs a command given as one line, which is split and unquoted as in redis-cli.
     pub fn run_line(&mut self, line: &str) -> Vec<u8> {
         let decoder = split_words(line);
         self.run(Args::new(decoder.inline_buffer(), decoder.spans()))
@@ -201,23 +205,23 @@ fn split_words(line: &str) -> Decoder {
     decoder
 }
 
-/// A script line other than a reply.
-enum Step<'s> {
+/// A line of a golden script, other than an expected reply.
+enum ScriptLine<'s> {
     Comment,
     Directive(&'s str),
-    Command { line: &'s str, comparable: bool },
+    Command { line: &'s str, compare_with_redis: bool },
 }
 
-fn parse_steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
+fn parse_script(script: &str) -> impl Iterator<Item = (&str, ScriptLine<'_>)> {
     script.lines().filter_map(|line| {
         let step = match line.split_at_checked(1) {
-            None => Step::Comment,
-            Some(("#", _)) => Step::Comment,
-            Some(("!", directive)) => Step::Directive(directive),
-            // Set and push replies start with the same characters, but without a following space.
-            Some((prefix @ (">" | "~"), command)) if command.starts_with(' ') => Step::Command {
+            None => ScriptLine::Comment,
+            Some(("#", _)) => ScriptLine::Comment,
+            Some(("!", directive)) => ScriptLine::Directive(directive),
+            // Rendered RESP3 set and push replies also start with `~` and `>`, but no space follows.
+            Some((prefix @ (">" | "~"), command)) if command.starts_with(' ') => ScriptLine::Command {
                 line: command.trim_start(),
-                comparable: prefix == ">",
+                compare_with_redis: prefix == ">",
             },
             Some(_) => return None,
         };
@@ -228,13 +232,13 @@ fn parse_steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
 /// Runs a script on `fixture`, and returns it with the actual replies filled in.
 fn run_script(script: &str, mut fixture: Fixture) -> String {
     let mut output = String::new();
-    for (line, step) in parse_steps(script) {
+    for (line, step) in parse_script(script) {
         output.push_str(line);
         output.push('\n');
         match step {
-            Step::Comment => {}
-            Step::Directive(directive) => fixture.apply_directive(directive),
-            Step::Command { line, .. } => {
+            ScriptLine::Comment => {}
+            ScriptLine::Directive(directive) => fixture.apply_directive(directive),
+            ScriptLine::Command { line, .. } => {
                 output.push_str(&render::reply(&fixture.run_line(line)));
                 output.push('\n');
             }
@@ -243,7 +247,7 @@ fn run_script(script: &str, mut fixture: Fixture) -> String {
     output
 }
 
-/// Every script, in order of its path.
+/// The paths of all golden scripts, sorted.
 fn script_paths() -> Vec<PathBuf> {
     fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
         for item in fs::read_dir(folder).expect("the golden folder exists") {
@@ -306,7 +310,7 @@ fn golden_scripts_give_the_recorded_replies() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
 
-/// Runs every command nested, as a transaction or a script does, with the keys spread over several shards.
+/// Runs every command the way a transaction or a Lua script would, with the keys spread over several shards.
 #[test]
 fn golden_scripts_give_the_same_replies_on_several_shards() {
     // These replies are random, or depend on hash table order.

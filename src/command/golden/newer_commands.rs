@@ -1,10 +1,10 @@
 //! Differential tests of commands added after Redis 7.2, except those for streams and field expiry.
 
 use super::Fixture;
-use super::fuzz::compare;
+use super::fuzz::compare_random_commands;
 use super::redis::Redis;
 
-/// Commands of Redis 8.8. The placeholders are those of `grammar.rs`.
+/// Templates of commands and options that are new in Redis 8.8 compared to 7.2. `grammar.rs` defines the placeholders.
 pub const REDIS_8: &[&str] = &[
     "SET k word",
     "SET k n [EXAT 4102444800]",
@@ -49,8 +49,8 @@ pub const REDIS_8: &[&str] = &[
     "HSCAN k 0 NOVALUES [MATCH p] [NOVALUES] [COUNT]",
 ];
 
-/// Commands of Valkey 9.1, in the forms that do not conflict with Redis.
-pub const VALKEY_9: &[&str] = &[
+/// Templates of the new commands and options of Valkey 9.1, in the forms that do not conflict with Redis.
+pub const VALKEY_9_TEMPLATES: &[&str] = &[
     "SET k word",
     "GET k",
     "DEL k",
@@ -73,16 +73,16 @@ pub const VALKEY_9: &[&str] = &[
 ];
 
 #[test]
-fn redis_8_matches_on_its_new_commands() {
+fn replies_match_redis_8_for_its_new_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare(&mut redis, REDIS_8, Fixture::new);
-        compare(&mut redis, REDIS_8, || Fixture::with_shards(3));
+        compare_random_commands(&mut redis, REDIS_8, Fixture::new);
+        compare_random_commands(&mut redis, REDIS_8, || Fixture::with_shards(3));
     }
 }
 
 #[test]
-fn valkey_9_matches_on_its_new_commands() {
+fn replies_match_valkey_9_for_its_new_commands() {
     if let Some(mut valkey) = Redis::start_pinned("valkey-9") {
-        compare(&mut valkey, VALKEY_9, Fixture::new);
+        compare_random_commands(&mut valkey, VALKEY_9_TEMPLATES, Fixture::new);
     }
 }

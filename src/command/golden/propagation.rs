@@ -1,7 +1,8 @@
-//! Replays the propagated commands on a real Redis server, and checks after each that the data is equal.
+//! Replays the commands that quorate propagates to replicas on a real Redis server, and checks after each command that
+//! both hold the same data.
 //!
-//! `replica.rs` replays the same stream on our own engine. That cannot show where a command that is
-//! propagated verbatim has another effect in Redis.
+//! `replica.rs` replays the same commands on quorate itself, so it cannot detect a command that is propagated verbatim
+//! but has a different effect in Redis.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +16,14 @@ use crate::net::resp::{Args, Decoder};
 use super::grammar::{
     COLLECTIONS, CONSUMER_GROUPS, GEO, HYPERLOGLOGS, STREAMS, STRINGS, generate, with_args,
 };
-use super::newer_commands::{REDIS_8, VALKEY_9};
+use super::newer_commands::{REDIS_8, VALKEY_9_TEMPLATES};
 use super::redis::Redis;
 use super::replica::canonical_form;
 use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
 use super::{Fixture, changes, fuzz, render};
 
-/// Sorted sets whose order by score, by member and by insertion all differ.
-const MIXED_SCORES: &[&str] = &[
+/// Command templates that build sorted sets whose orders by score, by member and by insertion all differ.
+const MIXED_SCORE_TEMPLATES: &[&str] = &[
     "ZADD a b m b m b m",
     "ZADD a b m b m b m b m",
     "ZINCRBY a 0.1 m",
@@ -78,7 +79,7 @@ impl RedisReplica {
             }
             let reply = match args.is(0, "restore") {
                 true => {
-                    let payload = payload_for_unknown_redis(args.get(3));
+                    let payload = payload_for_unknown_redis_version(args.get(3));
                     let mut words: Vec<&[u8]> = args.iter_from(0).collect();
                     words[3] = &payload;
                     with_args(&words, |args| self.run(db, args))
@@ -107,8 +108,8 @@ impl RedisReplica {
     }
 }
 
-/// Converts a `DUMP` payload to the form sent to a replica that announces no version.
-fn payload_for_unknown_redis(payload: &[u8]) -> Vec<u8> {
+/// Converts a `DUMP` payload to the RDB format for a replica that has not announced its Redis version.
+fn payload_for_unknown_redis_version(payload: &[u8]) -> Vec<u8> {
     let (content, dialect) = strip_footer(payload).expect("a payload");
     let value = read_value(content, dialect, &Default::default()).expect("a value");
     dump_payload_as(value.view(), RdbFormat::For(TargetServer::UnknownRedis))
@@ -116,20 +117,20 @@ fn payload_for_unknown_redis(payload: &[u8]) -> Vec<u8> {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_has_equal_data_after_each_propagated_command() {
+fn a_redis_replica_has_the_same_data_after_each_propagated_command() {
     let mut replica = RedisReplica(Redis::start(), 0);
     // Avoid short TTLs: this Redis is not a real replica, so it would expire keys on its own.
     let rest = changes::OTHER_WRITES.iter().copied();
     let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
     let rest: Vec<&str> = rest.collect();
     // Redis 7.0 has no field expiry.
-    let later = [REDIS_8, VALKEY_9].concat().into_iter();
+    let later = [REDIS_8, VALKEY_9_TEMPLATES].concat().into_iter();
     let later: Vec<&str> = later
         .filter(|line| !line.contains("EXAT 2000000000"))
         .collect();
     let grammars = [
         &later,
-        MIXED_SCORES,
+        MIXED_SCORE_TEMPLATES,
         STRINGS,
         COLLECTIONS,
         STREAMS,
@@ -163,7 +164,7 @@ fn redis_has_equal_data_after_each_propagated_command() {
 }
 
 #[test]
-fn a_lexical_range_is_propagated_verbatim_only_where_all_scores_are_equal() {
+fn zremrangebylex_is_propagated_verbatim_only_if_all_scores_are_equal() {
     // Test both encodings, with the one different score inserted first, in the middle or last.
     for count in [3, 300] {
         for outlier in [None, Some(0), Some(1), Some(count - 1)] {

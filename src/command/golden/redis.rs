@@ -1,4 +1,5 @@
-//! Runs `redis-server` as a reference for the golden scripts, command metadata and settings.
+//! Runs `redis-server` as the reference for differential tests of the golden scripts (`tests/golden/`), of command
+//! metadata and of settings.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +15,7 @@ use crate::rt::free_port::free_port;
 use crate::rt::skip::skip;
 
 use super::differences::KnownDifferences;
-use super::{Fixture, Step, parse_steps, render, script_paths, split_words};
+use super::{Fixture, ScriptLine, parse_script, render, script_paths, split_words};
 
 /// A `redis-server` child process and a connection to it. The process is killed on drop.
 pub(crate) struct Redis {
@@ -94,7 +95,7 @@ impl Redis {
     }
 
     /// Whether the server meets the script's `!redis` or `!valkey` requirement.
-    fn supports(&mut self, script: &str) -> bool {
+    fn meets_script_requirements(&mut self, script: &str) -> bool {
         let mut wanted = script.lines().filter_map(|line| {
             let (name, version) = line.strip_prefix('!')?.split_once(' ')?;
             let is_server = matches!(name, "redis" | "valkey");
@@ -174,21 +175,21 @@ impl Drop for Redis {
 
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_the_golden_scripts() {
+fn replies_match_redis_for_the_golden_scripts() {
     let mut redis = Redis::start();
     let known = redis.known_differences();
     let mut differing = Vec::new();
     for path in script_paths() {
         let script = fs::read_to_string(&path).expect("a script is text");
-        if script.lines().any(|line| line.starts_with("!now")) || !redis.supports(&script) {
+        if script.lines().any(|line| line.starts_with("!now")) || !redis.meets_script_requirements(&script) {
             continue;
         }
         redis.reset();
         let mut fixture = Fixture::new();
-        for (_, step) in parse_steps(&script) {
+        for (_, step) in parse_script(&script) {
             match step {
-                Step::Comment => {}
-                Step::Directive(directive) => {
+                ScriptLine::Comment => {}
+                ScriptLine::Directive(directive) => {
                     fixture.apply_directive(directive);
                     match directive.split_once(' ') {
                         Some(("advance", ms)) => {
@@ -205,13 +206,13 @@ fn redis_matches_on_the_golden_scripts() {
                         }
                     }
                 }
-                Step::Command { line, comparable } => {
+                ScriptLine::Command { line, compare_with_redis } => {
                     let (ours, theirs) = (fixture.run_line(line), redis.run_line(line));
                     let is_known = || {
                         let [ours, theirs] = [&ours, &theirs].map(|bytes| render::reply(bytes));
                         ours != theirs && known.replies_match(line, &ours, &theirs, str::eq)
                     };
-                    if comparable && ours != theirs && !is_known() {
+                    if compare_with_redis && ours != theirs && !is_known() {
                         differing.push(format!(
                             "{}: {line}\n  ours   {}\n  redis  {}",
                             path.display(),
@@ -226,8 +227,8 @@ fn redis_matches_on_the_golden_scripts() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
 
-/// The words between the brackets that follow `start`, sorted.
-fn words_after(text: &str, start: &str) -> Vec<String> {
+/// The sorted items of a list in a rendered reply: those between the marker `start` and the next `]`.
+fn sorted_list_items(text: &str, start: &str) -> Vec<String> {
     let (_, rest) = text.split_once(start).unwrap_or_default();
     let inside = rest.split(']').next().unwrap_or_default();
     let mut words: Vec<String> = inside
@@ -239,8 +240,8 @@ fn words_after(text: &str, start: &str) -> Vec<String> {
     words
 }
 
-/// The names of the bits that are set, sorted.
-fn names_of(bits: u32, names: &[&str]) -> Vec<String> {
+/// The sorted names of the bits that are set in `bits`. `names` is indexed by bit position.
+fn set_bit_names(bits: u32, names: &[&str]) -> Vec<String> {
     let set = names
         .iter()
         .enumerate()
@@ -255,11 +256,11 @@ fn names_of(bits: u32, names: &[&str]) -> Vec<String> {
 /// Commands whose arity or flags changed in Redis 7.2, and so differ on older reference servers.
 const CHANGED_IN_REDIS_7_2: [&str; 3] = ["wait", "zrank", "zrevrank"];
 
-/// Compares `COMMAND INFO` and `COMMAND DOCS` with the command table. Skips summaries and complexities, whose wording
-/// differs, and container commands, which here have their subcommands' keys and flags.
+/// Compares Redis' `COMMAND INFO` and `COMMAND DOCS` with our command table. Skips summaries and complexities, whose
+/// wording differs, and container commands, which in our table have the keys and flags of their subcommands.
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_matches_on_command_metadata() {
+fn command_metadata_matches_redis_command_info_and_docs() {
     let mut redis = Redis::start();
     let known = redis.known_differences();
     let mut differing = Vec::new();
@@ -288,23 +289,23 @@ fn redis_matches_on_command_metadata() {
         };
         let range = format!("], :{first}, :{last}, :{step}, [");
         let head = format!("[[\"{}\", :{}, [", spec.name, spec.arity);
-        let flags = names_of(spec.flags.0, &Flags::NAMES);
+        let flags = set_bit_names(spec.flags.0, &Flags::NAMES);
         // Ignore Redis' flags that are not in `Flags::NAMES`.
-        let mut theirs = words_after(&info, &head);
+        let mut theirs = sorted_list_items(&info, &head);
         theirs.retain(|flag| Flags::NAMES.contains(&flag.as_str()));
         // Before 7.2, scripts could not call blocking commands.
         theirs.retain(|flag| flag != "noscript" || !spec.flags.has(Flags::BLOCKING));
-        let categories = names_of(spec.categories().0, &Category::NAMES);
+        let categories = set_bit_names(spec.categories().0, &Category::NAMES);
         let docs = render::reply(&redis.run_line(&format!("COMMAND DOCS {}", spec.name)));
         let since = format!("\"since\", \"{}\"", spec.since);
         for (aspect, is_same) in [
             ("arity", info.starts_with(&head)),
             ("keys", info.contains(&range)),
             ("flags", theirs == flags),
-            ("categories", words_after(&info, &range) == categories),
+            ("categories", sorted_list_items(&info, &range) == categories),
             ("since", docs.contains(&since)),
         ] {
-            // A listed difference that no longer exists is an error too.
+            // It is also an error if a known difference is listed but no longer exists.
             if is_same == known.is_listed(&format!("{aspect} of {}", spec.name)) {
                 differing.push(format!(
                     "{aspect} of {}: {categories:?}\n  {info}\n  {docs}",
@@ -319,7 +320,7 @@ fn redis_matches_on_command_metadata() {
 /// `CONFIG GET` knows every Redis setting, so that tools which query one keep working.
 #[test]
 #[ignore = "starts a redis-server"]
-fn redis_settings_are_all_known_to_config_get() {
+fn config_get_knows_every_redis_setting() {
     let mut redis = Redis::start();
     let known = redis.known_differences();
     let reply = redis.run_line("CONFIG GET *");
@@ -331,6 +332,6 @@ fn redis_settings_are_all_known_to_config_get() {
         .map(|pair| pair[1])
         .filter(|name| config.get(name).is_empty() != known.is_listed(&format!("setting {name}")))
         .collect();
-    assert_eq!(unknown, [""; 0], "unknown, or wrongly listed as such");
+    assert_eq!(unknown, [""; 0], "settings that CONFIG GET lacks, or that it has but the known differences list as missing");
     assert!(lines.len() > 400);
 }

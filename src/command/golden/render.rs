@@ -2,8 +2,9 @@
 
 use crate::net::resp::Token;
 
-/// Renders `bytes`, which must hold exactly one reply: `+OK`, `-ERR ..`, `:1`, `"bulk"`, `nil`, `nil-array`, `[..]`,
-/// `~[..]` (set), `{..}` (map, keys and values alternating), `,1.5`.
+/// Renders `bytes`, which must hold exactly one RESP reply. The output forms are `+OK`, `-ERR ..`, `:1`, `"bulk"`,
+/// `nil`, `nil-array`, `[..]` (array), `~[..]` (set), `{..}` (map, with keys and values alternating) and `,1.5`
+/// (double).
 pub fn reply(bytes: &[u8]) -> String {
     let mut rest = bytes;
     let text = render_next(&mut rest);

@@ -1,4 +1,5 @@
-//! A second keyspace that applies the propagated commands and must stay identical to the first.
+//! A simulated Redis replica: a second keyspace that applies the commands that a test fixture propagates, and must stay
+//! identical to the fixture's keyspace.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,10 @@ impl Replica {
         Replica(Fixture::new())
     }
 
-    /// Applies the commands that the last command propagated.
+    /// Applies the commands that `fixture` propagated when it ran `command`.
     ///
     /// # Panics
-    /// If one of them fails or is unknown to Redis 7, or if the data differs afterwards.
+    /// If one of them fails or is unknown to Redis 7, or if the replica's data then differs from the fixture's.
     pub fn replay(&mut self, fixture: &Fixture, command: &[Vec<u8>]) {
         let escaped = |words: &[Vec<u8>]| -> Vec<String> {
             let words = words.iter();
@@ -53,8 +54,8 @@ impl Replica {
             // stream.
             let is_read = command[0].eq_ignore_ascii_case(b"xreadgroup");
             assert!(!is_read || spec.name != "restore", "{:?}", escaped(command));
-            // A replica expires nothing while it applies its primary's commands. Stream commands need the real time for
-            // consumer timestamps.
+            // A replica expires nothing while it applies its primary's commands, so set its clock to 0. Stream commands
+            // are the exception: they need the real time for consumer timestamps.
             let is_stream_command = spec.name.starts_with('x');
             (self.0.db, self.0.now_ms) = (
                 db.into(),
@@ -100,6 +101,7 @@ fn key_states(fixture: &Fixture) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     entries.collect()
 }
 
+/// A key's value as a list of byte strings that does not depend on its encoding or on hash table order.
 pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
     let pair = |left: &[u8], right: &[u8]| [left, b"\0", right].concat();
     let mut texts: Vec<Vec<u8>> = match entry.value() {

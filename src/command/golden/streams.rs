@@ -10,11 +10,11 @@ use crate::command::Rng;
 use crate::net::resp::{Args, Decoded, Decoder};
 
 use super::fuzz::round_count;
-use super::grammar::{generate, generate_with, pick, with_args};
+use super::grammar::{generate, generate_with_placeholders, pick, with_args};
 use super::redis::Redis;
 use super::{Fixture, render};
 
-/// Templates for trimming that respects consumer groups, and for entries released by `XNACK`.
+/// Command templates for trimming with `KEEPREF`, `DELREF` and `ACKED`, and for entries released by `XNACK`.
 pub const GROUP_REFERENCES: &[&str] = &[
     "XADD a 99-* x y",
     "XADD a 99-* x y",
@@ -56,9 +56,9 @@ pub const IDEMPOTENCY: &[&str] = &[
     "COPY a ab REPLACE",
 ];
 
-/// Templates that test the order in which released entries are claimed. No pending entry is deleted, because only our
-/// `XREADGROUP` would drop it from the pending list.
-const CLAIMS: &[&str] = &[
+/// Templates that test the order in which entries released by `XNACK` are claimed. They never leave a deleted entry
+/// pending, because quorate's `XREADGROUP` would drop it from the pending list and Redis' would not.
+const CLAIM_ORDER_TEMPLATES: &[&str] = &[
     "XADD a 99-* x y",
     "XGROUP CREATE a g 0 MKSTREAM",
     "XREADGROUP GROUP g consumer [COUNT n] [NOACK] CLAIM 1000000 STREAMS a >",
@@ -73,7 +73,7 @@ const CLAIMS: &[&str] = &[
 
 /// Templates for idempotent producers. The ids are in the future, so that `*` generates the same id on both servers and
 /// no idempotent id expires.
-const PRODUCERS: &[&str] = &[
+const PRODUCER_TEMPLATES: &[&str] = &[
     "XADD key 9999999999999-* x y",
     "XADD key NOMKSTREAM IDMP name name * x name",
     "XADD key NOMKSTREAM IDMP name name [MAXLEN ~ count LIMIT 3] * x name",
@@ -86,8 +86,8 @@ const PRODUCERS: &[&str] = &[
     "COPY key key REPLACE",
 ];
 
-fn producer_command(rng: &mut Rng) -> Vec<String> {
-    generate_with(rng, PRODUCERS, |rng, kind| match kind {
+fn random_producer_command(rng: &mut Rng) -> Vec<String> {
+    generate_with_placeholders(rng, PRODUCER_TEMPLATES, |rng, kind| match kind {
         "key" => pick(rng, &["a", "a", "a", "ab"]).into(),
         "name" => pick(rng, &["p", "p", "p", "q", "q", "7", ""]).into(),
         "count" => rng.below(5).to_string(),
@@ -96,12 +96,12 @@ fn producer_command(rng: &mut Rng) -> Vec<String> {
     })
 }
 
-type Grammar = fn(&mut Rng) -> Vec<String>;
+type CommandGenerator = fn(&mut Rng) -> Vec<String>;
 
-const GRAMMARS: [Grammar; 3] = [
-    producer_command,
+const GENERATORS: [CommandGenerator; 3] = [
+    random_producer_command,
     |rng| generate(rng, GROUP_REFERENCES),
-    |rng| generate(rng, CLAIMS),
+    |rng| generate(rng, CLAIM_ORDER_TEMPLATES),
 ];
 
 /// Renders a reply without timestamps, radix tree sizes, and the fields that quorate omits while they have their
@@ -137,13 +137,13 @@ fn normalize_reply(command: &str, reply: &[u8]) -> String {
     normalized.collect::<Vec<_>>().join(", ")
 }
 
-const STATE_QUERY: &str = "XINFO STREAM a FULL COUNT 0";
+const XINFO_FULL_QUERY: &str = "XINFO STREAM a FULL COUNT 0";
 
-fn normalize_state(reply: Vec<u8>) -> String {
+fn normalize_xinfo(reply: Vec<u8>) -> String {
     normalize_reply("XINFO", &reply)
 }
 
-/// Empties the server, and returns a fixture with the same stream block size.
+/// Empties the Redis server, and returns a new fixture. Both get the same `stream-node-max-entries`, chosen by `seed`.
 fn start_round(redis: &mut Redis, seed: u64) -> Fixture {
     let (name, entries) = ("stream-node-max-entries", ["3", "100"][seed as usize % 2]);
     redis.reset();
@@ -167,13 +167,13 @@ fn bulk_payload(reply: &[u8]) -> Option<&[u8]> {
 fn compare_round(
     redis: &mut Redis,
     fixture: &mut Fixture,
-    grammar: Grammar,
+    generator: CommandGenerator,
     seed: u64,
     is_wanted: fn(&str) -> bool,
 ) -> Result<(), (String, String)> {
     let (mut rng, mut history) = (Rng::new(seed), Vec::new());
     for _ in 0..100 {
-        let words = grammar(&mut rng);
+        let words = generator(&mut rng);
         if !is_wanted(&words.join(" ")) {
             continue;
         }
@@ -182,7 +182,7 @@ fn compare_round(
         let replies = with_args(&words, |args| [fixture.run(args), redis.run(args)]);
         let replies = replies.map(|reply| normalize_reply(&words[0], &reply));
         let states =
-            [fixture.run_line(STATE_QUERY), redis.run_line(STATE_QUERY)].map(normalize_state);
+            [fixture.run_line(XINFO_FULL_QUERY), redis.run_line(XINFO_FULL_QUERY)].map(normalize_xinfo);
         for [ours, theirs] in [replies, states] {
             if ours != theirs {
                 let tail = history[history.len().saturating_sub(4)..].join("\n    ");
@@ -195,21 +195,21 @@ fn compare_round(
 }
 
 #[test]
-fn redis_8_matches_on_random_stream_commands_and_exchanges_dumps() {
+fn stream_replies_match_redis_8_and_each_server_restores_the_dumps_of_the_other() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {
         return;
     };
     let rounds = round_count().div_ceil(20).max(4);
     let (mut differing, mut exchanged) = (BTreeMap::new(), 0);
-    for (seed, grammar) in (0..rounds).flat_map(|seed| GRAMMARS.map(|one| (seed, one))) {
+    for (seed, generator) in (0..rounds).flat_map(|seed| GENERATORS.map(|one| (seed, one))) {
         let mut fixture = start_round(&mut redis, seed);
         if let Err((command, report)) =
-            compare_round(&mut redis, &mut fixture, grammar, seed, |_| true)
+            compare_round(&mut redis, &mut fixture, generator, seed, |_| true)
         {
             differing.entry(command).or_insert(report);
             continue;
         }
-        let expected = normalize_state(fixture.run_line(STATE_QUERY));
+        let expected = normalize_xinfo(fixture.run_line(XINFO_FULL_QUERY));
         let (ours, theirs) = (fixture.run_line("DUMP a"), redis.run_line("DUMP a"));
         let (Some(ours), Some(theirs)) = (bulk_payload(&ours), bulk_payload(&theirs)) else {
             continue;
@@ -224,25 +224,26 @@ fn redis_8_matches_on_random_stream_commands_and_exchanges_dumps() {
             b"+OK\r\n"
         );
         assert_eq!(
-            normalize_state(fixture.run_line(STATE_QUERY)),
+            normalize_xinfo(fixture.run_line(XINFO_FULL_QUERY)),
             expected,
             "seed {seed}"
         );
-        // Only the RDB type of Redis 8.8 stores all counters. From an older type, both servers derive the same ones.
+        // Only RDB type 27 (Redis 8.8) stores all of a stream's counters. When loading an older type, both servers
+        // derive the missing counters in the same way.
         if ours[0] == 27 {
             assert_eq!(
-                normalize_state(redis.run_line(STATE_QUERY)),
+                normalize_xinfo(redis.run_line(XINFO_FULL_QUERY)),
                 expected,
                 "seed {seed}"
             );
             exchanged += 1;
         }
         with_args(&restore(ours), |args| fixture.run(args));
-        // Idempotency ids and the order of released entries are visible only through further commands. Skip trims that
-        // depend on block boundaries, which differ here after `RESTORE`.
+        // Idempotent ids and the order of released entries are visible only through further commands. Skip trims that
+        // depend on the boundaries of stream nodes, which differ between the two servers after `RESTORE`.
         let is_wanted = |line: &str| !line.contains('~') && !line.contains("ACKED");
         if let Err((command, report)) =
-            compare_round(&mut redis, &mut fixture, grammar, seed + 1, is_wanted)
+            compare_round(&mut redis, &mut fixture, generator, seed + 1, is_wanted)
         {
             differing
                 .entry(command)
@@ -279,7 +280,8 @@ fn for_each_aof_command(redis: &mut Redis, mut visit: impl FnMut(Args<'_>)) {
     }
 }
 
-/// An AOF holds the commands of a rewrite, followed by the same commands that a replica receives.
+/// The AOF is rewritten partway through, so it holds both the commands that a rewrite emits and those that Redis sends
+/// to a replica.
 #[test]
 fn replaying_a_redis_8_aof_gives_the_same_stream() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {
@@ -296,7 +298,7 @@ fn replaying_a_redis_8_aof_gives_the_same_stream() {
     };
     // An AOF rewrite does not keep the `iids-added` and `iids-duplicates` counters.
     let without_counters = |reply| {
-        let text = normalize_state(reply);
+        let text = normalize_xinfo(reply);
         let Some((head, tail)) = text.split_once(", \"iids-added\"") else {
             return text;
         };
@@ -304,7 +306,7 @@ fn replaying_a_redis_8_aof_gives_the_same_stream() {
     };
     redis.run_line("CONFIG SET aof-use-rdb-preamble no appendfsync always");
     for seed in 0..6 {
-        let (mut rng, grammar) = (Rng::new(seed), GRAMMARS[seed as usize / 4 * 2]);
+        let (mut rng, generator) = (Rng::new(seed), GENERATORS[seed as usize / 4 * 2]);
         let mut replica = start_round(&mut redis, 2 * seed);
         replica.is_from_source = true;
         for step in 0..150 {
@@ -319,7 +321,7 @@ fn replaying_a_redis_8_aof_gives_the_same_stream() {
                     std::thread::sleep(std::time::Duration::from_millis(10));
                 }
             }
-            let words = grammar(&mut rng);
+            let words = generator(&mut rng);
             // Skip commands whose effect the AOF loses: Redis does not log a consumer rereading its pending entries,
             // and an AOF rewrite omits the idempotent ids of trimmed entries.
             let line = words.join(" ");
@@ -330,8 +332,8 @@ fn replaying_a_redis_8_aof_gives_the_same_stream() {
         replica.now_ms = now_ms();
         for_each_aof_command(&mut redis, |args| run(&mut replica, args));
         assert_eq!(
-            without_counters(replica.run_line(STATE_QUERY)),
-            without_counters(redis.run_line(STATE_QUERY)),
+            without_counters(replica.run_line(XINFO_FULL_QUERY)),
+            without_counters(redis.run_line(XINFO_FULL_QUERY)),
             "seed {seed}"
         );
     }

@@ -1,4 +1,5 @@
-//! Behaviour that changed with the cluster version: an older log must still replay with its original replies.
+//! Tests of behaviour that changed with the cluster version, the feature level of the whole cluster. A Raft log written
+//! at an older version must still replay with its original replies.
 
 use crate::catalog::{Catalog, version};
 use crate::data::rdb::append_footer;
@@ -6,37 +7,37 @@ use crate::data::rdb::append_footer;
 use super::grammar::with_args;
 use super::{Fixture, render};
 
-const SYNTAX: &str = "-ERR syntax error";
-const MAX_EXPIRY: &str = ":9223372036854775807";
+const SYNTAX_ERROR: &str = "-ERR syntax error";
+const MAX_EXPIRY_REPLY: &str = ":9223372036854775807";
 
 fn run(fixture: &mut Fixture, line: &str) -> String {
     render::reply(&fixture.run_line(line))
 }
 
 #[test]
-fn new_options_are_refused_at_version_1() {
+fn options_added_in_cluster_version_2_are_rejected_at_version_1() {
     for (line, old) in [
-        ("SET s v IFNE x", SYNTAX),
-        ("SET s v IFDEQ 9555e8555c62dcfd", SYNTAX),
-        ("SET s v IFDNE 0000000000000000", SYNTAX),
-        ("SET s v IFEQ hello XX", SYNTAX),
-        ("SET s v IFEQ x IFEQ hello", SYNTAX),
-        ("BITCOUNT s 1", SYNTAX),
-        ("BITOP DIFF d s s", SYNTAX),
-        ("BITOP DIFF d s", SYNTAX),
-        ("BITOP DIFF1 d s s", SYNTAX),
-        ("BITOP ANDOR d s s", SYNTAX),
-        ("BITOP ONE d s", SYNTAX),
-        ("ZUNION 1 z AGGREGATE COUNT", SYNTAX),
-        ("ZINTERSTORE d 1 z AGGREGATE COUNT", SYNTAX),
-        ("HSCAN h 0 NOVALUES", SYNTAX),
-        ("ZSCAN z 0 NOSCORES", SYNTAX),
-        ("ZSCAN z 0 NOVALUES", SYNTAX),
-        ("SCAN 0 NOVALUES", SYNTAX),
+        ("SET s v IFNE x", SYNTAX_ERROR),
+        ("SET s v IFDEQ 9555e8555c62dcfd", SYNTAX_ERROR),
+        ("SET s v IFDNE 0000000000000000", SYNTAX_ERROR),
+        ("SET s v IFEQ hello XX", SYNTAX_ERROR),
+        ("SET s v IFEQ x IFEQ hello", SYNTAX_ERROR),
+        ("BITCOUNT s 1", SYNTAX_ERROR),
+        ("BITOP DIFF d s s", SYNTAX_ERROR),
+        ("BITOP DIFF d s", SYNTAX_ERROR),
+        ("BITOP DIFF1 d s s", SYNTAX_ERROR),
+        ("BITOP ANDOR d s s", SYNTAX_ERROR),
+        ("BITOP ONE d s", SYNTAX_ERROR),
+        ("ZUNION 1 z AGGREGATE COUNT", SYNTAX_ERROR),
+        ("ZINTERSTORE d 1 z AGGREGATE COUNT", SYNTAX_ERROR),
+        ("HSCAN h 0 NOVALUES", SYNTAX_ERROR),
+        ("ZSCAN z 0 NOSCORES", SYNTAX_ERROR),
+        ("ZSCAN z 0 NOVALUES", SYNTAX_ERROR),
+        ("SCAN 0 NOVALUES", SYNTAX_ERROR),
         ("HSETEX h XX FIELDS 1 f w", "-ERR unknown argument: XX"),
         ("HSETEX n NX FIELDS 1 f w", "-ERR unknown argument: NX"),
-        ("GEOSEARCH z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX),
-        ("GEOSEARCHSTORE d z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX),
+        ("GEOSEARCH z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX_ERROR),
+        ("GEOSEARCHSTORE d z BYPOLYGON 3 0 0 5 0 0 5", SYNTAX_ERROR),
     ] {
         let [first, second] = [version::FIRST, version::SECOND].map(|version| {
             let mut fixture = Fixture::at_version(version);
@@ -51,12 +52,12 @@ fn new_options_are_refused_at_version_1() {
 }
 
 #[test]
-fn old_options_work_at_version_1() {
+fn options_of_cluster_version_1_work_at_that_version() {
     let mut fixture = Fixture::at_version(version::FIRST);
     for (line, expected) in [
         ("SET s a NX EX 100", "+OK"),
         ("SET s b IFEQ a GET KEEPTTL", "\"a\""),
-        ("SET s c XX IFEQ b", SYNTAX),
+        ("SET s c XX IFEQ b", SYNTAX_ERROR),
         ("TTL s", ":100"),
         ("HSETEX h FNX KEEPTTL FIELDS 1 f v", ":1"),
         ("HSCAN h 0 MATCH novalues COUNT 5", "[\"0\", []]"),
@@ -74,13 +75,13 @@ fn restore(fixture: &mut Fixture, ttl: &str, content: &[u8]) -> String {
 
 #[test]
 fn an_expiry_that_overflowed_at_version_1_saturates_at_version_2() {
-    let (ttl, string) = (&MAX_EXPIRY[1..], b"\x00\x01v");
+    let (ttl, string) = (&MAX_EXPIRY_REPLY[1..], b"\x00\x01v");
     let mut fixture = Fixture::at_version(version::FIRST);
     assert_eq!(restore(&mut fixture, ttl, string), "+OK");
     assert_eq!(run(&mut fixture, "PEXPIRETIME k"), ":-9223370336854775809");
     assert_eq!(run(&mut fixture, "EXPIRE k 100 LT"), ":0");
     fixture.catalog = Catalog::at_version(version::SECOND).into();
-    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), MAX_EXPIRY);
+    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), MAX_EXPIRY_REPLY);
     assert_eq!(run(&mut fixture, "EXPIRE k 100 GT"), ":0");
     assert_eq!(run(&mut fixture, "EXPIRE k 100 LT"), ":1");
     let refused = "-ERR invalid expire time in 'restore' command";
@@ -88,26 +89,26 @@ fn an_expiry_that_overflowed_at_version_1_saturates_at_version_2() {
     assert_eq!(run(&mut fixture, "TTL k"), ":100");
     let longest = (i64::MAX as u64 - fixture.now_ms).to_string();
     assert_eq!(restore(&mut fixture, &longest, string), "+OK");
-    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), MAX_EXPIRY);
+    assert_eq!(run(&mut fixture, "PEXPIRETIME k"), MAX_EXPIRY_REPLY);
 }
 
 #[test]
-fn a_field_expiry_that_overflows_is_refused_from_version_2() {
-    // RDB type 24, a hash with field expiry: the earliest expiry and the field count, then for each field its expiry
-    // (as the offset from the earliest, plus 1), name and value.
+fn restore_rejects_an_overflowing_hash_field_expiry_since_version_2() {
+    // RDB type 24, a hash with field expiry. It holds the earliest expiry and the field count, then each field's expiry
+    // (as its offset from the earliest expiry, plus 1), name and value.
     let hash = [&[24][..], &u64::MAX.to_le_bytes(), b"\x01\x05\x01f\x01v"].concat();
     let mut fixture = Fixture::at_version(version::FIRST);
     assert_eq!(restore(&mut fixture, "0", &hash), "+OK");
     assert_eq!(run(&mut fixture, "HPEXPIRETIME k FIELDS 1 f"), "[:-1]");
     fixture.catalog = Catalog::at_version(version::SECOND).into();
     let time = run(&mut fixture, "HPEXPIRETIME k FIELDS 1 f");
-    assert_eq!(time, format!("[{MAX_EXPIRY}]"));
+    assert_eq!(time, format!("[{MAX_EXPIRY_REPLY}]"));
     assert_eq!(run(&mut fixture, "HEXPIRE k 100 LT FIELDS 1 f"), "[:1]");
     assert_eq!(restore(&mut fixture, "0", &hash), "-ERR Bad data format");
 }
 
 #[test]
-fn changing_field_ttls_does_not_revive_an_expired_field_from_version_3() {
+fn changing_hash_field_ttls_does_not_revive_an_expired_field_since_version_3() {
     for (line, version, exists) in [
         ("HPERSIST h FIELDS 2 a b", version::SECOND, ":1"),
         ("HPERSIST h FIELDS 2 a b", version::THIRD, ":0"),

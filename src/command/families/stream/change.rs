@@ -39,7 +39,7 @@ pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 ));
             }
-            // `0-0` means unspecified.
+            // A `MAXDELETEDID` of `0-0` leaves the stream's value unchanged.
             deleted = Some(id).filter(|id| *id != StreamId::MIN);
         } else {
             return Err(Error::SYNTAX);

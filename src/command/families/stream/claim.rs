@@ -7,24 +7,24 @@ use crate::command::spec::Outcome;
 use crate::data::value::{Claim, ClaimResult, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::{CONSUMER_CREATED, ids, rules};
+use super::{CONSUMER_CREATED_EVENT, ids, rules};
 
 /// `XAUTOCLAIM` examines at most `COUNT` times this many pending entries.
-const SCAN_FACTOR: usize = 10;
+const XAUTOCLAIM_SCAN_FACTOR: usize = 10;
 
 /// The default `COUNT` of `XAUTOCLAIM`.
 const DEFAULT_COUNT: usize = 100;
 
-/// The highest `COUNT`, as in Redis.
+/// The highest `COUNT` that `XAUTOCLAIM` accepts, as in Redis.
 const COUNT_MAX: usize = i64::MAX as usize / size_of::<StreamId>();
 
 /// Parses an integer argument; `description` names it in the error.
-fn parse_number(argument: &[u8], description: &str) -> Result<i64, Error> {
+fn parse_integer_arg(argument: &[u8], description: &str) -> Result<i64, Error> {
     parse_int(argument).ok_or_else(|| Error::new(format!("ERR Invalid {description}")))
 }
 
-/// Checks that the group exists.
-fn check_group(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
+/// Checks that the stream at argument 1 exists and has the consumer group named by argument 2.
+fn check_group_exists(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
     let stream = context.read::<Stream>(args.get(1))?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
     match group {
@@ -51,13 +51,13 @@ fn with_consumer<R>(
     if is_new_consumer == Some(true) {
         context
             .write_handle()
-            .record_secondary(key, CONSUMER_CREATED);
+            .record_secondary(key, CONSUMER_CREATED_EVENT);
     }
     Ok(Some(result))
 }
 
 /// The reply for claimed entries: full entries, or only ids.
-fn claimed_reply<'k>(
+fn claimed_entries_reply<'k>(
     context: &'k Context<'_>,
     key: &[u8],
     ids: Vec<StreamId>,
@@ -92,15 +92,15 @@ impl XclaimOptions {
             } else if args.is(arg_index, "justid") {
                 options.only_ids = true;
             } else if let Some(value) = with_value("idle") {
-                let idle_ms = parse_number(value, "IDLE option argument for XCLAIM")?;
+                let idle_ms = parse_integer_arg(value, "IDLE option argument for XCLAIM")?;
                 options.delivered_ms = Some((now_ms as i64).saturating_sub(idle_ms));
                 arg_index += 1;
             } else if let Some(value) = with_value("time") {
                 options.delivered_ms =
-                    Some(parse_number(value, "TIME option argument for XCLAIM")?);
+                    Some(parse_integer_arg(value, "TIME option argument for XCLAIM")?);
                 arg_index += 1;
             } else if let Some(value) = with_value("retrycount") {
-                options.delivery_count = Some(parse_number(
+                options.delivery_count = Some(parse_integer_arg(
                     value,
                     "RETRYCOUNT option argument for XCLAIM",
                 )?);
@@ -124,13 +124,13 @@ impl XclaimOptions {
 /// [LASTID id]`
 pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
-    check_group(context, args)?;
-    let idle_ms_min = parse_number(args.get(4), "min-idle-time argument for XCLAIM")?;
+    check_group_exists(context, args)?;
+    let idle_ms_min = parse_integer_arg(args.get(4), "min-idle-time argument for XCLAIM")?;
     // The options start at the first argument that is not an id.
     let requested_ids = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
     let requested_ids: Vec<StreamId> = requested_ids.collect();
     let options = XclaimOptions::parse(args, 5 + requested_ids.len(), now_ms)?;
-    // As in Redis, a negative or future time means now.
+    // As in Redis, a delivery time that is negative or in the future is replaced by the current time.
     let delivered_ms = options.delivered_ms.and_then(|ms| u64::try_from(ms).ok());
     let delivered_ms = delivered_ms.filter(|ms| *ms <= now_ms);
     let delivery_count = options
@@ -147,13 +147,14 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         force: options.force,
         rules: rules(context),
     };
-    // Redis replicates `XREADGROUP` as an `XCLAIM` with `FORCE` and `LASTID`.
-    let is_read = context.is_from_source()
+    // A Redis primary replicates `XREADGROUP` as an `XCLAIM` with `FORCE` and `LASTID`. Recognize that form, so that it
+    // advances the group's `entries-read` counter.
+    let is_replicated_read = context.is_from_source()
         && context.version_at_least(version::SECOND)
         && options.force
         && requested_ids == [options.last_id];
     let claimed = with_consumer(context, key, &claim, |stream| {
-        if is_read {
+        if is_replicated_read {
             stream.count_replicated_read(claim.group, options.last_id);
         }
         stream.update_group(claim.group, |group| {
@@ -163,16 +164,16 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         let claimed = claimed.filter(|id| stream.claim(*id, &claim) == ClaimResult::Claimed);
         claimed.collect::<Vec<StreamId>>()
     })?;
-    claimed_reply(context, key, claimed.unwrap_or_default(), options.only_ids)
+    claimed_entries_reply(context, key, claimed.unwrap_or_default(), options.only_ids)
 }
 
 /// The result of an `XAUTOCLAIM`.
 #[derive(Default)]
 struct AutoClaimResult {
     claimed: Vec<StreamId>,
-    /// Deleted entries that were dropped from the pending list.
+    /// The ids that were removed from the pending list because their entries are no longer in the stream.
     deleted: Vec<StreamId>,
-    /// The cursor for the next call; `0-0` at the end.
+    /// The `start` argument for the next `XAUTOCLAIM`; `0-0` if the scan reached the end of the pending list.
     next_cursor: StreamId,
 }
 
@@ -189,7 +190,7 @@ fn auto_claim(
     };
     let mut outcome = AutoClaimResult::default();
     let mut next = next_of(stream, from);
-    for _ in 0..count.saturating_mul(SCAN_FACTOR) {
+    for _ in 0..count.saturating_mul(XAUTOCLAIM_SCAN_FACTOR) {
         let Some(id) = next.filter(|_| outcome.claimed.len() + outcome.deleted.len() < count)
         else {
             break;
@@ -208,9 +209,9 @@ fn auto_claim(
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
-    let has_group = check_group(context, args);
-    let idle_ms_min = parse_number(args.get(4), "min-idle-time argument for XAUTOCLAIM")?;
-    let from = ids::parse_start(args.get(5))?;
+    let has_group = check_group_exists(context, args);
+    let idle_ms_min = parse_integer_arg(args.get(4), "min-idle-time argument for XAUTOCLAIM")?;
+    let from = ids::parse_range_start(args.get(5))?;
     let (mut count, mut only_ids, mut arg_index) = (DEFAULT_COUNT, false, 6);
     while arg_index < args.len() {
         if let Some(value) = args
@@ -253,7 +254,7 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     let deleted = deleted.into_iter().map(ids::to_reply).collect();
     Ok(Reply::Array(vec![
         ids::to_reply(next_cursor),
-        claimed_reply(context, key, claimed, only_ids)?,
+        claimed_entries_reply(context, key, claimed, only_ids)?,
         Reply::Array(deleted),
     ]))
 }

@@ -18,9 +18,10 @@ pub(super) fn parse_reference_policy(args: Args<'_>, arg_index: usize) -> Option
     found.map(|(_, references)| references)
 }
 
-/// `[KEEPREF | DELREF | ACKED] IDS count id ..`, in any order.
+/// The options of `XDELEX` and `XACKDEL`: `[KEEPREF | DELREF | ACKED]` and `IDS count id ..`, in either order.
 struct DeleteRequest {
-    references: ReferencePolicy,
+    /// How to treat an entry that a consumer group still references.
+    reference_policy: ReferencePolicy,
     /// The argument index of the first id.
     ids_start: usize,
     id_count: usize,
@@ -30,7 +31,7 @@ impl DeleteRequest {
     fn parse(args: Args<'_>, mut arg_index: usize) -> Result<DeleteRequest, Error> {
         let mut references = None;
         let mut request = DeleteRequest {
-            references: ReferencePolicy::Keep,
+            reference_policy: ReferencePolicy::Keep,
             ids_start: 0,
             id_count: 0,
         };
@@ -62,7 +63,7 @@ impl DeleteRequest {
         if request.id_count == 0 {
             return Err(Error::SYNTAX);
         }
-        request.references = references.unwrap_or(ReferencePolicy::Keep);
+        request.reference_policy = references.unwrap_or(ReferencePolicy::Keep);
         Ok(request)
     }
 
@@ -77,22 +78,23 @@ impl DeleteRequest {
     }
 }
 
-/// The reply codes for each id.
+/// The status codes in the reply, which has one code per requested id.
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id ..`
-pub(super) const XDELEX: Handler = |context, args| delete(context, args, None);
+pub(super) const XDELEX: Handler = |context, args| delete_entries(context, args, None);
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id ..`
-pub(super) const XACKDEL: Handler = |context, args| delete(context, args, Some(args.get(2)));
+pub(super) const XACKDEL: Handler = |context, args| delete_entries(context, args, Some(args.get(2)));
 
-/// Deletes entries. With a group, acknowledges and deletes only those that are pending in it.
-fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome<'k> {
+/// Deletes the requested entries. If `group` is given (`XACKDEL`), only entries that are pending in that consumer group
+/// are deleted, after being acknowledged.
+fn delete_entries<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome<'k> {
     let key = args.get(1);
     let stream = match group {
-        // As in Redis, the lookup for `XACKDEL` counts as a read.
+        // As in Redis, only the key lookup of `XACKDEL` counts as a keyspace hit or miss.
         Some(_) => context.read::<Stream>(key)?,
         None => context.peek::<Stream>(key)?,
     };
@@ -114,10 +116,10 @@ fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -
             let is_acknowledged = group.and_then(acknowledge);
             let code = if is_acknowledged == Some(false) {
                 NOT_FOUND
-            } else if request.references == ReferencePolicy::Acked && stream.is_unacknowledged(id) {
+            } else if request.reference_policy == ReferencePolicy::Acked && stream.is_unacknowledged(id) {
                 STILL_REFERENCED
             } else {
-                if request.references == ReferencePolicy::Delete {
+                if request.reference_policy == ReferencePolicy::Delete {
                     stream.remove_references(id);
                 }
                 let is_deleted = stream.delete(id);

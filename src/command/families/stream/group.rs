@@ -9,16 +9,16 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 
-/// The options after the id.
+/// The options that follow the id in `XGROUP CREATE` and `XGROUP SETID`.
 #[derive(Default)]
-struct Options {
+struct XgroupOptions {
     mkstream: bool,
     entries_read: Option<u64>,
 }
 
-impl Options {
-    fn parse(args: Args<'_>, allow_mkstream: bool) -> Result<Options, Error> {
-        let (mut options, mut arg_index) = (Options::default(), 5);
+impl XgroupOptions {
+    fn parse(args: Args<'_>, allow_mkstream: bool) -> Result<XgroupOptions, Error> {
+        let (mut options, mut arg_index) = (XgroupOptions::default(), 5);
         while arg_index < args.len() {
             let value = args.try_get(arg_index + 1);
             if allow_mkstream && args.is(arg_index, "mkstream") {
@@ -49,7 +49,7 @@ impl Options {
     }
 }
 
-/// The stream at argument 2, which must exist.
+/// Returns the stream whose key is argument 2, or an error if it does not exist.
 fn require_stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Error> {
     let stream = context.peek::<Stream>(args.get(2))?;
     stream.ok_or(Error::fixed(
@@ -58,7 +58,7 @@ fn require_stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c St
     ))
 }
 
-/// The group at argument 3, which must exist.
+/// Returns the consumer group named by argument 3, or an error if it does not exist.
 fn require_group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c ConsumerGroup, Error> {
     let group = require_stream(context, args)?.group(args.get(3));
     group.ok_or_else(|| ids::no_group_error(args.get(2), args.get(3)))
@@ -66,7 +66,7 @@ fn require_group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Con
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]`
 pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(args, true)?;
+    let options = XgroupOptions::parse(args, true)?;
     let (key, name) = (args.get(2), args.get(3));
     let stream = match options.mkstream {
         true => context.peek::<Stream>(key)?,
@@ -88,7 +88,7 @@ pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 
 /// `XGROUP SETID key group id|$ [ENTRIESREAD entries-read]`
 pub(super) fn setid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(args, false)?;
+    let options = XgroupOptions::parse(args, false)?;
     require_group(context, args)?;
     let last_id = match args.get(4) {
         b"$" => require_stream(context, args)?.last_id(),

@@ -1,4 +1,7 @@
-//! Idempotent producers: the `IDMP` and `IDMPAUTO` options of `XADD`, `XCFGSET`, and `XIDMPRECORD`.
+//! Idempotent producers: `XCFGSET`, `XIDMPRECORD`, and the `IDMP` and `IDMPAUTO` options of `XADD`.
+//!
+//! A stream remembers the idempotent ids (iids) of each producer's recent messages, so that a retried `XADD` adds no
+//! second entry.
 
 use std::borrow::Cow;
 
@@ -23,7 +26,7 @@ pub(super) struct IdempotencyKey<'a> {
 }
 
 impl<'a> IdempotencyKey<'a> {
-    /// Parses the option at `arg_index`, if there is one.
+    /// Parses an `IDMP` or `IDMPAUTO` option at `arg_index`. `None` for any other argument, or if operands are missing.
     pub fn parse_at(args: Args<'a>, arg_index: usize) -> Option<IdempotencyKey<'a>> {
         let iid = match args.is(arg_index, "idmp") {
             true => Some(args.try_get(arg_index + 2)?),
@@ -50,7 +53,8 @@ impl<'a> IdempotencyKey<'a> {
         }))
     }
 
-    /// The iid of the entry whose fields begin at `fields_start`.
+    /// The iid given with `IDMP`, or for `IDMPAUTO` a hash of the entry's fields, which begin at argument
+    /// `fields_start`.
     pub fn iid(self, args: Args<'_>, fields_start: usize) -> Cow<'a, [u8]> {
         match self.iid {
             Some(iid) => iid.into(),
@@ -78,11 +82,13 @@ fn content_hash(args: Args<'_>, fields_start: usize) -> Vec<u8> {
     halves.map(u64::to_le_bytes).concat()
 }
 
-fn find_original(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+/// The id of the entry that was added for this producer and iid, if the stream still remembers it.
+fn find_original_entry_id(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
     stream.idempotency()?.find(producer, iid, now_ms)
 }
 
-/// If the stream has recorded this message, counts the duplicate and returns the original's id.
+/// If the stream has already seen this producer and iid, increments its `iids-duplicates` counter and returns the id of
+/// the original entry.
 pub(super) fn count_duplicate(
     context: &mut Context<'_>,
     key: &[u8],
@@ -90,7 +96,7 @@ pub(super) fn count_duplicate(
     iid: &[u8],
 ) -> Result<Option<StreamId>, Error> {
     let (stream, now_ms) = (context.peek::<Stream>(key)?, context.now_ms);
-    let original = stream.and_then(|stream| find_original(stream, producer, iid, now_ms));
+    let original = stream.and_then(|stream| find_original_entry_id(stream, producer, iid, now_ms));
     if original.is_some()
         && let Some(entry) = context.entry_mut(key)
         && let Some(mut stream) = entry.change_without_event::<Stream>()
@@ -170,7 +176,7 @@ pub(super) fn xidmprecord<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     if !stream.contains(id) {
         return Err(Error::fixed("ERR No such message in stream"));
     }
-    match find_original(stream, producer, iid, now_ms) {
+    match find_original_entry_id(stream, producer, iid, now_ms) {
         Some(known) if known == id => {}
         Some(_) => {
             return Err(Error::fixed(

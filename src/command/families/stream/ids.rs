@@ -1,4 +1,4 @@
-//! Parsing and formatting of stream ids, and shared replies and errors.
+//! Parsing and formatting of stream ids, and the replies and errors that several stream commands use.
 
 use crate::data::value::{StreamEntry, StreamId};
 use crate::net::resp::{Args, Error, Reply};
@@ -25,7 +25,7 @@ pub(super) fn parse(argument: &[u8], seq: u64) -> Result<StreamId, Error> {
 }
 
 /// Parses the start of a range; see [`parse_bound`].
-pub(super) fn parse_start(argument: &[u8]) -> Result<StreamId, Error> {
+pub(super) fn parse_range_start(argument: &[u8]) -> Result<StreamId, Error> {
     let message = "ERR invalid start ID for the interval";
     parse_bound(argument, 0, StreamId::next, message)
 }
@@ -34,26 +34,26 @@ pub(super) fn parse_start(argument: &[u8]) -> Result<StreamId, Error> {
 pub(super) fn parse_range(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), Error> {
     let message = "ERR invalid end ID for the interval";
     Ok((
-        parse_start(from)?,
+        parse_range_start(from)?,
         parse_bound(to, u64::MAX, StreamId::previous, message)?,
     ))
 }
 
 /// Parses a range bound: an id, `-` or `+`. `seq` is the default sequence number. A leading `(` makes the bound
-/// exclusive, and `inward` steps to the adjacent id inside the range.
+/// exclusive; `step_inward` then converts it to the adjacent id inside the range.
 ///
 /// # Errors
-/// `message` if an exclusive bound has no adjacent id.
+/// The id is invalid, or an exclusive bound has no adjacent id. `message` is the error text for the second case.
 fn parse_bound(
     argument: &[u8],
     seq: u64,
-    inward: fn(StreamId) -> Option<StreamId>,
+    step_inward: fn(StreamId) -> Option<StreamId>,
     message: &'static str,
 ) -> Result<StreamId, Error> {
     match argument {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),
-        [b'(', id @ ..] if !id.is_empty() => inward(parse(id, seq)?).ok_or(Error::fixed(message)),
+        [b'(', id @ ..] if !id.is_empty() => step_inward(parse(id, seq)?).ok_or(Error::fixed(message)),
         id => parse(id, seq),
     }
 }
@@ -105,11 +105,11 @@ pub(super) fn subcommand_syntax_error(args: Args<'_>) -> Error {
 
 /// The reply for an entry: its id, and its fields with their values.
 pub(super) fn entry_reply(entry: StreamEntry<'_>) -> Reply<'_> {
-    Reply::Array(entry_parts(entry).into())
+    Reply::Array(entry_reply_elements(entry).into())
 }
 
 /// The two elements of [`entry_reply`].
-pub(super) fn entry_parts(entry: StreamEntry<'_>) -> [Reply<'_>; 2] {
+pub(super) fn entry_reply_elements(entry: StreamEntry<'_>) -> [Reply<'_>; 2] {
     let fields = entry.fields();
     let fields = fields.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]);
     [to_reply(entry.id), Reply::Array(fields.collect())]

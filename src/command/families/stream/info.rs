@@ -1,7 +1,7 @@
-//! `XINFO`: describes a stream, its groups and their consumers.
+//! `XINFO`: describes a stream, its consumer groups and their consumers.
 //!
-//! The fields added in Redis 8.6 and 8.8 appear only if the stream uses those features, because clients written for the
-//! older Redis version that a node announces may reject unknown fields.
+//! The reply fields added in Redis 8.6 and 8.8 appear only if the stream uses those features. This server reports an
+//! older Redis version, and clients written for that version may reject unknown fields.
 
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
@@ -13,10 +13,11 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::{ids, rules};
 
-/// The default `COUNT` of `FULL`, for entries and for each group's pending entries.
+/// The default `COUNT` of `XINFO STREAM .. FULL`. It limits the stream entries and each list of pending entries.
 const DEFAULT_COUNT: usize = 10;
 
-/// `XINFO STREAM key [FULL [COUNT count]]`. The `radix-tree-*` fields are derived from the block count.
+/// `XINFO STREAM key [FULL [COUNT count]]`. Streams here store their entries in blocks, without a radix tree, so the
+/// `radix-tree-*` fields are derived from the number of blocks.
 pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (rules, now_ms) = (rules(context), context.now_ms);
     let stream = context.read::<Stream>(args.get(2))?;
@@ -56,7 +57,7 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             let count = if count == 0 { usize::MAX } else { count };
             let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
             let groups = stream.groups();
-            let groups = groups.map(|(name, group)| full_group(stream, name, group, count, rules));
+            let groups = groups.map(|(name, group)| full_group_reply(stream, name, group, count, rules));
             fields.extend([
                 (
                     "entries",
@@ -117,14 +118,14 @@ pub(super) fn consumers<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Out
             ("name", Reply::bulk(&consumer.name)),
             ("pending", Reply::count(consumer.pending_count())),
             ("idle", Reply::Int(since(consumer.seen_ms) as i64)),
-            ("inactive", ms_or_never(consumer.active_ms.map(since))),
+            ("inactive", optional_ms_reply(consumer.active_ms.map(since))),
         ])
     });
     Ok(Reply::Array(consumers.collect()))
 }
 
-/// The `FULL` reply for a group and its consumers, with up to `count` pending entries each.
-fn full_group<'k>(
+/// Describes a consumer group and its consumers for `XINFO STREAM .. FULL`, with up to `count` pending entries each.
+fn full_group_reply<'k>(
     stream: &'k Stream,
     name: &'k [u8],
     group: &'k ConsumerGroup,
@@ -138,7 +139,7 @@ fn full_group<'k>(
         Reply::Array(vec![id, consumer, delivered, deliveries])
     });
     let consumers = group.consumers();
-    let consumers = consumers.map(|consumer| full_consumer(group, consumer, count));
+    let consumers = consumers.map(|consumer| full_consumer_reply(group, consumer, count));
     let mut fields = vec![
         ("name", Reply::bulk(name)),
         ("last-delivered-id", ids::to_reply(group.last_id)),
@@ -155,7 +156,7 @@ fn full_group<'k>(
     map_reply(fields)
 }
 
-fn full_consumer<'k>(group: &'k ConsumerGroup, consumer: &'k Consumer, count: usize) -> Reply<'k> {
+fn full_consumer_reply<'k>(group: &'k ConsumerGroup, consumer: &'k Consumer, count: usize) -> Reply<'k> {
     let pending = group
         .pending_of_consumer(consumer, StreamId::MIN)
         .take(count);
@@ -163,7 +164,7 @@ fn full_consumer<'k>(group: &'k ConsumerGroup, consumer: &'k Consumer, count: us
     map_reply(vec![
         ("name", Reply::bulk(&consumer.name)),
         ("seen-time", Reply::Int(consumer.seen_ms as i64)),
-        ("active-time", ms_or_never(consumer.active_ms)),
+        ("active-time", optional_ms_reply(consumer.active_ms)),
         ("pel-count", Reply::count(consumer.pending_count())),
         ("pending", Reply::Array(pending.collect())),
     ])
@@ -182,8 +183,8 @@ fn count_or_null(count: Option<u64>) -> Reply<'static> {
     count.map_or(Reply::Null, |count| Reply::Int(count as i64))
 }
 
-/// A time in ms, -1 for never.
-fn ms_or_never(ms: Option<u64>) -> Reply<'static> {
+/// An integer reply with a time in ms, or -1 (meaning never) for `None`.
+fn optional_ms_reply(ms: Option<u64>) -> Reply<'static> {
     Reply::Int(ms.map_or(-1, |ms| ms as i64))
 }
 

@@ -30,7 +30,8 @@ use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Route, Spec};
 use crate::data::value::StreamRules;
 
-/// The consumer group semantics that apply at this log position. They changed with cluster version 2.
+/// The consumer group semantics for the current command. They depend on the cluster version (the feature level of the
+/// whole cluster) at the command's position in the Raft log, and changed with version 2.
 pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
     match context.version_at_least(version::SECOND) {
         true => StreamRules::V2,
@@ -39,7 +40,7 @@ pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
 }
 
 /// Redis' keyspace event for a new consumer.
-const CONSUMER_CREATED: &str = "xgroup-createconsumer";
+const CONSUMER_CREATED_EVENT: &str = "xgroup-createconsumer";
 
 /// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -53,7 +54,7 @@ const XREAD_FLAGS: Flags = Flags::READ.or(Flags::BLOCKING).or(Flags::MOVABLE_KEY
 
 const XREADGROUP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLE_KEYS);
 
-const KEY_AT_2: Keys = Keys::Range {
+const KEY_AT_ARG_2: Keys = Keys::Range {
     first: 2,
     last: 2,
     step: 1,
@@ -113,7 +114,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         route: Route::Session,
         complexity: "See each subcommand",
         summary: "Groups the subcommands that describe streams and their consumers.",
-        subcommands: XINFO,
+        subcommands: XINFO_SUBCOMMANDS,
         ..spec(378, "xinfo", -2, Flags::NONE)
     },
     Spec {
@@ -121,7 +122,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         route: Route::Session,
         complexity: "See each subcommand",
         summary: "Groups the subcommands that manage a stream's consumers.",
-        subcommands: XGROUP,
+        subcommands: XGROUP_SUBCOMMANDS,
         ..spec(381, "xgroup", -2, Flags::NONE)
     },
     Spec {
@@ -195,29 +196,29 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-const XGROUP: &[Spec] = &[
+const XGROUP_SUBCOMMANDS: &[Spec] = &[
     Spec {
         handler: Some(group::create),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         summary: "Adds a group that reads a stream after a given ID.",
         ..spec(382, "xgroup|create", -5, Flags::GROW)
     },
     Spec {
         handler: Some(group::createconsumer),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         since: "6.2.0",
         summary: "Registers a consumer name before its first read.",
         ..spec(383, "xgroup|createconsumer", 5, Flags::GROW)
     },
     Spec {
         handler: Some(group::delconsumer),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         summary: "Drops a consumer and reports how many pending entries it had.",
         ..spec(384, "xgroup|delconsumer", 5, Flags::WRITE)
     },
     Spec {
         handler: Some(group::destroy),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         complexity: "O(N) for N pending entries",
         summary: "Drops a group with its consumers and pending entries.",
         ..spec(385, "xgroup|destroy", 4, Flags::WRITE)
@@ -230,28 +231,28 @@ const XGROUP: &[Spec] = &[
     },
     Spec {
         handler: Some(group::setid),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         summary: "Moves the position from which a group reads new entries.",
         ..spec(387, "xgroup|setid", -5, Flags::WRITE)
     },
 ];
 
-const XINFO: &[Spec] = &[
+const XINFO_SUBCOMMANDS: &[Spec] = &[
     Spec {
         handler: Some(info::consumers),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         summary: "Shows the pending count and idle time of each consumer in a group.",
         ..spec(393, "xinfo|consumers", 4, Flags::READONLY)
     },
     Spec {
         handler: Some(info::groups),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         summary: "Shows the position, lag and pending count of each group on a stream.",
         ..spec(394, "xinfo|groups", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(info::stream),
-        keys: KEY_AT_2,
+        keys: KEY_AT_ARG_2,
         summary: "Shows a stream's length, IDs and counters; FULL adds entries and groups.",
         ..spec(379, "xinfo|stream", -3, Flags::READONLY)
     },

@@ -8,18 +8,19 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 
-/// The change to an entry's delivery count.
+/// How `XNACK` changes the delivery count of an entry that it releases.
 #[derive(Debug, Clone, Copy)]
 enum DeliveryCountChange {
-    /// `SILENT`: the last delivery does not count.
+    /// `SILENT`: takes back the increment of the last delivery.
     Decrement,
-    /// `FAIL`
+    /// `FAIL`: leaves the count unchanged.
     Keep,
-    /// `RETRYCOUNT`, or the highest count for `FATAL`.
+    /// `RETRYCOUNT` sets the given count; `FATAL` sets the highest possible one.
     Set(u64),
 }
 
-/// `SILENT|FAIL|FATAL`, then `IDS count id ..`, `[RETRYCOUNT count]` and `[FORCE]` in any order.
+/// The parsed arguments of `XNACK`: `SILENT|FAIL|FATAL`, then `IDS count id ..`, `[RETRYCOUNT count]` and `[FORCE]` in
+/// any order.
 pub(super) struct NackRequest {
     count_change: DeliveryCountChange,
     /// `FORCE`: an entry that is not pending is made pending.

@@ -30,7 +30,7 @@ pub(super) fn xack<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 }
 
 /// The filter of `XPENDING`: `[IDLE min-idle-time] start end count [consumer]`.
-struct Filter<'a> {
+struct PendingFilter<'a> {
     idle_ms_min: u64,
     from: StreamId,
     to: StreamId,
@@ -38,8 +38,8 @@ struct Filter<'a> {
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Filter<'a> {
-    fn parse(args: Args<'a>) -> Result<Filter<'a>, Error> {
+impl<'a> PendingFilter<'a> {
+    fn parse(args: Args<'a>) -> Result<PendingFilter<'a>, Error> {
         let (mut idle_ms_min, mut arg_index) = (0, 3);
         if args.is(3, "idle") {
             idle_ms_min = u64::try_from(parse_integer(args.get(4))?).unwrap_or(0);
@@ -50,7 +50,7 @@ impl<'a> Filter<'a> {
         }
         let count = usize::try_from(parse_integer(args.get(arg_index + 2))?).unwrap_or(0);
         let (from, to) = ids::parse_range(args.get(arg_index), args.get(arg_index + 1))?;
-        Ok(Filter {
+        Ok(PendingFilter {
             idle_ms_min,
             from,
             to,
@@ -64,7 +64,7 @@ impl<'a> Filter<'a> {
 pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let filter = match args.len() {
         3 => None,
-        6..=9 => Some(Filter::parse(args)?),
+        6..=9 => Some(PendingFilter::parse(args)?),
         _ => return Err(Error::SYNTAX),
     };
     let (context, now_ms) = (&*context, context.now_ms);
@@ -99,7 +99,8 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     Ok(Reply::Array(selected.map(to_reply).collect()))
 }
 
-/// The summary reply: the pending count, the lowest and highest id, and each consumer's count.
+/// The summary form of the `XPENDING` reply: the number of pending entries, their lowest and highest id, and the number
+/// that each consumer holds.
 fn summary_reply(group: &ConsumerGroup) -> Reply<'_> {
     let Some((first, last)) = group.pending_bounds() else {
         let empty_summary = vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray];

@@ -1,10 +1,10 @@
-//! Propagates stream commands to Redis replicas: added and trimmed entries, and the pending state after a delivery,
-//! claim or release.
+//! Propagates stream commands to Redis replicas: added and trimmed entries, and the state of pending entries after they
+//! are delivered to a consumer, claimed, or released by `XNACK`.
 //!
-//! Redis and Valkey receive only Redis 7.0 commands, so they get no idempotency state. An entry that `XNACK` released
-//! is assigned to a consumer with an empty name and a delivery time of 0, so that it can be claimed at once. A replica
-//! that is a quorate server also receives the exact state, through commands marked
-//! [`PropagationBuffer::LOSSLESS_PREFIX`].
+//! Redis and Valkey replicas are sent only Redis 7.0 commands, so they get no deduplication state of idempotent
+//! producers. On them, an entry that `XNACK` released is assigned to a consumer with an empty name and a delivery time
+//! of 0, so that it can be claimed at once. A replica that is a quorate server also receives the exact state, through
+//! commands marked with [`PropagationBuffer::LOSSLESS_PREFIX`].
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
@@ -16,16 +16,16 @@ use crate::net::resp::{Args, Reply, parse_int};
 
 use super::add::{Options, Syntax};
 use super::request::ReadRequest;
-use super::{CONSUMER_CREATED, ids, nack};
+use super::{CONSUMER_CREATED_EVENT, ids, nack};
 
 /// The entry ids in a command's reply, grouped by key.
 pub type IdsByKey = Vec<(Vec<u8>, Vec<StreamId>)>;
 
 /// A sink for propagated commands.
-type Emit<'p> = dyn FnMut(&[&[u8]]) + 'p;
+type EmitFn<'p> = dyn FnMut(&[&[u8]]) + 'p;
 
 /// Propagates an `XADD` with the id that it assigned.
-pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
+pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut EmitFn<'_>) {
     let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
     let (fields_start, dedup_key) = options.map_or((args.len(), None), |options| {
         (options.fields_start, options.dedup_key)
@@ -54,7 +54,7 @@ pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
 /// replica.
 #[derive(Default)]
 pub struct TrimEffects {
-    references: ReferencePolicy,
+    reference_policy: ReferencePolicy,
     /// A superset of the ids that the trim deletes from the middle of the stream or removes from pending lists.
     ids: Vec<StreamId>,
 }
@@ -76,30 +76,31 @@ impl TrimEffects {
         };
         let stream = context.peek::<Stream>(args.get(1)).ok()??;
         Some(TrimEffects {
-            references: trim.references,
+            reference_policy: trim.references,
             ids: stream.plan_trim(&Trim { threshold, ..trim }).into_ids(),
         })
     }
 
-    /// Propagates the trim. `added` is the id of the entry that the command appended.
+    /// Propagates the trim. `stream` is the state after the command, and `added` is the id of the entry that the
+    /// command appended, if it was an `XADD`.
     pub fn propagate(
         &self,
         key: &[u8],
         stream: &Stream,
         added: Option<&[u8]>,
-        emit: &mut Emit<'_>,
+        emit: &mut EmitFn<'_>,
     ) {
         let added = added.and_then(|id| ids::parse(id, 0).ok());
         let deleted = || {
             let ids = self.ids.iter().copied().chain(added);
             ids.filter(|id| !stream.contains(*id))
         };
-        match self.references {
+        match self.reference_policy {
             ReferencePolicy::Keep => {}
             ReferencePolicy::Delete => {
                 let deleted: Vec<_> = deleted().map(ids::to_bytes).collect();
                 for (name, _) in stream.groups() {
-                    emit_ids(&[b"XACK", key, name], &deleted, emit);
+                    emit_with_ids(&[b"XACK", key, name], &deleted, emit);
                 }
             }
             ReferencePolicy::Acked => {
@@ -108,10 +109,10 @@ impl TrimEffects {
                     .filter(|id| *id > first)
                     .map(ids::to_bytes)
                     .collect();
-                emit_ids(&[b"XDEL", key], &holes, emit);
+                emit_with_ids(&[b"XDEL", key], &holes, emit);
             }
         }
-        // All other trimmed entries were at the front.
+        // All other trimmed entries were the oldest of the stream, so `XTRIM MAXLEN` removes them.
         emit(&[
             b"XTRIM",
             key,
@@ -121,9 +122,9 @@ impl TrimEffects {
     }
 }
 
-/// Propagates an `XNACK`. Returns false and emits nothing if a released entry was deleted, because no Redis 7.0 command
-/// can change such an entry's owner.
-pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> bool {
+/// Propagates an `XNACK`. Returns false and emits nothing if a released entry has been deleted from the stream, because
+/// no Redis 7.0 command can change the owner of such an entry. The caller then propagates the whole key.
+pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut EmitFn<'_>) -> bool {
     let (key, name) = (args.get(1), args.get(2));
     let (Some(group), Ok(request)) = (stream.group(name), nack::NackRequest::parse(args)) else {
         return false;
@@ -132,7 +133,7 @@ pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> b
     ids.retain(|id| group.pending_entry(*id).is_some());
     let all_exist = ids.iter().all(|id| stream.contains(*id));
     if all_exist {
-        propagate_pending(key, name, group, ids.iter().copied(), emit);
+        propagate_pending_entries(key, name, group, ids.iter().copied(), emit);
         let (count, ids) = (ids.len().to_string(), ids.into_iter().map(ids::to_bytes));
         let release = [
             PropagationBuffer::LOSSLESS_PREFIX,
@@ -143,7 +144,7 @@ pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> b
             b"IDS",
         ];
         let release = [&release[..], &[count.as_bytes()]].concat();
-        emit_ids(&release, &ids.collect::<Vec<_>>(), emit);
+        emit_with_ids(&release, &ids.collect::<Vec<_>>(), emit);
         if group.consumer(b"").is_none() {
             emit(&[
                 PropagationBuffer::LOSSLESS_PREFIX,
@@ -158,10 +159,11 @@ pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> b
     all_exist
 }
 
-/// Extracts the entry ids from a reply. Empty for `XCLAIM`, whose arguments list them, including deleted ones.
+/// Extracts the entry ids from the reply of `XREADGROUP` or `XAUTOCLAIM`. Returns none for `XCLAIM`: its ids are taken
+/// from its arguments, which also include deleted entries.
 pub fn reply_ids(name: &str, reply: &Reply<'_>) -> IdsByKey {
     let of_key = |key: &Reply<'_>, entries: &Reply<'_>| match key {
-        Reply::Bulk(key) => Some((key.to_vec(), ids_in(entries))),
+        Reply::Bulk(key) => Some((key.to_vec(), ids_in_array(entries))),
         _ => None,
     };
     match (name, reply) {
@@ -180,15 +182,15 @@ pub fn reply_ids(name: &str, reply: &Reply<'_>) -> IdsByKey {
         }
         // The reply has the cursor, the claimed entries and the deleted ids.
         ("xautoclaim", Reply::Array(items)) => {
-            let ids = items.iter().skip(1).flat_map(ids_in);
+            let ids = items.iter().skip(1).flat_map(ids_in_array);
             vec![(Vec::new(), ids.collect())]
         }
         _ => IdsByKey::new(),
     }
 }
 
-/// The ids in a list of entries, or of ids.
-fn ids_in(entries: &Reply<'_>) -> Vec<StreamId> {
+/// The ids in an array reply whose elements are either stream entries or bare ids.
+fn ids_in_array(entries: &Reply<'_>) -> Vec<StreamId> {
     let Reply::Array(items) = entries else {
         return Vec::new();
     };
@@ -205,9 +207,9 @@ fn ids_in(entries: &Reply<'_>) -> Vec<StreamId> {
     ids.collect()
 }
 
-/// Finds the entries that are deleted but still pending, and that an `XREADGROUP .. CLAIM` may drop from the pending
-/// list. Must be called before the command runs, because its reply omits them. O(pending) if any entry is idle long
-/// enough, else O(1).
+/// Finds the entries that are deleted from the stream but still pending, and that an `XREADGROUP .. CLAIM` may drop
+/// from the pending list. Must be called before the command runs, because its reply omits them. Takes O(pending
+/// entries) if any entry has reached the `CLAIM` idle time, else O(1).
 pub fn deleted_pending_ids(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     let request = ReadRequest::parse(args, true, context.now_ms).ok();
     let claims = request.and_then(|request| {
@@ -217,7 +219,7 @@ pub fn deleted_pending_ids(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     let Some((name, until_ms, request)) = claims else {
         return IdsByKey::new();
     };
-    let deleted = request.streams(args).filter_map(|(key, _)| {
+    let deleted = request.keys_with_id_indexes(args).filter_map(|(key, _)| {
         let stream = context.peek::<Stream>(key).ok()??;
         let group = stream.group(name)?;
         group
@@ -232,13 +234,14 @@ pub fn deleted_pending_ids(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     deleted.collect()
 }
 
-/// Propagates the entry owners and the group's position after `XREADGROUP`, `XCLAIM` or `XAUTOCLAIM`.
+/// Propagates the owners of the affected pending entries, and the consumer group's last delivered id, after
+/// `XREADGROUP`, `XCLAIM` or `XAUTOCLAIM`.
 pub fn propagate_delivery(
     spec: &Spec,
     context: &Context<'_>,
     args: Args<'_>,
     delivered: &IdsByKey,
-    emit: &mut Emit<'_>,
+    emit: &mut EmitFn<'_>,
 ) {
     let request = ReadRequest::parse(args, true, context.now_ms).ok();
     let reader = request.and_then(|request| Some((request.reader?, request.claim_idle_ms)));
@@ -251,7 +254,7 @@ pub fn propagate_delivery(
         _ => (args.get(2), args.get(3), true),
     };
     for change in context.sink.changes() {
-        if change.event == Event::Secondary(CONSUMER_CREATED) {
+        if change.event == Event::Secondary(CONSUMER_CREATED_EVENT) {
             let key = change.key.as_bytes();
             emit(&[b"XGROUP", b"CREATECONSUMER", &key, name, consumer]);
         }
@@ -281,18 +284,19 @@ pub fn propagate_delivery(
                 // Skip an entry that is deleted but still pending: its state is unchanged.
                 tracks_pending && (stream.contains(*id) || group.pending_entry(*id).is_none())
             });
-            propagate_pending(key, name, group, ids, emit);
+            propagate_pending_entries(key, name, group, ids, emit);
         }
     }
 }
 
-/// Emits `XCLAIM` for the pending `ids`, `XACK` for the others, and then the group's position.
-fn propagate_pending(
+/// Emits `XCLAIM` for those `ids` that are pending, `XACK` for the others, and then `XGROUP SETID` with the group's
+/// last delivered id.
+fn propagate_pending_entries(
     key: &[u8],
     name: &[u8],
     group: &ConsumerGroup,
     ids: impl Iterator<Item = StreamId>,
-    emit: &mut Emit<'_>,
+    emit: &mut EmitFn<'_>,
 ) {
     let last = ids::to_bytes(group.last_id);
     let mut acknowledged = Vec::new();
@@ -322,7 +326,7 @@ fn propagate_pending(
             &last,
         ]);
     }
-    emit_ids(&[b"XACK", key, name], &acknowledged, emit);
+    emit_with_ids(&[b"XACK", key, name], &acknowledged, emit);
     match group.entries_read {
         Some(read) => {
             let read = read.to_string();
@@ -334,7 +338,7 @@ fn propagate_pending(
 }
 
 /// Propagates an `XACKDEL` or `XDELEX` as an `XACK` per group and an `XDEL`.
-pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) {
+pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut EmitFn<'_>) {
     let key = args.get(1);
     let first = if spec.name == "xackdel" { 3 } else { 2 };
     let word = (first..args.len()).find(|arg_index| args.is(*arg_index, "ids"));
@@ -348,17 +352,17 @@ pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut
     };
     for (name, group) in stream.groups() {
         let acknowledged = format_ids(&|id| group.pending_entry(id).is_none());
-        emit_ids(&[b"XACK", key, name], &acknowledged, emit);
+        emit_with_ids(&[b"XACK", key, name], &acknowledged, emit);
     }
-    emit_ids(
+    emit_with_ids(
         &[b"XDEL", key],
         &format_ids(&|id| !stream.contains(id)),
         emit,
     );
 }
 
-/// Emits a command followed by `ids`, unless there are none.
-fn emit_ids(first: &[&[u8]], ids: &[Vec<u8>], emit: &mut Emit<'_>) {
+/// Emits one command that consists of the arguments `first` followed by `ids`. Emits nothing if `ids` is empty.
+fn emit_with_ids(first: &[&[u8]], ids: &[Vec<u8>], emit: &mut EmitFn<'_>) {
     if !ids.is_empty() {
         let ids = ids.iter().map(Vec::as_slice);
         emit(&first.iter().copied().chain(ids).collect::<Vec<_>>());

@@ -13,10 +13,10 @@ pub(super) fn xlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     Ok(Reply::count(stream.map_or(0, Stream::len)))
 }
 
-pub(super) const XRANGE: Handler = |context, args| range(context, args, false);
-pub(super) const XREVRANGE: Handler = |context, args| range(context, args, true);
+pub(super) const XRANGE: Handler = |context, args| read_range(context, args, false);
+pub(super) const XREVRANGE: Handler = |context, args| read_range(context, args, true);
 
-fn range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: bool) -> Outcome<'k> {
+fn read_range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: bool) -> Outcome<'k> {
     let (from, to) = match is_backward {
         false => (args.get(2), args.get(3)),
         true => (args.get(3), args.get(2)),

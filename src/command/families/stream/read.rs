@@ -1,6 +1,6 @@
-//! `XREAD`: entries after given ids, from several streams at once.
+//! `XREAD`: reads the entries after given ids, from several streams at once.
 //!
-//! With `BLOCK`, a request that finds no entries waits; see `blocking.rs`.
+//! With `BLOCK`, a request that finds no entries blocks its client; see `command/blocking.rs`.
 
 use crate::catalog::version;
 use crate::command::blocking::BlockingSpec;
@@ -10,9 +10,9 @@ use crate::data::value::{Stream, StreamId, ValueRef};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
-use super::request::{ReadRequest, UNBALANCED_ERRORS, reply};
+use super::request::{ReadRequest, UNBALANCED_STREAMS_ERRORS, streams_reply};
 
-/// A non-empty stream may serve every waiter, since reading removes nothing.
+/// How `XREAD` blocks. A non-empty stream may unblock all of its blocked clients, since reading removes nothing.
 pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| ReadRequest::parse(args, false, 0).ok()?.timeout_ms,
     key_count: usize::MAX,
@@ -26,11 +26,12 @@ pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     group_reader: None,
 };
 
-/// The arguments for a retry, with `$` and `+` resolved to their current ids, so that no later entry is missed.
+/// The arguments with which a blocked `XREAD` is retried. `$` and `+` are resolved to their current ids, so that the
+/// retry misses no entry that is added in the meantime.
 fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_vec).collect();
     let request = ReadRequest::parse(args, false, context.now_ms);
-    for (key, id_index) in request.iter().flat_map(|request| request.streams(args)) {
+    for (key, id_index) in request.iter().flat_map(|request| request.keys_with_id_indexes(args)) {
         let stream = context.peek::<Stream>(key).ok().flatten();
         if let Ok(id) = resolve_start_id(stream, args.get(id_index)) {
             words[id_index - 1] = ids::to_bytes(id);
@@ -61,7 +62,7 @@ fn resolve_start_id(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Erro
 pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let context = &*context;
     let request = ReadRequest::parse(args, false, context.now_ms).map_err(|error| {
-        match error.0 == UNBALANCED_ERRORS[0] && context.version_at_least(version::SECOND) {
+        match error.0 == UNBALANCED_STREAMS_ERRORS[0] && context.version_at_least(version::SECOND) {
             true => Error::fixed(
                 "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be \
                  specified.",
@@ -70,14 +71,14 @@ pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         }
     })?;
     let mut after_ids = Vec::with_capacity(request.key_count);
-    for (key, id_index) in request.streams(args) {
+    for (key, id_index) in request.keys_with_id_indexes(args) {
         after_ids.push(resolve_start_id(
             context.read::<Stream>(key)?,
             args.get(id_index),
         )?);
     }
     let mut found = Vec::new();
-    for ((key, _), id) in request.streams(args).zip(after_ids) {
+    for ((key, _), id) in request.keys_with_id_indexes(args).zip(after_ids) {
         let (Some(stream), Some(from)) = (context.read::<Stream>(key)?, id.next()) else {
             continue;
         };
@@ -87,5 +88,5 @@ pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
             found.push((key.to_vec(), Reply::Array(entries)));
         }
     }
-    Ok(reply(found, context.resp3))
+    Ok(streams_reply(found, context.resp3))
 }

@@ -1,7 +1,7 @@
-//! `XREADGROUP`: delivers new entries to a group's consumer, or rereads its pending ones.
+//! `XREADGROUP`: delivers new entries to a consumer of a consumer group, or rereads that consumer's pending entries.
 //!
-//! With `BLOCK`, a request that finds no new entries waits; see `blocking.rs`. The waiters of a group share one queue,
-//! and each entry goes to one of them.
+//! With `BLOCK`, a request that finds no new entries blocks its client; see `command/blocking.rs`. The blocked clients
+//! (waiters) of a consumer group share one wait queue, and each entry goes to one of them.
 
 use crate::command::blocking::{BlockingSpec, GroupReader};
 use crate::command::context::Context;
@@ -11,19 +11,21 @@ use crate::data::value::{
 };
 use crate::net::resp::{Args, Error, Reply};
 
-use super::request::{GroupConsumer, ReadRequest, reply};
-use super::{CONSUMER_CREATED, ids, rules};
+use super::request::{GroupConsumer, ReadRequest, streams_reply};
+use super::{CONSUMER_CREATED_EVENT, ids, rules};
 
-/// The maximum number of a group's waiters that are retried at once. The others are retried afterwards.
+/// The most blocked clients of one consumer group whose requests are retried at once when entries arrive. The others
+/// are retried afterwards.
 const RETRIED_WAITERS_MAX: usize = 16;
 
 /// The entries that a consumer gets from one stream.
 enum DeliveredEntries {
-    /// Entries not delivered before: the first and the last id.
+    /// A range of entries that the group has not delivered before, given by its first and last id.
     New(StreamId, StreamId),
     /// Entries already pending for this consumer.
     History(Vec<StreamId>),
-    /// Idle entries claimed from any consumer, in their state before the claim, followed by new entries.
+    /// With `CLAIM`: the idle entries claimed from any consumer, in their state before the claim, and the range of new
+    /// entries that follows them.
     Claimed(Vec<PendingEntry>, Option<(StreamId, StreamId)>),
 }
 
@@ -44,22 +46,23 @@ pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     queue_name: |args| {
         let request = ReadRequest::parse(args, true, 0).ok();
         let reader = request.and_then(|request| request.reader);
-        // The prefix separates a group with an empty name from `XREAD`'s unnamed queue.
+        // The `>` prefix keeps the queue of a group with an empty name distinct from the queue of `XREAD`, whose name
+        // is empty.
         [&b">"[..], reader.map_or(&[], |reader| reader.group)].concat()
     },
     writes_when_empty: true,
     retry_args: None,
     group_reader: Some(GroupReader {
-        error: |value, key, queue| group_of(value, key, queue).err(),
-        retry_at_ms: claim_due_ms,
+        error: |value, key, queue| group_for_queue(value, key, queue).err(),
+        retry_at_ms: earliest_claim_time_ms,
         min_idle_ms: |args| ReadRequest::parse(args, true, 0).ok()?.claim_idle_ms,
-        pending_since_ms: |value, queue| group_of(value, b"", queue).ok()?.pending_since_ms(),
+        pending_since_ms: |value, queue| group_for_queue(value, b"", queue).ok()?.pending_since_ms(),
     }),
 };
 
 /// The consumer group that a wait queue belongs to. If `value` is not a stream with that group, returns the error for
 /// the queue's waiters.
-fn group_of<'v>(
+fn group_for_queue<'v>(
     value: Option<ValueRef<'v>>,
     key: &[u8],
     queue: &[u8],
@@ -81,8 +84,8 @@ fn no_group_error(key: &[u8], group: &[u8]) -> Error {
     ))
 }
 
-/// The error for the id `$` or `+`.
-fn meaningless_id_error(id: &[u8]) -> Error {
+/// The error for the ids `$` and `+`, which `XREADGROUP` does not accept.
+fn unsupported_id_error(id: &[u8]) -> Error {
     let id = id.escape_ascii();
     Error::new(format!(
         "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of \
@@ -91,11 +94,11 @@ fn meaningless_id_error(id: &[u8]) -> Error {
     ))
 }
 
-/// The earliest time at which a pending entry reaches the idle time of `CLAIM`.
-fn claim_due_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
+/// The earliest time, in Unix ms, at which a pending entry may have been idle long enough for this request's `CLAIM`.
+fn earliest_claim_time_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
     let request = ReadRequest::parse(args, true, context.now_ms).ok()?;
     let (reader, idle_ms) = (request.reader?, request.claim_idle_ms?);
-    let since = request.streams(args).filter_map(|(key, id_index)| {
+    let since = request.keys_with_id_indexes(args).filter_map(|(key, id_index)| {
         let stream = context.peek::<Stream>(key).ok()??;
         let group = stream.group(reader.group)?;
         group
@@ -110,7 +113,7 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     let reader = request.reader.ok_or(Error::SYNTAX)?;
     // Validate all streams before changing any. `None` stands for `>`: new entries.
     let mut after = Vec::with_capacity(request.key_count);
-    for (key, id_index) in request.streams(args) {
+    for (key, id_index) in request.keys_with_id_indexes(args) {
         let stream = context.read::<Stream>(key)?;
         if stream
             .and_then(|stream| stream.group(reader.group))
@@ -120,14 +123,14 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         }
         after.push(match args.get(id_index) {
             b">" => None,
-            id @ b"$" => return Err(meaningless_id_error(id)),
-            id @ b"+" if rules(context) == StreamRules::V2 => return Err(meaningless_id_error(id)),
+            id @ b"$" => return Err(unsupported_id_error(id)),
+            id @ b"+" if rules(context) == StreamRules::V2 => return Err(unsupported_id_error(id)),
             id => Some(ids::parse(id, 0)?),
         });
     }
     let mut delivered = Vec::new();
-    for ((key, _), after) in request.streams(args).zip(after) {
-        let entries = deliver(context, key, &request, after)?;
+    for ((key, _), after) in request.keys_with_id_indexes(args).zip(after) {
+        let entries = deliver_entries(context, key, &request, after)?;
         delivered.extend(entries.map(|entries| (key, entries)));
     }
     let context = &*context;
@@ -145,17 +148,17 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
                 .map(|id| pending_entry_reply(stream, id))
                 .collect(),
             DeliveredEntries::Claimed(pending, new) => {
-                claimed_replies(stream, pending, new, context.now_ms)
+                replies_with_claim_info(stream, pending, new, context.now_ms)
             }
         };
         found.push((key.to_vec(), Reply::Array(entries)));
     }
-    Ok(reply(found, context.resp3))
+    Ok(streams_reply(found, context.resp3))
 }
 
 /// Delivers the consumer's pending entries after the id `after`, or new entries if `after` is `None`. Returns `None` if
 /// there are no new entries.
-fn deliver(
+fn deliver_entries(
     context: &mut Context<'_>,
     key: &[u8],
     request: &ReadRequest<'_>,
@@ -206,8 +209,8 @@ fn deliver(
             (!is_empty).then_some(DeliveredEntries::Claimed(claimed, new))
         }
         (Some(after), _) => {
-            let ids = pending_after(&stream, reader, after, count);
-            // Deleted entries do not count as redelivered.
+            let ids = consumer_pending_ids(&stream, reader, after, count);
+            // Update the delivery count and time only of entries that are still in the stream.
             let existing = ids.iter().copied().filter(|id| stream.contains(*id));
             let existing: Vec<StreamId> = existing.collect();
             stream.update_group(name, |group| {
@@ -222,12 +225,12 @@ fn deliver(
     if is_new_consumer == Some(true) {
         context
             .write_handle()
-            .record_secondary(key, CONSUMER_CREATED);
+            .record_secondary(key, CONSUMER_CREATED_EVENT);
     }
     Ok(delivered)
 }
 
-fn pending_after(
+fn consumer_pending_ids(
     stream: &Stream,
     reader: GroupConsumer<'_>,
     after: StreamId,
@@ -241,8 +244,9 @@ fn pending_after(
     pending().unwrap_or_default()
 }
 
-/// The `CLAIM` reply: each entry with its idle time and earlier delivery count, both 0 for new entries.
-fn claimed_replies(
+/// The entries in the reply of `XREADGROUP .. CLAIM`. Each has its idle time and its delivery count before the claim;
+/// both are 0 for new entries.
+fn replies_with_claim_info(
     stream: &Stream,
     pending: Vec<PendingEntry>,
     new: Option<(StreamId, StreamId)>,
@@ -257,7 +261,7 @@ fn claimed_replies(
     let new = new.flat_map(|(first, last)| stream.range(first, last));
     let all = before.chain(new.map(|entry| (entry, 0, 0)));
     let replies = all.map(|(entry, idle_ms, deliveries)| {
-        let mut parts = ids::entry_parts(entry).to_vec();
+        let mut parts = ids::entry_reply_elements(entry).to_vec();
         parts.extend([Reply::Int(idle_ms), Reply::Int(deliveries)]);
         Reply::Array(parts)
     });

@@ -4,8 +4,8 @@ use crate::command::blocking::check_timeout_ms;
 use crate::command::families::argument::parse_integer;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-/// `XREAD [COUNT count] [BLOCK ms] STREAMS key .. id ..`. `XREADGROUP` adds `GROUP group consumer`, `[CLAIM
-/// min-idle-time]` and `[NOACK]`.
+/// The parsed arguments of `XREAD [COUNT count] [BLOCK ms] STREAMS key .. id ..`, or of `XREADGROUP`, which adds
+/// `GROUP group consumer`, `[CLAIM min-idle-time]` and `[NOACK]`.
 pub(super) struct ReadRequest<'a> {
     /// The most entries to return per stream.
     pub count: usize,
@@ -13,7 +13,7 @@ pub(super) struct ReadRequest<'a> {
     pub timeout_ms: Option<u64>,
     /// The group and consumer of an `XREADGROUP`.
     pub reader: Option<GroupConsumer<'a>>,
-    /// `CLAIM`: also read entries that have been pending this long with any consumer.
+    /// `CLAIM`: also claim the pending entries, of any consumer, that have been idle for at least this long.
     pub claim_idle_ms: Option<u64>,
     /// The argument index of the first key. The keys are followed by the same number of ids.
     keys_start: usize,
@@ -29,13 +29,13 @@ pub(super) struct GroupConsumer<'a> {
 }
 
 /// The errors of `XREAD` and `XREADGROUP` for unequal numbers of keys and ids.
-pub(super) const UNBALANCED_ERRORS: [&str; 2] = [
+pub(super) const UNBALANCED_STREAMS_ERRORS: [&str; 2] = [
     "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
     "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
 ];
 
 impl<'a> ReadRequest<'a> {
-    pub fn parse(args: Args<'a>, for_group: bool, now_ms: u64) -> Result<ReadRequest<'a>, Error> {
+    pub fn parse(args: Args<'a>, is_xreadgroup: bool, now_ms: u64) -> Result<ReadRequest<'a>, Error> {
         let mut request = ReadRequest {
             count: usize::MAX,
             timeout_ms: None,
@@ -49,14 +49,14 @@ impl<'a> ReadRequest<'a> {
             if args.is(arg_index, "streams") {
                 let words = args.len() - arg_index - 1;
                 if !words.is_multiple_of(2) {
-                    return Err(Error::fixed(UNBALANCED_ERRORS[usize::from(for_group)]));
+                    return Err(Error::fixed(UNBALANCED_STREAMS_ERRORS[usize::from(is_xreadgroup)]));
                 }
                 (request.keys_start, request.key_count) = (arg_index + 1, words / 2);
                 let reader = request.reader.map(|reader| GroupConsumer {
                     needs_ack,
                     ..reader
                 });
-                if for_group && reader.is_none() {
+                if is_xreadgroup && reader.is_none() {
                     return Err(Error::fixed("ERR Missing GROUP option for XREADGROUP"));
                 }
                 return Ok(ReadRequest { reader, ..request });
@@ -71,7 +71,7 @@ impl<'a> ReadRequest<'a> {
                 ))?;
                 request.timeout_ms = Some(check_timeout_ms(ms, now_ms)?);
             } else if args.is(arg_index, "claim") {
-                if !for_group {
+                if !is_xreadgroup {
                     return Err(xreadgroup_only_error("CLAIM"));
                 }
                 request.claim_idle_ms = Some(parse_idle_ms(value)?);
@@ -79,7 +79,7 @@ impl<'a> ReadRequest<'a> {
                 .try_get(arg_index + 2)
                 .filter(|_| args.is(arg_index, "group"))
             {
-                if !for_group {
+                if !is_xreadgroup {
                     return Err(xreadgroup_only_error("GROUP"));
                 }
                 request.reader = Some(GroupConsumer {
@@ -88,7 +88,7 @@ impl<'a> ReadRequest<'a> {
                     needs_ack,
                 });
                 arg_index += 1;
-            } else if for_group && args.is(arg_index, "noack") {
+            } else if is_xreadgroup && args.is(arg_index, "noack") {
                 needs_ack = false;
                 arg_index -= 1;
             } else {
@@ -96,14 +96,14 @@ impl<'a> ReadRequest<'a> {
             }
             arg_index += 2;
         }
-        Err(match args.is(arg_index, "noack") && !for_group {
+        Err(match args.is(arg_index, "noack") && !is_xreadgroup {
             true => xreadgroup_only_error("NOACK"),
             false => Error::SYNTAX,
         })
     }
 
     /// Each key, with the argument index of its id.
-    pub fn streams(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], usize)> + use<'a> {
+    pub fn keys_with_id_indexes(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], usize)> + use<'a> {
         let (arg_index, keys) = (self.keys_start, self.key_count);
         (arg_index..arg_index + keys).map(move |arg_index| (args.get(arg_index), arg_index + keys))
     }
@@ -123,7 +123,7 @@ fn xreadgroup_only_error(option: &str) -> Error {
 }
 
 /// Builds the reply from each stream's entries.
-pub(super) fn reply<'k>(found: Vec<(Vec<u8>, Reply<'k>)>, resp3: bool) -> Reply<'k> {
+pub(super) fn streams_reply<'k>(found: Vec<(Vec<u8>, Reply<'k>)>, resp3: bool) -> Reply<'k> {
     let found = found.into_iter();
     let found = found.map(|(key, entries)| [Reply::bulk_owned(key), entries]);
     match resp3 {

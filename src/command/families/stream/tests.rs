@@ -1,5 +1,5 @@
-//! Stream tests that golden scripts cannot express: cluster version 1, stored state, and commands from a replication
-//! source.
+//! Stream tests that the golden scripts (`tests/golden/`) cannot express: behaviour at cluster version 1 (the oldest
+//! feature level), serialized state, and commands received from a Redis primary (the replication source).
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::command::golden::grammar::with_args;
 use crate::data::keyspace::Keyspace;
 use crate::data::value::{ByteReader, Value};
 
-/// Runs commands separated by `; `. Returns the last reply, with spaces for line ends.
+/// Runs commands separated by `; `. Returns the last reply, with each CRLF replaced by a space.
 fn run(fixture: &mut Fixture, lines: &str) -> String {
     let replies = lines.split("; ").map(|line| fixture.run_line(line));
     let last = replies.collect::<Vec<_>>().pop().unwrap();
@@ -34,8 +34,8 @@ fn restore(fixture: &mut Fixture, payload: &[u8]) {
     assert_eq!(with_args(&words, |args| fixture.run(args)), b"+OK\r\n");
 }
 
-/// Commands that create a stream of five entries, of which a group has read two.
-const GROUP_READS_TWO_OF_FIVE: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; XADD s 5 a 1; \
+/// Commands that create a stream of five entries, and a consumer group that has read two of them.
+const CREATE_PARTLY_READ_STREAM: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; XADD s 5 a 1; \
     XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 2 STREAMS s >";
 
 /// Commands that create every kind of stream state added in cluster version 2.
@@ -67,7 +67,7 @@ fn stream_replies_depend_on_the_cluster_version() {
     for (lines, old, new) in cases {
         for (version, expected) in [(version::FIRST, old), (version::SECOND, new)] {
             let mut fixture = Fixture::at_version(version);
-            run(&mut fixture, GROUP_READS_TWO_OF_FIVE);
+            run(&mut fixture, CREATE_PARTLY_READ_STREAM);
             let reply = run(&mut fixture, lines);
             assert!(
                 reply.contains(expected),
@@ -78,9 +78,9 @@ fn stream_replies_depend_on_the_cluster_version() {
 }
 
 #[test]
-fn restore_at_version_1_drops_version_2_state() {
+fn restore_at_cluster_version_1_drops_stream_state_added_in_version_2() {
     let (mut new, mut old) = (Fixture::new(), Fixture::at_version(version::FIRST));
-    run(&mut new, GROUP_READS_TWO_OF_FIVE);
+    run(&mut new, CREATE_PARTLY_READ_STREAM);
     run(&mut new, "XGROUP SETID s g 5");
     let plain = dump(&mut new);
     for (fixture, read) in [(&mut old, "read $-1"), (&mut new, "read :5")] {
@@ -99,9 +99,9 @@ fn restore_at_version_1_drops_version_2_state() {
 #[test]
 fn a_stream_without_version_2_state_serializes_as_in_version_1() {
     let (mut new, mut old) = (Fixture::new(), Fixture::at_version(version::FIRST));
-    run(&mut old, GROUP_READS_TWO_OF_FIVE);
+    run(&mut old, CREATE_PARTLY_READ_STREAM);
     run(&mut old, "XCLAIM s g c 0 1 RETRYCOUNT 3");
-    run(&mut new, GROUP_READS_TWO_OF_FIVE);
+    run(&mut new, CREATE_PARTLY_READ_STREAM);
     run(
         &mut new,
         "XNACK s g FATAL IDS 1 1; XCLAIM s g c 0 1 RETRYCOUNT 3",
@@ -111,9 +111,9 @@ fn a_stream_without_version_2_state_serializes_as_in_version_1() {
 }
 
 #[test]
-fn version_2_state_is_serialized_copied_dumped_and_counted_in_memory() {
+fn version_2_stream_state_survives_serialization_copy_and_dump_and_counts_as_used_memory() {
     let mut fixture = Fixture::new();
-    run(&mut fixture, GROUP_READS_TWO_OF_FIVE);
+    run(&mut fixture, CREATE_PARTLY_READ_STREAM);
     let bytes = |fixture: &Fixture| {
         fixture
             .keyspace
@@ -144,12 +144,12 @@ fn version_2_state_is_serialized_copied_dumped_and_counted_in_memory() {
     let full = bytes(&fixture);
     fixture.now_ms += 100_000;
     run(&mut fixture, "XADD s * a 1");
-    assert!(bytes(&fixture) < full - 1000, "expired messages are freed");
+    assert!(bytes(&fixture) < full - 1000, "XADD should free the expired idempotent ids");
     Keyspace::check_memory_accounting(&fixture.keyspace);
 }
 
 #[test]
-fn digests_of_a_large_stream_cover_its_producers() {
+fn digest_samples_of_a_large_stream_change_when_one_idempotent_id_differs() {
     let samples = |differing_index: usize| {
         let mut fixture = Fixture::new();
         run(&mut fixture, "XADD s * a 1; XCFGSET s IDMP-MAXSIZE 10000");
@@ -169,7 +169,7 @@ fn digests_of_a_large_stream_cover_its_producers() {
         (0..100).map(sample).collect::<Vec<_>>()
     };
     let plain = samples(usize::MAX);
-    assert!(plain[0] != plain[1], "each round samples a different part");
+    assert!(plain[0] != plain[1], "each round should sample a different part of the stream");
     assert!(
         [0, 2500, 4999]
             .into_iter()
@@ -207,9 +207,9 @@ fn a_duplicate_xadd_emits_no_event_and_is_not_propagated() {
 }
 
 #[test]
-fn xadd_from_a_source_keeps_its_deduplication_decision() {
+fn xadd_from_a_replication_source_is_not_deduplicated_again() {
     let mut fixture = Fixture::new();
-    // At time 0, commands run as if they came from a replication source.
+    // A clock of 0 sets the expiry cutoff to 0, which marks commands as coming from a replication source.
     fixture.now_ms = 0;
     run(
         &mut fixture,

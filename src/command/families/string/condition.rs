@@ -1,4 +1,5 @@
-//! Conditions on the current value of a string: `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`, and `DIGEST`.
+//! Conditions on the current value of a string (`IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`), and the commands `DELEX`, `DELIFEQ`
+//! and `DIGEST`.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -47,14 +48,14 @@ impl Comparison {
                     "ERR must be exactly 16 hexadecimal characters",
                 ));
             }
-            (Some(value), _) => digest_of(value).as_bytes().eq_ignore_ascii_case(operand),
+            (Some(value), _) => hex_digest(value).as_bytes().eq_ignore_ascii_case(operand),
         };
         Ok(is_equal == matches!(self, Comparison::Equal | Comparison::DigestEqual))
     }
 }
 
-/// The 64-bit XXH3 hash in hexadecimal. Clients compute the same locally.
-fn digest_of(value: &[u8]) -> String {
+/// The 64-bit XXH3 hash of `value`, in hexadecimal. Clients compute the same hash themselves for `IFDEQ` and `IFDNE`.
+fn hex_digest(value: &[u8]) -> String {
     format!("{:0DIGEST_LENGTH$x}", xxh3_64(value))
 }
 
@@ -62,7 +63,7 @@ fn digest_of(value: &[u8]) -> String {
 pub(super) fn digest<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let string = context.read_string(args.get(1))?;
     Ok(string.map_or(Reply::Null, |string| {
-        Reply::bulk_owned(digest_of(&string.as_bytes()))
+        Reply::bulk_owned(hex_digest(&string.as_bytes()))
     }))
 }
 

@@ -14,18 +14,18 @@ enum Increment {
     Float(LongDouble),
 }
 
-/// The options as given. Each may appear once.
+/// The options of `INCREX`, with the bounds and the expiry time still unparsed. Each option may appear only once.
 #[derive(Default)]
 struct IncrexOptions<'a> {
     increment: Option<Increment>,
     lower_bound: Option<&'a [u8]>,
     upper_bound: Option<&'a [u8]>,
-    /// A result out of bounds is clamped instead of rejected.
+    /// `SATURATE`: a result out of bounds is clamped instead of rejected.
     saturate: bool,
     expiry: Option<(Unit, &'a [u8])>,
     persist: bool,
     /// `ENX`: the expiry applies only to a key that has none.
-    expiry_nx: bool,
+    expire_only_if_no_ttl: bool,
 }
 
 impl<'a> IncrexOptions<'a> {
@@ -34,7 +34,7 @@ impl<'a> IncrexOptions<'a> {
         let mut words = args.iter_from(2);
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or(Error::SYNTAX);
-            let has_lifetime = options.expiry.is_some() || options.persist;
+            let has_ttl_option = options.expiry.is_some() || options.persist;
             match word.to_ascii_lowercase().as_slice() {
                 b"byint" if options.increment.is_none() => {
                     let amount = parse_integer(value()?, "Increment")?;
@@ -50,12 +50,12 @@ impl<'a> IncrexOptions<'a> {
                 b"lbound" if options.lower_bound.is_none() => options.lower_bound = Some(value()?),
                 b"ubound" if options.upper_bound.is_none() => options.upper_bound = Some(value()?),
                 b"saturate" if !options.saturate => options.saturate = true,
-                b"persist" if !has_lifetime && !options.expiry_nx => options.persist = true,
-                b"enx" if !options.persist && !options.expiry_nx => {
-                    options.expiry_nx = true;
+                b"persist" if !has_ttl_option && !options.expire_only_if_no_ttl => options.persist = true,
+                b"enx" if !options.persist && !options.expire_only_if_no_ttl => {
+                    options.expire_only_if_no_ttl = true;
                 }
                 word => {
-                    let unit = Unit::from_option(word).filter(|_| !has_lifetime);
+                    let unit = Unit::from_option(word).filter(|_| !has_ttl_option);
                     options.expiry = Some((unit.ok_or(Error::SYNTAX)?, value()?));
                 }
             }
@@ -63,18 +63,18 @@ impl<'a> IncrexOptions<'a> {
         Ok(options)
     }
 
-    /// Parses the lower and upper bound, with `widest` as the defaults.
+    /// Parses the lower and upper bound. A bound that is not given is taken from `defaults`.
     fn parse_bounds<N>(
         &self,
-        widest: (N, N),
+        defaults: (N, N),
         parse: fn(&[u8], &str) -> Result<N, Error>,
     ) -> Result<(N, N), Error> {
         let lower = self
             .lower_bound
-            .map_or(Ok(widest.0), |text| parse(text, "LBOUND"))?;
+            .map_or(Ok(defaults.0), |text| parse(text, "LBOUND"))?;
         let upper = self
             .upper_bound
-            .map_or(Ok(widest.1), |text| parse(text, "UBOUND"))?;
+            .map_or(Ok(defaults.1), |text| parse(text, "UBOUND"))?;
         Ok((lower, upper))
     }
 
@@ -82,7 +82,7 @@ impl<'a> IncrexOptions<'a> {
     fn expires_at_ms(&self, now_ms: u64) -> Result<Option<u64>, Error> {
         match self.expiry {
             Some((unit, time)) => parse_expiry_ms(time, unit, now_ms, "increx").map(Some),
-            None if self.expiry_nx => Err(Error::fixed("ERR ENX flag requires an expiration")),
+            None if self.expire_only_if_no_ttl => Err(Error::fixed("ERR ENX flag requires an expiration")),
             None => Ok(None),
         }
     }
@@ -101,7 +101,8 @@ fn parse_float(text: &[u8], option_name: &str) -> Result<LongDouble, Error> {
         .ok_or_else(|| Error::new(format!("ERR {option_name} is not a valid float")))
 }
 
-/// The request's increment, if it is an integer without bounds. Only such increments commute.
+/// The increment of an `INCREX` request, if it is an integer and has no bounds or `SATURATE`. Only such increments
+/// commute, which eventually consistent databases require.
 pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i64>, Error> {
     let options = IncrexOptions::parse(args)?;
     let is_bounded =
@@ -116,8 +117,8 @@ pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND l] [UBOUND u] [SATURATE] [EX s | .. | PERSIST] [ENX]`
 ///
-/// Returns the value and the increment that was applied. A rejected increment is 0 and changes
-/// nothing, not even the expiry.
+/// Returns the new value and the increment that was applied. If the result would be out of bounds without `SATURATE`,
+/// the applied increment is 0 and nothing changes, not even the expiry.
 pub(super) fn increx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = IncrexOptions::parse(args)?;
     let reply = match options.increment.unwrap_or(Increment::Integer(1)) {
@@ -147,7 +148,7 @@ fn add_integer(
     let applied = after
         .checked_sub(before)
         .ok_or(Error::fixed("ERR applied increment would overflow"))?;
-    store(context, key, Text::from_int(after), expires_at_ms, options)?;
+    store_value_and_expiry(context, key, Text::from_int(after), expires_at_ms, options)?;
     Ok([after, applied].map(Reply::Int))
 }
 
@@ -157,7 +158,7 @@ fn add_float(
     amount: LongDouble,
     options: &IncrexOptions<'_>,
 ) -> Result<[Reply<'static>; 2], Error> {
-    const INFINITE: Error = Error::fixed("ERR applied increment would be Infinity");
+    const INFINITE_INCREMENT: Error = Error::fixed("ERR applied increment would be Infinity");
     let (lower, upper) =
         options.parse_bounds((LongDouble::MAX.negated(), LongDouble::MAX), parse_float)?;
     if upper.is_less_than(lower) {
@@ -176,7 +177,7 @@ fn add_float(
         true => Reply::Raw(format!(",{}\r\n", number.format()).into_bytes().into()),
         false => Reply::bulk_owned(number.format()),
     };
-    let after = match before.checked_add(amount).ok_or(INFINITE)? {
+    let after = match before.checked_add(amount).ok_or(INFINITE_INCREMENT)? {
         sum if !sum.is_less_than(lower) && !upper.is_less_than(sum) => sum,
         _ if !options.saturate => return Ok([before, LongDouble::ZERO].map(reply)),
         sum if sum.is_less_than(lower) => lower,
@@ -185,13 +186,13 @@ fn add_float(
     let applied = after
         .checked_add(before.negated())
         .filter(|delta| delta.is_finite());
-    let applied = applied.ok_or(INFINITE)?;
+    let applied = applied.ok_or(INFINITE_INCREMENT)?;
     let text = Text::from_bytes(after.format().as_bytes());
-    store(context, key, text, expires_at_ms, options)?;
+    store_value_and_expiry(context, key, text, expires_at_ms, options)?;
     Ok([after, applied].map(reply))
 }
 
-fn store(
+fn store_value_and_expiry(
     context: &mut Context<'_>,
     key: &[u8],
     text: Text,
@@ -203,7 +204,7 @@ fn store(
         entry.is_some(),
         entry.is_some_and(|one| one.expires_at_ms() != 0),
     );
-    let expires_at_ms = expires_at_ms.filter(|_| !(options.expiry_nx && has_expiry));
+    let expires_at_ms = expires_at_ms.filter(|_| !(options.expire_only_if_no_ttl && has_expiry));
     if expires_at_ms.is_some_and(|at_ms| at_ms <= context.now_ms) {
         context.remove(key);
     } else if exists {

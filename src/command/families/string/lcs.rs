@@ -10,7 +10,7 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 /// A substring common to both strings: its first and last offset in each.
 type Match = ([usize; 2], [usize; 2]);
 
-struct Options {
+struct LcsOptions {
     length_only: bool,
     with_indexes: bool,
     match_length_min: i64,
@@ -27,14 +27,14 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         )),
     };
     let (a, b) = (text(args.get(1))?, text(args.get(2))?);
-    let options = parse(args)?;
+    let options = parse_options(args)?;
     let cells = (a.len() + 1).saturating_mul(b.len() + 1);
     if cells.saturating_mul(size_of::<u32>()) > BULK_BYTES_MAX {
         return Err(Error::fixed(
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
-    let lengths = build_table(&a, &b);
+    let lengths = build_length_table(&a, &b);
     let total = lengths.last().copied().unwrap_or(0) as usize;
     if options.length_only {
         return Ok(Reply::count(total));
@@ -64,8 +64,8 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     ]))
 }
 
-fn parse(args: Args<'_>) -> Result<Options, Error> {
-    let mut options = Options {
+fn parse_options(args: Args<'_>) -> Result<LcsOptions, Error> {
+    let mut options = LcsOptions {
         length_only: false,
         with_indexes: false,
         match_length_min: 0,
@@ -96,9 +96,9 @@ fn parse(args: Args<'_>) -> Result<Options, Error> {
     Ok(options)
 }
 
-/// Builds the dynamic programming table: the LCS length of every pair of prefixes, in `a.len() + 1` rows of `b.len() +
-/// 1`.
-fn build_table(a: &[u8], b: &[u8]) -> Vec<u32> {
+/// Builds the dynamic programming table: the LCS length of every pair of prefixes, in `a.len() + 1` rows and
+/// `b.len() + 1` columns.
+fn build_length_table(a: &[u8], b: &[u8]) -> Vec<u32> {
     let width = b.len() + 1;
     let mut lengths = vec![0; (a.len() + 1) * width];
     for i in 1..=a.len() {
@@ -113,7 +113,8 @@ fn build_table(a: &[u8], b: &[u8]) -> Vec<u32> {
     lengths
 }
 
-/// Returns the subsequence, and its contiguous matches from last to first, as Redis lists them.
+/// Returns the longest common subsequence, and the contiguous substrings that it consists of. They are ordered from
+/// last to first, as Redis lists them.
 fn backtrack(a: &[u8], b: &[u8], lengths: &[u32]) -> (Vec<u8>, Vec<Match>) {
     let width = b.len() + 1;
     let (mut i, mut j) = (a.len(), b.len());

@@ -55,7 +55,7 @@ fn strlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(string.map_or(0, StringRef::len)))
 }
 
-/// Rejects a string length above the limit.
+/// Rejects a string length above [`BULK_BYTES_MAX`].
 pub(in crate::command) fn check_length(bytes: usize) -> Result<(), Error> {
     if bytes > BULK_BYTES_MAX {
         return Err(Error::fixed(

@@ -1,4 +1,4 @@
-//! Setting, deleting and expiring a string.
+//! `SET` and its variants, `MSET` and its variants, `GETSET`, `GETDEL` and `GETEX`.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -9,7 +9,7 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::condition::Comparison;
 
-/// Which command's options are parsed.
+/// The command whose options [`SetOptions::parse`] parses, since each accepts different ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SetCommand {
     Set,
@@ -22,11 +22,11 @@ enum SetCommand {
 /// Options of `SET`, `GETEX` and `MSETEX`.
 #[derive(Default)]
 struct SetOptions<'a> {
-    only_absent: bool,
-    only_present: bool,
+    only_if_absent: bool,
+    only_if_present: bool,
     /// `IFEQ` or a similar condition, with its operand.
     comparison: Option<(Comparison, &'a [u8])>,
-    get: bool,
+    returns_old_value: bool,
     keep_ttl: bool,
     persist: bool,
     expiry: Option<(Unit, &'a [u8])>,
@@ -43,15 +43,15 @@ impl<'a> SetOptions<'a> {
         let mut arg_index = first;
         while arg_index < args.len() {
             let unit = Unit::from_option(args.get(arg_index));
-            // Redis takes NX or XX after a comparison, and replicates the command in that form.
+            // Redis accepts `NX` or `XX` after a comparison such as `IFEQ`, and replicates the command in that form.
             let accepts_nx_xx =
                 writes && (variant != SetCommand::SetV1 || options.comparison.is_none());
-            if accepts_nx_xx && args.is(arg_index, "nx") && !options.only_present {
-                options.only_absent = true;
-            } else if accepts_nx_xx && args.is(arg_index, "xx") && !options.only_absent {
-                options.only_present = true;
+            if accepts_nx_xx && args.is(arg_index, "nx") && !options.only_if_present {
+                options.only_if_absent = true;
+            } else if accepts_nx_xx && args.is(arg_index, "xx") && !options.only_if_absent {
+                options.only_if_present = true;
             } else if is_set && args.is(arg_index, "get") {
-                options.get = true;
+                options.returns_old_value = true;
             } else if writes && args.is(arg_index, "keepttl") && options.expiry.is_none() {
                 options.keep_ttl = true;
             } else if !writes && args.is(arg_index, "persist") && options.expiry.is_none() {
@@ -65,7 +65,7 @@ impl<'a> SetOptions<'a> {
                 arg_index += 1;
             } else if let Some(comparison) = Comparison::from_option(args.get(arg_index))
                 && let Some(operand) = args.try_get(arg_index + 1)
-                && options.accepts(comparison, variant)
+                && options.accepts_comparison(comparison, variant)
             {
                 options.comparison = Some((comparison, operand));
                 arg_index += 1;
@@ -77,22 +77,22 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
-    /// Whether `comparison` may follow the options so far.
-    fn accepts(&self, comparison: Comparison, variant: SetCommand) -> bool {
+    /// Whether `comparison` is valid after the options that have been parsed so far.
+    fn accepts_comparison(&self, comparison: Comparison, variant: SetCommand) -> bool {
         let before = self.comparison.map(|(before, _)| before);
         let is_known = match variant {
             SetCommand::Set => before.is_none_or(|before| before == comparison),
             SetCommand::SetV1 => before.is_none() && comparison == Comparison::Equal,
             SetCommand::GetEx | SetCommand::MSetEx => false,
         };
-        is_known && !self.only_absent && !self.only_present
+        is_known && !self.only_if_absent && !self.only_if_present
     }
 
-    /// Whether `NX` and `XX` allow writing a key that exists, or one that does not.
-    fn allows(&self, exists: bool) -> bool {
+    /// Whether the `NX` and `XX` options allow the write, given whether the key `exists`.
+    fn allows_write(&self, exists: bool) -> bool {
         match exists {
-            true => !self.only_absent,
-            false => !self.only_present,
+            true => !self.only_if_absent,
+            false => !self.only_if_present,
         }
     }
 
@@ -109,14 +109,14 @@ pub fn keeps_ttl(spec: &Spec, args: Args<'_>) -> bool {
     let options = match spec.name {
         "set" => SetOptions::parse(args, 3, SetCommand::Set),
         "msetex" => {
-            pairs_end(args).and_then(|end| SetOptions::parse(args, end, SetCommand::MSetEx))
+            pairs_end_index(args).and_then(|end| SetOptions::parse(args, end, SetCommand::MSetEx))
         }
         _ => return false,
     };
     options.is_ok_and(|options| options.keep_ttl)
 }
 
-/// Whether a `SET` request compares the current value.
+/// Whether a `SET` request has a condition on the current value, such as `IFEQ`.
 pub(in crate::command) fn has_comparison(args: Args<'_>) -> bool {
     SetOptions::parse(args, 3, SetCommand::Set).is_ok_and(|options| options.comparison.is_some())
 }
@@ -136,7 +136,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         return Err(Error::SYNTAX);
     }
     let mut expires_at_ms = options.expires_at_ms(context.now_ms, "set")?;
-    let before = if options.get {
+    let before = if options.returns_old_value {
         Some(
             context
                 .read_string(key)?
@@ -146,7 +146,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         None
     };
     let entry = context.peek_entry(key);
-    let mut is_allowed = options.allows(entry.is_some());
+    let mut is_allowed = options.allows_write(entry.is_some());
     if is_allowed && let Some((comparison, operand)) = options.comparison {
         // As in Redis, a missing key does not count as a keyspace miss here.
         let string = match entry {
@@ -161,7 +161,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     if options.keep_ttl {
         expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
     }
-    store(context, key, args.get(2), expires_at_ms);
+    store_string(context, key, args.get(2), expires_at_ms);
     Ok(match before {
         Some(before) => before.unwrap_or(Reply::Null),
         None => Reply::Ok,
@@ -169,7 +169,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
 }
 
 /// Sets `key` to a string that expires at `expires_at_ms` (0 = never). Deletes the key if that time has passed.
-fn store(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_ms: u64) {
+fn store_string(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_ms: u64) {
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
         context.remove(key);
     } else {
@@ -180,20 +180,20 @@ fn store(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_ms: u64
 pub(super) fn setnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let is_absent = context.peek_entry(args.get(1)).is_none();
     if is_absent {
-        store(context, args.get(1), args.get(2), 0);
+        store_string(context, args.get(1), args.get(2), 0);
     }
     Ok(Reply::flag(is_absent))
 }
 
 pub(super) fn setex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let expires_at_ms = parse_expiry_ms(args.get(2), Unit::Seconds, context.now_ms, "setex")?;
-    store(context, args.get(1), args.get(3), expires_at_ms);
+    store_string(context, args.get(1), args.get(3), expires_at_ms);
     Ok(Reply::Ok)
 }
 
 pub(super) fn psetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let expires_at_ms = parse_expiry_ms(args.get(2), Unit::Milliseconds, context.now_ms, "psetex")?;
-    store(context, args.get(1), args.get(3), expires_at_ms);
+    store_string(context, args.get(1), args.get(3), expires_at_ms);
     Ok(Reply::Ok)
 }
 
@@ -201,7 +201,7 @@ pub(super) fn getset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let before = context
         .read_string(args.get(1))?
         .map(|string| string.into_reply().into_owned());
-    store(context, args.get(1), args.get(2), 0);
+    store_string(context, args.get(1), args.get(2), 0);
     Ok(before.unwrap_or(Reply::Null))
 }
 
@@ -237,29 +237,29 @@ pub(super) fn getex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 }
 
 pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    check_pairs(args, "mset")?;
-    set_all(context, args);
+    check_pair_arity(args, "mset")?;
+    set_all_pairs(context, args);
     Ok(Reply::Ok)
 }
 
 pub(super) fn msetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    check_pairs(args, "msetnx")?;
+    check_pair_arity(args, "msetnx")?;
     let mut keys = args.iter_from(1).step_by(2);
     if keys.any(|key| context.peek_entry(key).is_some()) {
         return Ok(Reply::Int(0));
     }
-    set_all(context, args);
+    set_all_pairs(context, args);
     Ok(Reply::Int(1))
 }
 
-/// `MSETEX numkeys key value .. [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: all keys or none.
+/// `MSETEX numkeys key value .. [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`. Sets either all keys or none.
 pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let end = pairs_end(args)?;
+    let end = pairs_end_index(args)?;
     let options = SetOptions::parse(args, end, SetCommand::MSetEx)?;
     let mut expires_at_ms = options.expires_at_ms(context.now_ms, "msetex")?;
     let key_indexes = || (2..end).step_by(2);
     if !key_indexes()
-        .all(|arg_index| options.allows(context.peek_entry(args.get(arg_index)).is_some()))
+        .all(|arg_index| options.allows_write(context.peek_entry(args.get(arg_index)).is_some()))
     {
         return Ok(Reply::Int(0));
     }
@@ -268,7 +268,7 @@ pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             let entry = context.peek_entry(args.get(arg_index));
             expires_at_ms = entry.map_or(0, |entry| entry.expires_at_ms());
         }
-        store(
+        store_string(
             context,
             args.get(arg_index),
             args.get(arg_index + 1),
@@ -278,8 +278,8 @@ pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     Ok(Reply::Int(1))
 }
 
-/// The position after the last key-value pair of `MSETEX`.
-fn pairs_end(args: Args<'_>) -> Result<usize, Error> {
+/// The index of the first argument after the key-value pairs of `MSETEX`.
+fn pairs_end_index(args: Args<'_>) -> Result<usize, Error> {
     let count = parse_int(args.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
     let end = 2 + 2 * count.ok_or(Error::fixed("ERR invalid numkeys value"))? as usize;
     match end <= args.len() {
@@ -288,14 +288,14 @@ fn pairs_end(args: Args<'_>) -> Result<usize, Error> {
     }
 }
 
-fn check_pairs(args: Args<'_>, command: &str) -> Result<(), Error> {
+fn check_pair_arity(args: Args<'_>, command: &str) -> Result<(), Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity(command));
     }
     Ok(())
 }
 
-fn set_all(context: &mut Context<'_>, args: Args<'_>) {
+fn set_all_pairs(context: &mut Context<'_>, args: Args<'_>) {
     for arg_index in (1..args.len()).step_by(2) {
         context.prefetch(args, arg_index / 2, 2);
         context

@@ -36,7 +36,7 @@ pub(super) fn getrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     })
 }
 
-/// Resolves the inclusive range `first..=last` in `length` bytes. Negative offsets count from the end.
+/// Resolves the inclusive offsets `first..=last` in a string of `length` bytes. Negative offsets count from the end.
 fn byte_range(first: i64, last: i64, length: usize) -> Range<usize> {
     if first < 0 && last < 0 && first > last {
         return 0..0;

@@ -1,4 +1,4 @@
-//! Specs of the string commands.
+//! The command table entries ([`Spec`]) of the string commands.
 
 use crate::catalog::version;
 use crate::command::spec::{Flags, Group, Keys, Spec};
@@ -22,25 +22,25 @@ const ALL_KEYS: Keys = key_range(-1, 1);
 const KEY_VALUE_PAIRS: Keys = key_range(-1, 2);
 const TWO_KEYS: Keys = key_range(2, 1);
 
-const READ: Flags = Flags::READONLY.or(Flags::FAST);
-const WRITE: Flags = Flags::WRITE.or(Flags::DENYOOM);
-const WRITE_FAST: Flags = WRITE.or(Flags::FAST);
+const READ_FAST: Flags = Flags::READONLY.or(Flags::FAST);
+const WRITE_DENYOOM: Flags = Flags::WRITE.or(Flags::DENYOOM);
+const WRITE_DENYOOM_FAST: Flags = WRITE_DENYOOM.or(Flags::FAST);
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(get),
         summary: "Reads a string, or null if the key is missing.",
-        ..spec(1, "get", 2, READ)
+        ..spec(1, "get", 2, READ_FAST)
     },
     Spec {
         handler: Some(set::set),
         summary: "Stores a string in place of any old value, with an optional condition and expiry.",
-        ..spec(2, "set", -3, WRITE)
+        ..spec(2, "set", -3, WRITE_DENYOOM)
     },
     Spec {
         handler: Some(number::incr),
         summary: "Adds 1 to a counter and returns the result.",
-        ..spec(3, "incr", 2, WRITE_FAST)
+        ..spec(3, "incr", 2, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(set::mset),
@@ -48,21 +48,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "1.0.1",
         complexity: "O(N) for N keys",
         summary: "Stores several strings, given as key-value pairs.",
-        ..spec(4, "mset", -3, WRITE)
+        ..spec(4, "mset", -3, WRITE_DENYOOM)
     },
     Spec {
         handler: Some(mget),
         keys: ALL_KEYS,
         complexity: "O(N) for N keys",
         summary: "Reads several keys, with null for each that holds no string.",
-        ..spec(5, "mget", -2, READ)
+        ..spec(5, "mget", -2, READ_FAST)
     },
     Spec {
         handler: Some(slice::append),
         since: "2.0.0",
         complexity: "Amortized O(N) for N bytes written",
         summary: "Extends a string at its end and returns the new length.",
-        ..spec(6, "append", 3, WRITE_FAST)
+        ..spec(6, "append", 3, WRITE_DENYOOM_FAST)
     },
     // Simulates a command of the next release, for upgrade tests.
     #[cfg(debug_assertions)]
@@ -70,17 +70,17 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(slice::append),
         version: version::NEWEST + 1,
         summary: "Works like APPEND. For upgrade tests.",
-        ..spec(49, "append.next", 3, WRITE_FAST)
+        ..spec(49, "append.next", 3, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(number::decr),
         summary: "Subtracts 1 from a counter and returns the result.",
-        ..spec(7, "decr", 2, WRITE_FAST)
+        ..spec(7, "decr", 2, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(number::decrby),
         summary: "Subtracts an integer from a counter and returns the result.",
-        ..spec(8, "decrby", 3, WRITE_FAST)
+        ..spec(8, "decrby", 3, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(set::getdel),
@@ -110,18 +110,18 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(set::getset),
         summary: "Swaps in a new string and replies with the old one.",
-        ..spec(12, "getset", 3, WRITE_FAST)
+        ..spec(12, "getset", 3, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(number::incrby),
         summary: "Adds an integer to a counter and returns the result.",
-        ..spec(13, "incrby", 3, WRITE_FAST)
+        ..spec(13, "incrby", 3, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(number::incrbyfloat),
         since: "2.6.0",
         summary: "Adds a decimal number to a numeric string and returns the result.",
-        ..spec(14, "incrbyfloat", 3, WRITE_FAST)
+        ..spec(14, "incrbyfloat", 3, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(lcs::lcs),
@@ -137,37 +137,37 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "1.0.1",
         complexity: "O(N) for N keys",
         summary: "Works like MSET, but writes nothing if any of the keys exists.",
-        ..spec(16, "msetnx", -3, WRITE)
+        ..spec(16, "msetnx", -3, WRITE_DENYOOM)
     },
     Spec {
         handler: Some(set::psetex),
         since: "2.6.0",
         summary: "Stores a string that expires after a number of milliseconds.",
-        ..spec(17, "psetex", 4, WRITE)
+        ..spec(17, "psetex", 4, WRITE_DENYOOM)
     },
     Spec {
         handler: Some(set::setex),
         since: "2.0.0",
         summary: "Stores a string that expires after a number of seconds.",
-        ..spec(18, "setex", 4, WRITE)
+        ..spec(18, "setex", 4, WRITE_DENYOOM)
     },
     Spec {
         handler: Some(set::setnx),
         summary: "Stores a string unless the key is taken, and reports whether it did.",
-        ..spec(19, "setnx", 3, WRITE_FAST)
+        ..spec(19, "setnx", 3, WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(slice::setrange),
         since: "2.2.0",
         complexity: "Amortized O(N) for N bytes written",
         summary: "Writes bytes into a string at an offset, filling any gap with zeros.",
-        ..spec(20, "setrange", 4, WRITE)
+        ..spec(20, "setrange", 4, WRITE_DENYOOM)
     },
     Spec {
         handler: Some(strlen),
         since: "2.2.0",
         summary: "Reports how many bytes a string holds.",
-        ..spec(21, "strlen", 2, READ)
+        ..spec(21, "strlen", 2, READ_FAST)
     },
     Spec {
         handler: Some(slice::getrange),
@@ -182,7 +182,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         version: version::SECOND,
         complexity: "O(N) for N keys",
         summary: "Works like MSET, with one condition and one expiry for all keys.",
-        ..spec(24, "msetex", -4, WRITE.or(Flags::MOVABLE_KEYS))
+        ..spec(24, "msetex", -4, WRITE_DENYOOM.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(condition::delex),
@@ -198,13 +198,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         version: version::SECOND,
         complexity: "O(N) for N bytes of the value",
         summary: "Hashes a string with XXH3, for the IFDEQ and IFDNE conditions.",
-        ..spec(26, "digest", 2, READ)
+        ..spec(26, "digest", 2, READ_FAST)
     },
     Spec {
         handler: Some(increx::increx),
         since: "8.8.0",
         version: version::SECOND,
         summary: "Adds to a counter, with optional bounds and expiry, and reports the amount applied.",
-        ..spec(27, "increx", -2, WRITE_FAST)
+        ..spec(27, "increx", -2, WRITE_DENYOOM_FAST)
     },
 ];

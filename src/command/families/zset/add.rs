@@ -21,16 +21,16 @@ pub(in crate::command) struct Options {
     lt: bool,
     /// Count updated members in the reply, as well as added ones.
     pub ch: bool,
-    /// Add to the score.
+    /// Increment the member's score instead of replacing it.
     incr: bool,
 }
 
-/// The effect of one score-member pair.
+/// What one score-member pair of a `ZADD` does to the sorted set. The number is the member's resulting score.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Effect {
-    /// The options prevent the change.
-    None,
-    /// The member has that score already.
+enum AddEffect {
+    /// `NX`, `XX`, `GT` or `LT` prevents the write.
+    Skipped,
+    /// The member already has the requested score.
     Unchanged(f64),
     Added(f64),
     Updated(f64),
@@ -60,8 +60,8 @@ impl Options {
         (options, arg_index)
     }
 
-    fn check(self, elements: usize) -> Result<(), Error> {
-        if elements == 0 || !elements.is_multiple_of(2) {
+    fn validate(self, pair_arg_count: usize) -> Result<(), Error> {
+        if pair_arg_count == 0 || !pair_arg_count.is_multiple_of(2) {
             return Err(Error::SYNTAX);
         }
         if self.nx && self.xx {
@@ -79,7 +79,7 @@ impl Options {
                 "ERR GT, LT, and/or NX options at the same time are not compatible",
             ));
         }
-        if self.incr && elements > 2 {
+        if self.incr && pair_arg_count > 2 {
             return Err(Error::fixed(
                 "ERR INCR option supports a single increment-element pair",
             ));
@@ -87,18 +87,18 @@ impl Options {
         Ok(())
     }
 
-    /// The effect of a pair on a member whose score is `current`.
+    /// The effect of a score-member pair on a member whose score is `current` (`None` if the member is new).
     #[inline]
-    fn effect(self, current: Option<f64>, score: f64) -> Result<Effect, Error> {
+    fn effect(self, current: Option<f64>, score: f64) -> Result<AddEffect, Error> {
         let Some(current) = current else {
             return Ok(if self.xx {
-                Effect::None
+                AddEffect::Skipped
             } else {
-                Effect::Added(score)
+                AddEffect::Added(score)
             });
         };
         if self.nx {
-            return Ok(Effect::None);
+            return Ok(AddEffect::Skipped);
         }
         let score = if self.incr { current + score } else { score };
         if score.is_nan() {
@@ -106,11 +106,11 @@ impl Options {
         }
         Ok(
             if (self.gt && score <= current) || (self.lt && score >= current) {
-                Effect::None
+                AddEffect::Skipped
             } else if score == current {
-                Effect::Unchanged(current)
+                AddEffect::Unchanged(current)
             } else {
-                Effect::Updated(score)
+                AddEffect::Updated(score)
             },
         )
     }
@@ -118,11 +118,11 @@ impl Options {
 
 pub(super) fn zadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (options, arg_index) = Options::parse(args);
-    let elements = args.len() - arg_index;
-    options.check(elements)?;
-    if elements == 2 {
+    let pair_arg_count = args.len() - arg_index;
+    options.validate(pair_arg_count)?;
+    if pair_arg_count == 2 {
         let score = parse_float(args.get(arg_index))?;
-        return add_one(
+        return add_member(
             context,
             args.get(1),
             options,
@@ -134,7 +134,7 @@ pub(super) fn zadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         .step_by(2)
         .map(|arg_index| Ok((parse_float(args.get(arg_index))?, args.get(arg_index + 1))))
         .collect::<Result<Vec<_>, Error>>()?;
-    add_many(context, args.get(1), options, &pairs)
+    add_members(context, args.get(1), options, &pairs)
 }
 
 pub(super) fn zincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -143,10 +143,10 @@ pub(super) fn zincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         ..Options::default()
     };
     let increment = parse_float(args.get(2))?;
-    add_one(context, args.get(1), options, increment, args.get(3))
+    add_member(context, args.get(1), options, increment, args.get(3))
 }
 
-fn add_one<'k>(
+fn add_member<'k>(
     context: &'k mut Context<'_>,
     key: &[u8],
     options: Options,
@@ -158,7 +158,7 @@ fn add_one<'k>(
         Some(entry) => {
             let set = entry.read::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
             let effect = options.effect(set.score(member), score)?;
-            if let Effect::Added(score) | Effect::Updated(score) = effect {
+            if let AddEffect::Added(score) | AddEffect::Updated(score) = effect {
                 let mut set = entry.change::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
                 set.insert(member, score, limits);
             }
@@ -166,7 +166,7 @@ fn add_one<'k>(
         }
         None => {
             let effect = options.effect(None, score)?;
-            if let Effect::Added(score) = effect {
+            if let AddEffect::Added(score) = effect {
                 let mut set = SortedSet::default();
                 set.insert(member, score, limits);
                 context.set(key, set.into_value(), 0);
@@ -175,20 +175,20 @@ fn add_one<'k>(
         }
     };
     Ok(match effect {
-        Effect::None if options.incr => Reply::Null,
-        Effect::Unchanged(score) | Effect::Added(score) | Effect::Updated(score)
+        AddEffect::Skipped if options.incr => Reply::Null,
+        AddEffect::Unchanged(score) | AddEffect::Added(score) | AddEffect::Updated(score)
             if options.incr =>
         {
             Reply::Double(score)
         }
-        Effect::Added(_) => Reply::Int(1),
-        Effect::Updated(_) => Reply::flag(options.ch),
+        AddEffect::Added(_) => Reply::Int(1),
+        AddEffect::Updated(_) => Reply::flag(options.ch),
         _ => Reply::Int(0),
     })
 }
 
 /// Adds or updates members. No score may be NaN.
-pub(in crate::command) fn add_many<'k>(
+pub(in crate::command) fn add_members<'k>(
     context: &'k mut Context<'_>,
     key: &[u8],
     options: Options,
@@ -204,12 +204,12 @@ pub(in crate::command) fn add_many<'k>(
         context.set(key, set.into_value(), 0);
         return changed;
     };
-    // Avoid marking the key as changed by a no-op. Checking each pair against the current set suffices: if none changes
-    // it alone, applying them in sequence does not either.
+    // Do not mark the key as changed if the command is a no-op. It suffices to check each pair against the current set:
+    // if no pair changes the set on its own, then applying them in sequence does not change it either.
     let mut changes = false;
     for (score, member) in pairs {
         let effect = options.effect(set.score(member), *score)?;
-        changes |= matches!(effect, Effect::Added(_) | Effect::Updated(_));
+        changes |= matches!(effect, AddEffect::Added(_) | AddEffect::Updated(_));
     }
     if !changes {
         return Ok(Reply::Int(0));
@@ -229,15 +229,15 @@ fn apply_pairs(
     let mut counted = 0;
     for (score, member) in pairs {
         match options.effect(set.score(member), *score)? {
-            Effect::Added(score) => {
+            AddEffect::Added(score) => {
                 set.insert(member, score, limits);
                 counted += 1;
             }
-            Effect::Updated(score) => {
+            AddEffect::Updated(score) => {
                 set.insert(member, score, limits);
                 counted += options.ch as usize;
             }
-            Effect::None | Effect::Unchanged(_) => {}
+            AddEffect::Skipped | AddEffect::Unchanged(_) => {}
         }
     }
     Ok(Reply::count(counted))

@@ -11,10 +11,10 @@ use crate::command::spec::Outcome;
 use crate::data::value::{Set, SortedSet, ValueKind, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_double};
 
-use super::pairs::MembersReply;
+use super::pairs::MembersReplyBuilder;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
+enum SetOperation {
     Union,
     Intersection,
     Difference,
@@ -26,7 +26,7 @@ enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum of the weights of the operands that have the member.
+    /// `AGGREGATE COUNT`: the sum of the weights of the operands that contain the member.
     Count,
 }
 
@@ -42,7 +42,7 @@ impl Aggregate {
     }
 
     /// One operand's contribution to the score. May be NaN.
-    fn weighted(self, weight: f64, score: f64) -> f64 {
+    fn weighted_score(self, weight: f64, score: f64) -> f64 {
         match self {
             Aggregate::Count => weight,
             _ => weight * score,
@@ -52,15 +52,15 @@ impl Aggregate {
     fn combine(self, a: f64, b: f64) -> f64 {
         match self {
             // `inf + -inf` is NaN, which becomes 0.
-            Aggregate::Sum | Aggregate::Count => normalize(a + b),
-            Aggregate::Min => normalize(a.min(b)),
-            Aggregate::Max => normalize(a.max(b)),
+            Aggregate::Sum | Aggregate::Count => normalize_score(a + b),
+            Aggregate::Min => normalize_score(a.min(b)),
+            Aggregate::Max => normalize_score(a.max(b)),
         }
     }
 }
 
 /// Maps NaN and -0.0 to 0.0.
-fn normalize(score: f64) -> f64 {
+fn normalize_score(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
@@ -113,15 +113,16 @@ impl<'c> Operand<'c> {
     }
 }
 
-/// The parsed arguments, from `numkeys` on.
-struct Request<'c> {
+/// The parsed arguments of a union, intersection or difference command, starting at `numkeys`.
+struct SetOperationRequest<'c> {
+    /// Each input key's value, with its weight.
     sources: Vec<(Operand<'c>, f64)>,
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
 }
 
-/// The kind of result, which determines the allowed options.
+/// What the command does with its result, which determines the options that it accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OutputKind {
     Members,
@@ -129,12 +130,12 @@ enum OutputKind {
     Cardinality,
 }
 
-impl<'c> Request<'c> {
+impl<'c> SetOperationRequest<'c> {
     /// Parses `numkeys key .. [option ..]`, starting at argument 0.
     fn parse(
         context: &'c Context<'_>,
         args: Args<'_>,
-        operation: Operation,
+        operation: SetOperation,
         output: OutputKind,
         name: &str,
     ) -> Result<Self, Error> {
@@ -153,13 +154,13 @@ impl<'c> Request<'c> {
             .take(count)
             .map(|key| Ok((Operand::read(context, key)?, 1.0)))
             .collect::<Result<Vec<_>, Error>>()?;
-        let mut request = Request {
+        let mut request = SetOperationRequest {
             sources,
             aggregate: Aggregate::Sum,
             with_scores: false,
             limit: 0,
         };
-        let combines = operation != Operation::Difference && output != OutputKind::Cardinality;
+        let combines = operation != SetOperation::Difference && output != OutputKind::Cardinality;
         let mut arg_index = 1 + count;
         while arg_index < args.len() {
             let remaining = args.len() - arg_index - 1;
@@ -190,19 +191,19 @@ impl<'c> Request<'c> {
             }
             arg_index += 1;
         }
-        if operation != Operation::Difference {
-            // Smallest first, as in Redis: the order affects floating-point sums.
+        if operation != SetOperation::Difference {
+            // Process the operands with the fewest members first, as Redis does: the order affects floating-point sums.
             request.sources.sort_by_key(|(source, _)| source.len());
         }
         Ok(request)
     }
 
     /// Computes the result, unsorted.
-    fn members(&self, operation: Operation) -> Vec<ScoredMember<'c>> {
+    fn members(&self, operation: SetOperation) -> Vec<ScoredMember<'c>> {
         match operation {
-            Operation::Union => self.union(),
-            Operation::Intersection => self.intersection().collect(),
-            Operation::Difference => self.difference(),
+            SetOperation::Union => self.union(),
+            SetOperation::Intersection => self.intersection().collect(),
+            SetOperation::Difference => self.difference(),
         }
     }
 
@@ -210,7 +211,7 @@ impl<'c> Request<'c> {
         let mut scores: HashMap<Cow<'c, [u8]>, f64> = HashMap::new();
         for (source, weight) in &self.sources {
             for (member, score) in source.iter() {
-                let score = normalize(self.aggregate.weighted(*weight, score));
+                let score = normalize_score(self.aggregate.weighted_score(*weight, score));
                 scores
                     .entry(member)
                     .and_modify(|before| *before = self.aggregate.combine(*before, score))
@@ -223,10 +224,10 @@ impl<'c> Request<'c> {
     fn intersection(&self) -> impl Iterator<Item = ScoredMember<'c>> {
         let (first, weight) = self.sources[0];
         first.iter().filter_map(move |(member, score)| {
-            let mut combined = normalize(self.aggregate.weighted(weight, score));
+            let mut combined = normalize_score(self.aggregate.weighted_score(weight, score));
             for (source, weight) in &self.sources[1..] {
-                // Not normalized first: as in Redis, a NaN product makes the whole sum 0.
-                let score = self.aggregate.weighted(*weight, source.score(&member)?);
+                // Do not map a NaN product to 0 before combining it: as in Redis, it makes the whole sum 0.
+                let score = self.aggregate.weighted_score(*weight, source.score(&member)?);
                 combined = self.aggregate.combine(combined, score);
             }
             Some((member, combined))
@@ -242,7 +243,7 @@ impl<'c> Request<'c> {
             .collect()
     }
 
-    fn sorted_members(&self, operation: Operation) -> Vec<ScoredMember<'c>> {
+    fn sorted_members(&self, operation: SetOperation) -> Vec<ScoredMember<'c>> {
         let mut members = self.members(operation);
         members.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| a.0.cmp(&b.0)));
         members
@@ -250,27 +251,27 @@ impl<'c> Request<'c> {
 }
 
 pub(super) fn zunion<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    compute(context, args, Operation::Union, "zunion")
+    compute_and_reply(context, args, SetOperation::Union, "zunion")
 }
 
 pub(super) fn zinter<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    compute(context, args, Operation::Intersection, "zinter")
+    compute_and_reply(context, args, SetOperation::Intersection, "zinter")
 }
 
 pub(super) fn zdiff<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    compute(context, args, Operation::Difference, "zdiff")
+    compute_and_reply(context, args, SetOperation::Difference, "zdiff")
 }
 
-fn compute<'k>(
+fn compute_and_reply<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
-    operation: Operation,
+    operation: SetOperation,
     name: &str,
 ) -> Outcome<'k> {
     let resp3 = context.resp3;
-    let request = Request::parse(context, args.skip(1), operation, OutputKind::Members, name)?;
+    let request = SetOperationRequest::parse(context, args.skip(1), operation, OutputKind::Members, name)?;
     let members = request.sorted_members(operation);
-    let mut pairs = MembersReply::new(request.with_scores, resp3, members.len());
+    let mut pairs = MembersReplyBuilder::new(request.with_scores, resp3, members.len());
     for (member, score) in members {
         pairs.push(member, score);
     }
@@ -278,24 +279,24 @@ fn compute<'k>(
 }
 
 pub(super) fn zunionstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    store(context, args, Operation::Union, "zunionstore")
+    compute_and_store(context, args, SetOperation::Union, "zunionstore")
 }
 
 pub(super) fn zinterstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    store(context, args, Operation::Intersection, "zinterstore")
+    compute_and_store(context, args, SetOperation::Intersection, "zinterstore")
 }
 
 pub(super) fn zdiffstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    store(context, args, Operation::Difference, "zdiffstore")
+    compute_and_store(context, args, SetOperation::Difference, "zdiffstore")
 }
 
-fn store<'k>(
+fn compute_and_store<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
-    operation: Operation,
+    operation: SetOperation,
     name: &str,
 ) -> Outcome<'k> {
-    let request = Request::parse(context, args.skip(2), operation, OutputKind::Store, name)?;
+    let request = SetOperationRequest::parse(context, args.skip(2), operation, OutputKind::Store, name)?;
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     // Insert in sorted order: insertion order is observable, and a union's hash order is not deterministic.
@@ -308,9 +309,9 @@ fn store<'k>(
 }
 
 pub(super) fn zintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let operation = Operation::Intersection;
+    let operation = SetOperation::Intersection;
     let args = args.skip(1);
-    let request = Request::parse(
+    let request = SetOperationRequest::parse(
         context,
         args,
         operation,

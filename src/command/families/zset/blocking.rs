@@ -1,5 +1,5 @@
-//! Blocking sorted set commands. Each handler makes one non-blocking attempt; `command/blocking.rs` describes the
-//! waiting.
+//! Blocking sorted set commands. Each handler makes one non-blocking attempt; `command/blocking.rs` describes how a
+//! client is blocked and its command retried.
 
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
@@ -7,10 +7,10 @@ use crate::command::spec::{Handler, Outcome};
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Reply};
 
-use super::pop::{self, End};
+use super::pop::{self, PopEnd};
 
-/// For `BZPOPMIN` and `BZPOPMAX`, whose timeout is the last argument.
-pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
+/// How `BZPOPMIN` and `BZPOPMAX` block. Their timeout is the last argument.
+pub(super) const BZPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     key_count: usize::MAX,
     max_unblocked: |value, _| match value {
@@ -23,21 +23,21 @@ pub(super) const TIMEOUT_LAST: BlockingSpec = BlockingSpec {
     group_reader: None,
 };
 
-/// For `BZMPOP`, whose timeout is the first argument.
-pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
+/// How `BZMPOP` blocks. Its timeout is the first argument.
+pub(super) const BZMPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
-    ..TIMEOUT_LAST
+    ..BZPOP_BLOCKING_SPEC
 };
 
-pub(super) const BZPOPMIN: Handler = |context, args| pop(context, args, End::Min);
-pub(super) const BZPOPMAX: Handler = |context, args| pop(context, args, End::Max);
+pub(super) const BZPOPMIN: Handler = |context, args| pop_from_first_nonempty(context, args, PopEnd::Min);
+pub(super) const BZPOPMAX: Handler = |context, args| pop_from_first_nonempty(context, args, PopEnd::Max);
 
 /// Pops one member from the first existing sorted set.
-fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
+fn pop_from_first_nonempty<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: PopEnd) -> Outcome<'k> {
     let last = args.len() - 1;
     parse_timeout_s(args.get(last), context.now_ms)?;
     for key in args.iter_from(1).take(last - 1) {
-        let taken = pop::pop_many(context, key, end, 1)?;
+        let taken = pop::pop_members(context, key, end, 1)?;
         if let Some((member, score)) = taken.into_iter().flatten().next() {
             return Ok(Reply::Array(vec![
                 Reply::bulk_owned(key),

@@ -58,8 +58,11 @@ impl<'a> Bounds<'a> {
         Ok(Bounds::Lex(min, max))
     }
 
-    /// The ranks within the bounds, counted from the lowest member. With `reverse`, rank bounds are interpreted from
-    /// the highest. O(log n).
+    /// The ranks within the bounds, counted from the lowest member. With `reverse`, rank bounds count from the highest
+    /// member. O(log n).
+    ///
+    /// `is_legacy` is set for a command logged by the legacy release, whose lexicographic search must be reproduced
+    /// (see [`crate::base::legacy`]).
     pub(super) fn ranks(self, set: &SortedSet, reverse: bool, is_legacy: bool) -> Range<usize> {
         let (start, end) = match self {
             Bounds::Rank(first, last) => {

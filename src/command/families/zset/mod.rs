@@ -11,15 +11,15 @@ mod score;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-pub(in crate::command) use add::{Options as AddOptions, add_many as add};
+pub(in crate::command) use add::{Options as AddOptions, add_members as add};
 
 const TWO_KEYS: Keys = Keys::from_first(2, 1);
 
 const KEYS_AND_TIMEOUT: Keys = Keys::from_first(-2, 1);
-const BLOCKING: Flags = Flags::WRITE.or(Flags::BLOCKING);
+const BLOCKING_WRITE_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
-/// Flags of a pop, whose cost depends on its count argument.
-const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
+/// The flags of `ZPOPMIN` and `ZPOPMAX`, whose cost depends on their count argument.
+const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -150,14 +150,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(M log N) for M of N members removed",
         summary: "Pops one member, or a given number, from a sorted set's low end.",
-        ..spec(267, "zpopmin", -2, POP)
+        ..spec(267, "zpopmin", -2, POP_FLAGS)
     },
     Spec {
         handler: Some(pop::ZPOPMAX),
         since: "5.0.0",
         complexity: "O(M log N) for M of N members removed",
         summary: "Pops one member, or a given number, from a sorted set's high end.",
-        ..spec(268, "zpopmax", -2, POP)
+        ..spec(268, "zpopmax", -2, POP_FLAGS)
     },
     Spec {
         handler: Some(pop::zmpop),
@@ -284,25 +284,25 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(blocking::BZPOPMIN),
-        blocking: Some(&blocking::TIMEOUT_LAST),
+        blocking: Some(&blocking::BZPOP_BLOCKING_SPEC),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
         complexity: "O(log N) for N members",
         summary: "Pops the minimum of the first non-empty sorted set, waiting up to a timeout for one.",
-        ..spec(282, "bzpopmin", -3, BLOCKING.or(Flags::FAST))
+        ..spec(282, "bzpopmin", -3, BLOCKING_WRITE_FLAGS.or(Flags::FAST))
     },
     Spec {
         handler: Some(blocking::BZPOPMAX),
-        blocking: Some(&blocking::TIMEOUT_LAST),
+        blocking: Some(&blocking::BZPOP_BLOCKING_SPEC),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
         complexity: "O(log N) for N members",
         summary: "Pops the maximum of the first non-empty sorted set, waiting up to a timeout for one.",
-        ..spec(283, "bzpopmax", -3, BLOCKING.or(Flags::FAST))
+        ..spec(283, "bzpopmax", -3, BLOCKING_WRITE_FLAGS.or(Flags::FAST))
     },
     Spec {
         handler: Some(blocking::bzmpop),
-        blocking: Some(&blocking::TIMEOUT_FIRST),
+        blocking: Some(&blocking::BZMPOP_BLOCKING_SPEC),
         keys: Keys::Counted {
             numkeys_index: 2,
             destination_index: 0,
@@ -310,6 +310,6 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(K + M log N) for K keys and M of N members removed",
         summary: "Works like ZMPOP, but waits up to a timeout if all sorted sets are empty.",
-        ..spec(284, "bzmpop", -5, BLOCKING.or(Flags::MOVABLE_KEYS))
+        ..spec(284, "bzmpop", -5, BLOCKING_WRITE_FLAGS.or(Flags::MOVABLE_KEYS))
     },
 ];

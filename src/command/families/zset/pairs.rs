@@ -6,18 +6,18 @@ use crate::net::resp::Reply;
 
 /// Builds an array of members. With scores, each member is followed by its score in RESP2, and is nested in a
 /// `[member, score]` pair in RESP3.
-pub(super) struct MembersReply<'k> {
+pub(super) struct MembersReplyBuilder<'k> {
     with_scores: bool,
-    nested: bool,
+    nests_pairs: bool,
     replies: Vec<Reply<'k>>,
 }
 
-impl<'k> MembersReply<'k> {
+impl<'k> MembersReplyBuilder<'k> {
     pub(super) fn new(with_scores: bool, resp3: bool, len: usize) -> Self {
         let per_member = if with_scores && !resp3 { 2 } else { 1 };
-        MembersReply {
+        MembersReplyBuilder {
             with_scores,
-            nested: resp3,
+            nests_pairs: resp3,
             replies: Vec::with_capacity(per_member * len),
         }
     }
@@ -27,7 +27,7 @@ impl<'k> MembersReply<'k> {
         let member = Reply::Bulk(member.into());
         if !self.with_scores {
             self.replies.push(member);
-        } else if self.nested {
+        } else if self.nests_pairs {
             let pair = vec![member, Reply::Double(score)];
             self.replies.push(Reply::Array(pair));
         } else {

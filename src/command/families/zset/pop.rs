@@ -1,4 +1,4 @@
-//! Pops the lowest or highest members.
+//! `ZPOPMIN`, `ZPOPMAX` and `ZMPOP`: pop the members with the lowest or highest scores.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{parse_at_least, parse_count, parse_counted_keys};
@@ -6,23 +6,23 @@ use crate::command::spec::{Handler, Outcome};
 use crate::data::value::{SortedSet, Text};
 use crate::net::resp::{Args, Error, Reply};
 
-/// An end of a sorted set.
+/// The end of a sorted set to pop from: its lowest or its highest scores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum PopEnd {
     Min,
     Max,
 }
 
-pub(super) const ZPOPMIN: Handler = |context, args| pop(context, args, End::Min);
-pub(super) const ZPOPMAX: Handler = |context, args| pop(context, args, End::Max);
+pub(super) const ZPOPMIN: Handler = |context, args| pop(context, args, PopEnd::Min);
+pub(super) const ZPOPMAX: Handler = |context, args| pop(context, args, PopEnd::Max);
 
-fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
+fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: PopEnd) -> Outcome<'k> {
     if args.len() > 3 {
         return Err(Error::SYNTAX);
     }
     let limit = args.try_get(2).map(parse_count).transpose()?;
     let nested = context.resp3 && limit.is_some();
-    let popped = pop_many(context, args.get(1), end, limit.unwrap_or(1))?;
+    let popped = pop_members(context, args.get(1), end, limit.unwrap_or(1))?;
     let mut replies = Vec::with_capacity(2);
     for (member, score) in popped.into_iter().flatten() {
         let pair = [member_reply(&member), Reply::Double(score)];
@@ -38,9 +38,9 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
 pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (keys, arg_index) = parse_counted_keys(args, 1)?;
     let end = if args.is(arg_index, "min") {
-        End::Min
+        PopEnd::Min
     } else if args.is(arg_index, "max") {
-        End::Max
+        PopEnd::Max
     } else {
         return Err(Error::SYNTAX);
     };
@@ -54,7 +54,7 @@ pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         _ => return Err(Error::SYNTAX),
     };
     for key in keys {
-        if let Some(popped) = pop_many(context, key, end, limit)? {
+        if let Some(popped) = pop_members(context, key, end, limit)? {
             let pairs = popped.iter().map(|(member, score)| {
                 Reply::Array(vec![member_reply(member), Reply::Double(*score)])
             });
@@ -73,10 +73,10 @@ pub(super) fn member_reply(member: &Text) -> Reply<'static> {
 }
 
 /// Pops up to `limit` members. Returns `None` if the key is missing.
-pub(super) fn pop_many(
+pub(super) fn pop_members(
     context: &mut Context<'_>,
     key: &[u8],
-    end: End,
+    end: PopEnd,
     limit: usize,
 ) -> Result<Option<Vec<(Text, f64)>>, Error> {
     if limit == 0 {
@@ -89,8 +89,8 @@ pub(super) fn pop_many(
     let mut popped = Vec::with_capacity(limit);
     for _ in 0..limit {
         let rank = match end {
-            End::Min => 0,
-            End::Max => set.len() - 1,
+            PopEnd::Min => 0,
+            PopEnd::Max => set.len() - 1,
         };
         popped.extend(set.remove_at(rank));
     }

@@ -9,9 +9,9 @@ use crate::data::value::{SortedSet, ValueKind};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::bound::{Bounds, RangeKind};
-use super::pairs::MembersReply;
+use super::pairs::MembersReplyBuilder;
 
-/// A range command's arguments from the key on.
+/// The parsed arguments of a range command, starting at its source key.
 struct RangeQuery<'a> {
     key: &'a [u8],
     bounds: Bounds<'a>,
@@ -26,8 +26,8 @@ struct RangeQuery<'a> {
 struct ImpliedOptions {
     kind: Option<RangeKind>,
     reverse: Option<bool>,
-    /// Whether the range is stored, so that there is no `WITHSCORES`.
-    store: bool,
+    /// Whether the command stores the range (`ZRANGESTORE`), in which case it does not accept `WITHSCORES`.
+    stores_result: bool,
 }
 
 impl<'a> RangeQuery<'a> {
@@ -37,7 +37,7 @@ impl<'a> RangeQuery<'a> {
         let (mut limit, mut with_scores) = (None, false);
         let mut arg_index = 3;
         while arg_index < args.len() {
-            if !implied.store && args.is(arg_index, "withscores") {
+            if !implied.stores_result && args.is(arg_index, "withscores") {
                 with_scores = true;
             } else if args.is(arg_index, "limit") && arg_index + 2 < args.len() {
                 limit = Some((
@@ -94,7 +94,7 @@ impl<'a> RangeQuery<'a> {
         let Some((offset, count)) = self.limit else {
             return ranks;
         };
-        // A negative offset skips everything, a negative count is no limit.
+        // A negative offset skips all members, and a negative count means no limit.
         let skip = usize::try_from(offset)
             .unwrap_or(usize::MAX)
             .min(ranks.len());
@@ -137,7 +137,7 @@ fn implied_options(kind: RangeKind, reverse: bool) -> ImpliedOptions {
     ImpliedOptions {
         kind: Some(kind),
         reverse: Some(reverse),
-        store: false,
+        stores_result: false,
     }
 }
 
@@ -152,7 +152,7 @@ fn read_range<'k>(
         return Ok(Reply::Array(Vec::new()));
     };
     let ranks = query.ranks(set, context.is_legacy);
-    let mut pairs = MembersReply::new(query.with_scores, resp3, ranks.len());
+    let mut pairs = MembersReplyBuilder::new(query.with_scores, resp3, ranks.len());
     let members = set.range(ranks.start, ranks.end);
     if query.reverse {
         members
@@ -166,7 +166,7 @@ fn read_range<'k>(
 
 pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let implied = ImpliedOptions {
-        store: true,
+        stores_result: true,
         ..ImpliedOptions::default()
     };
     let query = RangeQuery::parse(args.skip(2), implied)?;
@@ -184,7 +184,7 @@ pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
 }
 
 pub(super) fn zcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    count(
+    count_in_range(
         context,
         args.get(1),
         Bounds::parse_scores(args.get(2), args.get(3))?,
@@ -192,14 +192,14 @@ pub(super) fn zcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 }
 
 pub(super) fn zlexcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    count(
+    count_in_range(
         context,
         args.get(1),
         Bounds::parse_lex(args.get(2), args.get(3))?,
     )
 }
 
-fn count<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
+fn count_in_range<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
     let set = context.read::<SortedSet>(key)?;
     let members = set.map_or(0, |set| bounds.ranks(set, false, context.is_legacy).len());
     Ok(Reply::count(members))
@@ -207,11 +207,11 @@ fn count<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Ou
 
 pub(super) fn zremrangebyrank<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let bounds = Bounds::Rank(parse_integer(args.get(2))?, parse_integer(args.get(3))?);
-    remove(context, args.get(1), bounds)
+    remove_range(context, args.get(1), bounds)
 }
 
 pub(super) fn zremrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    remove(
+    remove_range(
         context,
         args.get(1),
         Bounds::parse_scores(args.get(2), args.get(3))?,
@@ -219,14 +219,14 @@ pub(super) fn zremrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>)
 }
 
 pub(super) fn zremrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    remove(
+    remove_range(
         context,
         args.get(1),
         Bounds::parse_lex(args.get(2), args.get(3))?,
     )
 }
 
-fn remove<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
+fn remove_range<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
     let Some(set) = context.peek::<SortedSet>(key)? else {
         return Ok(Reply::Int(0));
     };

@@ -1,4 +1,4 @@
-//! Scores and ranks of members.
+//! Sorted set reads other than ranges: `ZSCORE`, `ZMSCORE`, `ZCARD`, `ZRANK`, `ZREVRANK`, `ZRANDMEMBER` and `ZSCAN`.
 
 use crate::command::context::Context;
 use crate::command::families::argument::parse_negatable;
@@ -7,7 +7,7 @@ use crate::command::spec::{Group, Handler, Outcome};
 use crate::data::value::SortedSet;
 use crate::net::resp::{Args, Error, Reply, format_double};
 
-use super::pairs::MembersReply;
+use super::pairs::MembersReplyBuilder;
 
 pub(super) fn zscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let set = context.read::<SortedSet>(args.get(1))?;
@@ -29,10 +29,10 @@ pub(super) fn zcard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     Ok(Reply::count(set.map_or(0, SortedSet::len)))
 }
 
-pub(super) const ZRANK: Handler = |context, args| rank(context, args, false, "zrank");
-pub(super) const ZREVRANK: Handler = |context, args| rank(context, args, true, "zrevrank");
+pub(super) const ZRANK: Handler = |context, args| rank_reply(context, args, false, "zrank");
+pub(super) const ZREVRANK: Handler = |context, args| rank_reply(context, args, true, "zrevrank");
 
-fn rank<'k>(
+fn rank_reply<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
     reverse: bool,
@@ -79,7 +79,7 @@ pub(super) fn zrandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         return Ok(picked.map_or(Reply::Null, |(member, _)| Reply::bulk(member)));
     };
     let indexes = random::sample_indexes(set.len(), count, &mut rng)?;
-    let mut pairs = MembersReply::new(with_scores, resp3, indexes.len());
+    let mut pairs = MembersReplyBuilder::new(with_scores, resp3, indexes.len());
     for index in indexes {
         if let Some((member, score)) = set.get_index(index) {
             pairs.push(member, score);
