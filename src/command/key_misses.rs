@@ -1,7 +1,7 @@
-//! Key misses: class `m` of `notify-keyspace-events`.
+//! Finds the keys for `keymiss` keyspace notifications (event class `m` of `notify-keyspace-events`).
 //!
-//! The database counts misses, but does not record their keys. If the class is enabled, the keys that a command may
-//! read are therefore checked before it runs.
+//! The database counts misses, but does not record their keys. So if these notifications are enabled, the keys that a
+//! command may read are checked for existence before it runs.
 
 use crate::data::keyspace::Event;
 use crate::data::value::Text;
@@ -11,7 +11,7 @@ use super::access::Access;
 use super::context::Context;
 use super::spec::{Group, Spec};
 
-/// Keys that were absent before a command which may read them.
+/// The keys that a command may read and that did not exist before it ran.
 pub struct KeyMisses {
     absent_keys: Vec<Text>,
     /// The database's miss count before the command.
@@ -44,7 +44,7 @@ impl KeyMisses {
                 absent_keys.push(Text::from_bytes(args.get(arg_index)));
             }
         });
-        // As in Redis, a miss of `OBJECT` is counted but not notified.
+        // As in Redis, a key miss in an `OBJECT` subcommand is counted, but sends no notification.
         if spec.name.starts_with("object|") {
             absent_keys.clear();
         }

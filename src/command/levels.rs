@@ -12,9 +12,10 @@ use super::spec::{Flags, Group, KeyScope, Keys, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, ERROR_REPLY_ID};
 use super::user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID};
 
-/// The spec of `WITH`. It is not in `families/`, because finding its keys means resolving the command that it wraps.
+/// The command table entry of `WITH`, which runs one command at a given durability or consistency level. It is not in
+/// `families/`, because finding its keys means resolving the command that it wraps.
 pub(super) const SPECS: &[Spec] = &[Spec {
-    keys: Keys::Custom(keys_of_with),
+    keys: Keys::Custom(inner_command_keys),
     complexity: "That of the command.",
     ..session(
         432,
@@ -26,7 +27,7 @@ pub(super) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-/// The levels that a command requests. `None` keeps the connection's level.
+/// The durability and consistency levels requested for one command. `None` keeps the connection's level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LevelOverrides {
     pub durability: Option<Durability>,
@@ -37,17 +38,17 @@ pub struct LevelOverrides {
 #[inline]
 pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
     match id {
-        // A power loss must not undo a change of users or settings. But such a change must not require every voter
-        // either: with one voter down, nobody could lower `min-durability` or revoke a password.
+        // A power loss must not undo a change of users or settings. But such a change must not need an acknowledgement
+        // from every voter either: with one voter down, nobody could lower `min-durability` or revoke a password.
         CATALOG_CHANGE_ID | SET_USER_ID | DELETE_USERS_ID | REPLACE_USERS_ID => Durability::High,
-        // Internal commands, not client writes.
+        // These commands are internal, and `min-durability` applies only to client writes.
         RELEASE_SLOTS_ID..=RECORD_RECOVERY_ID | CACHE_SCRIPT_ID | ERROR_REPLY_ID => Durability::Low,
         _ => minimum,
     }
 }
 
-/// Parses `WITH DURABILITY x | CONSISTENCY y .. command argument ..`. Each level may appear once, in any order. Returns
-/// the levels and the index of the inner command.
+/// Parses `WITH DURABILITY x | CONSISTENCY y .. command argument ..`. Each of the two options may appear once, in any
+/// order. Returns the levels and the argument index of the inner command's name.
 ///
 /// # Errors
 /// An unknown or repeated level, a missing command, or a nested `WITH`.
@@ -100,7 +101,7 @@ pub fn parse_durability(word: &[u8]) -> Result<Durability, Error> {
 /// Parses the consistency level at the start of `args`. Also returns the number of arguments consumed.
 ///
 /// # Errors
-/// An unknown name, or `bounded` without milliseconds.
+/// An unknown level name, or `bounded` without its staleness bound in milliseconds.
 pub fn parse_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
     let count = Consistency::word_count(args.try_get(0).unwrap_or_default());
     args.iter_from(0)
@@ -118,7 +119,7 @@ pub fn parse_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> 
 }
 
 /// The keys of `WITH` are those of the command that it wraps.
-fn keys_of_with(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
+fn inner_command_keys(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
     if let Ok((_, arg_index)) = parse_with_prefix(args) {
         let inner = args.skip(arg_index);
         if let Ok(spec) = resolve(inner) {

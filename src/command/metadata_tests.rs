@@ -12,7 +12,7 @@ use crate::net::resp::{Protocol, Reply, encode};
 enum ReplyTree {
     Number(i64),
     Text(String),
-    /// Sorted if it holds only strings, because flags are unordered.
+    /// An array or set. It is sorted if it holds only strings, because the order of flags does not matter.
     List(Vec<ReplyTree>),
     Map(BTreeMap<String, ReplyTree>),
 }
@@ -53,21 +53,21 @@ impl ReplyTree {
     fn text(&self) -> String {
         match self {
             ReplyTree::Text(text) => text.clone(),
-            other => panic!("{other:?} is no text"),
+            other => panic!("{other:?} is not a string"),
         }
     }
 
     fn items(&self) -> &[ReplyTree] {
         match self {
             ReplyTree::List(items) => items,
-            other => panic!("{other:?} is no list"),
+            other => panic!("{other:?} is not a list"),
         }
     }
 
     fn map(&self) -> &BTreeMap<String, ReplyTree> {
         match self {
             ReplyTree::Map(map) => map,
-            other => panic!("{other:?} is no map"),
+            other => panic!("{other:?} is not a map"),
         }
     }
 
@@ -119,8 +119,8 @@ impl ReplyTree {
     }
 }
 
-/// Takes one RESP3 value off the front of `rest`.
-fn parse(rest: &mut &str) -> ReplyTree {
+/// Parses one RESP3 value from the start of `rest`, and advances `rest` past it.
+fn parse_resp3(rest: &mut &str) -> ReplyTree {
     let (line, after) = rest.split_once("\r\n").expect("a line");
     *rest = after;
     let (kind, text) = line.split_at(1);
@@ -132,9 +132,9 @@ fn parse(rest: &mut &str) -> ReplyTree {
             *rest = &after[count() + 2..];
             ReplyTree::Text(after[..count()].into())
         }
-        "*" | "~" => ReplyTree::list((0..count()).map(|_| parse(rest)).collect()),
+        "*" | "~" => ReplyTree::list((0..count()).map(|_| parse_resp3(rest)).collect()),
         "%" => {
-            let pairs = (0..count()).map(|_| (parse(rest).text(), parse(rest)));
+            let pairs = (0..count()).map(|_| (parse_resp3(rest).text(), parse_resp3(rest)));
             ReplyTree::Map(pairs.collect())
         }
         _ => panic!("unexpected reply: {line}"),
@@ -142,20 +142,20 @@ fn parse(rest: &mut &str) -> ReplyTree {
 }
 
 /// (command, argument) pairs that were added after Redis 7.2.
-const NEWER_ARGUMENTS: &[(&str, &str)] = &[("xreadgroup", "min-idle-time")];
+const ARGUMENTS_ADDED_AFTER_7_2: &[(&str, &str)] = &[("xreadgroup", "min-idle-time")];
 
 /// The reference servers, oldest first.
-const SERVERS: [&str; 3] = ["redis-7.2", "redis-8", "valkey-9"];
+const REFERENCE_SERVERS: [&str; 3] = ["redis-7.2", "redis-8", "valkey-9"];
 
-/// The reply of each of [`SERVERS`].
+/// The reply of each of [`REFERENCE_SERVERS`] to the command `line`. `None` if one of them is not available.
 fn reference_replies(line: &str) -> Option<Vec<ReplyTree>> {
     let query = |server| {
         let mut redis = Redis::start_pinned(server)?;
         redis.run_line("HELLO 3");
         let reply = String::from_utf8(redis.run_line(line)).expect("UTF-8");
-        Some(parse(&mut reply.as_str()))
+        Some(parse_resp3(&mut reply.as_str()))
     };
-    SERVERS.into_iter().map(query).collect()
+    REFERENCE_SERVERS.into_iter().map(query).collect()
 }
 
 fn quorate_reply(line: &str) -> ReplyTree {
@@ -164,7 +164,7 @@ fn quorate_reply(line: &str) -> ReplyTree {
     }))
 }
 
-/// Commands and subcommands of `COMMAND INFO` by name.
+/// Adds each command and subcommand in a `COMMAND INFO` reply to `found`, keyed by name.
 fn index_info_by_name(infos: &ReplyTree, found: &mut BTreeMap<String, Vec<ReplyTree>>) {
     for info in infos.items() {
         let info = info.items().to_vec();
@@ -173,7 +173,7 @@ fn index_info_by_name(infos: &ReplyTree, found: &mut BTreeMap<String, Vec<ReplyT
     }
 }
 
-/// Commands and subcommands of `COMMAND DOCS` by name.
+/// Adds each command and subcommand in a `COMMAND DOCS` reply to `found`, keyed by name.
 fn index_docs_by_name(docs: &ReplyTree, found: &mut BTreeMap<String, ReplyTree>) {
     for (name, tree) in docs.map() {
         if let Some(subcommands) = tree.map().get("subcommands") {
@@ -207,7 +207,7 @@ fn command_info_matches_redis() {
 /// The output of `COMMAND DOCS`, by command name.
 type Docs = BTreeMap<String, ReplyTree>;
 
-fn all_docs() -> Option<(Docs, Vec<Docs>)> {
+fn quorate_and_reference_docs() -> Option<(Docs, Vec<Docs>)> {
     let flat = |docs: &ReplyTree| {
         let mut found = BTreeMap::new();
         index_docs_by_name(docs, &mut found);
@@ -222,7 +222,7 @@ fn all_docs() -> Option<(Docs, Vec<Docs>)> {
 
 #[test]
 fn command_docs_match_redis() {
-    let Some((quorate, servers)) = all_docs() else {
+    let Some((quorate, servers)) = quorate_and_reference_docs() else {
         return;
     };
     let compared = quorate.keys().filter(|name| servers[0].contains_key(*name));
@@ -247,7 +247,7 @@ fn command_docs_match_redis() {
                             true => tree.without_fields(&["key_spec_index"]),
                             false => tree,
                         };
-                        let later = NEWER_ARGUMENTS.iter().find(|(command, _)| command == name);
+                        let later = ARGUMENTS_ADDED_AFTER_7_2.iter().find(|(command, _)| command == name);
                         Some(later.map_or(tree.clone(), |(_, argument)| {
                             tree.without_argument(argument)
                         }))
@@ -259,14 +259,14 @@ fn command_docs_match_redis() {
             let (ours, theirs): (_, Vec<_>) = (reported(docs), theirs.map(reported).collect());
             assert!(
                 theirs.is_empty() || theirs.contains(&ours),
-                "{name}: {field}: {ours:?} is none of {theirs:?}"
+                "{name}: {field}: {ours:?} matches none of {theirs:?}"
             );
         }
     }
 }
 
 /// The keywords among a command's arguments.
-fn tokens(docs: &ReplyTree) -> Vec<String> {
+fn argument_keywords(docs: &ReplyTree) -> Vec<String> {
     let token = docs.map().get("token").map(ReplyTree::text);
     let arguments = docs
         .map()
@@ -274,14 +274,14 @@ fn tokens(docs: &ReplyTree) -> Vec<String> {
         .map_or(&[][..], ReplyTree::items);
     token
         .into_iter()
-        .chain(arguments.iter().flat_map(tokens))
+        .chain(arguments.iter().flat_map(argument_keywords))
         .collect()
 }
 
 #[test]
 fn data_types_have_every_command_and_option_of_redis_and_valkey() {
     const GROUPS: &str = "string generic bitmap list set hash sorted-set geo hyperloglog stream";
-    let Some((quorate, servers)) = all_docs() else {
+    let Some((quorate, servers)) = quorate_and_reference_docs() else {
         return;
     };
     let mut missing = Vec::new();
@@ -290,11 +290,11 @@ fn data_types_have_every_command_and_option_of_redis_and_valkey() {
         if name == "migrate" || !GROUPS.split(' ').any(|known_group| known_group == group) {
             continue;
         }
-        let Some(ours) = quorate.get(name).map(tokens) else {
+        let Some(ours) = quorate.get(name).map(argument_keywords) else {
             missing.push(name.clone());
             continue;
         };
-        let unknown = tokens(docs)
+        let unknown = argument_keywords(docs)
             .into_iter()
             .filter(|token| !ours.contains(token));
         missing.extend(unknown.map(|token| format!("{name} {token}")));
@@ -303,8 +303,8 @@ fn data_types_have_every_command_and_option_of_redis_and_valkey() {
 }
 
 #[test]
-fn other_commands_of_redis_and_valkey_are_reported_as_unsupported() {
-    let Some((quorate, servers)) = all_docs() else {
+fn unimplemented_redis_and_valkey_commands_are_reported_as_unsupported() {
+    let Some((quorate, servers)) = quorate_and_reference_docs() else {
         return;
     };
     let theirs = servers.iter().flatten();

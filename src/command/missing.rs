@@ -28,8 +28,8 @@ pub(super) const UNSUPPORTED_TYPES: &[(&str, &str)] = &[
     ("probabilistic types", "bf. cf. cms. tdigest. topk."),
 ];
 
-/// If `name` (case-insensitive) is a Redis or Valkey command that quorate lacks, returns the suffix for its error
-/// message.
+/// If `name` (case-insensitive) is a Redis or Valkey command that quorate lacks, returns the text to append to its "not
+/// supported" error. The text names the missing data type, or is empty.
 pub(super) fn unsupported_suffix(name: &[u8]) -> Option<String> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
     if UNSUPPORTED_COMMANDS.split(' ').any(|listed| listed == name) {
@@ -48,11 +48,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_missing_command_is_in_the_table() {
+    fn commands_listed_as_unsupported_are_not_in_the_command_table() {
         for name in UNSUPPORTED_COMMANDS.split(' ') {
             assert!(
                 by_full_name(name.as_bytes()).is_none(),
-                "{name} is in the table: take it out of the list"
+                "{name} is in the command table: remove it from UNSUPPORTED_COMMANDS"
             );
             let (container, _) = name.split_once('|').unwrap_or((name, ""));
             let is_subcommand = container != name;

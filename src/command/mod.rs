@@ -1,26 +1,27 @@
 //! The command table, and the handlers that run commands on a keyspace.
 //!
 //! Invariants
-//! - [`Spec`] is the one source of truth: arity, flags, keys, categories, route, documentation.
-//!   Routing, `COMMAND`, ACLs and tests read it; nothing restates it.
+//! - A command's [`Spec`] is the single source of truth for its arity, flags, keys, ACL categories, routing and
+//!   documentation. Routing, `COMMAND`, ACLs and tests read the spec instead of duplicating it.
 //! - A handler is a synchronous function of its context and arguments. It has no access to the client or to Raft, and
-//!   gets the time and random numbers only from the context. The same handler runs for a log entry, a transaction and
-//!   an embedding application.
+//!   gets the time and random numbers only from the context. The same handler runs whether the command comes from a
+//!   Raft log entry, a transaction or an application that embeds the server.
 //! - A handler whose spec lacks the `WRITE` flag changes nothing.
 //! - Only the runner (`runner.rs`) calls a handler.
-//! - Ids are written to the log: an id is never changed or reused.
+//! - Command ids are written to the Raft log, so an id is never changed or reused.
 //!
-//! | where | what |
+//! | files | contents |
 //! |---|---|
 //! | `families/` | the commands: specs and handlers, one file or folder per family |
 //! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the command table, and lookup by name or id |
 //! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
 //! | `eval.rs`, `transaction.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
 //! | `multi_shard.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |
-//! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, from the table |
-//! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the table |
+//! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, generated from the command table |
+//! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the command table |
 //!
-//! Commands that act on connections, cores or the node have a spec here but no handler; `node/` runs them.
+//! Commands that act on connections or on the server rather than on data have a spec here but no handler; `node/` runs
+//! them.
 
 mod access;
 pub mod acl_replies;

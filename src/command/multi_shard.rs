@@ -1,4 +1,5 @@
-//! Multi-shard commands whose keys are independent of each other, so that each shard can run its own subrequest.
+//! Multi-shard commands whose keys are independent of each other, so that each shard can run a subrequest for its own
+//! keys. A shard is the partition of a node's keys that one core owns.
 
 use crate::net::resp::Args;
 
@@ -21,7 +22,7 @@ pub enum MultiShardKind {
 
 impl MultiShardKind {
     /// Returns how to divide a request among the shards, or `None` if it needs all its keys at once or is malformed. A
-    /// transaction also needs every queued command to be [independent](Self::is_independent).
+    /// transaction can be divided only if [`Self::is_independent`] also holds for every queued command.
     pub fn for_request(spec: &Spec, args: Args<'_>) -> Option<MultiShardKind> {
         match spec.name {
             "mget" => Some(MultiShardKind::Values),
@@ -40,8 +41,8 @@ impl MultiShardKind {
             && spec.group != Group::Scripting
     }
 
-    /// Returns the index of the first unit (a key, a key-value pair or a queued command), and the number of arguments
-    /// per unit.
+    /// The request is distributed among the shards in items: keys, key-value pairs or queued commands. Returns the
+    /// argument index of the first item, and the number of arguments per item.
     pub fn unit_layout(self) -> (usize, usize) {
         match self {
             MultiShardKind::Values | MultiShardKind::Sum => (1, 1),

@@ -1,15 +1,20 @@
-//! A mutation: the binary encoding of a command, used in the log and between cores.
+//! A mutation: the binary encoding of a command, as stored in the Raft log and sent between cores.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 4 | total length in bytes, including this field |
-//! | 2 | id of the command |
-//! | 2 | slot of its keys, or [`NO_SINGLE_SLOT`] |
-//! | 1 | database |
-//! | 1 | flag bits: 1 = memory was full at admission; 2, 4, 8 = has that [`Trailer`]; 16 = name was in upper case |
-//! | 4 | number of arguments, excluding the name |
-//! | .. | each argument: 4 bytes length, then its bytes |
-//! | .. | each trailer that is present, in the order of the flag bits: its bytes, then 4 bytes length |
+//! | 2 | the command's id in the command table |
+//! | 2 | hash slot of the command's keys, or [`NO_SINGLE_SLOT`] |
+//! | 1 | database number |
+//! | 1 | flags, see below |
+//! | 4 | number of arguments, excluding the command name |
+//! | .. | each argument: a 4-byte length, then its bytes |
+//! | .. | each trailer that is present, in the order of the flag bits: its bytes, then a 4-byte length |
+//!
+//! Flag bits:
+//! - 1: the memory limit was exceeded when the command was accepted from the client.
+//! - 2, 4, 8: the [`Trailer`] with that discriminant is present.
+//! - 16: the client sent the command name in upper case.
 //!
 //! All numbers are little-endian.
 
@@ -22,19 +27,20 @@ use crate::net::resp::{Args, OwnedArgs, Span};
 pub const NO_SINGLE_SLOT: u16 = u16::MAX;
 
 /// The bits of the header's flags byte.
-const MEMORY_FULL: u8 = 1;
-const TRAILERS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
-const UPPER_CASE: u8 = 16;
+const MEMORY_FULL_FLAG: u8 = 1;
+const TRAILER_FLAGS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
+const UPPER_CASE_NAME_FLAG: u8 = 16;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Trailer {
-    /// The user whose ACL applies to a script's calls. Omitted for an unrestricted user.
+    /// The user whose ACL applies to the commands that a script calls. Omitted for an unrestricted user.
     User = 2,
-    /// The command's name, if it was typed in mixed case. From cluster version 2 on.
+    /// The command's name, if the client sent it in mixed case. Written only from cluster version 2 on.
     Name = 4,
-    /// Subscriber counts for scripts that publish, see `subscriber_counts.rs`. From cluster version 2 on.
+    /// The Pub/Sub subscriber counts that `PUBLISH` returns inside a script; see `subscriber_counts.rs`. Written only
+    /// from cluster version 2 on.
     SubscriberCounts = 8,
 }
 
@@ -48,14 +54,15 @@ pub struct MutationHeader {
     pub id: u16,
     pub slot: u16,
     pub db: u8,
-    /// Memory was full when the command was admitted, so the commands that it calls may not add data.
+    /// The memory limit was exceeded when the command was accepted from the client, so the commands that it calls must
+    /// not add data.
     pub is_memory_full: bool,
     flags: u8,
     /// Number of arguments, excluding the name.
     pub argument_count: u32,
 }
 
-/// Appends a command. `args` begins with its name, which is not written. O(bytes).
+/// Encodes a command and appends it to `out`. `args` begins with the command name, which is not written. O(bytes).
 #[inline]
 pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     let count = args.len().saturating_sub(1);
@@ -74,14 +81,14 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     }
 }
 
-/// Flags the command at the start of `bytes` as admitted while memory was full.
+/// Flags the command at the start of `bytes` as accepted while the memory limit was exceeded.
 pub fn set_memory_full(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
-        *flag |= MEMORY_FULL;
+        *flag |= MEMORY_FULL_FLAG;
     }
 }
 
-/// Appends a command from argument slices that exclude the name.
+/// Like [`write()`], but takes the arguments as slices, without the command name.
 pub fn write_slices(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arguments: &[&[u8]]) {
     write(out, id, slot, db, OwnedArgs::unnamed(arguments).args());
 }
@@ -106,16 +113,17 @@ pub fn parse_header(bytes: &[u8]) -> Option<MutationHeader> {
             id: u16::from_le_bytes([header[4], header[5]]),
             slot: u16::from_le_bytes([header[6], header[7]]),
             db: header[8],
-            is_memory_full: header[9] & MEMORY_FULL != 0,
+            is_memory_full: header[9] & MEMORY_FULL_FLAG != 0,
             flags: header[9],
             argument_count: number(10),
         })
 }
 
-/// Adds a trailer to the last command in `out`, which is at offset `start`. Trailers must be added in order.
+/// Adds a trailer to the last command in `out`, which is at offset `start`. Trailers must be added in the order of
+/// their flag bits.
 #[cold]
 pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u8]) {
-    debug_assert!(out[start + 9] & TRAILERS < trailer as u8);
+    debug_assert!(out[start + 9] & TRAILER_FLAGS < trailer as u8);
     out.extend_from_slice(bytes);
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     let length = (out.len() - start) as u32;
@@ -149,17 +157,19 @@ pub fn trailer(bytes: &[u8], header: MutationHeader, trailer: Trailer) -> Option
     }
 }
 
-/// The user whose ACL applies to the calls of the command at the start of `bytes`. `None` means unrestricted.
+/// The user whose ACL applies to the nested commands that the command at the start of `bytes` calls. `None` means
+/// unrestricted.
 #[inline]
 pub fn user(bytes: &[u8], header: MutationHeader) -> Option<&[u8]> {
     trailer(bytes, header, Trailer::User)
 }
 
-/// Records the letter case of the name of the last command in `out`, which is at offset `start`.
+/// Records how the client capitalized the command name, for [`typed_name`]. The command must be the last one in `out`,
+/// at offset `start`.
 #[inline]
 pub fn record_name_case(out: &mut Vec<u8>, start: usize, name: &[u8], cluster_version: u16) {
     if !name.iter().any(u8::is_ascii_lowercase) {
-        out[start + 9] |= UPPER_CASE;
+        out[start + 9] |= UPPER_CASE_NAME_FLAG;
     } else if name.iter().any(u8::is_ascii_uppercase) && cluster_version >= version::SECOND {
         add_trailer(out, start, Trailer::Name, name);
     }
@@ -174,7 +184,7 @@ pub fn typed_name<'a>(name: &'static str, args: Args<'a>) -> Cow<'a, [u8]> {
     let name = name.split('|').next().unwrap_or_default().as_bytes();
     let bytes = args.buffer();
     match parse_header(bytes) {
-        Some(header) if header.flags & UPPER_CASE != 0 => name.to_ascii_uppercase().into(),
+        Some(header) if header.flags & UPPER_CASE_NAME_FLAG != 0 => name.to_ascii_uppercase().into(),
         Some(header) => trailer(bytes, header, Trailer::Name).unwrap_or(name).into(),
         None => name.into(),
     }
@@ -199,7 +209,7 @@ pub fn parse_args<'a>(
     Span::recycle(spans);
     spans.push(Span { start: 0, end: 0 });
     let whole = bytes.get(..header.length)?;
-    let bytes = match header.flags & TRAILERS {
+    let bytes = match header.flags & TRAILER_FLAGS {
         0 => whole,
         _ => split_trailer(whole, header, Trailer::User)?.0,
     };
@@ -245,13 +255,13 @@ mod tests {
             bad[offset] ^= 0x40;
             assert!(
                 parse_args(&bad, parse_header(&bad).unwrap(), &mut spans).is_none(),
-                "flip at {offset}"
+                "a bit flip at offset {offset} was not detected"
             );
         }
     }
 
     #[test]
-    fn every_combination_of_trailers_reads_back() {
+    fn every_combination_of_trailers_round_trips() {
         for (user, name, has_counts) in (0..12).map(|n| (n & 1 == 1, n / 4, n & 2 == 2)) {
             let (name, mut bytes) = ([&b"set"[..], b"SET", b"sEt"][name], Vec::new());
             write_slices(&mut bytes, 2, 0, 0, &[b"key", b"value"]);
@@ -272,9 +282,9 @@ mod tests {
         }
     }
 
-    /// A version 1 node treats an unknown trailer as corruption.
+    /// A node that supports only cluster version 1 treats an unknown trailer as corruption.
     #[test]
-    fn version_1_gets_no_new_trailer() {
+    fn name_trailer_is_not_written_at_cluster_version_1() {
         let mut bytes = Vec::new();
         write_slices(&mut bytes, 7, 0, 0, &[b"key"]);
         let plain = bytes.clone();

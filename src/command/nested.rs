@@ -1,8 +1,9 @@
-//! Runs a nested command: one queued in a transaction or called by a script. Its keys may be on any shard.
+//! Runs a nested command: one queued in a transaction or called by a script. Its keys may be on any shard (the
+//! partition of a node's keys that one core owns).
 //!
 //! If the outer command has borrowed every shard's keyspace ([`Context::other_keyspaces`]), the nested command's keys
-//! are moved into one keyspace while it runs, and moved back afterwards. A command that determines keys at run time
-//! finds them itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
+//! are moved into one keyspace while it runs, and moved back afterwards. A command whose keys are known only at run
+//! time accesses the other shards itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::version;
@@ -20,8 +21,8 @@ use super::transaction::for_each_db_key;
 /// A database, a key, and the key's shard.
 type KeyLocation = (u8, Vec<u8>, usize);
 
-/// Runs a nested command; `context` is that of the outer command. The reply and the changes are the same for any number
-/// of shards. `listener` is notified of the changes once for each shard that the command runs on.
+/// Runs a nested command; `context` is that of the outer command. The reply and the data changes do not depend on the
+/// number of shards. `listener` is notified of the changes once for each shard that the command runs on.
 ///
 /// A nested `PUBLISH` returns 0 regardless of the number of receivers. A script's `PUBLISH` does not take this path.
 pub fn run_nested(
@@ -34,7 +35,8 @@ pub fn run_nested(
     if spec.publishes() {
         let is_origin = context.is_origin;
         if context.is_from_source() && context.version_at_least(version::SECOND) {
-            // Each node delivers the message once it has applied the preceding writes.
+            // The message comes from the `REPLICAOF` source. Each node delivers it to its own subscribers once it has
+            // applied the preceding writes.
             listener.publish(spec, args, Fanout::Replica { is_origin });
         } else if is_origin {
             listener.publish(spec, args, Fanout::Cluster);
@@ -80,7 +82,7 @@ pub fn run_nested(
                 .first()
                 .map_or(context.shard, |location| location.2);
             context.on_shard(first, |context| match scope {
-                KeyScope::Named => with_keys(context, &locations, run),
+                KeyScope::Named => with_keys_on_this_shard(context, &locations, run),
                 KeyScope::Slot | KeyScope::All => run(context),
             })
         }
@@ -88,7 +90,7 @@ pub fn run_nested(
 }
 
 /// Runs `action` with these keys moved into the context's keyspace, and without access to other keyspaces.
-fn with_keys<R>(
+fn with_keys_on_this_shard<R>(
     context: &mut Context<'_>,
     locations: &[KeyLocation],
     action: impl FnOnce(&mut Context<'_>) -> R,
@@ -167,12 +169,13 @@ pub fn combine_replies(
             }
             Reply::Raw(format!("+{sum}\r\n").into_bytes().into())
         }
-        Combine::RandomPick => pick_weighted(replies, rng),
+        Combine::RandomPick => pick_weighted_by_key_count(replies, rng),
     }
 }
 
-/// Picks one of the shards' candidates at random, weighted by each shard's key count.
-fn pick_weighted(replies: Vec<Reply<'static>>, rng: &mut Rng) -> Reply<'static> {
+/// Picks one shard's randomly chosen key, with a probability proportional to the shard's key count. Each reply is a
+/// pair of that key and the key count.
+fn pick_weighted_by_key_count(replies: Vec<Reply<'static>>, rng: &mut Rng) -> Reply<'static> {
     let mut candidates = Vec::with_capacity(replies.len());
     let mut total = 0;
     for reply in replies {

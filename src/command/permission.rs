@@ -26,8 +26,9 @@ pub enum DenialReason {
     Command,
     Key,
     Channel,
-    /// Keys that `SORT` reads through a `BY` or `GET` pattern.
+    /// `SORT` has a `BY` pattern, which requires read access to all keys.
     SortBy,
+    /// `SORT` has a `GET` pattern, which requires read access to all keys.
     SortGet,
 }
 
@@ -41,6 +42,7 @@ struct Requirements {
     channels: ChannelArgs,
 }
 
+/// Which arguments of a command are Pub/Sub channels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ChannelArgs {
     None,

@@ -17,11 +17,11 @@ pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash
 pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
     match args.try_get(1) {
         Some(key) if spec.is_single_key() => Placement::Slot(slot_of(key)),
-        _ => placement_of_many(spec, args),
+        _ => placement_of_non_single_key_command(spec, args),
     }
 }
 
-fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
+fn placement_of_non_single_key_command(spec: &Spec, args: Args<'_>) -> Placement {
     match spec.route {
         _ if is_replicaof_command(spec) => Placement::Unsupported("REPLICAOF"),
         Route::WriteAll(Combine::Catalog) if changes_shared_catalog(spec, args) => {
@@ -37,8 +37,8 @@ fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
                     combined = combined.combine(Placement::Slot(slot_of(args.get(arg_index))));
                 }
             });
-            // A command that may touch any key is cross-slot. A script is not, because its calls are checked against
-            // its slot while it runs.
+            // A command that may touch any key is cross-slot. A script is the exception, because the commands that it
+            // calls are checked against its slot while it runs.
             match scope == KeyScope::All && spec.group != Group::Scripting {
                 true => Placement::CrossSlot,
                 false => combined,
@@ -60,7 +60,8 @@ fn placement_of_transaction(args: Args<'_>) -> Placement {
     combined
 }
 
-/// Whether a catalog command changes the part of the catalog that all groups share.
+/// Whether a command changes the part of the catalog (the replicated state other than keys, such as users and scripts)
+/// that all Raft groups share.
 fn changes_shared_catalog(spec: &Spec, args: Args<'_>) -> bool {
     match spec.id {
         CATALOG_CHANGE_ID => Change::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared()),
@@ -85,7 +86,7 @@ mod tests {
     use crate::net::resp::OwnedArgs;
 
     #[test]
-    fn commands_are_placed_by_their_keys() {
+    fn placement_follows_from_the_keys_and_the_kind_of_command() {
         let a = Placement::Slot(slot_of(b"a"));
         for (line, expected) in [
             ("GET a", a),

@@ -1,21 +1,22 @@
-//! Propagation: what each command sends to Redis replicas to keep them identical.
+//! Propagation: translates each write into the commands that are sent to Redis replicas, which follow this server
+//! through `PSYNC`, so that their data stays identical.
 //!
 //! | commands | propagated as |
 //! |---|---|
-//! | those in [`VERBATIM`], whose effect depends only on the data | the command itself |
+//! | those in [`VERBATIM_COMMANDS`], whose effect depends only on the data | the command itself |
 //! | `SPOP`, `BLPOP` and others that choose what they remove | a command that removes exactly those elements |
-//! | hash commands | the resulting state of the named fields |
-//! | `XADD`, `XTRIM` | the entry with its assigned id, a trim to the resulting length, effects of `DELREF` or `ACKED` |
+//! | hash commands | the resulting state of the fields in the command's arguments |
+//! | `XADD`, `XTRIM` | `XADD` with the assigned id, a trim to the final length, and any `DELREF` or `ACKED` effects |
 //! | consumer group commands | the resulting pending entries (`families/stream/propagation.rs`) |
 //! | commands on whole databases or on functions | the command itself, from one shard only |
 //! | any other | the resulting state of each changed key: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
 //!
 //! The last form is correct for every command, but large for collections. Scripts, transactions and custom commands
 //! propagate their inner commands. Everything sent is valid in Redis 7.0, except field expiry, which needs 7.4. A
-//! `RESTORE` payload is written here in a format that loses nothing; `psync/translate.rs` rewrites it for a replica
-//! that cannot read its type.
+//! `RESTORE` payload is written here in a lossless format; `psync/translate.rs` rewrites it for a replica that cannot
+//! read its type.
 //!
-//! A replica keeps an expired key until its source deletes it, and replicated commands still see that key. So if a
+//! A replica keeps an expired key until its master deletes it, and replicated commands still see that key. So if a
 //! command finds a key expired, a `DEL` of the key is sent before the command.
 //!
 //! `PUBLISH` changes no data, so this module does not propagate it.
@@ -35,8 +36,9 @@ use super::spec::{Combine, Group, Route, Spec};
 /// Receives a propagated command and its database.
 type Emit<'p> = dyn FnMut(u8, &[&[u8]]) + 'p;
 
-/// Commands that have the same effect on a Redis with the same data, and read no key that they do not change. Sorted.
-const VERBATIM: &[&str] = &[
+/// Commands that have the same effect on a Redis server with the same data, and that read only keys which they also
+/// change. Sorted for binary search.
+const VERBATIM_COMMANDS: &[&str] = &[
     "append",
     "bitfield",
     "geoadd",
@@ -82,18 +84,19 @@ const VERBATIM: &[&str] = &[
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Strategy {
     Verbatim,
-    Popped,
+    PoppedElements,
     HashFields,
     StreamAdd,
     StreamTrim,
-    StreamDelivery,
+    StreamPendingEntries,
     StreamDelete,
     StreamNack,
     /// The command changes only state that Redis 7.0 does not have. It is marked with
     /// `PropagationBuffer::LOSSLESS_PREFIX`, and sent only to replicas that are quorate servers.
-    Lossless,
-    Global,
-    /// `__expire`: deletes the hash fields that expired.
+    QuorateReplicasOnly,
+    /// The command acts on whole databases or on function libraries. One shard propagates it verbatim.
+    VerbatimFromOneShard,
+    /// The internal command `__expire`: deletes the hash fields that expired.
     ExpiredFields,
     KeyState,
 }
@@ -101,29 +104,29 @@ enum Strategy {
 impl Strategy {
     fn for_command(spec: &Spec) -> Strategy {
         match spec.name {
-            "flushall" | "flushdb" | "swapdb" => Strategy::Global,
+            "flushall" | "flushdb" | "swapdb" => Strategy::VerbatimFromOneShard,
             "function|delete" | "function|flush" | "function|load" | "function|restore" => {
-                Strategy::Global
+                Strategy::VerbatimFromOneShard
             }
             "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" | "lmpop" | "spop" => {
-                Strategy::Popped
+                Strategy::PoppedElements
             }
-            "bzmpop" | "bzpopmax" | "bzpopmin" | "zmpop" => Strategy::Popped,
+            "bzmpop" | "bzpopmax" | "bzpopmin" | "zmpop" => Strategy::PoppedElements,
             "xadd" => Strategy::StreamAdd,
             "xtrim" => Strategy::StreamTrim,
-            "xautoclaim" | "xclaim" | "xreadgroup" => Strategy::StreamDelivery,
+            "xautoclaim" | "xclaim" | "xreadgroup" => Strategy::StreamPendingEntries,
             "xackdel" | "xdelex" => Strategy::StreamDelete,
             "xnack" => Strategy::StreamNack,
-            "xcfgset" | "xidmprecord" => Strategy::Lossless,
+            "xcfgset" | "xidmprecord" => Strategy::QuorateReplicasOnly,
             "__expire" => Strategy::ExpiredFields,
             _ if spec.group == Group::Hash => Strategy::HashFields,
-            name if VERBATIM.binary_search(&name).is_ok() => Strategy::Verbatim,
+            name if VERBATIM_COMMANDS.binary_search(&name).is_ok() => Strategy::Verbatim,
             _ => Strategy::KeyState,
         }
     }
 }
 
-/// The state needed to propagate one command, besides its changes.
+/// The state needed to propagate one command, in addition to the key changes that the command records.
 pub(super) struct Propagation {
     strategy: Strategy,
     has_failed: bool,
@@ -137,7 +140,7 @@ pub(super) struct Propagation {
 }
 
 impl Propagation {
-    /// Captures the state needed from before the command runs.
+    /// Records the state that propagation needs from before the command runs.
     pub fn capture(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
         let strategy = match spec.name {
             // A lexical range is only defined if all members have the same score.
@@ -169,26 +172,26 @@ impl Propagation {
     pub fn record_reply(&mut self, spec: &Spec, reply: &Reply<'_>) {
         self.has_failed = matches!(reply, Reply::Error(_));
         match self.strategy {
-            Strategy::Popped | Strategy::StreamAdd => {
+            Strategy::PoppedElements | Strategy::StreamAdd => {
                 collect_strings(reply, &mut self.reply_strings)
             }
-            Strategy::StreamDelivery => self
+            Strategy::StreamPendingEntries => self
                 .delivered_ids
                 .extend(streams::reply_ids(spec.name, reply)),
             _ => {}
         }
     }
 
-    /// Appends the commands for replicas to the sink, after the command has run.
+    /// Appends the commands for replicas to `context.sink`. Called after the command has run.
     pub fn write(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
         let mut propagated = std::mem::take(&mut context.sink.propagated);
         let version = context.version;
         self.emit(spec, context, args, &mut |db, words| {
             propagated.put(version, db, words);
         });
-        // A script can overwrite one key any number of times, so its propagated commands must be bounded. The script
-        // itself must not fail, since only some nodes have replicas. The limit is halved because building the
-        // replication stream copies the commands.
+        // A script can overwrite one key any number of times, so the size of its propagated commands must be bounded.
+        // The script itself must not fail at this limit: only some nodes have Redis replicas, so the nodes would
+        // diverge. The limit is halved because building the replication stream copies the commands.
         if let Some(bytes_max) = context.reply_bytes_max {
             propagated.limit_last_mutation(bytes_max / 2);
         }
@@ -198,15 +201,15 @@ impl Propagation {
     fn emit(&self, spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut Emit<'_>) {
         let (db, changes) = (context.db as u8, context.sink.changes());
         match self.strategy {
-            Strategy::Global if self.has_failed || !is_propagating_shard(spec, context) => return,
-            Strategy::Global if spec.name == "function|restore" => {
+            Strategy::VerbatimFromOneShard if self.has_failed || !is_propagating_shard(spec, context) => return,
+            Strategy::VerbatimFromOneShard if spec.name == "function|restore" => {
                 let payload = with_oldest_rdb_version(args.get(2));
                 let policy = args.iter_from(3);
                 let restore = [&b"FUNCTION"[..], b"RESTORE", &payload].into_iter();
                 return emit(db, &restore.chain(policy).collect::<Vec<_>>());
             }
-            Strategy::Global => return emit(db, &verbatim(spec, args)),
-            Strategy::KeyState => return emit_keys(context, changes, emit),
+            Strategy::VerbatimFromOneShard => return emit(db, &verbatim_words(spec, args)),
+            Strategy::KeyState => return emit_key_states(context, changes, emit),
             _ => {}
         }
         let is_expired = |change: &&Change| change.event == Event::Expired;
@@ -227,8 +230,8 @@ impl Propagation {
             entry.and_then(EntryRef::read::<Stream>)
         };
         match self.strategy {
-            Strategy::Popped => self.emit_popped(spec, args, &mut |words| emit(db, words)),
-            Strategy::HashFields => emit_fields(spec, context, args, &mut |words| emit(db, words)),
+            Strategy::PoppedElements => self.emit_popped(spec, args, &mut |words| emit(db, words)),
+            Strategy::HashFields => emit_hash_fields(spec, context, args, &mut |words| emit(db, words)),
             Strategy::StreamAdd => {
                 let id = self.reply_strings.first().map_or(&[][..], Vec::as_slice);
                 streams::propagate_add(args, id, &mut |words| emit(db, words));
@@ -249,29 +252,30 @@ impl Propagation {
                 let emit_nacked =
                     |stream| streams::propagate_nack(stream, args, &mut |words| emit(db, words));
                 if !stream().is_some_and(emit_nacked) {
-                    emit_keys(context, changes, emit);
+                    emit_key_states(context, changes, emit);
                 }
             }
-            Strategy::Lossless => emit(
+            Strategy::QuorateReplicasOnly => emit(
                 db,
-                &concat_words(&[PropagationBuffer::LOSSLESS_PREFIX], &verbatim(spec, args)),
+                &concat_words(&[PropagationBuffer::LOSSLESS_PREFIX], &verbatim_words(spec, args)),
             ),
             Strategy::StreamDelete => {
                 if let Some(stream) = stream() {
                     streams::propagate_delete(spec, stream, args, &mut |words| emit(db, words));
                 }
             }
-            Strategy::StreamDelivery => {
+            Strategy::StreamPendingEntries => {
                 let delivered = &self.delivered_ids;
                 streams::propagate_delivery(spec, context, args, delivered, &mut |words| {
                     emit(db, words)
                 });
             }
-            _ => emit(db, &verbatim(spec, args)),
+            _ => emit(db, &verbatim_words(spec, args)),
         }
     }
 
-    /// Propagates a pop from its reply. The reply of a multi-key pop starts with the key.
+    /// Propagates a pop command as the removal of the elements in its reply. The reply of a multi-key pop starts with
+    /// the key.
     fn emit_popped(&self, spec: &Spec, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         match spec.name {
             "blmove" => {
@@ -308,7 +312,8 @@ impl Propagation {
 
 /// Whether this shard propagates a command that every shard runs. Exactly one does.
 fn is_propagating_shard(spec: &Spec, context: &Context<'_>) -> bool {
-    // A nested catalog command runs only once, on any shard.
+    // Inside a transaction or script, a command that changes the catalog (replicated state other than keys, such as
+    // functions) runs only once, and not necessarily on shard 0.
     let runs_once =
         spec.route == Route::WriteAll(Combine::Catalog) && !context.other_keyspaces.is_empty();
     context.shard == 0 || runs_once
@@ -331,7 +336,7 @@ fn with_oldest_rdb_version(payload: &[u8]) -> Vec<u8> {
 }
 
 /// The command's arguments, preceded by its original Redis name.
-fn verbatim<'a>(spec: &'a Spec, args: Args<'a>) -> Vec<&'a [u8]> {
+fn verbatim_words<'a>(spec: &'a Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     let name = spec.name.split('|').next().unwrap_or_default();
     let name = std::iter::once(name.as_bytes());
     name.chain(args.iter_from(1)).collect()
@@ -355,7 +360,7 @@ fn collect_strings(reply: &Reply<'_>, found: &mut Vec<Vec<u8>>) {
 }
 
 /// Propagates the current state of each changed key.
-fn emit_keys(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_>) {
+fn emit_key_states(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_>) {
     let is_ttl_change =
         |change: &Change| matches!(change.event, Event::ExpirySet | Event::ExpiryRemoved);
     for key_changes in changes.chunk_by(|one, next| (one.db, &one.key) == (next.db, &next.key)) {
@@ -374,14 +379,14 @@ fn emit_keys(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_>) {
             _ if key_changes.iter().all(is_ttl_change) => emit(db, &[b"PEXPIREAT", key, expiry]),
             Some(string) if at_ms == 0 => emit(db, &[b"SET", key, &string.as_bytes()]),
             Some(string) => emit(db, &[b"SET", key, &string.as_bytes(), b"PXAT", expiry]),
-            None => emit_value(key, expiry, entry.value(), &mut |words| emit(db, words)),
+            None => emit_restore(key, expiry, entry.value(), &mut |words| emit(db, words)),
         }
     }
 }
 
-/// Replaces a key by `RESTORE`. Hash field TTLs follow as `HPEXPIREAT` commands: Redis and Valkey use different RDB
-/// types for them, and a replica that knows neither must still get the hash.
-fn emit_value(key: &[u8], expiry: &[u8], value: ValueRef<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
+/// Propagates a key's whole value as `RESTORE .. REPLACE`. Hash field TTLs follow as `HPEXPIREAT` commands: Redis and
+/// Valkey use different RDB types for them, and a replica that knows neither must still get the hash.
+fn emit_restore(key: &[u8], expiry: &[u8], value: ValueRef<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
     let receiver = match value {
         ValueRef::Hash(_) => TargetServer::REDIS_7_2,
         _ => TargetServer::Lossless,
@@ -416,14 +421,14 @@ fn emit_field_expiries<'f>(
     }
 }
 
-/// Propagates the current state of the hash fields that a command names.
-fn emit_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
+/// Propagates the current state of the hash fields in a command's arguments.
+fn emit_hash_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
     let key = args.get(1);
     let hash = context.raw_entry(context.db as u8, key);
     let Some(hash) = hash.and_then(EntryRef::read::<Hash>) else {
         return emit(&[b"DEL", key]);
     };
-    let fields = fields_of(spec, args);
+    let fields = hash_field_arguments(spec, args);
     let (mut hset, mut hdel) = (vec![&b"HSET"[..], key], vec![&b"HDEL"[..], key]);
     for field in &fields {
         match hash.get(field) {
@@ -440,8 +445,8 @@ fn emit_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dy
     emit_field_expiries(key, hash, fields, emit);
 }
 
-/// The fields that a command names.
-fn fields_of<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
+/// The hash fields in a command's arguments.
+fn hash_field_arguments<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     let (first, step, count) = match spec.name {
         "hset" | "hmset" => (2, 2, usize::MAX),
         "hdel" => (2, 1, usize::MAX),
@@ -456,7 +461,7 @@ fn fields_of<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     args.iter_from(first).step_by(step).take(count).collect()
 }
 
-/// The expired fields of the hashes that a command names.
+/// The expired fields of each hash whose key is in `args`.
 fn expired_fields(context: &Context<'_>, args: Args<'_>) -> Vec<(Vec<u8>, Vec<Vec<u8>>)> {
     let hashes = args.iter_from(1).filter_map(|key| {
         let hash = context.peek_entry(key)?.read::<Hash>()?;
@@ -476,10 +481,10 @@ mod tests {
 
     #[test]
     fn verbatim_commands_are_writes_known_to_redis_7() {
-        assert!(VERBATIM.is_sorted());
-        for name in VERBATIM {
+        assert!(VERBATIM_COMMANDS.is_sorted());
+        for name in VERBATIM_COMMANDS {
             let spec = by_full_name(name.as_bytes());
-            let spec = spec.unwrap_or_else(|| panic!("{name} is no command"));
+            let spec = spec.unwrap_or_else(|| panic!("{name} is not a command"));
             assert!(
                 spec.writes() && Strategy::for_command(spec) == Strategy::Verbatim,
                 "{name}"

@@ -1,5 +1,5 @@
-//! Wall-clock monitoring of a running script: preemption, the slow-script warning, and the busy flag that tells the
-//! node why requests are late. None of these affects the script's result.
+//! Wall-clock monitoring of a running script: preempts the script, logs the slow-script warning, and reports
+//! long-running scripts so that the node can suspend request timeouts. None of these affects the script's result.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,18 +11,20 @@ use crate::rt::preempt;
 /// The monotonic time at which a long-running script was last seen.
 static LONG_SCRIPT_SEEN_MS: AtomicU64 = AtomicU64::new(0);
 
-/// The running time after which a script is logged as slow; 0 for never.
-static WARN_AFTER_MS: AtomicU64 = AtomicU64::new(0);
+/// The run time after which a script is logged as slow. 0 disables the warning.
+static SLOW_SCRIPT_THRESHOLD_MS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// The time of the running script's first [`tick`], or 0 if there has been none.
-    static FIRST_TICK_MS: Cell<u64> = const { Cell::new(0) };
+    /// When the running script first called [`check_elapsed_time`], or 0 if it has not yet.
+    static FIRST_CHECK_MS: Cell<u64> = const { Cell::new(0) };
+    /// The monotonic time at which to log the running script as slow.
     static WARN_AT_MS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Sets `busy-reply-threshold`. All nodes in the process share it.
+/// Sets the run time after which a script is logged as slow (`busy-reply-threshold`). The value is process-wide, so
+/// nodes embedded in one process share it.
 pub fn set_warn_after_ms(ms: u64) {
-    WARN_AFTER_MS.store(ms, Relaxed);
+    SLOW_SCRIPT_THRESHOLD_MS.store(ms, Relaxed);
 }
 
 /// Whether a long-running script is executing in this process, or has just ended.
@@ -32,17 +34,18 @@ pub fn is_busy() -> bool {
 }
 
 pub(super) fn on_script_start() {
-    FIRST_TICK_MS.set(0);
+    FIRST_CHECK_MS.set(0);
 }
 
-/// Called periodically while a script runs, with the engine's lock held.
-pub(super) fn tick() {
-    let (now_ms, after_ms) = (clock::monotonic_ms(), WARN_AFTER_MS.load(Relaxed));
-    let first_ms = FIRST_TICK_MS.get();
+/// Warns about, reports or preempts the running script, depending on how long it has run. Called periodically, with the
+/// Lua VM's lock held.
+pub(super) fn check_elapsed_time() {
+    let (now_ms, after_ms) = (clock::monotonic_ms(), SLOW_SCRIPT_THRESHOLD_MS.load(Relaxed));
+    let first_ms = FIRST_CHECK_MS.get();
     if first_ms == 0 {
         let after_ms = if after_ms == 0 { u64::MAX } else { after_ms };
         WARN_AT_MS.set(now_ms.saturating_add(after_ms));
-        return FIRST_TICK_MS.set(now_ms);
+        return FIRST_CHECK_MS.set(now_ms);
     }
     if now_ms >= WARN_AT_MS.get() {
         WARN_AT_MS.set(u64::MAX);

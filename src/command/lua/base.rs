@@ -2,8 +2,8 @@
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, Kind, Lua, MULTRET};
-use super::setup::is_locked;
+use super::ffi::{Function, LuaType, Lua, MULTRET};
+use super::setup::is_readonly;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
     ("collectgarbage", collect_garbage),
@@ -15,17 +15,19 @@ pub const FUNCTIONS: [(&str, Function); 6] = [
 ];
 
 /// The functions of the `os` table.
-pub const OS: [(&str, Function); 1] = [("clock", clock)];
+pub const OS_FUNCTIONS: [(&str, Function); 1] = [("clock", clock)];
 
-/// Seconds since the script started, counting one unit of work as a nanosecond, so that all replicas agree.
+/// `os.clock`: seconds since the script started. It is derived from the work budget spent (one unit counts as a
+/// nanosecond) rather than from a clock, so that all replicas get the same result.
 extern "C-unwind" fn clock(lua: Lua) -> i32 {
-    // Charge about as much as the system call that this replaces would take.
+    // Charge the work budget for about the time that the real `os.clock` spends in its system call.
     budget::spend(100);
     lua.push_number(budget::work_spent() as f64 / 1e9);
     1
 }
 
-/// `pcall`. A Redis error is a table, but this returns only its message, as before Redis 7.
+/// `pcall`. `redis.call` raises errors as tables, but this returns only the error message, as versions before Redis 7
+/// did.
 extern "C-unwind" fn pcall(lua: Lua) -> i32 {
     if lua.top() == 0 {
         lua.push_boolean(false);
@@ -33,10 +35,10 @@ extern "C-unwind" fn pcall(lua: Lua) -> i32 {
         return 2;
     }
     let failed = lua.pcall(lua.top() - 1, MULTRET, 0) != 0;
-    if failed && lua.kind(-1) == Kind::Table {
+    if failed && lua.type_of(-1) == LuaType::Table {
         lua.get_field(-1, c"err");
-        match lua.kind(-1) {
-            Kind::String | Kind::Number => lua.replace(-2),
+        match lua.type_of(-1) {
+            LuaType::String | LuaType::Number => lua.replace(-2),
             _ => lua.pop(1),
         }
     }
@@ -47,17 +49,17 @@ extern "C-unwind" fn pcall(lua: Lua) -> i32 {
 
 extern "C-unwind" fn set_metatable(lua: Lua) -> i32 {
     lua.check_table(1);
-    if !matches!(lua.kind(2), Kind::Nil | Kind::Table) {
+    if !matches!(lua.type_of(2), LuaType::Nil | LuaType::Table) {
         lua.fail_argument(2, c"nil or table expected");
     }
     if lua.get_metatable(1) != 0 {
         lua.push_bytes(b"__metatable");
         lua.raw_get(-2);
-        if lua.kind(-1) != Kind::Nil {
+        if lua.type_of(-1) != LuaType::Nil {
             lua.fail("cannot change a protected metatable");
         }
     }
-    if is_locked(lua, 1) {
+    if is_readonly(lua, 1) {
         lua.push_bytes(b"Attempt to modify a readonly table");
         lua.raise();
     }
@@ -68,8 +70,8 @@ extern "C-unwind" fn set_metatable(lua: Lua) -> i32 {
 
 /// `collectgarbage`. Scripts cannot trigger or tune garbage collection, because a full collection is slow.
 extern "C-unwind" fn collect_garbage(lua: Lua) -> i32 {
-    let option = match lua.kind(1) {
-        Kind::Absent | Kind::Nil => b"collect",
+    let option = match lua.type_of(1) {
+        LuaType::NoValue | LuaType::Nil => b"collect",
         _ => lua.check_bytes(1),
     };
     lua.optional_integer(2, 0);
@@ -96,7 +98,7 @@ extern "C-unwind" fn gc_info(lua: Lua) -> i32 {
 
 extern "C-unwind" fn load_string(lua: Lua) -> i32 {
     lua.check_bytes(1);
-    if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
+    if !matches!(lua.type_of(2), LuaType::NoValue | LuaType::Nil) {
         lua.check_bytes(2);
         lua.set_top(2);
     } else {
@@ -109,14 +111,14 @@ extern "C-unwind" fn load_string(lua: Lua) -> i32 {
 /// `load`. Reads the whole source from the reader function before compiling, so that no script code runs during
 /// compilation.
 extern "C-unwind" fn load(lua: Lua) -> i32 {
-    if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
+    if !matches!(lua.type_of(2), LuaType::NoValue | LuaType::Nil) {
         lua.check_bytes(2);
     } else {
         lua.set_top(1);
         lua.push_bytes(b"=(load)");
     }
     lua.set_top(2);
-    if lua.kind(1) != Kind::Function {
+    if lua.type_of(1) != LuaType::Function {
         lua.fail_type(1, c"function");
     }
     let mut text = Buffer::new(lua);
@@ -127,9 +129,9 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
             lua.insert(-2);
             return 2;
         }
-        match lua.kind(-1) {
-            Kind::String | Kind::Number => {}
-            Kind::Nil => break,
+        match lua.type_of(-1) {
+            LuaType::String | LuaType::Number => {}
+            LuaType::Nil => break,
             _ => {
                 lua.push_nil();
                 lua.push_bytes(b"reader function must return a string");
@@ -149,8 +151,8 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
     compile(lua)
 }
 
-/// Compiles stack value 1 with value 2 as the chunk name. Both stay on the stack, because Lua itself does not protect
-/// the name from garbage collection (CVE-2025-49844).
+/// Compiles the source at stack index 1, with the chunk name at index 2. Both stay on the stack, because Lua itself
+/// does not protect the name from garbage collection (CVE-2025-49844).
 fn compile(lua: Lua) -> i32 {
     let source = lua.bytes(1).unwrap_or_default();
     if source.len() > budget::version().source_bytes_max() {

@@ -1,13 +1,13 @@
-//! `bit`: 32-bit operations, compatible with Lua BitOp.
+//! The `bit` library for scripts: 32-bit bitwise operations, compatible with Lua BitOp.
 
 use super::ffi::{Function, Lua};
 
 pub const FUNCTIONS: [(&str, Function); 12] = [
-    ("arshift", arithmetic_shift),
+    ("arshift", arithmetic_shift_right),
     ("band", and),
     ("bnot", not),
     ("bor", or),
-    ("bswap", swap),
+    ("bswap", swap_bytes),
     ("bxor", xor),
     ("lshift", shift_left),
     ("rol", rotate_left),
@@ -19,8 +19,8 @@ pub const FUNCTIONS: [(&str, Function); 12] = [
 
 /// An argument's lowest 32 bits. Adding 2^52 + 2^51 moves them to the low bits of the mantissa.
 fn to_u32(lua: Lua, index: i32) -> u32 {
-    const SHIFT: f64 = 6_755_399_441_055_744.0;
-    (lua.check_number(index) + SHIFT).to_bits() as u32
+    const MAGIC_BIAS: f64 = 6_755_399_441_055_744.0;
+    (lua.check_number(index) + MAGIC_BIAS).to_bits() as u32
 }
 
 /// Pushes the result as a signed number.
@@ -29,22 +29,22 @@ fn push_result(lua: Lua, bits: u32) -> i32 {
     1
 }
 
-fn fold(lua: Lua, join: fn(u32, u32) -> u32) -> i32 {
+fn fold_arguments(lua: Lua, join: fn(u32, u32) -> u32) -> i32 {
     let first = to_u32(lua, 1);
     let all = (2..=lua.top()).fold(first, |all, index| join(all, to_u32(lua, index)));
     push_result(lua, all)
 }
 
 extern "C-unwind" fn and(lua: Lua) -> i32 {
-    fold(lua, |a, b| a & b)
+    fold_arguments(lua, |a, b| a & b)
 }
 
 extern "C-unwind" fn or(lua: Lua) -> i32 {
-    fold(lua, |a, b| a | b)
+    fold_arguments(lua, |a, b| a | b)
 }
 
 extern "C-unwind" fn xor(lua: Lua) -> i32 {
-    fold(lua, |a, b| a ^ b)
+    fold_arguments(lua, |a, b| a ^ b)
 }
 
 extern "C-unwind" fn to_bits(lua: Lua) -> i32 {
@@ -55,33 +55,33 @@ extern "C-unwind" fn not(lua: Lua) -> i32 {
     push_result(lua, !to_u32(lua, 1))
 }
 
-extern "C-unwind" fn swap(lua: Lua) -> i32 {
+extern "C-unwind" fn swap_bytes(lua: Lua) -> i32 {
     push_result(lua, to_u32(lua, 1).swap_bytes())
 }
 
-fn shift(lua: Lua, shift: fn(u32, u32) -> u32) -> i32 {
+fn apply_shift(lua: Lua, shift: fn(u32, u32) -> u32) -> i32 {
     let (value, by) = (to_u32(lua, 1), to_u32(lua, 2) & 31);
     push_result(lua, shift(value, by))
 }
 
 extern "C-unwind" fn shift_left(lua: Lua) -> i32 {
-    shift(lua, |value, by| value << by)
+    apply_shift(lua, |value, by| value << by)
 }
 
 extern "C-unwind" fn shift_right(lua: Lua) -> i32 {
-    shift(lua, |value, by| value >> by)
+    apply_shift(lua, |value, by| value >> by)
 }
 
-extern "C-unwind" fn arithmetic_shift(lua: Lua) -> i32 {
-    shift(lua, |value, by| (value as i32 >> by) as u32)
+extern "C-unwind" fn arithmetic_shift_right(lua: Lua) -> i32 {
+    apply_shift(lua, |value, by| (value as i32 >> by) as u32)
 }
 
 extern "C-unwind" fn rotate_left(lua: Lua) -> i32 {
-    shift(lua, u32::rotate_left)
+    apply_shift(lua, u32::rotate_left)
 }
 
 extern "C-unwind" fn rotate_right(lua: Lua) -> i32 {
-    shift(lua, u32::rotate_right)
+    apply_shift(lua, u32::rotate_right)
 }
 
 /// `bit.tohex`: formats eight hex digits, or as many as argument 2 says. A negative count selects upper case.

@@ -3,7 +3,7 @@
 use super::budget;
 use super::ffi::Lua;
 
-/// The buffer occupies one stack slot. The caller may use the stack above it.
+/// A byte buffer stored in a userdata, which occupies one Lua stack slot. The caller may use the stack above that slot.
 pub struct Buffer {
     lua: Lua,
     stack_index: i32,
@@ -16,7 +16,7 @@ impl Buffer {
     /// Pushes an empty buffer onto the stack.
     pub fn new(lua: Lua) -> Buffer {
         let capacity = 128;
-        let start = lua.new_bytes(capacity);
+        let start = lua.new_userdata(capacity);
         Buffer {
             lua,
             stack_index: lua.top(),
@@ -55,7 +55,7 @@ impl Buffer {
         self.put(&[byte]);
     }
 
-    pub fn fill_zeros(&mut self, count: usize) {
+    pub fn put_zeros(&mut self, count: usize) {
         for _ in 0..count {
             self.put_byte(0);
         }
@@ -83,14 +83,14 @@ impl Buffer {
             return;
         }
         let capacity = self.length.saturating_add(more).max(self.capacity * 2);
-        let start = self.lua.new_bytes(capacity);
+        let start = self.lua.new_userdata(capacity);
         // SAFETY: the new block is larger than the old one and does not overlap it.
         unsafe { std::ptr::copy_nonoverlapping(self.start, start, self.length) };
         self.lua.replace(self.stack_index);
         (self.start, self.capacity) = (start, capacity);
     }
 
-    /// Puts the bytes on the stack as a string.
+    /// Pushes the buffer's contents onto the Lua stack as a string.
     pub fn push_string(&self) {
         self.lua.push_bytes(self.bytes());
     }

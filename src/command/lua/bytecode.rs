@@ -5,9 +5,9 @@ pub struct Prototype<'d> {
     pub upvalue_count: usize,
     pub register_count: usize,
     pub code: Vec<Instruction>,
-    /// `None` for a constant that is not a string.
-    pub strings: Vec<Option<&'d [u8]>>,
-    pub nested: Vec<Prototype<'d>>,
+    /// The function's constants, by index. `None` for a constant that is not a string.
+    pub string_constants: Vec<Option<&'d [u8]>>,
+    pub nested_functions: Vec<Prototype<'d>>,
 }
 
 /// A Lua VM instruction. Its operands are named as in Lua's `lopcodes.h`.
@@ -47,65 +47,65 @@ const INT_BYTES: usize = 4;
 /// Parses a dump and returns its main function.
 pub fn parse(dump: &[u8]) -> Option<Prototype<'_>> {
     let mut reader = Reader(dump.get(HEADER_BYTES..)?);
-    reader.function().filter(|_| reader.0.is_empty())
+    reader.read_function().filter(|_| reader.0.is_empty())
 }
 
 struct Reader<'d>(&'d [u8]);
 
 impl<'d> Reader<'d> {
-    fn bytes(&mut self, count: usize) -> Option<&'d [u8]> {
+    fn read_bytes(&mut self, count: usize) -> Option<&'d [u8]> {
         self.0.split_off(..count)
     }
 
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.bytes(N)?.try_into().ok()
+    fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.read_bytes(N)?.try_into().ok()
     }
 
     /// Reads a string, without its terminating NUL.
-    fn string(&mut self) -> Option<&'d [u8]> {
-        let length = usize::from_ne_bytes(self.array()?);
-        Some(&self.bytes(length)?[..length.saturating_sub(1)])
+    fn read_string(&mut self) -> Option<&'d [u8]> {
+        let length = usize::from_ne_bytes(self.read_array()?);
+        Some(&self.read_bytes(length)?[..length.saturating_sub(1)])
     }
 
-    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        let count = u32::from_ne_bytes(self.array()?);
+    fn read_list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count = u32::from_ne_bytes(self.read_array()?);
         (0..count).map(|_| item(self)).collect()
     }
 
-    fn function(&mut self) -> Option<Prototype<'d>> {
+    fn read_function(&mut self) -> Option<Prototype<'d>> {
         // Skip the source's name, and the function's first and last line numbers.
-        self.string()?;
-        self.bytes(2 * INT_BYTES)?;
-        let [upvalues, _parameters, _is_vararg, registers] = self.array()?;
-        let code = self.list(|reader| Some(Instruction(u32::from_ne_bytes(reader.array()?))))?;
-        let strings = self.list(Reader::constant)?;
-        let nested = self.list(Reader::function)?;
+        self.read_string()?;
+        self.read_bytes(2 * INT_BYTES)?;
+        let [upvalues, _parameters, _is_vararg, registers] = self.read_array()?;
+        let code = self.read_list(|reader| Some(Instruction(u32::from_ne_bytes(reader.read_array()?))))?;
+        let string_constants = self.read_list(Reader::read_constant)?;
+        let nested_functions = self.read_list(Reader::read_function)?;
         // Skip the debug information: lines, local variables, names of upvalues.
-        self.list(|reader| reader.bytes(INT_BYTES).map(drop))?;
-        self.list(|reader| {
+        self.read_list(|reader| reader.read_bytes(INT_BYTES).map(drop))?;
+        self.read_list(|reader| {
             reader
-                .string()
-                .and_then(|_| reader.bytes(2 * INT_BYTES))
+                .read_string()
+                .and_then(|_| reader.read_bytes(2 * INT_BYTES))
                 .map(drop)
         })?;
-        self.list(|reader| reader.string().map(drop))?;
+        self.read_list(|reader| reader.read_string().map(drop))?;
         Some(Prototype {
             upvalue_count: upvalues.into(),
             register_count: registers.into(),
             code,
-            strings,
-            nested,
+            string_constants,
+            nested_functions,
         })
     }
 
-    fn constant(&mut self) -> Option<Option<&'d [u8]>> {
-        let skipped = match self.array()? {
+    fn read_constant(&mut self) -> Option<Option<&'d [u8]>> {
+        let skipped = match self.read_array()? {
             [0] => 0,
             [1] => 1,
             [3] => size_of::<f64>(),
-            [4] => return self.string().map(Some),
+            [4] => return self.read_string().map(Some),
             _ => return None,
         };
-        self.bytes(skipped).map(|_| None)
+        self.read_bytes(skipped).map(|_| None)
     }
 }

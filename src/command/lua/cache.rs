@@ -1,16 +1,16 @@
-//! An LRU cache of VM images (snapshots of Lua's memory) for compiled scripts and loaded libraries.
+//! An LRU cache of snapshots of the Lua VM's memory, each taken after a script was compiled or a library was loaded.
 
 use foldhash::fast::RandomState;
 use hashbrown::{Equivalent, HashMap};
 
 use crate::base::limits::SCRIPT_CACHE_BYTES_MAX;
 
-use super::engine::{BaseImageKey, Image};
+use super::engine::{BaseSnapshotKey, VmSnapshot};
 
-/// Identifies an image by what it was built from: a base image, and a script or library.
+/// Identifies a snapshot by what it was built from: a base snapshot (the empty sandbox), and a script or library.
 #[derive(Clone, Copy)]
 pub struct CacheKey<'k> {
-    pub base: BaseImageKey,
+    pub base: BaseSnapshotKey,
     /// A library's name, or the SHA-1 of a script.
     pub name: &'k [u8],
     /// A library's source, since another library with the same name may replace it. Empty for a script, whose SHA-1
@@ -20,7 +20,7 @@ pub struct CacheKey<'k> {
 
 #[derive(PartialEq, Eq)]
 struct OwnedKey {
-    base: BaseImageKey,
+    base: BaseSnapshotKey,
     name: Box<[u8]>,
 }
 
@@ -43,61 +43,61 @@ impl Equivalent<OwnedKey> for CacheKey<'_> {
 }
 
 struct CacheEntry {
-    image: Image,
+    snapshot: VmSnapshot,
     source: Box<[u8]>,
     /// The cache's use counter at the last access.
-    used_at: u64,
+    last_use: u64,
 }
 
 impl CacheEntry {
     fn size_bytes(&self) -> usize {
-        self.image.bytes.len() + self.source.len()
+        self.snapshot.bytes.len() + self.source.len()
     }
 }
 
-/// The image cache. Its contents affect only speed, never results, so they may differ between replicas.
+/// The snapshot cache. Its contents affect only speed, never results, so they may differ between replicas.
 #[derive(Default)]
 pub struct Cache {
-    images: HashMap<OwnedKey, CacheEntry, RandomState>,
+    snapshots: HashMap<OwnedKey, CacheEntry, RandomState>,
     bytes: usize,
     use_counter: u64,
 }
 
 impl Cache {
-    pub fn get(&mut self, key: CacheKey<'_>) -> Option<&Image> {
+    pub fn get(&mut self, key: CacheKey<'_>) -> Option<&VmSnapshot> {
         self.use_counter += 1;
-        let entry = self.images.get_mut(&key)?;
-        entry.used_at = self.use_counter;
-        (*entry.source == *key.source).then_some(&entry.image)
+        let entry = self.snapshots.get_mut(&key)?;
+        entry.last_use = self.use_counter;
+        (*entry.source == *key.source).then_some(&entry.snapshot)
     }
 
-    /// Inserts an image, evicting the least recently used ones to stay within the size limit.
-    pub fn put(&mut self, key: CacheKey<'_>, image: Image) -> &Image {
+    /// Inserts a snapshot, evicting the least recently used ones to stay within the size limit.
+    pub fn put(&mut self, key: CacheKey<'_>, snapshot: VmSnapshot) -> &VmSnapshot {
         let name = OwnedKey {
             base: key.base,
             name: key.name.into(),
         };
         let entry = CacheEntry {
-            image,
+            snapshot,
             source: key.source.into(),
-            used_at: self.use_counter,
+            last_use: self.use_counter,
         };
-        if let Some(old) = self.images.remove(&key) {
+        if let Some(old) = self.snapshots.remove(&key) {
             self.bytes -= old.size_bytes();
         }
         self.bytes += entry.size_bytes();
         while self.bytes > SCRIPT_CACHE_BYTES_MAX {
-            let oldest = self.images.iter().min_by_key(|(_, entry)| entry.used_at);
+            let oldest = self.snapshots.iter().min_by_key(|(_, entry)| entry.last_use);
             let Some((name, _)) = oldest else { break };
             let oldest = CacheKey {
                 base: name.base,
                 name: &name.name.clone(),
                 source: &[],
             };
-            if let Some(entry) = self.images.remove(&oldest) {
+            if let Some(entry) = self.snapshots.remove(&oldest) {
                 self.bytes -= entry.size_bytes();
             }
         }
-        &self.images.entry(name).or_insert(entry).image
+        &self.snapshots.entry(name).or_insert(entry).snapshot
     }
 }

@@ -14,7 +14,8 @@ use super::bytecode::{Instruction, Prototype};
 #[derive(Debug)]
 pub struct CallSite {
     pub command: Vec<u8>,
-    /// For each argument, the command's name first: whether it is certainly an element of `KEYS`, or nil.
+    /// One flag per argument, starting with the command name: true if the argument is proven to be an element of `KEYS`
+    /// (or nil).
     pub is_key: Vec<bool>,
     /// Whether the number of arguments is known only at run time.
     pub is_variadic: bool,
@@ -27,12 +28,13 @@ const SAFE_GLOBALS: [&str; 20] = [
     "xpcall",
 ];
 
-/// The analysis budget per script, in registers copied: a few milliseconds.
-const EFFORT_MAX: usize = 2_000_000;
+/// The analysis gives up on a script after copying about this many registers, which takes a few milliseconds.
+const ANALYSIS_BUDGET: usize = 2_000_000;
 
 /// An operand at or above this value refers to a constant rather than a register.
-const FIRST_CONSTANT: usize = 256;
+const FIRST_CONSTANT_OPERAND: usize = 256;
 
+/// Opcodes, named as in Lua's `lopcodes.h`.
 mod op {
     pub const MOVE: u32 = 0;
     pub const LOADK: u32 = 1;
@@ -70,39 +72,39 @@ mod op {
 
 /// The abstract value of a register.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Value {
+enum AbstractValue {
     /// None of the tracked values.
     #[default]
-    Other,
+    Untracked,
     /// The function's constant with this index.
     Constant(u32),
     /// An element of `KEYS`, or nil.
-    Key,
+    KeysElement,
     KeysTable,
     RedisTable,
     RedisCall,
-    /// A tracked value on some paths only.
-    Unknown,
+    /// A tracked value on some control-flow paths, but not on all.
+    MaybeTracked,
 }
 
-impl Value {
+impl AbstractValue {
     /// Whether the value may escape without defeating the analysis.
     fn may_escape(self) -> bool {
-        matches!(self, Value::Other | Value::Constant(_) | Value::Key)
+        matches!(self, AbstractValue::Untracked | AbstractValue::Constant(_) | AbstractValue::KeysElement)
     }
 
-    fn join(self, other: Value) -> Value {
+    fn join(self, other: AbstractValue) -> AbstractValue {
         match self == other {
             true => self,
-            false if self.may_escape() && other.may_escape() => Value::Other,
-            false => Value::Unknown,
+            false if self.may_escape() && other.may_escape() => AbstractValue::Untracked,
+            false => AbstractValue::MaybeTracked,
         }
     }
 }
 
-/// Whether a closure refers to a register.
+/// Whether and how a closure has captured a register as an upvalue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Capture {
+enum CaptureMode {
     #[default]
     None,
     /// The function or the closure may assign the register, so nothing is known about its value.
@@ -113,53 +115,55 @@ enum Capture {
 
 /// The abstract state of the registers before an instruction. A method returns `None` if the analysis must give up.
 #[derive(Clone, PartialEq)]
-struct Registers(Vec<(Value, Capture)>);
+struct Registers(Vec<(AbstractValue, CaptureMode)>);
 
 impl Registers {
     /// The abstract value of an operand, which names a register or a constant.
-    fn get(&self, operand: usize) -> Option<Value> {
-        match operand.checked_sub(FIRST_CONSTANT) {
-            Some(constant) => Some(Value::Constant(constant as u32)),
-            None => Some(self.0.get(operand)?.0).filter(|value| *value != Value::Unknown),
+    fn get(&self, operand: usize) -> Option<AbstractValue> {
+        match operand.checked_sub(FIRST_CONSTANT_OPERAND) {
+            Some(constant) => Some(AbstractValue::Constant(constant as u32)),
+            None => Some(self.0.get(operand)?.0).filter(|value| *value != AbstractValue::MaybeTracked),
         }
     }
 
     fn require_may_escape(&self, operands: impl IntoIterator<Item = usize>) -> Option<()> {
         let mut operands = operands.into_iter();
         operands
-            .all(|index| self.get(index).is_some_and(Value::may_escape))
+            .all(|index| self.get(index).is_some_and(AbstractValue::may_escape))
             .then_some(())
     }
 
-    fn set(&mut self, index: usize, value: Value) -> Option<()> {
+    fn set(&mut self, index: usize, value: AbstractValue) -> Option<()> {
         let register = self.0.get_mut(index)?;
         register.0 = match register.1 {
-            Capture::None => value,
-            Capture::Mutable if value.may_escape() => Value::Other,
+            CaptureMode::None => value,
+            CaptureMode::Mutable if value.may_escape() => AbstractValue::Untracked,
             _ => return None,
         };
         Some(())
     }
 
-    fn clear(&mut self, registers: Range<usize>) -> Option<()> {
+    fn set_untracked(&mut self, registers: Range<usize>) -> Option<()> {
         registers
             .into_iter()
-            .try_for_each(|index| self.set(index, Value::Other))
+            .try_for_each(|index| self.set(index, AbstractValue::Untracked))
     }
 
-    /// `count` registers from `first`, or all remaining ones if the count is variable (`None`).
+    /// The range of `count` registers starting at `first`, or of all registers from `first` on if the count is variable
+    /// (`None`).
     fn range(&self, first: usize, count: Option<usize>) -> Range<usize> {
         first..count.map_or(self.0.len(), |count| first + count)
     }
 
     /// Records that a closure captures a register. Returns the value that the closure may assume.
-    fn capture(&mut self, index: usize) -> Option<Value> {
+    fn capture(&mut self, index: usize) -> Option<AbstractValue> {
         let (value, capture) = match self.get(index)? {
-            Value::Other | Value::Constant(_) => (Value::Other, Capture::Mutable),
-            value => (value, Capture::Frozen),
+            AbstractValue::Untracked | AbstractValue::Constant(_) => (AbstractValue::Untracked, CaptureMode::Mutable),
+            value => (value, CaptureMode::Frozen),
         };
         let register = self.0.get_mut(index)?;
-        // On another path a closure relies on the register's value, which this closure could overwrite.
+        // On another control-flow path, an earlier closure relies on the register's value, which this closure could
+        // overwrite.
         if register.1 > capture {
             return None;
         }
@@ -182,7 +186,7 @@ impl Registers {
 pub fn analyze(main: &Prototype<'_>) -> Option<Vec<CallSite>> {
     let mut analysis = Analysis {
         calls: Vec::new(),
-        effort_left: EFFORT_MAX,
+        budget_left: ANALYSIS_BUDGET,
     };
     analysis.analyze_function(main, &[])?;
     Some(analysis.calls)
@@ -190,56 +194,56 @@ pub fn analyze(main: &Prototype<'_>) -> Option<Vec<CallSite>> {
 
 struct Analysis {
     calls: Vec<CallSite>,
-    effort_left: usize,
+    budget_left: usize,
 }
 
-/// A function with what is known of its upvalues.
+/// The function being analysed, with the abstract values of its upvalues.
 #[derive(Clone, Copy)]
-struct Scope<'s> {
+struct FunctionScope<'s> {
     function: &'s Prototype<'s>,
-    upvalues: &'s [Value],
+    upvalues: &'s [AbstractValue],
 }
 
-impl Scope<'_> {
-    fn string(&self, value: Value) -> Option<&[u8]> {
+impl FunctionScope<'_> {
+    fn string_constant(&self, value: AbstractValue) -> Option<&[u8]> {
         match value {
-            Value::Constant(index) => *self.function.strings.get(index as usize)?,
+            AbstractValue::Constant(index) => *self.function.string_constants.get(index as usize)?,
             _ => None,
         }
     }
 
-    fn global(&self, constant: usize) -> Option<Value> {
-        match str::from_utf8(self.string(Value::Constant(constant as u32))?).ok()? {
-            "KEYS" => Some(Value::KeysTable),
-            "redis" | "server" => Some(Value::RedisTable),
-            name => SAFE_GLOBALS.contains(&name).then_some(Value::Other),
+    fn global_value(&self, constant: usize) -> Option<AbstractValue> {
+        match str::from_utf8(self.string_constant(AbstractValue::Constant(constant as u32))?).ok()? {
+            "KEYS" => Some(AbstractValue::KeysTable),
+            "redis" | "server" => Some(AbstractValue::RedisTable),
+            name => SAFE_GLOBALS.contains(&name).then_some(AbstractValue::Untracked),
         }
     }
 
-    fn field(&self, table: Value, key: Value) -> Option<Value> {
+    fn field_value(&self, table: AbstractValue, key: AbstractValue) -> Option<AbstractValue> {
         match table {
             _ if !key.may_escape() => None,
-            Value::KeysTable => Some(Value::Key),
-            Value::RedisTable if matches!(self.string(key)?, b"call" | b"pcall") => {
-                Some(Value::RedisCall)
+            AbstractValue::KeysTable => Some(AbstractValue::KeysElement),
+            AbstractValue::RedisTable if matches!(self.string_constant(key)?, b"call" | b"pcall") => {
+                Some(AbstractValue::RedisCall)
             }
-            Value::RedisTable => Some(Value::Other),
-            table => table.may_escape().then_some(Value::Other),
+            AbstractValue::RedisTable => Some(AbstractValue::Untracked),
+            table => table.may_escape().then_some(AbstractValue::Untracked),
         }
     }
 }
 
 impl Analysis {
     /// Iterates to a fixed point, at which the state before each instruction covers all paths to it.
-    fn analyze_function(&mut self, function: &Prototype<'_>, upvalues: &[Value]) -> Option<()> {
-        let scope = Scope { function, upvalues };
-        self.effort_left = self.effort_left.checked_sub(function.code.len())?;
+    fn analyze_function(&mut self, function: &Prototype<'_>, upvalues: &[AbstractValue]) -> Option<()> {
+        let scope = FunctionScope { function, upvalues };
+        self.budget_left = self.budget_left.checked_sub(function.code.len())?;
         let mut states: Vec<Option<Registers>> = vec![None; function.code.len()];
         *states.first_mut()? = Some(Registers(vec![Default::default(); function.register_count]));
         let mut pending = BTreeSet::from([0]);
         while let Some(index) = pending.pop_first() {
-            self.effort_left = self.effort_left.checked_sub(function.register_count + 16)?;
-            for (next, registers) in self.step(scope, index, states[index].clone()?)? {
+            self.budget_left = self.budget_left.checked_sub(function.register_count + 16)?;
+            for (next, registers) in self.analyze_instruction(scope, index, states[index].clone()?)? {
                 let is_changed = match states.get_mut(next)? {
                     Some(known) => known.merge(&registers),
                     unvisited => unvisited.replace(registers).is_none(),
@@ -253,9 +257,9 @@ impl Analysis {
     }
 
     /// Returns the possible successors of the instruction at `index`, each with its register state.
-    fn step(
+    fn analyze_instruction(
         &mut self,
-        scope: Scope<'_>,
+        scope: FunctionScope<'_>,
         index: usize,
         mut registers: Registers,
     ) -> Option<Vec<(usize, Registers)>> {
@@ -264,7 +268,7 @@ impl Analysis {
         let successors = match instruction.opcode() {
             op::JMP => vec![instruction.jump_target(next)?],
             op::LOADBOOL => {
-                registers.set(a, Value::Other)?;
+                registers.set(a, AbstractValue::Untracked)?;
                 vec![next + usize::from(c != 0)]
             }
             op::EQ..=op::LE => {
@@ -283,12 +287,12 @@ impl Analysis {
             }
             op::FORPREP | op::FORLOOP => {
                 registers.require_may_escape(a..a + 3)?;
-                registers.clear(a..a + 4)?;
+                registers.set_untracked(a..a + 4)?;
                 vec![next, instruction.jump_target(next)?]
             }
             op::TFORLOOP => {
                 registers.require_may_escape(a..a + 3)?;
-                registers.clear(registers.range(a + 2, None))?;
+                registers.set_untracked(registers.range(a + 2, None))?;
                 vec![next, next + 1]
             }
             op::SETLIST => {
@@ -301,7 +305,7 @@ impl Analysis {
                 vec![next]
             }
             _ => {
-                assign(scope, instruction, &mut registers)?;
+                apply_assignment(scope, instruction, &mut registers)?;
                 vec![next]
             }
         };
@@ -315,38 +319,39 @@ impl Analysis {
 
     fn analyze_call(
         &mut self,
-        scope: Scope<'_>,
+        scope: FunctionScope<'_>,
         instruction: Instruction,
         registers: &mut Registers,
     ) -> Option<()> {
         let (function, count) = (instruction.a(), instruction.b().checked_sub(1));
         let arguments = registers.range(function + 1, count);
         registers.require_may_escape(arguments.clone())?;
-        if registers.get(function)? == Value::RedisCall {
+        if registers.get(function)? == AbstractValue::RedisCall {
             let name = registers.get(arguments.clone().next()?)?;
             self.calls.push(CallSite {
-                command: scope.string(name)?.to_vec(),
+                command: scope.string_constant(name)?.to_vec(),
                 is_key: arguments
-                    .map(|index| registers.get(index) == Some(Value::Key))
+                    .map(|index| registers.get(index) == Some(AbstractValue::KeysElement))
                     .collect(),
                 is_variadic: count.is_none(),
             });
         } else {
             registers.require_may_escape([function])?;
         }
-        registers.clear(registers.range(function, None))
+        registers.set_untracked(registers.range(function, None))
     }
 
-    /// Analyses the function of a `CLOSURE`. Returns the instruction after the list of its upvalues.
+    /// Analyses the function that the `CLOSURE` instruction at `index` instantiates. Returns the index of the next
+    /// instruction, after the pseudo-instructions that list the upvalues.
     fn analyze_closure(
         &mut self,
-        scope: Scope<'_>,
+        scope: FunctionScope<'_>,
         index: usize,
         registers: &mut Registers,
     ) -> Option<usize> {
         let code = &scope.function.code;
-        let inner = scope.function.nested.get(code[index].bx())?;
-        registers.set(code[index].a(), Value::Other)?;
+        let inner = scope.function.nested_functions.get(code[index].bx())?;
+        registers.set(code[index].a(), AbstractValue::Untracked)?;
         let end = index + 1 + inner.upvalue_count;
         let upvalues = code
             .get(index + 1..end)?
@@ -355,44 +360,44 @@ impl Analysis {
                 op::MOVE => registers.capture(source.b()),
                 _ => scope.upvalues.get(source.b()).copied(),
             });
-        self.analyze_function(inner, &upvalues.collect::<Option<Vec<Value>>>()?)?;
+        self.analyze_function(inner, &upvalues.collect::<Option<Vec<AbstractValue>>>()?)?;
         Some(end)
     }
 }
 
 /// Updates the registers for an instruction that neither jumps nor calls.
-fn assign(scope: Scope<'_>, instruction: Instruction, registers: &mut Registers) -> Option<()> {
+fn apply_assignment(scope: FunctionScope<'_>, instruction: Instruction, registers: &mut Registers) -> Option<()> {
     let (a, b, c) = (instruction.a(), instruction.b(), instruction.c());
     let value = match instruction.opcode() {
         op::MOVE => registers.get(b)?,
-        op::LOADK => Value::Constant(instruction.bx() as u32),
+        op::LOADK => AbstractValue::Constant(instruction.bx() as u32),
         op::GETUPVAL => *scope.upvalues.get(b)?,
-        op::GETGLOBAL => scope.global(instruction.bx())?,
-        op::GETTABLE => scope.field(registers.get(b)?, registers.get(c)?)?,
-        op::NEWTABLE => Value::Other,
-        op::LEN if registers.get(b)? == Value::KeysTable => Value::Other,
-        op::UNM | op::NOT | op::LEN => registers.require_may_escape([b]).map(|()| Value::Other)?,
+        op::GETGLOBAL => scope.global_value(instruction.bx())?,
+        op::GETTABLE => scope.field_value(registers.get(b)?, registers.get(c)?)?,
+        op::NEWTABLE => AbstractValue::Untracked,
+        op::LEN if registers.get(b)? == AbstractValue::KeysTable => AbstractValue::Untracked,
+        op::UNM | op::NOT | op::LEN => registers.require_may_escape([b]).map(|()| AbstractValue::Untracked)?,
         op::ADD..=op::POW => registers
             .require_may_escape([b, c])
-            .map(|()| Value::Other)?,
+            .map(|()| AbstractValue::Untracked)?,
         op::SELF => {
             registers.require_may_escape([b, c])?;
-            return registers.clear(a..a + 2);
+            return registers.set_untracked(a..a + 2);
         }
         op::CONCAT => {
             registers.require_may_escape(b..=c)?;
-            registers.clear(b..c + 1)?;
-            Value::Other
+            registers.set_untracked(b..c + 1)?;
+            AbstractValue::Untracked
         }
-        op::LOADNIL => return registers.clear(a..b + 1),
-        op::VARARG => return registers.clear(registers.range(a, b.checked_sub(1))),
+        op::LOADNIL => return registers.set_untracked(a..b + 1),
+        op::VARARG => return registers.set_untracked(registers.range(a, b.checked_sub(1))),
         op::SETTABLE => return registers.require_may_escape([a, b, c]),
-        op::SETUPVAL if *scope.upvalues.get(b)? == Value::Other => {
+        op::SETUPVAL if *scope.upvalues.get(b)? == AbstractValue::Untracked => {
             return registers.require_may_escape([a]);
         }
         op::CLOSE => {
             let closed = registers.0.iter_mut().skip(a);
-            closed.for_each(|register| register.1 = Capture::None);
+            closed.for_each(|register| register.1 = CaptureMode::None);
             return Some(());
         }
         _ => return None,

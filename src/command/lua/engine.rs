@@ -1,7 +1,9 @@
-//! A Lua VM. It builds the memory snapshots (*images*) that scripts start from, and runs the scripts.
+//! An engine is one Lua VM. It runs each script by restoring a snapshot of the VM's memory in which the script is
+//! already compiled, and it builds those snapshots.
 //!
 //! The process has a pool of engines, which grows to the highest number of concurrent scripts. A thread takes the
-//! engine that it used last, or the first free one. Results do not depend on the engine (see `arena.rs`).
+//! engine that it used last, or the first free one. A script's result does not depend on which engine runs it (see
+//! `arena.rs`).
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,38 +19,39 @@ use crate::rt::preempt;
 
 use super::arena::{Arena, allocate};
 use super::cache::{Cache, CacheKey};
-use super::errors::{self, Failure};
+use super::errors::{self, ScriptFailure};
 use super::ffi::{GLOBALS, Lua, MULTRET, UnprotectedError};
 use super::interface::{Input, Library, Server};
-use super::run::{self, ScriptRun, enter};
+use super::run::{self, ScriptRun, with_current_run};
 use super::version::Version;
 use super::{budget, reply, setup};
 
-/// Fixed stack indices in every image.
+/// The Lua stack indices of the values that every snapshot holds.
 pub mod stack {
     /// The error handler, which adds the source location.
-    pub const HANDLER: i32 = 1;
-    /// The function that prepares a run. Given the script or library, it returns the function to call and its
-    /// arguments.
-    pub const PREPARE: i32 = 2;
-    /// The strings of [`FIELDS`](super::super::reply::FIELDS), preallocated because reading a result must not allocate.
-    pub const FIELDS: i32 = 3;
-    /// The compiled script, or a library's function table followed by its other tables.
-    pub const SCRIPT: i32 = FIELDS + super::super::reply::FIELDS.len() as i32;
+    pub const ERROR_HANDLER: i32 = 1;
+    /// A C function that takes the compiled script or a library's function table, and returns the Lua function to call
+    /// and its arguments.
+    pub const PREPARE_CALL: i32 = 2;
+    /// The first of the strings in [`SPECIAL_FIELDS`](super::super::reply::SPECIAL_FIELDS). They are preallocated
+    /// because reading a script's result must not allocate.
+    pub const FIELD_NAMES: i32 = 3;
+    /// The compiled script, or a library's table of functions, followed by the other tables described in `library.rs`.
+    pub const SCRIPT: i32 = FIELD_NAMES + super::super::reply::SPECIAL_FIELDS.len() as i32;
 }
 
 /// A snapshot of the VM's memory.
-pub struct Image {
+pub struct VmSnapshot {
     pub bytes: Box<[u8]>,
     pub lua: Lua,
 }
 
-// SAFETY: a `Lua` is an address in the region, used under the engine's lock.
-unsafe impl Send for Image {}
+// SAFETY: a `Lua` is an address in the engine's memory region, and is used only under the engine's lock.
+unsafe impl Send for VmSnapshot {}
 
-/// Identifies a base image: the sandbox into which a script or library is compiled.
+/// Identifies a base snapshot: the empty sandbox into which a script or library is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct BaseImageKey {
+pub struct BaseSnapshotKey {
     pub version: Version,
     pub is_library: bool,
 }
@@ -58,44 +61,44 @@ type LoadedLibrary = (Version, Box<[u8]>, Result<Library, Error>);
 
 pub struct Engine {
     arena: Arena,
-    /// The base images, each built on first use.
-    base_images: Vec<(BaseImageKey, Image)>,
+    /// The base snapshots, each built on first use.
+    base_snapshots: Vec<(BaseSnapshotKey, VmSnapshot)>,
     cache: Cache,
-    /// Caches the last library load, because every shard loads the same library.
-    pub last_loaded: Option<LoadedLibrary>,
+    /// The result of the last library load. It is cached because every shard executes the same `FUNCTION LOAD`.
+    pub last_loaded_library: Option<LoadedLibrary>,
 }
 
 static ENGINES: [CachePadded<Mutex<Option<Engine>>>; SCRIPT_VMS_MAX] =
     [const { CachePadded::new(Mutex::new(None)) }; _];
 
 /// The number of usable engines. It is lowered when an engine's memory region cannot be mapped.
-static USABLE_ENGINES: AtomicUsize = AtomicUsize::new(SCRIPT_VMS_MAX);
+static USABLE_ENGINE_COUNT: AtomicUsize = AtomicUsize::new(SCRIPT_VMS_MAX);
 
 thread_local! {
-    static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
+    static IS_SCRIPT_RUNNING: Cell<bool> = const { Cell::new(false) };
     static LAST_ENGINE_INDEX: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Runs `work` with an engine. Waits if all are in use.
+/// Runs `work` with an engine from the pool. Waits if all engines are in use.
 ///
 /// # Errors
 /// This thread is already running a script, or Lua's memory cannot be mapped.
-pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, Error> {
+pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, Error> {
     /// Resets the thread's state on drop, even if a command panics.
     struct RunningGuard;
     impl Drop for RunningGuard {
         fn drop(&mut self) {
-            budget::close();
-            IS_RUNNING.set(false);
+            budget::stop_metering();
+            IS_SCRIPT_RUNNING.set(false);
         }
     }
-    if IS_RUNNING.get() {
+    if IS_SCRIPT_RUNNING.get() {
         return Err(Error::fixed("ERR a script cannot run scripts"));
     }
-    let mut engine = lock()?;
-    IS_RUNNING.set(true);
+    let mut engine = acquire_engine()?;
+    IS_SCRIPT_RUNNING.set(true);
     let running = RunningGuard;
-    let engine = engine.as_mut().expect("`lock` creates the engine");
+    let engine = engine.as_mut().expect("`acquire_engine` creates the engine");
     let result = catch_unwind(AssertUnwindSafe(|| work(engine)));
     engine.arena.trim();
     drop(running);
@@ -112,17 +115,17 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
 /// Locks a free engine, creating it on first use.
 ///
 /// # Errors
-/// Not even the first engine can be mapped.
-fn lock() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
-    /// How long to spin before assuming that all engines run long scripts.
+/// The memory region of the first engine cannot be mapped.
+fn acquire_engine() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
+    /// How long to spin before assuming that all engines are running long scripts, and sleeping between attempts.
     const SPIN_TIMEOUT: Duration = Duration::from_millis(1);
     let mut spin_start = None;
     loop {
-        for index in std::iter::once(LAST_ENGINE_INDEX.get()).chain(0..USABLE_ENGINES.load(Relaxed))
+        for index in std::iter::once(LAST_ENGINE_INDEX.get()).chain(0..USABLE_ENGINE_COUNT.load(Relaxed))
         {
             let mut engine = match ENGINES[index].try_lock() {
                 Ok(engine) => engine,
-                // Poisoning is harmless: restoring the next image overwrites any VM state that a panic left behind.
+                // Poisoning is harmless: restoring the next snapshot overwrites any VM state that a panic left behind.
                 Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
                 Err(TryLockError::WouldBlock) => continue,
             };
@@ -131,7 +134,7 @@ fn lock() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
                     Ok(new) => *engine = Some(new),
                     Err(error) if index == 0 => return Err(error),
                     Err(_) => {
-                        USABLE_ENGINES.fetch_min(index, Relaxed);
+                        USABLE_ENGINE_COUNT.fetch_min(index, Relaxed);
                         break;
                     }
                 }
@@ -152,61 +155,62 @@ impl Engine {
     fn new(index: usize) -> Result<Engine, Error> {
         Ok(Engine {
             arena: Arena::map(index)?,
-            base_images: Vec::new(),
+            base_snapshots: Vec::new(),
             cache: Cache::default(),
-            last_loaded: None,
+            last_loaded_library: None,
         })
     }
 
-    /// Restores a base image into the arena, building it on first use.
-    fn restore(&mut self, base: BaseImageKey) -> Result<Lua, Error> {
+    /// Restores a base snapshot into the arena, building it on first use.
+    fn restore_base_snapshot(&mut self, base: BaseSnapshotKey) -> Result<Lua, Error> {
         let known = self
-            .base_images
+            .base_snapshots
             .iter()
             .position(|(known, _)| *known == base);
         if known.is_none() {
             self.arena.clear();
-            budget::open(u64::MAX, base.version);
+            budget::start_metering(u64::MAX, base.version);
             // SAFETY: `allocate` is the arena's allocator, and the region is never unmapped.
-            let lua = unsafe { Lua::new(allocate, self.arena.start()) };
+            let lua = unsafe { Lua::new(allocate, self.arena.base_pointer()) };
             let lua = lua.ok_or(Error::fixed("ERR Lua cannot be set up"))?;
-            setup::prepare(lua, base.is_library)?;
-            self.base_images
-                .push((base, take_image(lua, &mut self.arena)?));
+            setup::build_sandbox(lua, base.is_library)?;
+            self.base_snapshots
+                .push((base, take_snapshot(lua, &mut self.arena)?));
         }
-        let (_, image) = &self.base_images[known.unwrap_or(self.base_images.len() - 1)];
-        self.arena.restore(&image.bytes, SCRIPT_COMPILED_BYTES_MAX);
-        Ok(image.lua)
+        let (_, snapshot) = &self.base_snapshots[known.unwrap_or(self.base_snapshots.len() - 1)];
+        self.arena.restore(&snapshot.bytes, SCRIPT_COMPILED_BYTES_MAX);
+        Ok(snapshot.lua)
     }
 
-    /// Builds an image from a base image. `push_code` pushes the script or library onto the Lua stack.
+    /// Builds the snapshot of a script or library, starting from a base snapshot. `push_code` pushes the script or
+    /// library onto the Lua stack.
     ///
     /// # Errors
     /// `push_code` fails, or exceeds the work or memory limit.
-    pub fn build_image<R>(
+    pub fn build_snapshot<R>(
         &mut self,
-        base: BaseImageKey,
+        base: BaseSnapshotKey,
         push_code: impl FnOnce(Lua) -> Result<R, Error>,
-    ) -> Result<(Image, R), Error> {
-        let lua = self.restore(base)?;
-        budget::open(base.version.compile_work_max(), base.version);
-        lua.set_hook(budget::hook, budget::HOOK_INSTRUCTIONS);
+    ) -> Result<(VmSnapshot, R), Error> {
+        let lua = self.restore_base_snapshot(base)?;
+        budget::start_metering(base.version.compile_work_max(), base.version);
+        lua.set_hook(budget::instruction_hook, budget::INSTRUCTIONS_PER_HOOK);
         let added = push_code(lua);
         let is_spent = budget::is_exhausted();
-        budget::close();
+        budget::stop_metering();
         match added {
-            _ if self.arena.is_full() => Err(errors::MEMORY_LIMIT_EXCEEDED),
+            _ if self.arena.is_out_of_memory() => Err(errors::MEMORY_LIMIT_EXCEEDED),
             Err(_) if is_spent && !base.is_library => Err(errors::WORK_LIMIT_EXCEEDED),
             Err(error) => Err(error),
-            Ok(added) => Ok((take_image(lua, &mut self.arena)?, added)),
+            Ok(added) => Ok((take_snapshot(lua, &mut self.arena)?, added)),
         }
     }
 
-    /// Runs the script or function for `key`, building its image with `push_code` if it is not cached. `name` appears
-    /// in errors.
+    /// Runs the script or function for `key`, building its snapshot with `push_code` if it is not cached. `name` is the
+    /// script's SHA-1 or the function's name, and appears in errors.
     ///
     /// # Errors
-    /// The script fails, or its image cannot be built.
+    /// The script fails, or its snapshot cannot be built.
     pub fn run(
         &mut self,
         key: CacheKey<'_>,
@@ -215,56 +219,56 @@ impl Engine {
         server: &mut dyn Server,
         push_code: impl FnOnce(Lua) -> Result<(), Error>,
     ) -> Result<Reply<'static>, Error> {
-        let image = match self.cache.get(key) {
-            Some(image) => image,
+        let snapshot = match self.cache.get(key) {
+            Some(snapshot) => snapshot,
             None => {
-                let (image, ()) = self.build_image(key.base, push_code)?;
-                self.cache.put(key, image)
+                let (snapshot, ()) = self.build_snapshot(key.base, push_code)?;
+                self.cache.put(key, snapshot)
             }
         };
-        let lua = image.lua;
-        self.arena.restore(&image.bytes, input.limits.memory_bytes);
-        budget::open(input.limits.work, input.limits.version);
-        lua.set_hook(budget::hook, budget::HOOK_INSTRUCTIONS);
+        let lua = snapshot.lua;
+        self.arena.restore(&snapshot.bytes, input.limits.memory_bytes);
+        budget::start_metering(input.limits.work, input.limits.version);
+        lua.set_hook(budget::instruction_hook, budget::INSTRUCTIONS_PER_HOOK);
         let mut run = ScriptRun {
             server,
             input,
             name,
             protocol: Protocol::Resp2,
-            seed: input.seed,
+            random_state: input.seed,
             call_count: 0,
             arguments: Vec::with_capacity(256),
-            spans: Vec::with_capacity(16),
+            argument_spans: Vec::with_capacity(16),
             reply: Reply::Null,
         };
-        let failed = enter(&mut run, || {
+        let failed = with_current_run(&mut run, || {
             let top = lua.top();
-            lua.push_value(stack::PREPARE);
+            lua.push_value(stack::PREPARE_CALL);
             lua.push_value(stack::SCRIPT);
             match lua.pcall(1, MULTRET, 0) {
-                0 => lua.pcall(lua.top() - top - 1, 1, stack::HANDLER) != 0,
+                0 => lua.pcall(lua.top() - top - 1, 1, stack::ERROR_HANDLER) != 0,
                 _ => true,
             }
         });
         let protocol = run.protocol;
         let is_spent = budget::is_exhausted();
-        budget::close();
-        if self.arena.is_full() {
-            Err(errors::out_of_memory(&input.limits))
+        budget::stop_metering();
+        if self.arena.is_out_of_memory() {
+            Err(errors::memory_limit_error(&input.limits))
         } else if is_spent {
-            Err(errors::out_of_work(&input.limits))
+            Err(errors::work_limit_error(&input.limits))
         } else if failed {
-            Err(Failure::read(lua, lua.top()).into_error(name))
+            Err(ScriptFailure::from_stack(lua, lua.top()).into_error(name))
         } else {
             Ok(reply::lua_to_reply(lua, lua.top(), protocol, input))
         }
     }
 }
 
-/// Collects garbage, then copies the VM's memory into an image.
-fn take_image(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
-    match lua.protect(Lua::collect_garbage) {
-        true => Ok(Image {
+/// Collects garbage, then copies the VM's memory into a snapshot.
+fn take_snapshot(lua: Lua, arena: &mut Arena) -> Result<VmSnapshot, Error> {
+    match lua.run_protected(Lua::collect_garbage) {
+        true => Ok(VmSnapshot {
             bytes: arena.snapshot(),
             lua,
         }),
@@ -272,29 +276,29 @@ fn take_image(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
     }
 }
 
-/// Prepares a script's call: sets the globals `KEYS` and `ARGV`, and passes no arguments.
-pub extern "C-unwind" fn push_script(lua: Lua) -> i32 {
+/// Prepares the call of an `EVAL` script: sets the globals `KEYS` and `ARGV`. The script itself takes no arguments.
+pub extern "C-unwind" fn prepare_script_call(lua: Lua) -> i32 {
     let Some(run) = run::current() else { return 0 };
     let input = run.input;
-    setup::set_locked(lua, GLOBALS, false);
+    setup::set_readonly(lua, GLOBALS, false);
     for (name, values) in [(c"KEYS", input.keys), (c"ARGV", input.args)] {
-        reply::push_items(lua, values.iter(), false, |lua, value| {
+        reply::push_array(lua, values.iter(), false, |lua, value| {
             lua.push_bytes(value)
         });
         lua.set_field(GLOBALS, name);
     }
-    setup::set_locked(lua, GLOBALS, true);
+    setup::set_readonly(lua, GLOBALS, true);
     1
 }
 
 /// Prepares the call of the library function that `FCALL` names: passes the keys and the arguments as two tables.
-pub extern "C-unwind" fn push_function(lua: Lua) -> i32 {
+pub extern "C-unwind" fn prepare_function_call(lua: Lua) -> i32 {
     let Some(run) = run::current() else { return 0 };
     let (input, name) = (run.input, run.name);
     lua.push_bytes(name.as_bytes());
     lua.raw_get(1);
     for values in [input.keys, input.args] {
-        reply::push_items(lua, values.iter(), false, |lua, value| {
+        reply::push_array(lua, values.iter(), false, |lua, value| {
             lua.push_bytes(value)
         });
     }

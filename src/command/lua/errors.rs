@@ -2,12 +2,13 @@
 
 use crate::net::resp::{Error, format_double};
 
-use super::ffi::{Kind, Lua};
+use super::ffi::{LuaType, Lua};
 use super::interface::Limits;
-use super::reply::push_field;
+use super::reply::push_special_field;
 use super::version::Version;
 
-/// The errors for limits that are not configurable: those of engine version 1, and those for compilation.
+/// The errors for exceeding a limit that is not configurable: any limit of Lua engine version 1, or a compilation
+/// limit.
 pub const WORK_LIMIT_EXCEEDED: Error = Error::fixed(
     "ERR the script was stopped: it did more work than one script may, do less at a time",
 );
@@ -15,7 +16,7 @@ pub const MEMORY_LIMIT_EXCEEDED: Error =
     Error::fixed("ERR the script was stopped: it needs more memory than one script may have");
 
 /// The error for a script that has exhausted its work budget.
-pub fn out_of_work(limits: &Limits) -> Error {
+pub fn work_limit_error(limits: &Limits) -> Error {
     match limits.version {
         Version::V1 => WORK_LIMIT_EXCEEDED,
         _ => limit_exceeded_error("script-max-work", limits.work),
@@ -23,7 +24,7 @@ pub fn out_of_work(limits: &Limits) -> Error {
 }
 
 /// The error for a script that has exceeded its memory limit.
-pub fn out_of_memory(limits: &Limits) -> Error {
+pub fn memory_limit_error(limits: &Limits) -> Error {
     match limits.version {
         Version::V1 => MEMORY_LIMIT_EXCEEDED,
         _ => limit_exceeded_error("script-max-memory", limits.memory_bytes as u64),
@@ -38,7 +39,7 @@ fn limit_exceeded_error(setting: &str, value: u64) -> Error {
 }
 
 /// Pushes an error as `redis.pcall` returns it: a table whose `err` field starts with an error code.
-pub fn push(lua: Lua, text: &[u8]) {
+pub fn push_error(lua: Lua, text: &[u8]) {
     let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let start = text.iter().position(|byte| !is_end(byte));
     let end = text.iter().rposition(|byte| !is_end(byte));
@@ -61,23 +62,23 @@ pub fn push(lua: Lua, text: &[u8]) {
 
 /// Raises an error as Redis does: a table with code and message, without a source location.
 pub fn raise(lua: Lua, text: &str) -> ! {
-    push(lua, text.as_bytes());
+    push_error(lua, text.as_bytes());
     lua.raise()
 }
 
 /// The handler for uncaught errors: wraps the error in a table and adds its source location.
-pub extern "C-unwind" fn handler(lua: Lua) -> i32 {
+pub extern "C-unwind" fn error_handler(lua: Lua) -> i32 {
     let frame = lua.debug_info(1);
-    let frame = match frame.is_some_and(|frame| frame.is_native()) {
+    let frame = match frame.is_some_and(|frame| frame.is_c_function()) {
         true => lua.debug_info(2),
         false => lua.debug_info(1),
     };
-    if lua.kind(1) != Kind::Table {
+    if lua.type_of(1) != LuaType::Table {
         lua.set_top(1);
         lua.new_table(0, 0);
         lua.push_bytes(b"err");
         lua.push_bytes(b"ERR ");
-        push_description(lua, 1);
+        push_tostring(lua, 1);
         lua.concat(2);
         lua.raw_set(2);
         lua.remove(1);
@@ -91,8 +92,8 @@ pub extern "C-unwind" fn handler(lua: Lua) -> i32 {
     1
 }
 
-/// Pushes the result of `tostring`.
-pub fn push_description(lua: Lua, index: i32) {
+/// Pushes the result of calling `tostring` on the value at `index`.
+pub fn push_tostring(lua: Lua, index: i32) {
     lua.get_field(super::ffi::GLOBALS, c"tostring");
     lua.push_value(index);
     lua.call(1, 1);
@@ -102,35 +103,35 @@ pub fn push_description(lua: Lua, index: i32) {
     }
 }
 
-/// The error of a failed call, read without allocating in Lua.
-pub enum Failure {
+/// The error value left by a failed `lua_pcall`, copied out of Lua without allocating in Lua's heap.
+pub enum ScriptFailure {
     /// An error table.
-    Raised {
+    ErrorTable {
         text: String,
         /// The source name and line number.
         location: Option<(String, String)>,
     },
     /// An error that the handler could not convert to a table.
-    Unhandled(String),
+    NonTable(String),
 }
 
-impl Failure {
-    pub fn read(lua: Lua, index: i32) -> Failure {
-        let text = |index| match lua.kind(index) {
-            Kind::String => Some(lossy_string(lua.bytes(index).unwrap_or_default())),
-            Kind::Number => Some(format_double(lua.number(index))),
+impl ScriptFailure {
+    pub fn from_stack(lua: Lua, index: i32) -> ScriptFailure {
+        let text = |index| match lua.type_of(index) {
+            LuaType::String => Some(lossy_string(lua.bytes(index).unwrap_or_default())),
+            LuaType::Number => Some(format_double(lua.to_number(index))),
             _ => None,
         };
-        if lua.kind(index) != Kind::Table {
-            return Failure::Unhandled(text(index).unwrap_or("execution failure".into()));
+        if lua.type_of(index) != LuaType::Table {
+            return ScriptFailure::NonTable(text(index).unwrap_or("execution failure".into()));
         }
         let field = |name| {
-            push_field(lua, index, name);
+            push_special_field(lua, index, name);
             let found = text(-1);
             lua.pop(1);
             found
         };
-        Failure::Raised {
+        ScriptFailure::ErrorTable {
             text: field("err").unwrap_or("ERR unknown error".into()),
             location: field("source").zip(field("line")),
         }
@@ -139,15 +140,15 @@ impl Failure {
     /// The error reply for the script or function `name`.
     pub fn into_error(self, name: &str) -> Error {
         match self {
-            Failure::Raised {
+            ScriptFailure::ErrorTable {
                 text,
                 location: None,
             } => Error::new(text),
-            Failure::Raised {
+            ScriptFailure::ErrorTable {
                 text,
                 location: Some((source, line)),
             } => Error::new(format!("{text} script: {name}, on {source}:{line}.")),
-            Failure::Unhandled(text) => {
+            ScriptFailure::NonTable(text) => {
                 let text: String = text.chars().take(100).collect();
                 Error::new(format!("ERR Error running script {name}, {text}"))
             }

@@ -12,7 +12,8 @@ pub struct State {
     _private: [u8; 0],
 }
 
-/// A handle to a coroutine's stack, and through it to the VM. Indices count from 1, or from -1 at the top.
+/// A `lua_State` pointer: a handle to one coroutine's stack and its VM. Positive stack indices count from 1 at the
+/// bottom, negative ones from -1 at the top.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(transparent)]
 pub struct Lua(pub *mut State);
@@ -20,7 +21,7 @@ pub struct Lua(pub *mut State);
 /// `lua_CFunction`. Returns the number of results on top of the stack.
 pub type Function = extern "C-unwind" fn(Lua) -> c_int;
 
-pub type Allocate = unsafe extern "C" fn(*mut c_void, *mut c_void, usize, usize) -> *mut c_void;
+pub type AllocatorFn = unsafe extern "C" fn(*mut c_void, *mut c_void, usize, usize) -> *mut c_void;
 type Reader = unsafe extern "C" fn(*mut State, *mut c_void, *mut usize) -> *const c_char;
 type Writer = unsafe extern "C" fn(*mut State, *const u8, usize, *mut c_void) -> c_int;
 
@@ -33,18 +34,18 @@ pub const fn upvalue_index(number: c_int) -> c_int {
 }
 
 pub const MULTRET: c_int = -1;
-const HOOK_COUNT: c_int = 1 << 3;
+const HOOK_MASK_COUNT: c_int = 1 << 3;
 const GC_COLLECT: c_int = 2;
-const GC_KILOBYTES: c_int = 3;
-const GC_BYTES: c_int = 4;
+const GC_COUNT_KILOBYTES: c_int = 3;
+const GC_COUNT_REMAINDER_BYTES: c_int = 4;
 
 /// The type of a Lua value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Absent,
+pub enum LuaType {
+    NoValue,
     Nil,
     Boolean,
-    Pointer,
+    LightUserdata,
     Number,
     String,
     Table,
@@ -53,19 +54,19 @@ pub enum Kind {
     Thread,
 }
 
-impl Kind {
+impl LuaType {
     /// The name that Lua's `type` returns.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Absent => "no value",
-            Kind::Nil => "nil",
-            Kind::Boolean => "boolean",
-            Kind::Pointer | Kind::Userdata => "userdata",
-            Kind::Number => "number",
-            Kind::String => "string",
-            Kind::Table => "table",
-            Kind::Function => "function",
-            Kind::Thread => "thread",
+            LuaType::NoValue => "no value",
+            LuaType::Nil => "nil",
+            LuaType::Boolean => "boolean",
+            LuaType::LightUserdata | LuaType::Userdata => "userdata",
+            LuaType::Number => "number",
+            LuaType::String => "string",
+            LuaType::Table => "table",
+            LuaType::Function => "function",
+            LuaType::Thread => "thread",
         }
     }
 }
@@ -83,7 +84,7 @@ pub struct DebugInfo {
     line_defined: c_int,
     last_line_defined: c_int,
     short_source: [c_char; 60],
-    call: c_int,
+    call_info_index: c_int,
 }
 
 macro_rules! api {
@@ -109,20 +110,20 @@ api! {
     insert = lua_insert(index: c_int);
     replace = lua_replace(index: c_int);
     check_stack = lua_checkstack(more: c_int) -> c_int;
-    type_number = lua_type(index: c_int) -> c_int;
+    type_tag = lua_type(index: c_int) -> c_int;
     is_number = lua_isnumber(index: c_int) -> c_int;
-    number = lua_tonumber(index: c_int) -> f64;
-    boolean = lua_toboolean(index: c_int) -> c_int;
-    pointer = lua_topointer(index: c_int) -> *const c_void;
+    to_number = lua_tonumber(index: c_int) -> f64;
+    to_boolean = lua_toboolean(index: c_int) -> c_int;
+    to_pointer = lua_topointer(index: c_int) -> *const c_void;
     push_nil = lua_pushnil();
     push_number = lua_pushnumber(number: f64);
-    push_light = lua_pushlightuserdata(pointer: *mut c_void);
-    get = lua_gettable(table: c_int);
+    push_light_userdata = lua_pushlightuserdata(pointer: *mut c_void);
+    get_table = lua_gettable(table: c_int);
     raw_get = lua_rawget(table: c_int);
-    raw_get_at = lua_rawgeti(table: c_int, key: c_int);
-    set = lua_settable(table: c_int);
+    raw_get_index = lua_rawgeti(table: c_int, key: c_int);
+    set_table = lua_settable(table: c_int);
     raw_set = lua_rawset(table: c_int);
-    raw_set_at = lua_rawseti(table: c_int, key: c_int);
+    raw_set_index = lua_rawseti(table: c_int, key: c_int);
     new_table = lua_createtable(items: c_int, fields: c_int);
     get_metatable = lua_getmetatable(index: c_int) -> c_int;
     set_metatable = lua_setmetatable(index: c_int) -> c_int;
@@ -130,16 +131,16 @@ api! {
     pcall = lua_pcall(args: c_int, results: c_int, handler: c_int) -> c_int;
     next = lua_next(table: c_int) -> c_int;
     concat = lua_concat(count: c_int);
-    new_bytes = lua_newuserdata(bytes: usize) -> *mut u8;
+    new_userdata = lua_newuserdata(bytes: usize) -> *mut u8;
     check_number = luaL_checknumber(index: c_int) -> f64;
     check_integer = luaL_checkinteger(index: c_int) -> isize;
     optional_integer = luaL_optinteger(index: c_int, default: isize) -> isize;
-    /// Pushes the source location at a call level, in the form that prefixes error messages.
+    /// Pushes the source location (`chunk:line:`) of the function `level` frames up the call stack.
     push_where = luaL_where(level: c_int);
 }
 
 unsafe extern "C-unwind" {
-    fn lua_newstate(allocate: Allocate, data: *mut c_void) -> *mut State;
+    fn lua_newstate(allocate: AllocatorFn, data: *mut c_void) -> *mut State;
     fn lua_pushlstring(lua: *mut State, bytes: *const u8, length: usize);
     fn lua_pushcclosure(lua: *mut State, function: Function, values: c_int);
     fn lua_pushboolean(lua: *mut State, value: c_int);
@@ -180,23 +181,23 @@ impl Lua {
     ///
     /// # Safety
     /// `allocate` is a valid allocator when given `data`, and its memory stays mapped.
-    pub unsafe fn new(allocate: Allocate, data: *mut c_void) -> Option<Lua> {
+    pub unsafe fn new(allocate: AllocatorFn, data: *mut c_void) -> Option<Lua> {
         // SAFETY: guaranteed by the caller.
         unsafe {
             let state = lua_newstate(allocate, data);
             if state.is_null() {
                 return None;
             }
-            lua_atpanic(state, unprotected);
+            lua_atpanic(state, on_unprotected_error);
             Some(Lua(state))
         }
     }
 
     /// Runs `work` in a protected call with its own stack frame. Returns false if it raised an error.
-    pub fn protect(self, mut work: impl FnMut(Lua)) -> bool {
+    pub fn run_protected(self, mut work: impl FnMut(Lua)) -> bool {
         extern "C-unwind" fn call<W: FnMut(Lua)>(lua: Lua) -> c_int {
-            // SAFETY: `protect` passes a closure of this type, which outlives the call.
-            unsafe { (*lua.pointer(1).cast_mut().cast::<W>())(lua) };
+            // SAFETY: `run_protected` passes a closure of this type, which outlives the call.
+            unsafe { (*lua.to_pointer(1).cast_mut().cast::<W>())(lua) };
             0
         }
         fn trampoline_for<W: FnMut(Lua)>(_: &W) -> Function {
@@ -210,18 +211,18 @@ impl Lua {
         status == 0
     }
 
-    pub fn kind(self, index: c_int) -> Kind {
-        match self.type_number(index) {
-            0 => Kind::Nil,
-            1 => Kind::Boolean,
-            2 => Kind::Pointer,
-            3 => Kind::Number,
-            4 => Kind::String,
-            5 => Kind::Table,
-            6 => Kind::Function,
-            7 => Kind::Userdata,
-            8 => Kind::Thread,
-            _ => Kind::Absent,
+    pub fn type_of(self, index: c_int) -> LuaType {
+        match self.type_tag(index) {
+            0 => LuaType::Nil,
+            1 => LuaType::Boolean,
+            2 => LuaType::LightUserdata,
+            3 => LuaType::Number,
+            4 => LuaType::String,
+            5 => LuaType::Table,
+            6 => LuaType::Function,
+            7 => LuaType::Userdata,
+            8 => LuaType::Thread,
+            _ => LuaType::NoValue,
         }
     }
 
@@ -230,7 +231,7 @@ impl Lua {
     }
 
     pub fn is_true(self, index: c_int) -> bool {
-        self.boolean(index) != 0
+        self.to_boolean(index) != 0
     }
 
     pub fn push_boolean(self, value: bool) {
@@ -269,10 +270,10 @@ impl Lua {
         }
     }
 
-    /// A string up to its first NUL. It is valid while the value is on the stack.
+    /// The string at `index`, up to its first NUL. It is valid while the value is on the stack.
     pub fn c_string<'s>(self, index: c_int) -> &'s CStr {
         let mut length = 0;
-        // SAFETY: as in `bytes`; Lua ends each string with a zero.
+        // SAFETY: as in `bytes`; Lua strings are NUL-terminated.
         unsafe {
             match lua_tolstring(self.0, index, &mut length) {
                 start if start.is_null() => c"",
@@ -297,13 +298,13 @@ impl Lua {
         unsafe { lua_setfield(self.0, table, name.as_ptr()) }
     }
 
-    /// Raises the value on top of the stack.
+    /// Raises the value on top of the stack as a Lua error.
     pub fn raise(self) -> ! {
         // SAFETY: `self.0` is a live Lua state.
         unsafe { lua_error(self.0) }
     }
 
-    /// Raises a message, prefixed with the current source location.
+    /// Raises a Lua error with this message, prefixed with the current source location.
     pub fn fail(self, text: &str) -> ! {
         self.push_where(1);
         self.push_bytes(text.as_bytes());
@@ -312,7 +313,7 @@ impl Lua {
     }
 
     /// Like [`Lua::fail`], for an owned message, which is dropped before raising.
-    pub fn fail_with(self, text: String) -> ! {
+    pub fn fail_owned(self, text: String) -> ! {
         self.push_where(1);
         self.push_bytes(text.as_bytes());
         drop(text);
@@ -341,15 +342,15 @@ impl Lua {
     pub fn used_bytes(self) -> usize {
         // SAFETY: `self.0` is a live Lua state.
         let (kilobytes, rest) =
-            unsafe { (lua_gc(self.0, GC_KILOBYTES, 0), lua_gc(self.0, GC_BYTES, 0)) };
+            unsafe { (lua_gc(self.0, GC_COUNT_KILOBYTES, 0), lua_gc(self.0, GC_COUNT_REMAINDER_BYTES, 0)) };
         kilobytes as usize * 1024 + rest as usize
     }
 
-    /// Compiles source code, and pushes the function or the error message.
+    /// Compiles source code, and pushes the function or the error message. Returns whether it succeeded.
     pub fn load(self, source: &[u8], name: &CStr) -> bool {
         let mut rest = source;
         // SAFETY: `self.0` is a live Lua state, and `rest` outlives the call.
-        unsafe { lua_load(self.0, read, (&raw mut rest).cast(), name.as_ptr()) == 0 }
+        unsafe { lua_load(self.0, read_source, (&raw mut rest).cast(), name.as_ptr()) == 0 }
     }
 
     /// The bytecode of the function on top of the stack.
@@ -378,13 +379,13 @@ impl Lua {
     /// Installs `hook` to be called every `instructions` instructions.
     pub fn set_hook(self, hook: extern "C-unwind" fn(Lua, *mut DebugInfo), instructions: c_int) {
         // SAFETY: `self.0` is a live Lua state.
-        unsafe { lua_sethook(self.0, hook, HOOK_COUNT, instructions) };
+        unsafe { lua_sethook(self.0, hook, HOOK_MASK_COUNT, instructions) };
     }
 
-    /// The source location at a call level, where 0 is the current function.
+    /// The source location of the function `level` frames up the call stack. Level 0 is the current function.
     pub fn debug_info(self, level: c_int) -> Option<DebugInfo> {
-        // SAFETY: `lua_Debug` is numbers and pointers, which may be zero; `lua_getinfo` fills in what is
-        // read.
+        // SAFETY: `lua_Debug` holds only integers and raw pointers, so all zeroes are valid. `lua_getinfo` fills in
+        // every field that is read later.
         unsafe {
             let mut info: DebugInfo = std::mem::zeroed();
             if lua_getstack(self.0, level, &mut info) == 0 {
@@ -398,7 +399,7 @@ impl Lua {
 
 impl DebugInfo {
     /// Whether the frame is a C function.
-    pub fn is_native(&self) -> bool {
+    pub fn is_c_function(&self) -> bool {
         // SAFETY: `lua_getinfo` has set `what` to a static string.
         unsafe { CStr::from_ptr(self.what) == c"C" }
     }
@@ -413,12 +414,12 @@ impl DebugInfo {
 /// The panic payload for an error outside a protected call, on which stock Lua would exit the process.
 pub struct UnprotectedError;
 
-extern "C-unwind" fn unprotected(_: Lua) -> c_int {
+extern "C-unwind" fn on_unprotected_error(_: Lua) -> c_int {
     std::panic::resume_unwind(Box::new(UnprotectedError))
 }
 
 /// A `lua_Reader` that returns the source in one piece. `data` points to the unread slice.
-unsafe extern "C" fn read(_: *mut State, data: *mut c_void, length: *mut usize) -> *const c_char {
+unsafe extern "C" fn read_source(_: *mut State, data: *mut c_void, length: *mut usize) -> *const c_char {
     // SAFETY: `load` passes its slice as `data`, and Lua passes a valid `length` pointer.
     unsafe {
         let rest = &mut *data.cast::<&[u8]>();

@@ -8,15 +8,17 @@ use crate::net::resp::{Args, Error, Protocol, Reply};
 
 use super::version::Version;
 
-/// The server callbacks of a script. They cannot run other scripts, because a thread runs one at a time.
+/// The callbacks through which a script reaches the server. They cannot run other scripts, because a thread runs only
+/// one script at a time.
 pub trait Server {
     /// `redis.call` and `redis.pcall`: runs a command, and returns its failure as [`Reply::Error`]. `protocol` is set
-    /// by `redis.setresp` and matters to commands whose reply structure depends on it. The engine converts the reply
-    /// types.
+    /// by `redis.setresp` and matters to commands whose reply structure depends on it. The engine itself converts RESP3
+    /// types for a RESP2 script.
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static>;
 
-    /// The cost of the last call that its reply size does not reflect, such as elements scanned. The result must be
-    /// equal on all replicas. Charging it stops a script that calls an expensive command in a loop.
+    /// The extra work units to charge for the last command, for work that the size of its reply does not reflect, such
+    /// as scanning elements. The result must be equal on all replicas. Charging this work stops a script that calls an
+    /// expensive command in a loop.
     fn last_call_work(&mut self) -> u64 {
         0
     }
@@ -27,7 +29,7 @@ pub trait Server {
     /// The command does not exist.
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error>;
 
-    /// `redis.log`; level 0 to 3: debug, verbose, notice, warning.
+    /// `redis.log`. `level` is 0 (debug), 1 (verbose), 2 (notice) or 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
 }
 
@@ -36,20 +38,21 @@ pub trait Server {
 pub struct Limits {
     /// The engine version, which defines how work and memory are counted.
     pub version: Version,
+    /// The CPU limit, in deterministic work units rather than time.
     pub work: u64,
-    /// Bytes of Lua's memory, garbage included.
+    /// The limit on Lua's heap size, including uncollected garbage.
     pub memory_bytes: usize,
 }
 
 impl Limits {
-    /// The limits at cluster version 1, which has no settings for them.
+    /// The fixed limits that apply while the cluster runs at version 1, where they are not configurable.
     pub const V1: Limits = Limits {
         version: Version::V1,
         work: 200_000_000,
         memory_bytes: 64 * 1024 * 1024,
     };
 
-    /// The size limit for the script's reply, and for the arguments of one call.
+    /// The size limit for the script's reply, and for the arguments of one `redis.call`.
     pub(super) fn reply_bytes_max(&self) -> usize {
         let bytes = self.memory_bytes.saturating_mul(2);
         bytes.clamp(SCRIPT_REPLY_BYTES_MIN, SCRIPT_REPLY_BYTES_MAX)
@@ -73,7 +76,7 @@ pub struct Input<'i> {
     pub args: &'i [&'i [u8]],
     /// The seed of `math.random`.
     pub seed: u64,
-    /// The protocol of the reply. Some reply types exist only in RESP3.
+    /// The client's protocol, in which the script's reply is encoded. Some reply types exist only in RESP3.
     pub protocol: Protocol,
     pub limits: Limits,
 }
@@ -81,8 +84,8 @@ pub struct Input<'i> {
 /// The flags that a script (`#!lua flags=..`) or a function declares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags {
-    /// Whether the first line is `#!lua`. A script without it has the behaviour that predates flags. Always true for a
-    /// function.
+    /// Whether the first line is `#!lua`. A script without that line behaves as scripts did before Redis 7 introduced
+    /// flags. Always true for a function.
     pub has_shebang: bool,
     pub no_writes: bool,
     pub allow_oom: bool,

@@ -1,12 +1,12 @@
 //! Deterministic Lua 5.1 scripting: a script's result depends only on its inputs.
 //!
 //! Invariants
-//! - Equal inputs and equal replies from the [`Server`] give the same reply and the same calls, on every machine of the
-//!   same architecture, whatever ran before.
-//! - Every script terminates: its work is metered, and it is stopped at the limit.
+//! - Given the same input and the same replies from the [`Server`], a script calls the same commands and returns the
+//!   same reply. This holds on every machine of the same architecture, whichever scripts ran before.
+//! - Every script terminates: its CPU use is counted in deterministic work units, and it is stopped at the work limit.
 //! - No script can crash the process, exceed its memory limit, or leave state for a later script.
 //!
-//! Executing commands and storing scripts and libraries are outside this module.
+//! This module neither executes Redis commands nor stores scripts and libraries.
 
 mod activity;
 mod arena;
@@ -44,13 +44,13 @@ pub use activity::{is_busy, set_warn_after_ms};
 pub use arena::mapped_bytes;
 use cache::CacheKey;
 pub use call_sites::CallSite;
-use engine::{BaseImageKey, stack};
+use engine::{BaseSnapshotKey, stack};
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
 pub use version::Version;
 
-fn base_image_key(version: Version, is_library: bool) -> BaseImageKey {
-    BaseImageKey {
+fn base_snapshot_key(version: Version, is_library: bool) -> BaseSnapshotKey {
+    BaseSnapshotKey {
         version,
         is_library,
     }
@@ -59,11 +59,12 @@ fn base_image_key(version: Version, is_library: bool) -> BaseImageKey {
 /// Checks a script's shebang and syntax.
 ///
 /// # Errors
-/// Redis' messages, such as `ERR Error compiling script (new function): user_script:1: ..`.
+/// An invalid shebang or a syntax error, with the same message as in Redis, such as
+/// `ERR Error compiling script (new function): user_script:1: ..`.
 pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
     let (flags, body) = shebang::parse_script(source)?;
-    engine::with(|engine| {
-        engine.build_image(base_image_key(version, false), |lua| compile(lua, body))
+    engine::with_engine(|engine| {
+        engine.build_snapshot(base_snapshot_key(version, false), |lua| compile(lua, body))
     })?;
     Ok(flags)
 }
@@ -74,42 +75,42 @@ pub fn find_call_sites(source: &[u8], version: Version) -> Option<Vec<CallSite>>
     let (_, body) = shebang::parse_script(source).ok()?;
     let dump = |lua| compile(lua, body).map(|()| lua.dump());
     let (_, dump) =
-        engine::with(|engine| engine.build_image(base_image_key(version, false), dump)).ok()?;
+        engine::with_engine(|engine| engine.build_snapshot(base_snapshot_key(version, false), dump)).ok()?;
     call_sites::analyze(&bytecode::parse(&dump)?)
 }
 
 /// Runs the body of an `EVAL`. `sha` is its SHA-1 in hex, which is the cache key and the script's name in errors.
 pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server) -> Reply<'static> {
     let key = CacheKey {
-        base: base_image_key(input.limits.version, false),
+        base: base_snapshot_key(input.limits.version, false),
         name: sha.as_bytes(),
         source: &[],
     };
     let push_code = |lua| compile(lua, shebang::parse_script(source)?.1);
-    let reply = engine::with(|engine| engine.run(key, sha, input, server, push_code));
+    let reply = engine::with_engine(|engine| engine.run(key, sha, input, server, push_code));
     reply.unwrap_or_else(Reply::Error)
 }
 
 /// Loads a function library: `#!lua name=mylib`, followed by code that calls `redis.register_function`.
 ///
 /// # Errors
-/// An invalid library, with Redis' messages.
+/// The library is invalid. The error messages match Redis.
 pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
-    engine::with(|engine| {
-        if let Some((known_version, known, loaded)) = &engine.last_loaded
+    engine::with_engine(|engine| {
+        if let Some((known_version, known, loaded)) = &engine.last_loaded_library
             && (*known_version, &**known) == (version, source)
         {
             return loaded.clone();
         }
-        let built = engine.build_image(base_image_key(version, true), |lua| load(lua, source));
+        let built = engine.build_snapshot(base_snapshot_key(version, true), |lua| parse_and_load_library(lua, source));
         let loaded = built.map(|(_, library)| library);
         let is_cached = source.len() <= version.source_bytes_max();
-        engine.last_loaded = is_cached.then(|| (version, source.into(), loaded.clone()));
+        engine.last_loaded_library = is_cached.then(|| (version, source.into(), loaded.clone()));
         loaded
     })
 }
 
-/// Calls a function of a library, whose `source` has been through [`load_library`].
+/// Calls a function of a library, whose `source` [`load_library`] has accepted.
 pub fn call_function(
     library: &str,
     source: &[u8],
@@ -118,19 +119,19 @@ pub fn call_function(
     server: &mut dyn Server,
 ) -> Reply<'static> {
     let key = CacheKey {
-        base: base_image_key(input.limits.version, true),
+        base: base_snapshot_key(input.limits.version, true),
         name: library.as_bytes(),
         source,
     };
     let name = errors::lossy_string(function);
-    let push_code = |lua| load(lua, source).map(drop);
-    let reply = engine::with(|engine| engine.run(key, &name, input, server, push_code));
+    let push_code = |lua| parse_and_load_library(lua, source).map(drop);
+    let reply = engine::with_engine(|engine| engine.run(key, &name, input, server, push_code));
     reply.unwrap_or_else(Reply::Error)
 }
 
-/// Puts a compiled script on the stack.
+/// Compiles a script and pushes the resulting function onto the Lua stack.
 fn compile(lua: Lua, body: &[u8]) -> Result<(), Error> {
-    check_length(body)?;
+    check_source_length(body)?;
     if lua.load(body, c"@user_script") {
         return Ok(());
     }
@@ -140,13 +141,13 @@ fn compile(lua: Lua, body: &[u8]) -> Result<(), Error> {
     )))
 }
 
-fn load(lua: Lua, source: &[u8]) -> Result<Library, Error> {
-    check_length(source)?;
+fn parse_and_load_library(lua: Lua, source: &[u8]) -> Result<Library, Error> {
+    check_source_length(source)?;
     let (name, body) = shebang::parse_library(source)?;
     library::load(lua, stack::SCRIPT, name, body)
 }
 
-fn check_length(source: &[u8]) -> Result<(), Error> {
+fn check_source_length(source: &[u8]) -> Result<(), Error> {
     let bytes_max = budget::version().source_bytes_max();
     match source.len() <= bytes_max {
         true => Ok(()),

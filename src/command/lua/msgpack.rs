@@ -2,7 +2,7 @@
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, Kind, Lua};
+use super::ffi::{Function, LuaType, Lua};
 
 pub const FUNCTIONS: [(&str, Function); 4] = [
     ("pack", pack),
@@ -43,8 +43,8 @@ fn put_value(lua: Lua, out: &mut Buffer, depth: i32) {
     if lua.check_stack(10) == 0 {
         lua.fail("stack overflow (in function mp_encode_lua_type)");
     }
-    match lua.kind(-1) {
-        Kind::String => {
+    match lua.type_of(-1) {
+        LuaType::String => {
             let text = lua.bytes(-1).unwrap_or_default();
             match text.len() {
                 length @ 0..32 => out.put_byte(0xA0 | length as u8),
@@ -53,14 +53,14 @@ fn put_value(lua: Lua, out: &mut Buffer, depth: i32) {
             }
             out.put(text);
         }
-        Kind::Boolean => out.put_byte(0xC2 + u8::from(lua.is_true(-1))),
-        Kind::Number => put_number(out, lua.number(-1)),
-        Kind::Table if depth < PACK_DEPTH_MAX => match array_length(lua) {
+        LuaType::Boolean => out.put_byte(0xC2 + u8::from(lua.is_true(-1))),
+        LuaType::Number => put_number(out, lua.to_number(-1)),
+        LuaType::Table if depth < PACK_DEPTH_MAX => match array_length(lua) {
             Some(length) => {
-                put_count(out, length as usize, 0x90, 0xDC);
+                put_collection_header(out, length as usize, 0x90, 0xDC);
                 for index in 1..=length {
                     lua.push_number(index.into());
-                    lua.get(-2);
+                    lua.get_table(-2);
                     put_value(lua, out, depth + 1);
                 }
             }
@@ -71,36 +71,36 @@ fn put_value(lua: Lua, out: &mut Buffer, depth: i32) {
     lua.pop(1);
 }
 
-/// Appends a 16-bit or 32-bit length after its type byte.
-fn put_length(out: &mut Buffer, length: usize, short: u8) {
+/// Appends a type byte and a 16-bit or 32-bit length. The type byte of the 32-bit form is `tag_16_bit + 1`.
+fn put_length(out: &mut Buffer, length: usize, tag_16_bit: u8) {
     match u16::try_from(length) {
         Ok(length) => {
-            out.put_byte(short);
+            out.put_byte(tag_16_bit);
             out.put(&length.to_be_bytes());
         }
         Err(_) => {
-            out.put_byte(short + 1);
+            out.put_byte(tag_16_bit + 1);
             out.put(&(length as u32).to_be_bytes());
         }
     }
 }
 
-fn put_count(out: &mut Buffer, count: usize, fix_tag: u8, short: u8) {
+fn put_collection_header(out: &mut Buffer, count: usize, fix_tag: u8, tag_16_bit: u8) {
     match count {
         0..16 => out.put_byte(fix_tag | count as u8),
-        _ => put_length(out, count, short),
+        _ => put_length(out, count, tag_16_bit),
     }
 }
 
 fn put_number(out: &mut Buffer, number: f64) {
-    const END: f64 = 9_223_372_036_854_775_808.0;
-    if number.fract() == 0.0 && (-END..END).contains(&number) {
+    const TWO_POW_63: f64 = 9_223_372_036_854_775_808.0;
+    if number.fract() == 0.0 && (-TWO_POW_63..TWO_POW_63).contains(&number) {
         return put_integer(out, number as i64);
     }
     match number as f32 {
-        short if f64::from(short) == number => {
+        single if f64::from(single) == number => {
             out.put_byte(0xCA);
-            out.put(&short.to_be_bytes());
+            out.put(&single.to_be_bytes());
         }
         _ => {
             out.put_byte(0xCB);
@@ -133,8 +133,8 @@ fn array_length(lua: Lua) -> Option<i32> {
     lua.push_nil();
     while lua.next(top) != 0 {
         lua.pop(1);
-        let key = match lua.kind(-1) {
-            Kind::Number => lua.number(-1),
+        let key = match lua.type_of(-1) {
+            LuaType::Number => lua.to_number(-1),
             _ => 0.0,
         };
         if key < 1.0 || key.fract() != 0.0 || key > i32::MAX.into() {
@@ -155,7 +155,7 @@ fn put_map(lua: Lua, out: &mut Buffer, depth: i32) {
         lua.pop(1);
         count += 1;
     }
-    put_count(out, count, 0x80, 0xDE);
+    put_collection_header(out, count, 0x80, 0xDE);
     lua.push_nil();
     while lua.next(table) != 0 {
         lua.push_value(-2);
@@ -179,21 +179,22 @@ extern "C-unwind" fn unpack_limit(lua: Lua) -> i32 {
     unpack_values(lua, limit, offset)
 }
 
-/// Unpacks up to `limit` values, starting at byte `offset`. They are preceded by the offset of the next value, or by -1
-/// at the end of the input. If `limit` and `offset` are both 0, unpacks all values and returns no offset.
+/// Unpacks up to `limit` values, starting at byte `offset`. The first Lua result is the offset of the next unread
+/// value, or -1 at the end of the input; the unpacked values follow. If `limit` and `offset` are both 0, unpacks all
+/// values and returns no offset.
 fn unpack_values(lua: Lua, limit: isize, offset: isize) -> i32 {
     let text = lua.check_bytes(1);
     lua.set_top(1);
     let is_all = limit == 0 && offset == 0;
     if offset < 0 || limit < 0 {
-        lua.fail_with(format!(
+        lua.fail_owned(format!(
             "Invalid request to unpack with offset of {offset} and limit of {}.",
             text.len()
         ));
     }
     let offset = offset as usize;
     if offset > text.len() {
-        lua.fail_with(format!(
+        lua.fail_owned(format!(
             "Start offset {offset} greater than input length {}.",
             text.len()
         ));
@@ -205,7 +206,7 @@ fn unpack_values(lua: Lua, limit: isize, offset: isize) -> i32 {
     let limit = if is_all { isize::MAX } else { limit };
     let mut count = 0;
     while !reader.rest.is_empty() && (count as isize) < limit {
-        if let Err(text) = reader.value(0) {
+        if let Err(text) = reader.unpack_value(0) {
             lua.fail(text);
         }
         count += 1;
@@ -238,19 +239,19 @@ impl<'t> Reader<'t> {
     }
 
     /// Reads an unsigned integer of `length` bytes.
-    fn unsigned(&mut self, length: usize) -> ReadResult<u64> {
+    fn read_unsigned(&mut self, length: usize) -> ReadResult<u64> {
         let bytes = self.take(length)?.iter();
         Ok(bytes.fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
     /// Reads a signed integer of `length` bytes.
-    fn signed(&mut self, length: usize) -> ReadResult<f64> {
+    fn read_signed(&mut self, length: usize) -> ReadResult<f64> {
         let unused = 64 - 8 * length as u32;
-        Ok((((self.unsigned(length)? << unused) as i64) >> unused) as f64)
+        Ok((((self.read_unsigned(length)? << unused) as i64) >> unused) as f64)
     }
 
-    /// Puts the next value on the stack.
-    fn value(&mut self, depth: i32) -> ReadResult<()> {
+    /// Decodes the next value and pushes it onto the Lua stack.
+    fn unpack_value(&mut self, depth: i32) -> ReadResult<()> {
         let lua = self.lua;
         budget::spend(4);
         if depth == UNPACK_DEPTH_MAX || lua.check_stack(10) == 0 {
@@ -263,49 +264,49 @@ impl<'t> Reader<'t> {
         match kind {
             0x00..=0x7F => lua.push_number(kind.into()),
             0xE0..=0xFF => lua.push_number((kind as i8).into()),
-            0x80..=0x8F => return self.map((kind & 15).into(), depth),
-            0x90..=0x9F => return self.array((kind & 15).into(), depth),
+            0x80..=0x8F => return self.unpack_map((kind & 15).into(), depth),
+            0x90..=0x9F => return self.unpack_array((kind & 15).into(), depth),
             0xA0..=0xBF => lua.push_bytes(self.take((kind & 31).into())?),
             0xC0 => lua.push_nil(),
             0xC2 | 0xC3 => lua.push_boolean(kind == 0xC3),
-            0xCA => lua.push_number(f32::from_bits(self.unsigned(4)? as u32).into()),
-            0xCB => lua.push_number(f64::from_bits(self.unsigned(8)?)),
+            0xCA => lua.push_number(f32::from_bits(self.read_unsigned(4)? as u32).into()),
+            0xCB => lua.push_number(f64::from_bits(self.read_unsigned(8)?)),
             // Values above `i64::MAX` wrap to negative.
-            0xCC..=0xCF => lua.push_number(self.unsigned(1 << (kind - 0xCC))? as i64 as f64),
-            0xD0..=0xD3 => lua.push_number(self.signed(1 << (kind - 0xD0))?),
+            0xCC..=0xCF => lua.push_number(self.read_unsigned(1 << (kind - 0xCC))? as i64 as f64),
+            0xD0..=0xD3 => lua.push_number(self.read_signed(1 << (kind - 0xD0))?),
             0xD9..=0xDB => {
-                let length = self.unsigned(1 << (kind - 0xD9))?;
+                let length = self.read_unsigned(1 << (kind - 0xD9))?;
                 lua.push_bytes(self.take(length as usize)?);
             }
             0xDC | 0xDD => {
-                let count = self.unsigned(2 << (kind - 0xDC))?;
-                return self.array(count, depth);
+                let count = self.read_unsigned(2 << (kind - 0xDC))?;
+                return self.unpack_array(count, depth);
             }
             0xDE | 0xDF => {
-                let count = self.unsigned(2 << (kind - 0xDE))?;
-                return self.map(count, depth);
+                let count = self.read_unsigned(2 << (kind - 0xDE))?;
+                return self.unpack_map(count, depth);
             }
             _ => return Err("Bad data format in input."),
         }
         Ok(())
     }
 
-    fn array(&mut self, count: u64, depth: i32) -> ReadResult<()> {
+    fn unpack_array(&mut self, count: u64, depth: i32) -> ReadResult<()> {
         self.lua.new_table(0, 0);
         for index in 1..=count {
             self.lua.push_number(index as f64);
-            self.value(depth + 1)?;
-            self.lua.set(-3);
+            self.unpack_value(depth + 1)?;
+            self.lua.set_table(-3);
         }
         Ok(())
     }
 
-    fn map(&mut self, count: u64, depth: i32) -> ReadResult<()> {
+    fn unpack_map(&mut self, count: u64, depth: i32) -> ReadResult<()> {
         self.lua.new_table(0, 0);
         for _ in 0..count {
-            self.value(depth + 1)?;
-            self.value(depth + 1)?;
-            self.lua.set(-3);
+            self.unpack_value(depth + 1)?;
+            self.unpack_value(depth + 1)?;
+            self.lua.set_table(-3);
         }
         Ok(())
     }

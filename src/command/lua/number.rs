@@ -38,7 +38,7 @@ impl FormattedNumber {
 pub fn parse(text: &[u8], offset: usize) -> Option<(f64, usize)> {
     debug_assert!(offset <= text.len());
     let mut end = std::ptr::null_mut();
-    // SAFETY: Lua ends each string with a zero, where `strtod` stops at the latest.
+    // SAFETY: Lua strings are NUL-terminated, so `strtod` cannot read past the end.
     let (number, read) = unsafe {
         let start = text.as_ptr().add(offset).cast::<c_char>();
         let number = libc::strtod(start, &mut end);
@@ -57,8 +57,8 @@ pub fn truncate_i32(number: f64) -> i32 {
 
 /// Like [`truncate_i32`], for 64 bits.
 pub fn truncate_i64(number: f64) -> i64 {
-    const END: f64 = 9_223_372_036_854_775_808.0;
-    match (-END..END).contains(&number) {
+    const TWO_POW_63: f64 = 9_223_372_036_854_775_808.0;
+    match (-TWO_POW_63..TWO_POW_63).contains(&number) {
         true => number as i64,
         false => i64::MIN,
     }
@@ -66,9 +66,9 @@ pub fn truncate_i64(number: f64) -> i64 {
 
 /// Like [`truncate_i64`], but unsigned: a value that is too large gives 0.
 pub fn truncate_u64(number: f64) -> u64 {
-    const END: f64 = 18_446_744_073_709_551_616.0;
+    const TWO_POW_64: f64 = 18_446_744_073_709_551_616.0;
     match number >= 0.0 {
-        true if number < END => number as u64,
+        true if number < TWO_POW_64 => number as u64,
         true => 0,
         false => truncate_i64(number) as u64,
     }

@@ -1,8 +1,8 @@
-//! `struct`: packs numbers and strings into bytes according to a format string.
+//! The `struct` library for scripts: packs numbers and strings into bytes according to a format string.
 //!
 //! | letter | value |
 //! |---|---|
-//! | `b B h H l L` | integers of 1, 2 and 8 bytes; upper case is unsigned |
+//! | `b B h H l L` | integers of 1 (`b`), 2 (`h`) and 8 (`l`) bytes; upper case is unsigned |
 //! | `T` | an unsigned integer of 8 bytes |
 //! | `i4 I4` | an integer of the given size, up to 32 bytes |
 //! | `f d` | floats of 4 and 8 bytes |
@@ -13,7 +13,7 @@
 //! | `!4` | aligns subsequent numbers to their size, up to the given maximum |
 
 use super::buffer::Buffer;
-use super::ffi::{Function, Kind, Lua};
+use super::ffi::{Function, LuaType, Lua};
 use super::number::truncate_u64;
 use super::pattern::until_nul;
 
@@ -21,27 +21,27 @@ pub const FUNCTIONS: [(&str, Function); 3] = [("pack", pack), ("size", size), ("
 
 const INTEGER_BYTES_MAX: usize = 32;
 
-struct Format<'f> {
+struct FormatParser<'f> {
     lua: Lua,
     rest: &'f [u8],
     is_big_endian: bool,
-    align: usize,
+    max_alignment: usize,
 }
 
 /// One format letter, with its size and the alignment padding before it.
-struct Item {
+struct FormatItem {
     letter: u8,
     size: usize,
     padding: usize,
 }
 
-impl<'f> Format<'f> {
-    fn new(lua: Lua) -> Format<'f> {
-        Format {
+impl<'f> FormatParser<'f> {
+    fn new(lua: Lua) -> FormatParser<'f> {
+        FormatParser {
             lua,
             rest: until_nul(lua.check_bytes(1)),
             is_big_endian: cfg!(target_endian = "big"),
-            align: 1,
+            max_alignment: 1,
         }
     }
 
@@ -63,7 +63,7 @@ impl<'f> Format<'f> {
     }
 
     /// Parses the next item, and computes its padding at the byte `offset`.
-    fn next(&mut self, offset: usize) -> Option<Item> {
+    fn next_item(&mut self, offset: usize) -> Option<FormatItem> {
         let (&letter, rest) = self.rest.split_first()?;
         self.rest = rest;
         let size = match letter {
@@ -73,7 +73,7 @@ impl<'f> Format<'f> {
             b'l' | b'L' | b'T' | b'd' => 8,
             b'c' => self.parse_number(1),
             b'i' | b'I' => match self.parse_number(4) {
-                size if size > INTEGER_BYTES_MAX => self.lua.fail_with(format!(
+                size if size > INTEGER_BYTES_MAX => self.lua.fail_owned(format!(
                     "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
                 )),
                 size => size,
@@ -84,11 +84,11 @@ impl<'f> Format<'f> {
             b'c' => 0,
             _ if size == 0 => 0,
             _ => {
-                let size = size.min(self.align);
+                let size = size.min(self.max_alignment);
                 (size - (offset & (size - 1))) & (size - 1)
             }
         };
-        Some(Item {
+        Some(FormatItem {
             letter,
             size,
             padding,
@@ -104,8 +104,8 @@ impl<'f> Format<'f> {
             b'!' => match self.parse_number(8) {
                 align if !align.is_power_of_two() => self
                     .lua
-                    .fail_with(format!("alignment {align} is not a power of 2")),
-                align => self.align = align,
+                    .fail_owned(format!("alignment {align} is not a power of 2")),
+                align => self.max_alignment = align,
             },
             _ => {
                 self.lua.push_bytes(b"invalid format option '");
@@ -126,14 +126,15 @@ impl<'f> Format<'f> {
 }
 
 extern "C-unwind" fn pack(lua: Lua) -> i32 {
-    let mut format = Format::new(lua);
+    let mut format = FormatParser::new(lua);
     let count = lua.top();
-    // A missing argument reads as this nil, so that the error names its position.
+    // Reads of a missing argument are redirected to this nil, so that they raise a "bad argument" error with the
+    // position of the first missing argument.
     lua.push_nil();
     let mut out = Buffer::new(lua);
     let mut index = 2;
-    while let Some(item) = format.next(out.len()) {
-        out.fill_zeros(item.padding);
+    while let Some(item) = format.next_item(out.len()) {
+        out.put_zeros(item.padding);
         match item.letter {
             b'x' => out.put_byte(0),
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
@@ -185,7 +186,7 @@ fn check_number(lua: Lua, index: i32, count: i32) -> f64 {
 }
 
 extern "C-unwind" fn unpack(lua: Lua) -> i32 {
-    let mut format = Format::new(lua);
+    let mut format = FormatParser::new(lua);
     let data = lua.check_bytes(2);
     let mut offset = match lua.optional_integer(3, 1) {
         0 => lua.fail_argument(3, c"offset must be 1 or greater"),
@@ -199,7 +200,7 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
         Some(slice) => slice,
         None => lua.fail_argument(2, c"data string too short"),
     };
-    while let Some(item) = format.next(offset) {
+    while let Some(item) = format.next_item(offset) {
         offset = offset.wrapping_add(item.padding);
         let bytes = slice(offset, item.size);
         if lua.check_stack(4) == 0 {
@@ -232,10 +233,10 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
                 count += 1;
             }
             b'c' if size == 0 => {
-                if count == 0 || !matches!(lua.kind(-1), Kind::Number) {
+                if count == 0 || !matches!(lua.type_of(-1), LuaType::Number) {
                     lua.fail("format 'c0' needs a previous size");
                 }
-                size = truncate_u64(lua.number(-1)) as usize;
+                size = truncate_u64(lua.to_number(-1)) as usize;
                 lua.pop(1);
                 lua.push_bytes(slice(offset, size));
             }
@@ -278,9 +279,9 @@ fn decode_integer(bytes: &[u8], is_big_endian: bool, is_signed: bool) -> f64 {
 }
 
 extern "C-unwind" fn size(lua: Lua) -> i32 {
-    let mut format = Format::new(lua);
+    let mut format = FormatParser::new(lua);
     let mut offset = 0usize;
-    while let Some(item) = format.next(offset) {
+    while let Some(item) = format.next_item(offset) {
         match item.letter {
             b's' => lua.fail_argument(1, c"option 's' has no fixed size"),
             b'c' if item.size == 0 => lua.fail_argument(1, c"option 'c0' has no fixed size"),

@@ -1,5 +1,5 @@
-//! Lua pattern matching. It matches like Lua 5.1, but charges each step and limits recursion, because the stock matcher
-//! can run indefinitely and overflow the stack.
+//! Lua pattern matching. It matches like Lua 5.1, but charges each matching step to the script's work budget and limits
+//! recursion, because the stock matcher can run indefinitely and overflow the stack.
 
 use super::budget;
 
@@ -10,7 +10,7 @@ const CAPTURES_MAX: usize = 32;
 const DEPTH_MAX: usize = 200;
 
 /// The number of matching steps between two budget checks.
-const STEPS_PER_CHECK: u64 = 256;
+const STEPS_PER_BUDGET_CHECK: u64 = 256;
 const WORK_PER_STEP: u64 = 4;
 
 /// Why matching was aborted.
@@ -26,24 +26,25 @@ use MatchError::Malformed;
 
 type MatchResult = Result<Option<usize>, MatchError>;
 
-/// A capture, as positions in the text.
+/// A pattern capture, as byte offsets in the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capture {
+    /// The start of a capture whose `)` has not been reached yet.
     Open(usize),
     Closed(usize, usize),
     /// `()`: a position capture.
     Position(usize),
 }
 
-/// One search in a text.
+/// The state of matching one pattern against one text.
 pub struct Matcher<'t> {
     text: &'t [u8],
-    /// Truncated at the first NUL, as in Lua 5.1.
+    /// The pattern, truncated at its first NUL, as in Lua 5.1.
     pattern: &'t [u8],
     captures: [Capture; CAPTURES_MAX],
     capture_count: usize,
     depth: usize,
-    steps: u64,
+    uncharged_steps: u64,
 }
 
 impl<'t> Matcher<'t> {
@@ -54,7 +55,7 @@ impl<'t> Matcher<'t> {
             captures: [Capture::Open(0); CAPTURES_MAX],
             capture_count: 0,
             depth: 0,
-            steps: 0,
+            uncharged_steps: 0,
         }
     }
 
@@ -62,7 +63,7 @@ impl<'t> Matcher<'t> {
     pub fn match_at(&mut self, from: usize) -> MatchResult {
         (self.capture_count, self.depth) = (0, 0);
         let found = self.match_items(from, 0);
-        budget::spend(WORK_PER_STEP * std::mem::take(&mut self.steps));
+        budget::spend(WORK_PER_STEP * std::mem::take(&mut self.uncharged_steps));
         found
     }
 
@@ -81,11 +82,11 @@ impl<'t> Matcher<'t> {
     }
 
     fn charge_step(&mut self) -> Result<(), MatchError> {
-        self.steps += 1;
-        if self.steps < STEPS_PER_CHECK {
+        self.uncharged_steps += 1;
+        if self.uncharged_steps < STEPS_PER_BUDGET_CHECK {
             return Ok(());
         }
-        budget::spend(WORK_PER_STEP * std::mem::take(&mut self.steps));
+        budget::spend(WORK_PER_STEP * std::mem::take(&mut self.uncharged_steps));
         match budget::is_exhausted() {
             true => Err(MatchError::OutOfBudget),
             false => Ok(()),
@@ -103,7 +104,8 @@ impl<'t> Matcher<'t> {
         found
     }
 
-    /// Matches the pattern from `item` against the text from `position`, and returns the end of the match.
+    /// Matches the pattern from offset `item` against the text from offset `position`, and returns the end of the
+    /// match.
     fn match_items(&mut self, mut position: usize, mut item: usize) -> MatchResult {
         loop {
             self.charge_step()?;
@@ -138,14 +140,14 @@ impl<'t> Matcher<'t> {
                     item = end;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    let Some(end) = self.backreference(position, digit)? else {
+                    let Some(end) = self.match_backreference(position, digit)? else {
                         return Ok(None);
                     };
                     (position, item) = (end, item + 2);
                 }
                 _ => {
                     let end = self.item_end(item)?;
-                    let is_match = self.is_match(position, item, end);
+                    let is_match = self.matches_one_byte(position, item, end);
                     match self.pattern_byte(end) {
                         b'?' => {
                             if is_match
@@ -167,7 +169,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// The end of the single-character class that starts at `item`.
+    /// The pattern offset just past the single-character class (`x`, `.`, `%a` or `[set]`) that starts at `item`.
     fn item_end(&mut self, item: usize) -> Result<usize, MatchError> {
         let mut position = item + 1;
         match self.pattern_byte(item) {
@@ -198,8 +200,8 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Whether the byte at `position` matches the item.
-    fn is_match(&mut self, position: usize, item: usize, end: usize) -> bool {
+    /// Whether the text's byte at `position` matches the character class at `item..end` in the pattern.
+    fn matches_one_byte(&mut self, position: usize, item: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(position) else {
             return false;
         };
@@ -207,7 +209,7 @@ impl<'t> Matcher<'t> {
             b'.' => true,
             b'%' => is_in_class(byte, self.pattern_byte(item + 1)),
             b'[' => {
-                self.steps += (end - item) as u64 / 4;
+                self.uncharged_steps += (end - item) as u64 / 4;
                 self.is_in_set(byte, item, end - 1)
             }
             literal => literal == byte,
@@ -240,7 +242,7 @@ impl<'t> Matcher<'t> {
         is_inverted
     }
 
-    /// `%bxy`: from an `x` to the `y` that closes it.
+    /// `%bxy`: matches from an `x` to the `y` that balances it, like a pair of parentheses.
     fn match_balanced(&mut self, from: usize, pair: usize) -> MatchResult {
         let (open, close) = (self.pattern_byte(pair), self.pattern_byte(pair + 1));
         if open == 0 || close == 0 {
@@ -265,10 +267,10 @@ impl<'t> Matcher<'t> {
         Ok(None)
     }
 
-    /// Takes the longest repetition, and backtracks until the rest matches.
+    /// `*` and `+`: matches as many repetitions as possible, then backtracks until the rest of the pattern matches.
     fn match_greedy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
         let mut position = from;
-        while self.is_match(position, item, end) {
+        while self.matches_one_byte(position, item, end) {
             self.charge_step()?;
             position += 1;
         }
@@ -283,14 +285,14 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Takes the shortest repetition after which the rest matches.
+    /// `-`: matches the fewest repetitions after which the rest of the pattern matches.
     fn match_lazy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
         let mut position = from;
         loop {
             if let Some(found) = self.match_rest(position, end + 1)? {
                 return Ok(Some(found));
             }
-            if !self.is_match(position, item, end) {
+            if !self.matches_one_byte(position, item, end) {
                 return Ok(None);
             }
             position += 1;
@@ -327,13 +329,13 @@ impl<'t> Matcher<'t> {
     }
 
     /// `%1`: matches the text of an earlier capture.
-    fn backreference(&mut self, position: usize, digit: u8) -> MatchResult {
+    fn match_backreference(&mut self, position: usize, digit: u8) -> MatchResult {
         let index = usize::from(digit).checked_sub(usize::from(b'1'));
         match index.and_then(|index| self.captures().get(index).copied()) {
             None | Some(Capture::Open(_)) => Err(Malformed("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Closed(from, to)) => {
-                self.steps += (to - from) as u64 / 16;
+                self.uncharged_steps += (to - from) as u64 / 16;
                 let is_same = self.text[position..].starts_with(&self.text[from..to]);
                 Ok(is_same.then_some(position + to - from))
             }
@@ -346,7 +348,8 @@ pub fn until_nul(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
-/// Tests a class such as `%a`. Upper case negates it, and any other character matches itself.
+/// Whether `byte` is in a character class such as `%a`; `class` is the character after the `%`. An upper-case letter
+/// negates the class. A character that names no class matches only itself.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -1,9 +1,9 @@
-//! `math.random`, with Redis' generator, so that a seed gives the same sequence.
+//! `math.random`, with Redis' generator, so that a seed gives the same sequence as in Redis.
 
 use super::ffi::{Function, Lua};
 use super::run;
 
-pub const FUNCTIONS: [(&str, Function); 2] = [("random", random), ("randomseed", seed)];
+pub const FUNCTIONS: [(&str, Function); 2] = [("random", random), ("randomseed", random_seed)];
 
 /// The 48-bit linear congruential generator of `drand48`. The upper 31 bits are scaled to `[0, 1)`.
 fn next_random(state: &mut u64) -> f64 {
@@ -13,7 +13,7 @@ fn next_random(state: &mut u64) -> f64 {
 }
 
 extern "C-unwind" fn random(lua: Lua) -> i32 {
-    let ratio = run::current().map_or(0.0, |run| next_random(&mut run.seed));
+    let ratio = run::current().map_or(0.0, |run| next_random(&mut run.random_state));
     let bound = |index| lua.check_integer(index) as i32;
     let (low, high) = match lua.top() {
         0 => {
@@ -32,10 +32,10 @@ extern "C-unwind" fn random(lua: Lua) -> i32 {
     1
 }
 
-extern "C-unwind" fn seed(lua: Lua) -> i32 {
+extern "C-unwind" fn random_seed(lua: Lua) -> i32 {
     let seed = lua.check_integer(1) as i32;
     if let Some(run) = run::current() {
-        run.seed = u64::from(seed as u32) << 16 | 0x330E;
+        run.random_state = u64::from(seed as u32) << 16 | 0x330E;
     }
     0
 }

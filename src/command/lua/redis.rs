@@ -4,21 +4,22 @@ use sha1::{Digest, Sha1};
 
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, format_double};
 
-use super::errors::{push as push_error, raise};
-use super::ffi::{Function, Kind, Lua};
+use super::errors::{push_error, raise};
+use super::ffi::{Function, LuaType, Lua};
 use super::run::{self, ScriptRun};
 use super::{activity, budget, reply};
 
-/// The fixed work charged per call: roughly the dispatch overhead.
-const CALL_WORK: u64 = 500;
+/// The fixed number of work units charged to the script's budget per call into the server: roughly the overhead of
+/// dispatching a command.
+const WORK_PER_CALL: u64 = 500;
 
-/// The number of `redis.call`s between two checks of the wall clock. The work budget alone would check too rarely,
-/// since a command may take far longer than it is charged for.
-const CALLS_PER_TICK: u64 = 8;
+/// The number of `redis.call`s between two checks of the wall clock. The checks that are triggered by work spent would
+/// be too rare, because a command may take far longer than the work charged for it suggests.
+const CALLS_PER_CLOCK_CHECK: u64 = 8;
 
-/// The API available to both scripts and functions.
+/// The API available to both `EVAL` scripts and library functions.
 pub const FUNCTIONS: [(&str, Function); 8] = [
-    ("acl_check_cmd", may_call),
+    ("acl_check_cmd", acl_check_cmd),
     ("call", call),
     ("error_reply", error_reply),
     ("pcall", pcall),
@@ -28,7 +29,7 @@ pub const FUNCTIONS: [(&str, Function); 8] = [
     ("status_reply", status_reply),
 ];
 
-/// The API available only to scripts: debugger stubs, and `replicate_commands`, which is always on.
+/// The API available only to `EVAL` scripts: debugger stubs, and `replicate_commands`, which only returns true.
 pub const SCRIPT_ONLY_FUNCTIONS: [(&str, Function); 3] = [
     ("breakpoint", breakpoint),
     ("debug", debug),
@@ -86,18 +87,18 @@ fn current_run<'r>(lua: Lua) -> &'r mut ScriptRun<'static> {
 }
 
 /// Copies a command's arguments from the Lua stack into `run`. Numbers are formatted at full precision.
-fn take_arguments(lua: Lua, run: &mut ScriptRun<'_>) -> Result<(), &'static str> {
+fn copy_arguments(lua: Lua, run: &mut ScriptRun<'_>) -> Result<(), &'static str> {
     run.arguments.clear();
-    run.spans.clear();
+    run.argument_spans.clear();
     let count = lua.top();
     if count == 0 {
         return Err("ERR Please specify at least one argument for this redis lib call");
     }
     for index in 1..=count {
         let start = run.arguments.len();
-        match lua.kind(index) {
-            Kind::Number => put_number(&mut run.arguments, lua.number(index)),
-            Kind::String => {
+        match lua.type_of(index) {
+            LuaType::Number => put_number(&mut run.arguments, lua.to_number(index)),
+            LuaType::String => {
                 let bytes = lua.bytes(index).unwrap_or_default();
                 if start + bytes.len() > run.input.limits.reply_bytes_max() {
                     return Err("ERR the arguments of this command are too long");
@@ -106,12 +107,12 @@ fn take_arguments(lua: Lua, run: &mut ScriptRun<'_>) -> Result<(), &'static str>
             }
             _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
         }
-        run.spans.push(Span {
+        run.argument_spans.push(Span {
             start: start as u32,
             end: run.arguments.len() as u32,
         });
     }
-    budget::spend(CALL_WORK);
+    budget::spend(WORK_PER_CALL);
     budget::spend_bytes(run.arguments.len());
     Ok(())
 }
@@ -136,20 +137,20 @@ fn put_number(out: &mut Vec<u8>, number: f64) {
 /// Runs the command and pushes its reply. Returns whether the reply is an error.
 fn call_server(lua: Lua) -> bool {
     let run = current_run(lua);
-    if let Err(text) = take_arguments(lua, run) {
+    if let Err(text) = copy_arguments(lua, run) {
         push_error(lua, text.as_bytes());
         return true;
     }
     lua.set_top(0);
     run.reply = run
         .server
-        .call(Args::new(&run.arguments, &run.spans), run.protocol);
+        .call(Args::new(&run.arguments, &run.argument_spans), run.protocol);
     budget::spend(run.server.last_call_work());
     run.call_count += 1;
-    if run.call_count.is_multiple_of(CALLS_PER_TICK) {
-        activity::tick();
+    if run.call_count.is_multiple_of(CALLS_PER_CLOCK_CHECK) {
+        activity::check_elapsed_time();
     }
-    reply::push(lua, &run.reply, run.protocol);
+    reply::push_reply(lua, &run.reply, run.protocol);
     let is_error = match &run.reply {
         Reply::Error(_) => true,
         Reply::Raw(bytes) => bytes.first() == Some(&b'-'),
@@ -174,12 +175,12 @@ extern "C-unwind" fn pcall(lua: Lua) -> i32 {
     1
 }
 
-extern "C-unwind" fn may_call(lua: Lua) -> i32 {
+extern "C-unwind" fn acl_check_cmd(lua: Lua) -> i32 {
     let run = current_run(lua);
-    if let Err(text) = take_arguments(lua, run) {
+    if let Err(text) = copy_arguments(lua, run) {
         raise(lua, text);
     }
-    match run.server.may_call(Args::new(&run.arguments, &run.spans)) {
+    match run.server.may_call(Args::new(&run.arguments, &run.argument_spans)) {
         Ok(is_allowed) => lua.push_boolean(is_allowed),
         Err(error) => {
             run.reply = error.into();
@@ -199,7 +200,7 @@ extern "C-unwind" fn log(lua: Lua) -> i32 {
     if lua.is_number(1) == 0 {
         raise(lua, "ERR First argument must be a number (log level).");
     }
-    let level = lua.number(1) as i32;
+    let level = lua.to_number(1) as i32;
     if !(0..=3).contains(&level) {
         raise(lua, "ERR Invalid debug level.");
     }
@@ -215,7 +216,7 @@ extern "C-unwind" fn log(lua: Lua) -> i32 {
         }
         run.arguments.extend_from_slice(bytes);
     }
-    budget::spend(CALL_WORK);
+    budget::spend(WORK_PER_CALL);
     budget::spend_bytes(run.arguments.len());
     run.server.log(level as u8, &run.arguments);
     0
@@ -238,7 +239,7 @@ extern "C-unwind" fn sha1_hex(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn error_reply(lua: Lua) -> i32 {
-    if lua.top() != 1 || lua.kind(1) != Kind::String {
+    if lua.top() != 1 || lua.type_of(1) != LuaType::String {
         push_error(lua, b"ERR wrong number or type of arguments");
         return 1;
     }
@@ -248,7 +249,7 @@ extern "C-unwind" fn error_reply(lua: Lua) -> i32 {
 }
 
 extern "C-unwind" fn status_reply(lua: Lua) -> i32 {
-    if lua.top() != 1 || lua.kind(1) != Kind::String {
+    if lua.top() != 1 || lua.type_of(1) != LuaType::String {
         push_error(lua, b"ERR wrong number or type of arguments");
         return 1;
     }
@@ -262,7 +263,7 @@ extern "C-unwind" fn set_protocol(lua: Lua) -> i32 {
     if lua.top() != 1 {
         raise(lua, "ERR redis.setresp() requires one argument.");
     }
-    let protocol = match lua.number(1) as i32 {
+    let protocol = match lua.to_number(1) as i32 {
         2 => Protocol::Resp2,
         3 => Protocol::Resp3,
         _ => raise(lua, "ERR RESP version must be 2 or 3."),
@@ -276,7 +277,7 @@ extern "C-unwind" fn set_replication(lua: Lua) -> i32 {
     if lua.top() != 1 {
         raise(lua, "ERR redis.set_repl() requires one argument.");
     }
-    if lua.number(1) as i32 & !3 != 0 {
+    if lua.to_number(1) as i32 & !3 != 0 {
         raise(
             lua,
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",

@@ -4,13 +4,13 @@ use crate::base::limits::SCRIPT_REPLY_DEPTH_MAX;
 use crate::net::resp::{Error, Protocol, Reply, Token, format_double, parse_double, parse_int};
 
 use super::engine::stack;
-use super::ffi::{Kind, Lua};
+use super::ffi::{LuaType, Lua};
 use super::interface::Input;
 use super::number::truncate_i64;
 
 /// Table fields with a special meaning. Their names are always preallocated on the Lua stack, so that a result can be
 /// read without allocating.
-pub const FIELDS: [&str; 11] = [
+pub const SPECIAL_FIELDS: [&str; 11] = [
     "err",
     "ok",
     "double",
@@ -24,12 +24,13 @@ pub const FIELDS: [&str; 11] = [
     "line",
 ];
 
-/// Pushes the value of a field. Safe outside a protected call.
-pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
-    let number = FIELDS.iter().position(|field| *field == name);
-    lua.push_value(stack::FIELDS + number.unwrap_or(0) as i32);
+/// Pushes the value of `table[name]`, where `name` is one of [`SPECIAL_FIELDS`]. It does not allocate, so it is safe
+/// outside a protected call.
+pub fn push_special_field(lua: Lua, table: i32, name: &str) -> LuaType {
+    let number = SPECIAL_FIELDS.iter().position(|field| *field == name);
+    lua.push_value(stack::FIELD_NAMES + number.unwrap_or(0) as i32);
     lua.raw_get(table);
-    lua.kind(-1)
+    lua.type_of(-1)
 }
 
 /// Converts a script's result to a reply. `script_protocol` is the protocol set by `redis.setresp`.
@@ -40,14 +41,14 @@ pub fn lua_to_reply(
     input: &Input<'_>,
 ) -> Reply<'static> {
     let bytes_max = input.limits.reply_bytes_max();
-    let mut reader = Reader {
+    let mut converter = ReplyConverter {
         lua,
         script_protocol,
         client_protocol: input.protocol,
         bytes_left: bytes_max,
     };
     lua.set_top(index);
-    match reader.pop_reply(SCRIPT_REPLY_DEPTH_MAX) {
+    match converter.pop_reply(SCRIPT_REPLY_DEPTH_MAX) {
         Some(reply) => reply,
         None => Error::new(format!(
             "ERR the script's reply has more than {bytes_max} bytes"
@@ -56,34 +57,34 @@ pub fn lua_to_reply(
     }
 }
 
-struct Reader {
+struct ReplyConverter {
     lua: Lua,
     script_protocol: Protocol,
     client_protocol: Protocol,
     bytes_left: usize,
 }
 
-impl Reader {
+impl ReplyConverter {
     /// Pops and converts the top value. `None` if the reply exceeds its size limit.
     fn pop_reply(&mut self, depth: usize) -> Option<Reply<'static>> {
         let lua = self.lua;
         let index = lua.top();
         self.charge_bytes(size_of::<Reply<'_>>())?;
-        let reply = match lua.kind(index) {
-            Kind::String => {
+        let reply = match lua.type_of(index) {
+            LuaType::String => {
                 let bytes = lua.bytes(index).unwrap_or_default();
                 self.charge_bytes(bytes.len())?;
                 Reply::bulk_owned(bytes)
             }
-            Kind::Boolean if self.script_protocol == Protocol::Resp3 => {
+            LuaType::Boolean if self.script_protocol == Protocol::Resp3 => {
                 Reply::Bool(lua.is_true(index))
             }
-            Kind::Boolean if lua.is_true(index) => Reply::Int(1),
-            Kind::Number => Reply::Int(truncate_i64(lua.number(index))),
-            Kind::Table if depth == 0 || lua.check_stack(8) == 0 => {
+            LuaType::Boolean if lua.is_true(index) => Reply::Int(1),
+            LuaType::Number => Reply::Int(truncate_i64(lua.to_number(index))),
+            LuaType::Table if depth == 0 || lua.check_stack(8) == 0 => {
                 Error::fixed("ERR reached lua stack limit").into()
             }
-            Kind::Table => self.convert_table(index, depth - 1)?,
+            LuaType::Table => self.convert_table(index, depth - 1)?,
             _ => Reply::Null,
         };
         lua.set_top(index - 1);
@@ -95,9 +96,9 @@ impl Reader {
         Some(())
     }
 
-    /// The bytes of a field that is a string.
+    /// The bytes of `table[name]`, or `None` if that is not a string.
     fn string_field<'s>(&mut self, table: i32, name: &str) -> Option<&'s [u8]> {
-        let is_text = push_field(self.lua, table, name) == Kind::String;
+        let is_text = push_special_field(self.lua, table, name) == LuaType::String;
         let text = self.lua.bytes(-1).filter(|_| is_text);
         self.lua.pop(1);
         text
@@ -115,21 +116,21 @@ impl Reader {
             self.charge_bytes(text.len())?;
             return Some(match text {
                 b"OK" => Reply::Ok,
-                text => raw_reply(b"+", &one_line(text)),
+                text => raw_reply(b"+", &replace_line_breaks(text)),
             });
         }
-        if push_field(lua, index, "double") == Kind::Number {
-            return Some(Reply::Double(lua.number(-1)));
+        if push_special_field(lua, index, "double") == LuaType::Number {
+            return Some(Reply::Double(lua.to_number(-1)));
         }
         lua.pop(1);
         if let Some(text) = self.string_field(index, "big_number") {
             self.charge_bytes(text.len())?;
             return Some(match self.client_protocol {
-                Protocol::Resp2 => Reply::bulk_owned(one_line(text)),
-                Protocol::Resp3 => raw_reply(b"(", &one_line(text)),
+                Protocol::Resp2 => Reply::bulk_owned(replace_line_breaks(text)),
+                Protocol::Resp3 => raw_reply(b"(", &replace_line_breaks(text)),
             });
         }
-        if push_field(lua, index, "verbatim_string") == Kind::Table {
+        if push_special_field(lua, index, "verbatim_string") == LuaType::Table {
             let inner = lua.top();
             let parts = (
                 self.string_field(inner, "format"),
@@ -137,22 +138,22 @@ impl Reader {
             );
             if let (Some(format), Some(text)) = parts {
                 self.charge_bytes(text.len())?;
-                return Some(self.verbatim(format, text));
+                return Some(self.verbatim_reply(format, text));
             }
         }
         lua.set_top(index);
-        if push_field(lua, index, "map") == Kind::Table {
-            return self.pairs(depth, true).map(Reply::Map);
+        if push_special_field(lua, index, "map") == LuaType::Table {
+            return self.convert_pairs(depth, true).map(Reply::Map);
         }
         lua.set_top(index);
-        if push_field(lua, index, "set") == Kind::Table {
-            return self.pairs(depth, false).map(Reply::Set);
+        if push_special_field(lua, index, "set") == LuaType::Table {
+            return self.convert_pairs(depth, false).map(Reply::Set);
         }
         lua.set_top(index);
-        self.items(index, depth).map(Reply::Array)
+        self.convert_array(index, depth).map(Reply::Array)
     }
 
-    fn verbatim(&self, format: &[u8], text: &[u8]) -> Reply<'static> {
+    fn verbatim_reply(&self, format: &[u8], text: &[u8]) -> Reply<'static> {
         if self.client_protocol == Protocol::Resp2 {
             return Reply::bulk_owned(text);
         }
@@ -165,7 +166,7 @@ impl Reader {
     }
 
     /// The keys of the table on top of the stack, each followed by its value if `with_values`.
-    fn pairs(&mut self, depth: usize, with_values: bool) -> Option<Vec<Reply<'static>>> {
+    fn convert_pairs(&mut self, depth: usize, with_values: bool) -> Option<Vec<Reply<'static>>> {
         let lua = self.lua;
         let table = lua.top();
         let mut items = Vec::new();
@@ -183,11 +184,11 @@ impl Reader {
         Some(items)
     }
 
-    fn items(&mut self, table: i32, depth: usize) -> Option<Vec<Reply<'static>>> {
+    fn convert_array(&mut self, table: i32, depth: usize) -> Option<Vec<Reply<'static>>> {
         let mut items = Vec::new();
         for index in 1.. {
-            self.lua.raw_get_at(table, index);
-            if self.lua.kind(-1) == Kind::Nil {
+            self.lua.raw_get_index(table, index);
+            if self.lua.type_of(-1) == LuaType::Nil {
                 break;
             }
             items.push(self.pop_reply(depth)?);
@@ -196,7 +197,7 @@ impl Reader {
     }
 }
 
-fn one_line(text: &[u8]) -> Vec<u8> {
+fn replace_line_breaks(text: &[u8]) -> Vec<u8> {
     let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let bytes = text.iter();
     bytes
@@ -209,7 +210,7 @@ fn raw_reply(kind: &[u8], text: &[u8]) -> Reply<'static> {
 }
 
 /// Pushes a command's reply as a Lua value. Must run in a protected call.
-pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
+pub fn push_reply(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
     if lua.check_stack(6) == 0 {
         lua.fail("stack overflow");
     }
@@ -226,7 +227,7 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
         Reply::Double(value) if resp3 => {
             push_single_field_table(lua, "double", |lua| lua.push_number(*value))
         }
-        Reply::Double(value) => push_text(lua, format_double(*value)),
+        Reply::Double(value) => push_owned_string(lua, format_double(*value)),
         Reply::Bool(value) if resp3 => lua.push_boolean(*value),
         Reply::Bool(value) => lua.push_number(f64::from(u8::from(*value))),
         Reply::Null | Reply::NullArray if resp3 => lua.push_nil(),
@@ -234,32 +235,32 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
         Reply::Set(items) if resp3 => push_single_field_table(lua, "set", |lua| {
             lua.new_table(0, 0);
             for item in items {
-                push(lua, item, protocol);
+                push_reply(lua, item, protocol);
                 lua.push_boolean(true);
-                lua.set(-3);
+                lua.set_table(-3);
             }
         }),
         Reply::Map(items) if resp3 => push_single_field_table(lua, "map", |lua| {
             lua.new_table(0, 0);
             for pair in items.chunks_exact(2) {
-                push(lua, &pair[0], protocol);
-                push(lua, &pair[1], protocol);
-                lua.set(-3);
+                push_reply(lua, &pair[0], protocol);
+                push_reply(lua, &pair[1], protocol);
+                lua.set_table(-3);
             }
         }),
         Reply::Array(items) | Reply::Set(items) | Reply::Map(items) | Reply::Push(items) => {
             let is_null = |item| matches!(item, &Reply::Null | &Reply::NullArray);
             let has_holes = resp3 && items.iter().any(is_null);
-            push_items(lua, items.iter(), has_holes, |lua, item| {
-                push(lua, item, protocol);
+            push_array(lua, items.iter(), has_holes, |lua, item| {
+                push_reply(lua, item, protocol);
             });
         }
         Reply::Verbatim(text) if resp3 => push_verbatim(lua, b"txt", text.as_bytes()),
         Reply::Verbatim(text) => lua.push_bytes(text.as_bytes()),
-        Reply::Error(error) => super::errors::push(lua, error.0.as_bytes()),
+        Reply::Error(error) => super::errors::push_error(lua, error.0.as_bytes()),
         Reply::Raw(bytes) => {
             let mut rest = &bytes[..];
-            push_encoded(lua, &mut rest);
+            push_encoded_reply(lua, &mut rest);
         }
     }
 }
@@ -272,7 +273,7 @@ fn push_single_field_table(lua: Lua, name: &str, push_value: impl FnOnce(Lua)) {
     lua.raw_set(-3);
 }
 
-fn push_text(lua: Lua, text: String) {
+fn push_owned_string(lua: Lua, text: String) {
     lua.push_bytes(text.as_bytes());
 }
 
@@ -287,13 +288,14 @@ fn push_verbatim(lua: Lua, format: &[u8], text: &[u8]) {
     });
 }
 
-/// Pushes an array with the capacity that appending the items one by one would give, because `#` on a table with holes
-/// depends on it. If some items are nil (`has_holes`), the table starts empty and does grow item by item.
-pub fn push_items<I: ExactSizeIterator>(
+/// Pushes the items as a Lua array. The table is preallocated with the capacity that it would reach if the items were
+/// appended one by one, because the result of Lua's `#` operator on a table with holes depends on the capacity. If some
+/// items are nil (`has_holes`), the table is not preallocated.
+pub fn push_array<I: ExactSizeIterator>(
     lua: Lua,
     items: I,
     has_holes: bool,
-    mut push: impl FnMut(Lua, I::Item),
+    mut push_item: impl FnMut(Lua, I::Item),
 ) {
     let capacity = match items.len() {
         0 => 0,
@@ -302,19 +304,19 @@ pub fn push_items<I: ExactSizeIterator>(
     };
     lua.new_table(i32::try_from(capacity).unwrap_or(0), 0);
     for (index, item) in (1..).zip(items) {
-        push(lua, item);
-        lua.raw_set_at(-2, index);
+        push_item(lua, item);
+        lua.raw_set_index(-2, index);
     }
 }
 
-/// Pushes an already encoded reply as a Lua value. Truncated or unknown input becomes nil.
-fn push_encoded(lua: Lua, rest: &mut &[u8]) {
+/// Pushes a RESP-encoded reply as a Lua value. Truncated or unknown input becomes nil.
+fn push_encoded_reply(lua: Lua, rest: &mut &[u8]) {
     if rest.is_empty() || lua.check_stack(6) == 0 {
         return lua.push_nil();
     }
     match Token::take(rest).unwrap_or(Token::Unknown) {
         Token::Status(text) => push_single_field_table(lua, "ok", |lua| lua.push_bytes(text)),
-        Token::Error(text) => super::errors::push(lua, text),
+        Token::Error(text) => super::errors::push_error(lua, text),
         Token::Int(text) => lua.push_number(parse_int(text).unwrap_or(0) as f64),
         Token::BigNumber(text) => {
             push_single_field_table(lua, "big_number", |lua| lua.push_bytes(text))
@@ -327,24 +329,24 @@ fn push_encoded(lua: Lua, rest: &mut &[u8]) {
         Token::Verbatim(text) if text.len() >= 4 => push_verbatim(lua, &text[..3], &text[4..]),
         Token::Bulk(text) | Token::Verbatim(text) => lua.push_bytes(text),
         Token::Array(count) | Token::Push(count) => {
-            push_items(lua, 0..count.min(rest.len()), true, |lua, _| {
-                push_encoded(lua, rest)
+            push_array(lua, 0..count.min(rest.len()), true, |lua, _| {
+                push_encoded_reply(lua, rest)
             });
         }
         Token::Set(count) => push_single_field_table(lua, "set", |lua| {
             lua.new_table(0, 0);
             for _ in 0..count.min(rest.len()) {
-                push_encoded(lua, rest);
+                push_encoded_reply(lua, rest);
                 lua.push_boolean(true);
-                lua.set(-3);
+                lua.set_table(-3);
             }
         }),
         Token::Map(count) => push_single_field_table(lua, "map", |lua| {
             lua.new_table(0, 0);
             for _ in 0..count.min(rest.len()) {
-                push_encoded(lua, rest);
-                push_encoded(lua, rest);
-                lua.set(-3);
+                push_encoded_reply(lua, rest);
+                push_encoded_reply(lua, rest);
+                lua.set_table(-3);
             }
         }),
         Token::Null | Token::Unknown => lua.push_nil(),

@@ -16,40 +16,41 @@ pub struct ScriptRun<'r> {
     pub name: &'r str,
     /// Set by `redis.setresp`.
     pub protocol: Protocol,
-    /// The state of `math.random`.
-    pub seed: u64,
+    /// The generator state of `math.random`.
+    pub random_state: u64,
+    /// The number of commands that the script has called.
     pub call_count: u64,
-    /// The arguments of the current call.
+    /// The concatenated arguments of the current `redis.call`.
     pub arguments: Vec<u8>,
-    pub spans: Vec<Span>,
+    pub argument_spans: Vec<Span>,
     /// The reply that is being converted to Lua values.
     pub reply: Reply<'static>,
 }
 
 thread_local! {
-    /// This thread's current run.
-    static CURRENT: Cell<Option<NonNull<ScriptRun<'static>>>> = const { Cell::new(None) };
+    /// The state of the script that is running on this thread.
+    static CURRENT_RUN: Cell<Option<NonNull<ScriptRun<'static>>>> = const { Cell::new(None) };
 }
 
-/// Runs `work` with `run` as the current run. The engine's lock must be held.
-pub fn enter<R>(run: &mut ScriptRun<'_>, work: impl FnOnce() -> R) -> R {
+/// Calls `work`, during which [`current`] returns `run`. The Lua VM's lock must be held.
+pub fn with_current_run<R>(run: &mut ScriptRun<'_>, work: impl FnOnce() -> R) -> R {
     struct ResetGuard;
     impl Drop for ResetGuard {
         fn drop(&mut self) {
-            CURRENT.set(None);
+            CURRENT_RUN.set(None);
         }
     }
     let guard = ResetGuard;
-    CURRENT.set(Some(NonNull::from(run).cast()));
+    CURRENT_RUN.set(Some(NonNull::from(run).cast()));
     let result = work();
     drop(guard);
     result
 }
 
-/// The current run. `None` while a script is compiled or a library loads.
+/// The state of the script that is running on this thread. `None` while a script is compiled or a library loads.
 ///
 /// A callback must release the reference before it runs Lua code.
 pub fn current<'r>() -> Option<&'r mut ScriptRun<'static>> {
-    // SAFETY: Lua's functions run within `enter`, on its thread, one at a time.
-    unsafe { CURRENT.get().map(|mut run| run.as_mut()) }
+    // SAFETY: the pointer is set only during `with_current_run`, and Lua callbacks run on that thread, one at a time.
+    unsafe { CURRENT_RUN.get().map(|mut run| run.as_mut()) }
 }

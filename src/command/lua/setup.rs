@@ -3,9 +3,9 @@
 use crate::net::resp::Error;
 
 use super::ffi::{
-    Function, GLOBALS, Kind, Lua, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
+    Function, GLOBALS, LuaType, Lua, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
 };
-use super::reply::FIELDS;
+use super::reply::SPECIAL_FIELDS;
 use super::version::Version;
 use super::{
     base, bits, budget, engine, errors, json, library, msgpack, packing, random, redis, strings,
@@ -14,15 +14,17 @@ use super::{
 /// These globals read files, write to the terminal, or could run code during garbage collection.
 const REMOVED_GLOBALS: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
 
-/// The offset of a table's `marked` byte, after `next` and `tt`. It holds the `quorate_locked` bit of `guard.h`.
+/// The offset of the `marked` byte in Lua's C struct `Table`, after the fields `next` and `tt`. That byte holds the
+/// read-only bit, which `guard.h` calls `quorate_locked`.
 const MARKED_OFFSET: usize = 9;
 const READONLY_BIT: u8 = 0x80;
 
-/// Sets up an empty Lua state as the base for all scripts, or for all libraries.
+/// Sets up an empty Lua state as the sandbox from which all `EVAL` scripts start, or all function libraries if
+/// `is_library`.
 ///
 /// # Errors
 /// Lua raised an error, which means that the build is broken.
-pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
+pub fn build_sandbox(lua: Lua, is_library: bool) -> Result<(), Error> {
     let set_up = match is_library {
         true => set_up_for_libraries,
         false => set_up_for_scripts,
@@ -51,24 +53,24 @@ extern "C-unwind" fn set_up_for_scripts(lua: Lua) -> i32 {
     }
     lua.push_value(GLOBALS);
     raise_on_missing_key(lua);
-    lock_recursively(lua);
+    make_readonly_recursively(lua);
     lua.pop(1);
-    push_fixed_stack(lua, engine::push_script);
+    push_fixed_stack_values(lua, engine::prepare_script_call);
     lua.top()
 }
 
-/// Sets up the library environment. A loading library may only register functions, so the globals are an empty table
-/// whose `__index` is swapped after loading.
+/// Sets up the library environment. While a library loads, it may only register functions. So the globals are an empty
+/// table whose `__index` points to a restricted API during loading, and to the full API afterwards.
 extern "C-unwind" fn set_up_for_libraries(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.push_value(GLOBALS);
     raise_on_missing_key(lua);
-    lock_recursively(lua);
+    make_readonly_recursively(lua);
     lua.pop(1);
-    push_fixed_stack(lua, engine::push_function);
-    library::push_tables(lua);
+    push_fixed_stack_values(lua, engine::prepare_function_call);
+    library::push_registration_tables(lua);
 
-    library::push_loader(lua);
+    library::push_load_time_globals(lua);
     wrap_in_index_metatable(lua);
     lua.push_value(GLOBALS);
     wrap_in_index_metatable(lua);
@@ -77,26 +79,26 @@ extern "C-unwind" fn set_up_for_libraries(lua: Lua) -> i32 {
     lua.new_table(0, 0);
     lua.insert(-2);
     lua.set_metatable(-2);
-    set_locked(lua, -1, true);
+    set_readonly(lua, -1, true);
     lua.replace(GLOBALS);
     lua.top()
 }
 
 /// Replaces the table on top of the stack with a metatable that has it as `__index`.
 fn wrap_in_index_metatable(lua: Lua) {
-    lock_recursively(lua);
+    make_readonly_recursively(lua);
     lua.new_table(0, 1);
     lua.insert(-2);
     lua.set_field(-2, c"__index");
-    set_locked(lua, -1, true);
+    set_readonly(lua, -1, true);
 }
 
-/// Pushes the error handler, the function that prepares a run, and the field names.
-fn push_fixed_stack(lua: Lua, prepare: Function) {
+/// Pushes the error handler, the function that prepares the script's call, and the names in [`SPECIAL_FIELDS`].
+fn push_fixed_stack_values(lua: Lua, prepare: Function) {
     lua.check_stack(40);
-    lua.push_function(errors::handler, 0);
+    lua.push_function(errors::error_handler, 0);
     lua.push_function(prepare, 0);
-    for name in FIELDS {
+    for name in SPECIAL_FIELDS {
         lua.push_bytes(name.as_bytes());
     }
 }
@@ -130,10 +132,10 @@ fn open_libraries(lua: Lua) {
     lua.new_table(0, 0);
     redis::add_common_api(lua);
     add_functions(lua, &redis::FUNCTIONS);
-    set_api(lua, GLOBALS);
+    set_redis_global(lua, GLOBALS);
     if budget::version() != Version::V1 {
         lua.new_table(0, 1);
-        add_functions(lua, &base::OS);
+        add_functions(lua, &base::OS_FUNCTIONS);
         lua.set_field(GLOBALS, c"os");
     }
 
@@ -156,15 +158,16 @@ fn open_libraries(lua: Lua) {
         lua.set_field(GLOBALS, name);
     }
 
-    // The string metatable is not reachable from the globals, so lock it separately.
+    // The string metatable is not reachable from the globals, so make it read-only separately.
     lua.push_bytes(b"");
     lua.get_metatable(-1);
-    lock_recursively(lua);
+    make_readonly_recursively(lua);
     lua.pop(2);
 }
 
-/// Pops the top table and stores it in `globals` as `redis`. From engine version 2 on, also as `server`, Valkey's name.
-pub fn set_api(lua: Lua, globals: i32) {
+/// Pops the top table and stores it in `globals` as `redis`. From engine version 2 on, it is also stored as `server`,
+/// which is Valkey's name for it.
+pub fn set_redis_global(lua: Lua, globals: i32) {
     if budget::version() != Version::V1 {
         lua.push_value(-1);
         lua.set_field(globals, c"server");
@@ -201,42 +204,42 @@ pub fn raise_on_missing_key(lua: Lua) {
 }
 
 /// Makes the table on top of the stack read-only, recursively.
-fn lock_recursively(lua: Lua) {
-    if lua.kind(-1) != Kind::Table || is_locked(lua, -1) {
+fn make_readonly_recursively(lua: Lua) {
+    if lua.type_of(-1) != LuaType::Table || is_readonly(lua, -1) {
         return;
     }
-    set_locked(lua, -1, true);
+    set_readonly(lua, -1, true);
     lua.check_stack(8);
     lua.push_nil();
     while lua.next(-2) != 0 {
-        lock_recursively(lua);
+        make_readonly_recursively(lua);
         lua.pop(1);
     }
     if lua.get_metatable(-1) != 0 {
-        lock_recursively(lua);
+        make_readonly_recursively(lua);
         lua.pop(1);
     }
 }
 
 fn marked_byte(lua: Lua, table: i32) -> *mut u8 {
-    lua.pointer(table)
+    lua.to_pointer(table)
         .cast_mut()
         .cast::<u8>()
         .wrapping_add(MARKED_OFFSET)
 }
 
 /// Whether a table is read-only. The value at `table` must be a table.
-pub fn is_locked(lua: Lua, table: i32) -> bool {
+pub fn is_readonly(lua: Lua, table: i32) -> bool {
     // SAFETY: the value is a Lua table, which has this byte at this offset; see `guard.h`.
     unsafe { *marked_byte(lua, table) & READONLY_BIT != 0 }
 }
 
 /// Sets or clears a table's read-only bit. The value at `table` must be a table.
-pub fn set_locked(lua: Lua, table: i32, locked: bool) {
-    // SAFETY: as above.
+pub fn set_readonly(lua: Lua, table: i32, readonly: bool) {
+    // SAFETY: as in `is_readonly`.
     unsafe {
         let mark = marked_byte(lua, table);
-        match locked {
+        match readonly {
             true => *mark |= READONLY_BIT,
             false => *mark &= !READONLY_BIT,
         }

@@ -1,4 +1,4 @@
-//! The first line of a script or library: `#!lua flags=no-writes`, `#!lua name=mylib`.
+//! Parses the shebang, the first line of a script or library: `#!lua flags=no-writes`, `#!lua name=mylib`.
 
 use crate::base::config::words;
 use crate::net::resp::Error;
@@ -6,7 +6,7 @@ use crate::net::resp::Error;
 use super::errors::lossy_string;
 use super::interface::ScriptFlags;
 
-pub const BAD_NAME: &str = "ERR Library names can only contain letters, numbers, or underscores(_) and \
+pub const INVALID_NAME_ERROR: &str = "ERR Library names can only contain letters, numbers, or underscores(_) and \
                             must be at least one character long";
 
 impl ScriptFlags {
@@ -25,8 +25,9 @@ impl ScriptFlags {
     }
 }
 
-/// Splits off the shebang line's words. The body keeps the newline, so that line numbers stay correct.
-fn split(source: &[u8]) -> Option<(Option<Vec<String>>, &[u8])> {
+/// Splits `source` into the words of the shebang line and the body. The body keeps the newline, so that line numbers
+/// stay correct.
+fn split_shebang(source: &[u8]) -> Option<(Option<Vec<String>>, &[u8])> {
     if !source.starts_with(b"#!") {
         return None;
     }
@@ -37,14 +38,14 @@ fn split(source: &[u8]) -> Option<(Option<Vec<String>>, &[u8])> {
 /// Parses a script into its flags and its body.
 ///
 /// # Errors
-/// An invalid shebang, with Redis' messages.
+/// The shebang is invalid. The error messages match Redis.
 pub fn parse_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
     let mut flags = ScriptFlags::default();
     if !source.starts_with(b"#!") {
         return Ok((flags, source));
     }
     flags.has_shebang = true;
-    let (words, body) = split(source).ok_or(Error::fixed("ERR Invalid script shebang"))?;
+    let (words, body) = split_shebang(source).ok_or(Error::fixed("ERR Invalid script shebang"))?;
     let words = words.ok_or(Error::fixed("ERR Invalid engine in script shebang"))?;
     let (engine, options) = match words.split_first() {
         Some((engine, options)) => (engine.as_str(), options),
@@ -75,15 +76,15 @@ pub fn parse_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
 /// Parses a library into its name and its body.
 ///
 /// # Errors
-/// A missing or invalid shebang, with Redis' messages.
+/// The shebang is missing or invalid. The error messages match Redis.
 pub fn parse_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
-    const INVALID: Error = Error::fixed("ERR Invalid library metadata");
+    const INVALID_METADATA: Error = Error::fixed("ERR Invalid library metadata");
     if !source.starts_with(b"#!") {
         return Err(Error::fixed("ERR Missing library metadata"));
     }
-    let (words, body) = split(source).ok_or(INVALID)?;
-    let words = words.ok_or(INVALID)?;
-    let (engine, options) = words.split_first().ok_or(INVALID)?;
+    let (words, body) = split_shebang(source).ok_or(INVALID_METADATA)?;
+    let words = words.ok_or(INVALID_METADATA)?;
+    let (engine, options) = words.split_first().ok_or(INVALID_METADATA)?;
     let mut name = None;
     for option in options {
         let value = match option.split_at_checked(5) {
@@ -102,7 +103,7 @@ pub fn parse_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
     }
     let name = name.ok_or(Error::fixed("ERR Library name was not given"))?;
     if !is_valid_name(name.as_bytes()) {
-        return Err(Error::fixed(BAD_NAME));
+        return Err(Error::fixed(INVALID_NAME_ERROR));
     }
     let engine = engine.trim_start_matches("#!");
     if !engine.eq_ignore_ascii_case("lua") {

@@ -1,43 +1,44 @@
-//! Metered replacements for the `string` functions whose stock versions can run indefinitely.
+//! Replacements for the `string` functions whose stock versions can run indefinitely. These versions charge the
+//! script's work budget, so they can be stopped.
 
 use memchr::memmem;
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, Kind, Lua, upvalue_index};
+use super::ffi::{Function, LuaType, Lua, upvalue_index};
 use super::pattern::{Capture, MatchError, Matcher, until_nul};
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
     ("find", find),
     ("gfind", gfind_renamed_error),
-    ("gmatch", match_all),
-    ("gsub", replace),
-    ("match", match_one),
+    ("gmatch", gmatch),
+    ("gsub", gsub),
+    ("match", string_match),
     ("rep", repeat),
 ];
 
 /// The special characters of a pattern.
-const SPECIAL: &[u8] = b"^$*+?.([%-";
+const SPECIAL_CHARACTERS: &[u8] = b"^$*+?.([%-";
 
 extern "C-unwind" fn find(lua: Lua) -> i32 {
-    search(lua, true)
+    find_or_match(lua, true)
 }
 
-extern "C-unwind" fn match_one(lua: Lua) -> i32 {
-    search(lua, false)
+extern "C-unwind" fn string_match(lua: Lua) -> i32 {
+    find_or_match(lua, false)
 }
 
-fn search(lua: Lua, is_find: bool) -> i32 {
+fn find_or_match(lua: Lua, is_find: bool) -> i32 {
     let (text, pattern) = (lua.check_bytes(1), lua.check_bytes(2));
     let from = match lua.optional_integer(3, 1) {
         from if from < 0 => (text.len() + 1).saturating_sub(from.unsigned_abs()).max(1),
         from => from.unsigned_abs().max(1),
     };
     let from = (from - 1).min(text.len());
-    let is_plain = || lua.is_true(4) || !until_nul(pattern).iter().any(|b| SPECIAL.contains(b));
+    let is_plain = || lua.is_true(4) || !until_nul(pattern).iter().any(|b| SPECIAL_CHARACTERS.contains(b));
     if is_find && is_plain() {
         let found = memmem::find(&text[from..], pattern);
-        budget::spend_search(found.unwrap_or(text.len() - from));
+        budget::spend_searched_bytes(found.unwrap_or(text.len() - from));
         // Charge for scanning the pattern for special characters.
         budget::spend(pattern.len() as u64);
         match found {
@@ -74,7 +75,7 @@ fn match_or_raise(lua: Lua, found: Result<Option<usize>, MatchError>) -> Option<
         Ok(end) => end,
         Err(MatchError::Malformed(text)) => lua.fail(text),
         Err(MatchError::OutOfBudget) => {
-            // This API call raises the error, because the budget is exhausted.
+            // Any Lua API call raises an error once the budget is exhausted, so this call stops the script.
             lua.push_nil();
             None
         }
@@ -122,20 +123,20 @@ extern "C-unwind" fn gfind_renamed_error(lua: Lua) -> i32 {
     lua.fail("'string.gfind' was renamed to 'string.gmatch'")
 }
 
-extern "C-unwind" fn match_all(lua: Lua) -> i32 {
+extern "C-unwind" fn gmatch(lua: Lua) -> i32 {
     lua.check_bytes(1);
     lua.check_bytes(2);
     lua.set_top(2);
     lua.push_number(0.0);
-    lua.push_function(match_next, 3);
+    lua.push_function(gmatch_next, 3);
     1
 }
 
 /// The iterator of `gmatch`. Its upvalues are the text, the pattern and the next position.
-extern "C-unwind" fn match_next(lua: Lua) -> i32 {
+extern "C-unwind" fn gmatch_next(lua: Lua) -> i32 {
     let text = lua.bytes(upvalue_index(1)).unwrap_or_default();
     let pattern = lua.bytes(upvalue_index(2)).unwrap_or_default();
-    let from = lua.number(upvalue_index(3)) as usize;
+    let from = lua.to_number(upvalue_index(3)) as usize;
     let mut matcher = Matcher::new(text, pattern);
     for position in from..=text.len() {
         if let Some(end) = match_or_raise(lua, matcher.match_at(position)) {
@@ -148,11 +149,11 @@ extern "C-unwind" fn match_next(lua: Lua) -> i32 {
     0
 }
 
-extern "C-unwind" fn replace(lua: Lua) -> i32 {
+extern "C-unwind" fn gsub(lua: Lua) -> i32 {
     let (text, pattern) = (lua.check_bytes(1), lua.check_bytes(2));
     if !matches!(
-        lua.kind(3),
-        Kind::Number | Kind::String | Kind::Function | Kind::Table
+        lua.type_of(3),
+        LuaType::Number | LuaType::String | LuaType::Function | LuaType::Table
     ) {
         lua.fail_argument(3, c"string/function/table expected");
     }
@@ -193,24 +194,24 @@ fn put_replacement(
     text: &[u8],
     full_match: (usize, usize),
 ) {
-    match lua.kind(3) {
-        Kind::Function => {
+    match lua.type_of(3) {
+        LuaType::Function => {
             lua.push_value(3);
             let count = push_captures(lua, matcher, text, Some(full_match));
             lua.call(count, 1);
         }
-        Kind::Table => {
+        LuaType::Table => {
             push_capture(lua, matcher, text, 0, full_match);
-            lua.get(3);
+            lua.get_table(3);
         }
         _ => return put_template(lua, out, matcher, text, full_match),
     }
     if !lua.is_true(-1) {
         out.put(&text[full_match.0..full_match.1]);
-    } else if matches!(lua.kind(-1), Kind::String | Kind::Number) {
+    } else if matches!(lua.type_of(-1), LuaType::String | LuaType::Number) {
         out.put(lua.bytes(-1).unwrap_or_default());
     } else {
-        let name = lua.kind(-1).name();
+        let name = lua.type_of(-1).name();
         lua.push_where(1);
         lua.push_bytes(b"invalid replacement value (a ");
         lua.push_bytes(name.as_bytes());

@@ -1,38 +1,42 @@
-//! Versions of the Lua engine. The cluster version at a script's log position selects one.
+//! Versions of the Lua engine. A script runs under the engine version that belongs to the cluster version at its
+//! position in the Raft log.
 //!
-//! Scripts can observe addresses, table order and the point at which a limit stops them. Any change to the
-//! set-up, the allocator, the costs or Lua itself therefore needs a new version; an old one never changes.
+//! Scripts can observe addresses, table order and the point at which a limit stops them. Any change to the sandbox
+//! setup, the allocator, the operation costs or Lua itself therefore needs a new version. An existing version must
+//! never change.
 
 use crate::base::compat::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 use crate::base::limits::{SCRIPT_COMPILE_WORK_MAX, SCRIPT_SOURCE_BYTES_MAX};
 
 const _: () = assert!(
     REDIS_VERSION_NUMBER == 0x07_04_00,
-    "scripts see the announced version: keep 7.4.0 for V2, and add an engine version"
+    "scripts can read the reported Redis version: keep 7.4.0 for V2, and add a new engine version"
 );
 
 /// A version of the engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Version {
-    /// Fixed limits; long strings are hashed by a sample of their bytes.
+    /// The limits are not configurable, and the hash of a long string covers only a sample of its bytes.
     V1,
-    /// Adds `server` and `os.clock`; costs are calibrated against Redis.
+    /// Adds the `server` alias of the `redis` table, and `os.clock`. Costs are calibrated against run times in Redis.
     #[default]
     V2,
 }
 
-/// What operations cost, in units of work.
+/// The work units that each operation deducts from a script's budget.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Costs {
     /// One instruction of the VM.
     pub instruction: u64,
-    /// Copying or comparing `n` bytes costs `n >> shift`. The first shift is for sizes that fit the CPU cache.
-    pub byte_shifts: [u32; 2],
-    /// One allocation, including its later collection.
+    /// Copying or comparing `n` bytes costs `n >> shift`. The first shift is for sizes that fit in the CPU cache, the
+    /// second for larger ones.
+    pub byte_cost_shifts: [u32; 2],
+    /// One allocation, including its later garbage collection.
     pub allocation: u64,
-    /// Creating a coroutine. It is charged up front, because it may end before the hook counts its instructions.
+    /// Creating a coroutine. It is charged up front, because the coroutine may end before the periodic
+    /// instruction-count hook fires in it.
     pub coroutine: u32,
-    /// The allocator skipping a free page range that is too short.
+    /// Each range of free pages that the allocator skips because it is too short for the allocation.
     pub skip_free_range: u64,
 }
 
@@ -41,14 +45,14 @@ impl Version {
         match self {
             Version::V1 => Costs {
                 instruction: 1,
-                byte_shifts: [4, 4],
+                byte_cost_shifts: [4, 4],
                 allocation: 8,
                 coroutine: 1000,
                 skip_free_range: 0,
             },
             Version::V2 => Costs {
                 instruction: 5,
-                byte_shifts: [5, 3],
+                byte_cost_shifts: [5, 3],
                 allocation: 40,
                 coroutine: 400,
                 skip_free_range: 4,

@@ -6,7 +6,7 @@ use crate::command::lua::{budget, number};
 
 use super::options;
 
-/// The deepest nesting that fits on the thread's stack. It caps `decode_max_depth`.
+/// The maximum nesting depth, so that recursion cannot overflow the thread's stack. It caps `decode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
 
 pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
@@ -25,8 +25,8 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
         text,
         position: 0,
         depth: 0,
-        depth_max: options.decode_depth.min(DEPTH_MAX),
-        allow_invalid_numbers: options.decode_invalid,
+        depth_max: options.decode_max_depth.min(DEPTH_MAX),
+        allow_invalid_numbers: options.decode_invalid_numbers,
         scratch: Buffer::new(lua),
     };
     let token = decoder.next_token();
@@ -46,7 +46,7 @@ enum TokenKind {
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    /// The string has been pushed onto the stack.
+    /// A string, whose value the scanner has already pushed onto the Lua stack.
     String,
     Number(f64),
     Boolean(bool),
@@ -76,16 +76,16 @@ struct Decoder<'t> {
 }
 
 impl Decoder<'_> {
-    fn byte(&self, offset: usize) -> u8 {
+    fn byte_at(&self, offset: usize) -> u8 {
         self.text.get(offset).copied().unwrap_or(0)
     }
 
     fn next_token(&mut self) -> Token {
-        while matches!(self.byte(self.position), b' ' | b'\t' | b'\n' | b'\r') {
+        while matches!(self.byte_at(self.position), b' ' | b'\t' | b'\n' | b'\r') {
             self.position += 1;
         }
         let offset = self.position;
-        let kind = match self.byte(offset) {
+        let kind = match self.byte_at(offset) {
             0 => {
                 return Token {
                     kind: TokenKind::End,
@@ -118,7 +118,7 @@ impl Decoder<'_> {
                 return Token { kind, offset };
             }
         }
-        let is_number = matches!(self.byte(offset), b'-' | b'0'..=b'9');
+        let is_number = matches!(self.byte_at(offset), b'-' | b'0'..=b'9');
         let is_invalid = self.is_invalid_number();
         let kind = match (is_number, is_invalid) {
             (true, true) if !self.allow_invalid_numbers => TokenKind::Error("invalid number"),
@@ -137,12 +137,12 @@ impl Decoder<'_> {
 
     /// Whether the input continues with a number that is invalid in JSON: `+1`, `01`, `0x1`, `inf`, `nan`.
     fn is_invalid_number(&self) -> bool {
-        if self.byte(self.position) == b'+' {
+        if self.byte_at(self.position) == b'+' {
             return true;
         }
-        let offset = self.position + usize::from(self.byte(self.position) == b'-');
-        match self.byte(offset) {
-            b'0' => matches!(self.byte(offset + 1), b'x' | b'X' | b'0'..=b'9'),
+        let offset = self.position + usize::from(self.byte_at(self.position) == b'-');
+        match self.byte_at(offset) {
+            b'0' => matches!(self.byte_at(offset + 1), b'x' | b'X' | b'0'..=b'9'),
             0..=b'9' => false,
             _ => self.text.get(offset..offset + 3).is_some_and(|word| {
                 word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"nan")
@@ -150,7 +150,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Reads a string, and puts it on the stack.
+    /// Reads a string and pushes it onto the Lua stack.
     fn scan_string(&mut self) -> Token {
         let start = self.position;
         self.position += 1;
@@ -159,7 +159,7 @@ impl Decoder<'_> {
         let rest = &self.text[from..];
         let plain = rest.iter().position(is_end).unwrap_or(rest.len());
         self.position += plain;
-        if self.byte(self.position) == b'"' {
+        if self.byte_at(self.position) == b'"' {
             self.lua.push_bytes(&self.text[from..self.position]);
             self.position += 1;
             return Token {
@@ -170,7 +170,7 @@ impl Decoder<'_> {
         self.scratch.clear();
         self.scratch.put(&self.text[from..self.position]);
         loop {
-            let error = match self.byte(self.position) {
+            let error = match self.byte_at(self.position) {
                 b'"' => break,
                 0 => "unexpected end of string",
                 b'\\' => match self.scan_escape() {
@@ -195,7 +195,7 @@ impl Decoder<'_> {
     }
 
     fn scan_escape(&mut self) -> Result<(), &'static str> {
-        let byte = match self.byte(self.position + 1) {
+        let byte = match self.byte_at(self.position + 1) {
             byte @ (b'"' | b'\\' | b'/') => byte,
             b'b' => 8,
             b'f' => 12,
@@ -204,7 +204,7 @@ impl Decoder<'_> {
             b't' => b'\t',
             b'u' => {
                 let escaped = self
-                    .code_point()
+                    .parse_unicode_escape()
                     .and_then(|(code, length)| Some((char::from_u32(code)?, length)));
                 let (character, length) = escaped.ok_or("invalid unicode escape code")?;
                 self.scratch
@@ -220,7 +220,7 @@ impl Decoder<'_> {
     }
 
     /// Decodes `\uXXXX` or a surrogate pair. Returns the code point and the length of the escape.
-    fn code_point(&self) -> Option<(u32, usize)> {
+    fn parse_unicode_escape(&self) -> Option<(u32, usize)> {
         let hex = |from: usize| {
             let digits = self.text.get(from..from + 4)?;
             digits.iter().try_fold(0, |code, byte| {
@@ -245,17 +245,17 @@ impl Decoder<'_> {
             TokenKind::String => {}
             TokenKind::Number(number) => lua.push_number(number),
             TokenKind::Boolean(value) => lua.push_boolean(value),
-            TokenKind::Null => lua.push_light(std::ptr::null_mut()),
+            TokenKind::Null => lua.push_light_userdata(std::ptr::null_mut()),
             TokenKind::ArrayBegin => self.parse_array(),
             TokenKind::ObjectBegin => self.parse_object(),
             _ => self.fail("value", token),
         }
     }
 
-    fn descend(&mut self) {
+    fn begin_nested_table(&mut self) {
         self.depth += 1;
         if self.depth > self.depth_max || self.lua.check_stack(10) == 0 {
-            self.lua.fail_with(format!(
+            self.lua.fail_owned(format!(
                 "Found too many nested data structures ({}) at character {}",
                 self.depth, self.position
             ));
@@ -264,12 +264,12 @@ impl Decoder<'_> {
     }
 
     fn parse_array(&mut self) {
-        self.descend();
+        self.begin_nested_table();
         let mut token = self.next_token();
         if token.kind != TokenKind::ArrayEnd {
             for index in 1.. {
                 self.parse_value(token);
-                self.lua.raw_set_at(-2, index);
+                self.lua.raw_set_index(-2, index);
                 token = self.next_token();
                 match token.kind {
                     TokenKind::ArrayEnd => break,
@@ -282,7 +282,7 @@ impl Decoder<'_> {
     }
 
     fn parse_object(&mut self) {
-        self.descend();
+        self.begin_nested_table();
         let mut token = self.next_token();
         if token.kind != TokenKind::ObjectEnd {
             loop {
@@ -323,7 +323,7 @@ impl Decoder<'_> {
             TokenKind::Error(text) => text,
         };
         let offset = found.offset + 1;
-        self.lua.fail_with(format!(
+        self.lua.fail_owned(format!(
             "Expected {expected} but found {name} at character {offset}"
         ))
     }

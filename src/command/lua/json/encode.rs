@@ -1,12 +1,12 @@
 //! `cjson.encode`: serializes Lua values as JSON.
 
 use crate::command::lua::buffer::Buffer;
-use crate::command::lua::ffi::{Kind, Lua};
+use crate::command::lua::ffi::{LuaType, Lua};
 use crate::command::lua::number;
 
 use super::{NonFiniteEncoding, Options, options};
 
-/// The deepest nesting that fits on the thread's stack. It caps `encode_max_depth`.
+/// The maximum nesting depth, so that recursion cannot overflow the thread's stack. It caps `encode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
 
 pub extern "C-unwind" fn encode(lua: Lua) -> i32 {
@@ -31,24 +31,24 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// Appends the value on top of the stack, which stays there.
+    /// Appends the JSON for the value on top of the Lua stack, without popping it.
     fn put_value(&mut self, depth: i32) {
         let lua = self.lua;
-        match lua.kind(-1) {
-            Kind::String => self.put_string(lua.bytes(-1).unwrap_or_default()),
-            Kind::Number => self.put_number(lua.number(-1)),
-            Kind::Boolean if lua.is_true(-1) => self.out.put(b"true"),
-            Kind::Boolean => self.out.put(b"false"),
-            Kind::Nil => self.out.put(b"null"),
-            Kind::Pointer if lua.pointer(-1).is_null() => self.out.put(b"null"),
-            Kind::Table => self.put_table(depth + 1),
+        match lua.type_of(-1) {
+            LuaType::String => self.put_string(lua.bytes(-1).unwrap_or_default()),
+            LuaType::Number => self.put_number(lua.to_number(-1)),
+            LuaType::Boolean if lua.is_true(-1) => self.out.put(b"true"),
+            LuaType::Boolean => self.out.put(b"false"),
+            LuaType::Nil => self.out.put(b"null"),
+            LuaType::LightUserdata if lua.to_pointer(-1).is_null() => self.out.put(b"null"),
+            LuaType::Table => self.put_table(depth + 1),
             _ => self.fail(-1, b": type not supported"),
         }
     }
 
     fn fail(&self, index: i32, reason: &[u8]) -> ! {
         let lua = self.lua;
-        let name = lua.kind(index).name();
+        let name = lua.type_of(index).name();
         lua.push_where(1);
         lua.push_bytes(b"Cannot serialise ");
         lua.push_bytes(name.as_bytes());
@@ -59,9 +59,9 @@ impl Encoder {
 
     fn put_table(&mut self, depth: i32) {
         let lua = self.lua;
-        let max = self.options.encode_depth.min(DEPTH_MAX);
+        let max = self.options.encode_max_depth.min(DEPTH_MAX);
         if depth > max || lua.check_stack(10) == 0 {
-            lua.fail_with(format!("Cannot serialise, excessive nesting ({depth})"));
+            lua.fail_owned(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         match self.array_length() {
             length @ 1.. => {
@@ -70,7 +70,7 @@ impl Encoder {
                     if index > 1 {
                         self.out.put_byte(b',');
                     }
-                    lua.raw_get_at(-1, index);
+                    lua.raw_get_index(-1, index);
                     self.put_value(depth);
                     lua.pop(1);
                 }
@@ -86,8 +86,8 @@ impl Encoder {
         let (mut items, mut max) = (0i32, 0i32);
         lua.push_nil();
         while lua.next(-2) != 0 {
-            let key = match lua.kind(-2) {
-                Kind::Number => lua.number(-2),
+            let key = match lua.type_of(-2) {
+                LuaType::Number => lua.to_number(-2),
                 _ => 0.0,
             };
             if key < 1.0 || key.floor() != key {
@@ -103,10 +103,10 @@ impl Encoder {
         let options = &self.options;
         let is_sparse = options.sparse_ratio > 0
             && i64::from(max) > i64::from(items) * i64::from(options.sparse_ratio)
-            && max > options.sparse_safe;
+            && max > options.sparse_safe_length;
         match is_sparse {
             false => max,
-            true if options.sparse_convert => -1,
+            true if options.encode_sparse_as_object => -1,
             true => self.fail(-1, b": excessively sparse array"),
         }
     }
@@ -121,13 +121,13 @@ impl Encoder {
                 self.out.put_byte(b',');
             }
             is_first = false;
-            match lua.kind(-2) {
-                Kind::Number => {
+            match lua.type_of(-2) {
+                LuaType::Number => {
                     self.out.put_byte(b'"');
-                    self.put_number(lua.number(-2));
+                    self.put_number(lua.to_number(-2));
                     self.out.put_byte(b'"');
                 }
-                Kind::String => self.put_string(lua.bytes(-2).unwrap_or_default()),
+                LuaType::String => self.put_string(lua.bytes(-2).unwrap_or_default()),
                 _ => self.fail(-2, b": table key must be a number or string"),
             }
             self.out.put_byte(b':');
@@ -139,7 +139,7 @@ impl Encoder {
 
     fn put_number(&mut self, number: f64) {
         if !number.is_finite() {
-            match self.options.encode_invalid {
+            match self.options.encode_invalid_numbers {
                 NonFiniteEncoding::Error => {
                     self.lua.push_number(number);
                     self.fail(-1, b": must not be NaN or Inf");

@@ -7,26 +7,26 @@ mod encode;
 
 use std::ffi::CStr;
 
-use super::ffi::{Function, Kind, Lua, upvalue_index};
+use super::ffi::{Function, LuaType, Lua, upvalue_index};
 
-/// The options of one `cjson` table. They are a userdata that its functions share as an upvalue.
+/// The options of one `cjson` table. They are stored in a userdata, which the table's functions share as an upvalue.
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct Options {
     /// Whether a sparse array is encoded as an object. An array is sparse if its highest index exceeds both
-    /// `sparse_ratio` times its item count and `sparse_safe`.
-    sparse_convert: bool,
+    /// `sparse_ratio` times its item count and `sparse_safe_length`.
+    encode_sparse_as_object: bool,
     sparse_ratio: i32,
-    sparse_safe: i32,
-    encode_depth: i32,
-    decode_depth: i32,
+    sparse_safe_length: i32,
+    encode_max_depth: i32,
+    decode_max_depth: i32,
     /// Significant digits of an encoded number.
     precision: i32,
     keep_buffer: bool,
-    /// How infinity and NaN are encoded: as an error, by name, or as null.
-    encode_invalid: NonFiniteEncoding,
+    /// How infinity and NaN are encoded: as an error, as `inf` and `nan`, or as `null`.
+    encode_invalid_numbers: NonFiniteEncoding,
     /// Whether the decoder accepts `inf`, `nan` and hexadecimal numbers.
-    decode_invalid: bool,
+    decode_invalid_numbers: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,15 +38,15 @@ enum NonFiniteEncoding {
 }
 
 const DEFAULTS: Options = Options {
-    sparse_convert: false,
+    encode_sparse_as_object: false,
     sparse_ratio: 2,
-    sparse_safe: 10,
-    encode_depth: 1000,
-    decode_depth: 1000,
+    sparse_safe_length: 10,
+    encode_max_depth: 1000,
+    decode_max_depth: 1000,
     precision: 14,
     keep_buffer: true,
-    encode_invalid: NonFiniteEncoding::Error,
-    decode_invalid: true,
+    encode_invalid_numbers: NonFiniteEncoding::Error,
+    decode_invalid_numbers: true,
 };
 
 const FUNCTIONS: [(&str, Function); 10] = [
@@ -62,11 +62,11 @@ const FUNCTIONS: [(&str, Function); 10] = [
     ("new", new),
 ];
 
-/// `cjson.new`: a table with options of its own.
+/// `cjson.new`: creates a `cjson` table with its own set of options.
 pub extern "C-unwind" fn new(lua: Lua) -> i32 {
     lua.new_table(0, 0);
     let table = lua.top();
-    let options = lua.new_bytes(size_of::<Options>()).cast::<Options>();
+    let options = lua.new_userdata(size_of::<Options>()).cast::<Options>();
     // SAFETY: Lua allocated a block of this size, aligned for any type.
     unsafe { options.write(DEFAULTS) };
     for (name, function) in FUNCTIONS {
@@ -75,7 +75,7 @@ pub extern "C-unwind" fn new(lua: Lua) -> i32 {
         lua.push_function(function, 1);
         lua.raw_set(table);
     }
-    lua.push_light(std::ptr::null_mut());
+    lua.push_light_userdata(std::ptr::null_mut());
     lua.set_field(table, c"null");
     lua.push_bytes(b"cjson");
     lua.set_field(table, c"_NAME");
@@ -88,7 +88,7 @@ pub extern "C-unwind" fn new(lua: Lua) -> i32 {
 /// The options of the running `cjson` function.
 fn options<'l>(lua: Lua) -> &'l mut Options {
     // SAFETY: every function of the table has the options as its first upvalue, and none keeps the reference.
-    unsafe { &mut *lua.pointer(upvalue_index(1)).cast_mut().cast() }
+    unsafe { &mut *lua.to_pointer(upvalue_index(1)).cast_mut().cast() }
 }
 
 /// Pads the arguments with nil up to `max`. More arguments are an error.
@@ -100,8 +100,8 @@ fn pad_arguments(lua: Lua, max: i32) {
 }
 
 /// Sets an integer option if the argument is given, and pushes its value.
-fn set_number(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, message: &CStr) {
-    if lua.kind(index) != Kind::Nil {
+fn set_integer_option(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, message: &CStr) {
+    if lua.type_of(index) != LuaType::Nil {
         let value = lua.check_integer(index);
         match i32::try_from(value) {
             Ok(value) if (min..=max).contains(&value) => *number = value,
@@ -112,10 +112,10 @@ fn set_number(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, messag
 }
 
 /// Sets a boolean option if the argument is given, and pushes its value.
-fn set_boolean(lua: Lua, index: i32, switch: &mut bool) {
-    match lua.kind(index) {
-        Kind::Nil => {}
-        Kind::Boolean => *switch = lua.is_true(index),
+fn set_boolean_option(lua: Lua, index: i32, switch: &mut bool) {
+    match lua.type_of(index) {
+        LuaType::Nil => {}
+        LuaType::Boolean => *switch = lua.is_true(index),
         _ => match lua.check_bytes(index) {
             b"off" => *switch = false,
             b"on" => *switch = true,
@@ -139,8 +139,8 @@ const EXPECTED_POSITIVE: &CStr = c"expected integer between 1 and 2147483647";
 extern "C-unwind" fn encode_sparse_array(lua: Lua) -> i32 {
     pad_arguments(lua, 3);
     let options = options(lua);
-    set_boolean(lua, 1, &mut options.sparse_convert);
-    set_number(
+    set_boolean_option(lua, 1, &mut options.encode_sparse_as_object);
+    set_integer_option(
         lua,
         2,
         &mut options.sparse_ratio,
@@ -148,10 +148,10 @@ extern "C-unwind" fn encode_sparse_array(lua: Lua) -> i32 {
         i32::MAX,
         EXPECTED_NON_NEGATIVE,
     );
-    set_number(
+    set_integer_option(
         lua,
         3,
-        &mut options.sparse_safe,
+        &mut options.sparse_safe_length,
         0,
         i32::MAX,
         EXPECTED_NON_NEGATIVE,
@@ -162,10 +162,10 @@ extern "C-unwind" fn encode_sparse_array(lua: Lua) -> i32 {
 extern "C-unwind" fn encode_max_depth(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
     let options = options(lua);
-    set_number(
+    set_integer_option(
         lua,
         1,
-        &mut options.encode_depth,
+        &mut options.encode_max_depth,
         1,
         i32::MAX,
         EXPECTED_POSITIVE,
@@ -176,10 +176,10 @@ extern "C-unwind" fn encode_max_depth(lua: Lua) -> i32 {
 extern "C-unwind" fn decode_max_depth(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
     let options = options(lua);
-    set_number(
+    set_integer_option(
         lua,
         1,
-        &mut options.decode_depth,
+        &mut options.decode_max_depth,
         1,
         i32::MAX,
         EXPECTED_POSITIVE,
@@ -190,23 +190,23 @@ extern "C-unwind" fn decode_max_depth(lua: Lua) -> i32 {
 extern "C-unwind" fn encode_number_precision(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
     let message = c"expected integer between 1 and 14";
-    set_number(lua, 1, &mut options(lua).precision, 1, 14, message);
+    set_integer_option(lua, 1, &mut options(lua).precision, 1, 14, message);
     1
 }
 
 extern "C-unwind" fn encode_keep_buffer(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
-    set_boolean(lua, 1, &mut options(lua).keep_buffer);
+    set_boolean_option(lua, 1, &mut options(lua).keep_buffer);
     1
 }
 
 extern "C-unwind" fn encode_invalid_numbers(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
-    let invalid = &mut options(lua).encode_invalid;
-    match lua.kind(1) {
-        Kind::Nil => {}
-        Kind::Boolean if lua.is_true(1) => *invalid = NonFiniteEncoding::Literal,
-        Kind::Boolean => *invalid = NonFiniteEncoding::Error,
+    let invalid = &mut options(lua).encode_invalid_numbers;
+    match lua.type_of(1) {
+        LuaType::Nil => {}
+        LuaType::Boolean if lua.is_true(1) => *invalid = NonFiniteEncoding::Literal,
+        LuaType::Boolean => *invalid = NonFiniteEncoding::Error,
         _ => match lua.check_bytes(1) {
             b"off" => *invalid = NonFiniteEncoding::Error,
             b"on" => *invalid = NonFiniteEncoding::Literal,
@@ -223,6 +223,6 @@ extern "C-unwind" fn encode_invalid_numbers(lua: Lua) -> i32 {
 
 extern "C-unwind" fn decode_invalid_numbers(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
-    set_boolean(lua, 1, &mut options(lua).decode_invalid);
+    set_boolean_option(lua, 1, &mut options(lua).decode_invalid_numbers);
     1
 }

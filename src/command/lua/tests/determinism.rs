@@ -4,9 +4,9 @@ use std::thread;
 
 use super::*;
 
-/// Reports values that vary between runs in stock Lua: table addresses, the order of table and function keys, random
-/// numbers and memory usage.
-const PROBE: &str = "
+/// A script that returns values that vary between runs in stock Lua: table addresses, the order of table and function
+/// keys, random numbers and memory usage.
+const NONDETERMINISM_PROBE: &str = "
     local t, found = {}, {tostring({}), tostring(print_or_nil == nil), collectgarbage('count') .. ''}
     for i = 1, 20 do t[{}] = i t[function() end] = -i t['k' .. i] = i * 100 end
     for _, value in pairs(t) do found[#found + 1] = value end
@@ -17,7 +17,7 @@ const PROBE: &str = "
 
 fn run_probe() -> (Vec<u8>, Vec<String>) {
     let mut server = MockServer::default();
-    let script = PROBE.replace("print_or_nil", "KEYS[3]");
+    let script = NONDETERMINISM_PROBE.replace("print_or_nil", "KEYS[3]");
     let reply = server.eval(script.as_bytes());
     assert!(reply.starts_with(b"*"), "{}", reply.escape_ascii());
     (reply, server.calls)
@@ -31,7 +31,7 @@ fn results_do_not_depend_on_earlier_scripts() {
     eval("pcall(string.rep, 'x', 1e8)");
     eval("pcall(string.rep, 'x', 1e10)");
     assert_eq!(run_probe(), first);
-    // The result is also the same after many other scripts have passed through the image cache.
+    // The result is also the same after many other scripts have passed through the cache of compiled scripts.
     for index in 0..2000 {
         eval(&format!("return {index}"));
     }
@@ -52,7 +52,8 @@ fn results_do_not_depend_on_the_thread() {
     });
 }
 
-/// The first script blocks inside `redis.call` while a second thread runs the probe, which must use another engine.
+/// The first script blocks inside `redis.call` while a second thread runs [`NONDETERMINISM_PROBE`], which must
+/// therefore use another Lua VM.
 #[test]
 fn scripts_run_in_parallel_with_equal_results() {
     struct ConcurrentProbe(Option<(Vec<u8>, Vec<String>)>);
@@ -83,19 +84,19 @@ fn scripts_run_in_parallel_with_equal_results() {
 /// Each child process has a different address space layout.
 #[test]
 fn results_do_not_depend_on_the_process() {
-    if is_child() {
+    if is_child_process() {
         let (reply, calls) = run_probe();
         println!("found {} {}", reply.escape_ascii(), calls.join(" "));
         return;
     }
     let (reply, calls) = run_probe();
     let expected = format!("{} {}", reply.escape_ascii(), calls.join(" "));
-    let found = || run_in_child("results_do_not_depend_on_the_process");
+    let found = || run_in_child_process("results_do_not_depend_on_the_process");
     assert_eq!([found(), found()], [expected.clone(), expected]);
 }
 
 #[test]
-fn limits_stop_a_script_at_the_same_point() {
+fn limits_stop_a_script_at_the_same_point_in_every_run() {
     // The number of calls measures how far the script got.
     let calls_made = |limits| {
         let mut server = MockServer {

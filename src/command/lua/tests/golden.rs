@@ -1,14 +1,15 @@
-//! Golden tests in `golden/`: a line `> script`, followed by its encoded reply with `|` for line ends. The replies are
-//! Redis', so check against a `redis-server` before changing one.
+//! Runs the golden tests in `golden/`. Each case is a line `> script`, followed by a line with the script's
+//! RESP-encoded reply, in which `|` stands for CRLF. The expected replies are those of Redis, so check against a
+//! `redis-server` before changing one.
 //!
-//! `GOLDEN_UPDATE=1 cargo test golden` regenerates them.
+//! `GOLDEN_UPDATE=1 cargo test golden` regenerates the files.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use super::*;
 
-fn reply(script: &str, protocol: Protocol) -> String {
+fn escaped_reply(script: &str, protocol: Protocol) -> String {
     let input = Input {
         keys: &[],
         args: &[],
@@ -43,7 +44,7 @@ fn script_replies_match_redis() {
         let mut found = String::new();
         for line in text.lines() {
             if let Some(script) = line.strip_prefix("> ") {
-                let reply = reply(script, protocol);
+                let reply = escaped_reply(script, protocol);
                 writeln!(found, "{line}\n{reply}").unwrap();
                 count += 1;
             } else if line.starts_with('#') {

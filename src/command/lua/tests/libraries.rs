@@ -1,4 +1,4 @@
-//! Tests of function libraries. The expected error messages are Redis'.
+//! Tests of function libraries. The expected error messages are those of Redis.
 
 use super::*;
 
@@ -60,14 +60,14 @@ fn load_returns_the_registered_functions() {
 #[test]
 fn invalid_library_shebangs_are_rejected() {
     let register = "\nredis.register_function('f', function() end)";
-    const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and \
+    const INVALID_NAME_ERROR: &str = "Library names can only contain letters, numbers, or underscores(_) and \
                             must be at least one character long";
     for (line, expected) in [
         ("", "Missing library metadata"),
         ("return 1", "Missing library metadata"),
         ("#!lua", "Library name was not given"),
-        ("#!lua name=a-b", BAD_NAME),
-        ("#!lua name=", BAD_NAME),
+        ("#!lua name=a-b", INVALID_NAME_ERROR),
+        ("#!lua name=", INVALID_NAME_ERROR),
         (
             "#!lua name=a name=b",
             "Invalid metadata value, name argument was given multiple times",
@@ -182,7 +182,7 @@ fn load_time_errors_match_redis() {
     );
 }
 
-const SOURCE: &str = "#!lua name=mylib
+const LIBRARY_SOURCE: &str = "#!lua name=mylib
 local calls, register = 0, redis.register_function
 register('fail', function() return redis.call('nope') end)
 register('unknown', function() return foo end)
@@ -219,17 +219,17 @@ fn functions_run_from_the_loaded_library_state() {
         ("given", "*4|:2|$2|k2|$2|a1|$1|x|"),
         ("random", ":1|"),
     ] {
-        assert_eq!(call(SOURCE, function), expected);
+        assert_eq!(call(LIBRARY_SOURCE, function), expected);
     }
-    // Each call finds the library as it was loaded.
+    // Each call starts from the state right after loading, so the counter does not persist between calls.
     assert_eq!(
-        [call(SOURCE, "count"), call(SOURCE, "count")],
+        [call(LIBRARY_SOURCE, "count"), call(LIBRARY_SOURCE, "count")],
         [":1|", ":1|"]
     );
     // A different library with the same name replaces the cached one.
     let other = "#!lua name=mylib\nredis.register_function('count', function() return 'other' end)";
     assert_eq!(call(other, "count"), "$5|other|");
-    assert_eq!(call(SOURCE, "count"), ":1|");
+    assert_eq!(call(LIBRARY_SOURCE, "count"), ":1|");
 }
 
 #[test]

@@ -11,14 +11,14 @@ use crate::net::resp::{Args, Error, Protocol, Reply, encode};
 
 use super::*;
 
-/// A server with canned replies that records its calls.
+/// A server that returns canned replies and records the commands that scripts call.
 #[derive(Default)]
 pub struct MockServer {
     pub calls: Vec<String>,
     pub protocol: Protocol,
     pub limits: Limits,
     pub seed: u64,
-    work: u64,
+    last_call_work: u64,
 }
 
 impl Server for MockServer {
@@ -27,7 +27,7 @@ impl Server for MockServer {
         let text = |index| String::from_utf8_lossy(args.get(index)).into_owned();
         match args.get(0) {
             b"slow" => {
-                self.work = 1_000_000;
+                self.last_call_work = 1_000_000;
                 Reply::Ok
             }
             b"panic" => panic!("a command that has a bug"),
@@ -51,7 +51,7 @@ impl Server for MockServer {
     }
 
     fn last_call_work(&mut self) -> u64 {
-        std::mem::take(&mut self.work)
+        std::mem::take(&mut self.last_call_work)
     }
 
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
@@ -94,8 +94,9 @@ fn sha1(script: &[u8]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Runs the test `name` in a child process, where [`is_child`] is true, and returns what it prints after `found `.
-fn run_in_child(name: &str) -> String {
+/// Runs the test `name` in a child process, where [`is_child_process`] is true, and returns what it prints after
+/// `found `.
+fn run_in_child_process(name: &str) -> String {
     let executable = std::env::current_exe().unwrap();
     let child = std::process::Command::new(executable)
         .args([name, "--nocapture"])
@@ -108,11 +109,11 @@ fn run_in_child(name: &str) -> String {
 
 const CHILD_ENV_VAR: &str = "QUORATE_TEST_LUA_CHILD";
 
-fn is_child() -> bool {
+fn is_child_process() -> bool {
     std::env::var_os(CHILD_ENV_VAR).is_some()
 }
 
-/// A script's encoded reply, with `|` for line ends.
+/// Runs a script and returns its RESP-encoded reply, with each CRLF replaced by `|`.
 pub fn eval(script: &str) -> String {
     let reply = MockServer::default().eval(script.as_bytes());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")
