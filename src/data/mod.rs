@@ -1,4 +1,4 @@
-//! The data in memory: values, a shard's keyspace and ACL users; and Redis' RDB encoding of values.
+//! In-memory data structures (values, a shard's keyspace, ACL users), and Redis' RDB format.
 
 pub mod acl;
 pub mod keyspace;

@@ -1,18 +1,19 @@
-//! One shard's keys: the table, expiry, SCAN, versions. The code is synchronous, and only one task on one core uses a
-//! keyspace.
+//! The in-memory keys of one shard (the partition of a node's data that one core owns): hash tables, expiry, `SCAN` and
+//! key versions. The code is synchronous, and only one task on one core uses a keyspace.
 //!
 //! Invariants
-//! - A key past its expiry is absent for every reader, whether or not it was removed yet; only a
-//!   mutation removes it.
+//! - A key past its expiry is absent for every reader, whether or not it was removed yet; only a mutation (a write
+//!   applied from the Raft log) removes it.
 //! - Each change stamps the key with the mutation's version (its log position), which is the same on every replica.
 //!   `WATCH` compares versions, and a checkpoint uses them to detect later changes.
 //! - While a checkpoint is being written, a key's old value is saved before the key changes (copy-on-write).
 //! - Commands change keys only through the write handle (`write_handle.rs`), which reports each change to the change
-//!   sink (`change_sink.rs`).
-//! - No replicated state depends on table order. Only the reads `SCAN`, `KEYS` and `RANDOMKEY` expose it.
+//!   sink (`change_sink.rs`), an event buffer for listeners such as keyspace notifications.
+//! - No replicated state depends on the hash table's iteration order. Only the read commands `SCAN`, `KEYS` and
+//!   `RANDOMKEY` expose it.
 //!
-//! Handled elsewhere: slots, shards and moving keys between shards for a command (`shard/`); finding a command's keys
-//! (`command/`).
+//! `shard/` maps hash slots to shards, and moves keys between shards for a multi-shard command. `command/` finds a
+//! command's keys.
 
 mod access;
 mod change_sink;
@@ -75,7 +76,7 @@ impl Keyspace {
         }
     }
 
-    /// Database `index`, `0..16`.
+    /// The database with number `index`, which must be below 16.
     #[inline]
     pub fn db(&self, index: usize) -> &Database {
         &self.databases[index]
@@ -90,7 +91,7 @@ impl Keyspace {
         self.databases.iter()
     }
 
-    /// Sets the access tracking mode of every database.
+    /// Sets how every database tracks key accesses for LRU or LFU eviction.
     pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
         let databases = self.databases.iter_mut();
         databases.for_each(|database| database.set_access_tracking(tracking));

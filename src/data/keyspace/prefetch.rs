@@ -1,14 +1,15 @@
 //! Software prefetching for key lookups.
 //!
 //! A lookup in a large table costs two dependent cache misses, which dominate a small command. For a batch of commands
-//! (a pipeline or a log entry), all buckets are prefetched first and then all entries, so that the misses overlap.
+//! (a client's pipeline or a Raft log entry), the hash table buckets of all keys are prefetched first, and then the
+//! key-value entries that they point to, so that the misses overlap.
 
 use super::Keyspace;
 use super::database::Database;
 use super::table::Hash64;
 
-/// Commands per prefetch batch: enough to overlap misses, and few enough for the lines to stay in the L1 cache until
-/// used.
+/// Commands per prefetch batch: enough to overlap the cache misses, and few enough for the prefetched cache lines to
+/// stay in the L1 cache until used.
 pub const PREFETCH_BATCH: usize = 16;
 
 impl Database {
@@ -20,7 +21,7 @@ impl Database {
         hash
     }
 
-    /// Prefetches the entry itself. O(1).
+    /// Prefetches the key-value entry with this hash. Call after [`Database::prefetch_bucket`]. O(1).
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
         self.table().prefetch_entry(hash);
@@ -28,7 +29,7 @@ impl Database {
 }
 
 impl Keyspace {
-    /// Prefetches the first [`PREFETCH_BATCH`] of these keys, each with its database.
+    /// Prefetches the first [`PREFETCH_BATCH`] of `keys`, which are pairs of database number and key.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (u8, &'k [u8])>) {
         let mut pending = [None; PREFETCH_BATCH];

@@ -1,7 +1,9 @@
-//! The buffer of encoded commands that propagate changes to Redis replicas.
+//! The buffer of encoded commands that propagate writes to replicas attached through Redis replication (`PSYNC`).
 //!
-//! The command runner (`command/runner.rs`) fills it after each command if the listener requests
-//! [`EventSet::PROPAGATED`](super::EventSet). `command/propagation.rs` defines how each command is propagated.
+//! The command runner (`command/runner.rs`) fills it after each command if the shard's keyspace event listener requests
+//! [`EventSet::PROPAGATED`](super::EventSet). `command/propagation.rs` defines how each command is propagated. One
+//! mutation (a write in the Raft log) may produce several commands. They all carry the mutation's version, which is its
+//! log position.
 
 use crate::base::key_version::Version;
 use crate::base::merge::Batch;
@@ -27,9 +29,9 @@ struct CommandMeta {
 }
 
 impl PropagationBuffer {
-    /// A marker, stored as the first argument, for commands that are sent only to replicas that run quorate; it is
-    /// stripped before sending. These commands carry stream state that Redis 7.0 has no command for. An `XADD` with
-    /// this prefix replaces the plain `XADD` that follows it.
+    /// A marker, stored as the first argument, for commands that are sent only to `PSYNC` replicas that are quorate
+    /// servers. The marker is stripped before sending. These commands carry stream state that Redis 7.0 has no command
+    /// for. An `XADD` with this prefix replaces the plain `XADD` that follows it.
     pub const LOSSLESS_PREFIX: &'static [u8] = b"__LOSSLESS";
 
     pub fn is_empty(&self) -> bool {
@@ -57,7 +59,7 @@ impl PropagationBuffer {
         }
     }
 
-    /// Adds a command on database `db` for the mutation of this version. O(bytes).
+    /// Encodes and appends a command on database `db`, produced by the mutation with this `version`. O(bytes).
     pub fn put(&mut self, version: u64, db: u8, words: &[&[u8]]) {
         encode_command(words, &mut self.bytes);
         let end = self.bytes.len();
@@ -65,7 +67,7 @@ impl PropagationBuffer {
         self.commands.push(CommandMeta { version, db, end });
     }
 
-    /// Adds a command that is encoded already.
+    /// Appends a command that is already RESP-encoded.
     pub fn put_encoded(&mut self, version: Version, db: u8, command: &[u8]) {
         self.bytes.extend_from_slice(command);
         let end = self.bytes.len();
@@ -77,7 +79,7 @@ impl PropagationBuffer {
         self.commands.clear();
     }
 
-    /// The commands of one mutation, starting at command `index`, each with its database.
+    /// The buffered command at `index` and the following commands of the same mutation, each with its database number.
     pub fn mutation_at(&self, index: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
         let rest = self.commands.get(index..).unwrap_or_default();
         let version = self.version_at(index);
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutation_at_returns_the_commands_of_one_mutation() {
+    fn buffered_commands_are_grouped_by_mutation() {
         let mut propagated = PropagationBuffer::default();
         propagated.put(7, 0, &[b"DEL", b"a"]);
         propagated.put(7, 3, &[b"DEL", b"b"]);

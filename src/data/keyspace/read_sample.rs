@@ -1,6 +1,7 @@
 //! Samples the keys read on this node, so that the leader's eviction policy can account for them.
 //!
-//! The sample is uniform over all reads between two reports to the leader, so it is likely to include hot keys.
+//! The node reports its sample to the leader periodically. The sample is uniform over all reads since the last report,
+//! so it is likely to include hot keys.
 
 use crate::base::limits::READ_REPORT_KEYS_MAX;
 
@@ -14,7 +15,8 @@ pub struct ReadSample {
 }
 
 impl ReadSample {
-    /// Records that a key of database `db` was read; `seed` is random. O(1).
+    /// Records that a key of database `db` was read; `seed` is a random number that decides whether the read is
+    /// sampled. O(1).
     pub fn record(&mut self, db: u8, key: &[u8], seed: u64) {
         self.read_count += 1;
         if self.keys.len() < READ_REPORT_KEYS_MAX {

@@ -15,19 +15,20 @@ pub enum SnapshotProgress {
     More,
     /// The snapshot is complete.
     Done,
-    /// No snapshot is running, or the keyspace has temporarily moved to another shard and this is its placeholder.
+    /// No snapshot is running, or this is the empty placeholder of a keyspace that has temporarily moved to another
+    /// shard.
     NotRunning,
 }
 
 impl Keyspace {
-    /// Starts a copy-on-write snapshot of the current state, aborting any running snapshot. All existing entries must
-    /// have a version of at most `upto_version`, and all later mutations a higher one.
+    /// Starts a copy-on-write snapshot of the current state, aborting any running snapshot. All existing keys must have
+    /// a version (the log position of their last write) of at most `upto_version`, and all later writes a higher one.
     ///
     /// `since_version` is the version of the previous checkpoint, if any. Returns the mask of databases (bit n for
     /// database n) whose snapshot is incremental.
     ///
-    /// Call this at the same log position on every shard, while no key is on another shard for a cross-shard command.
-    /// O(databases).
+    /// Call this at the same log position on every shard, while no key has been temporarily moved to another shard for
+    /// a multi-shard command. O(databases).
     pub fn start_snapshot(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
         let mut incremental = 0;
         for (db, database) in self.databases.iter_mut().enumerate() {
@@ -39,7 +40,8 @@ impl Keyspace {
 
     /// Appends the snapshot's next records to the chunk `out`, until it has about `limit` bytes.
     ///
-    /// O(limit). May exceed `limit` by the buffered pre-images ([`Keyspace::pre_image_bytes`]) and by one large value.
+    /// O(limit). May exceed `limit` by the buffered old values of changed keys ([`Keyspace::pre_image_bytes`]) and by
+    /// one large value.
     pub fn next_snapshot_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> SnapshotProgress {
         if self
             .databases
@@ -73,8 +75,8 @@ impl Keyspace {
         self.databases.iter_mut().for_each(Database::end_snapshot);
     }
 
-    /// Loads a chunk, whose keys must all be absent. Returns the serialized catalog (the replicated state other than
-    /// keys) if the chunk has one.
+    /// Loads a snapshot chunk, none of whose keys may already exist in this keyspace. Returns the serialized catalog
+    /// (the replicated state other than keys) if the chunk has one.
     ///
     /// # Errors
     /// The chunk is malformed. Some earlier records may have been loaded.

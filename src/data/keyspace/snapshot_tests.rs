@@ -1,3 +1,5 @@
+//! Tests of keyspace snapshots, which are serialized chunk by chunk while writes continue.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::value::chunk::{ChunkReader, Record};
@@ -6,23 +8,26 @@ use crate::rt::test_rng::TestRng;
 
 use super::*;
 
-type Content = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
+/// Maps a database number and key to the serialized value, expiry time and version.
+type EntriesByKey = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
-/// A decoded snapshot: entries, tombstones and database headers.
+/// The records of a snapshot, in a form that can be compared.
 #[derive(Default, Debug, PartialEq)]
-struct Snapshot {
-    entries: Content,
+struct DecodedSnapshot {
+    entries: EntriesByKey,
+    /// The version of the last key deletion, by database and hash slot.
     tombstones: BTreeMap<(u8, u16), u64>,
-    headers: BTreeMap<u8, (u64, u64)>,
+    /// Each database's key count and the version of its last flush.
+    database_headers: BTreeMap<u8, (u64, u64)>,
     digest: Digest,
     /// The removed keys. Only an incremental snapshot has any.
-    removed: BTreeSet<(u8, Vec<u8>)>,
+    removed_keys: BTreeSet<(u8, Vec<u8>)>,
 }
 
-impl Snapshot {
+impl DecodedSnapshot {
     /// The current state, read directly from the tables.
-    fn from_keyspace(keyspace: &Keyspace) -> Snapshot {
-        let mut snapshot = Snapshot::default();
+    fn from_keyspace(keyspace: &Keyspace) -> DecodedSnapshot {
+        let mut snapshot = DecodedSnapshot::default();
         for (db, database) in keyspace.databases.iter().enumerate() {
             let db = db as u8;
             for entry in database.table().iter() {
@@ -43,7 +48,7 @@ impl Snapshot {
                 database.len() as u64,
                 database.tombstones().cleared_version(),
             );
-            snapshot.headers.insert(db, header);
+            snapshot.database_headers.insert(db, header);
         }
         snapshot.digest = keyspace.digest();
         snapshot
@@ -71,11 +76,11 @@ impl Snapshot {
                     entries,
                     cleared_version,
                 } => {
-                    let before = self.headers.insert(db, (entries, cleared_version));
+                    let before = self.database_headers.insert(db, (entries, cleared_version));
                     assert!(before.is_none());
                 }
                 Record::Removed { db, key } => {
-                    self.removed.insert((db, key.to_vec()));
+                    self.removed_keys.insert((db, key.to_vec()));
                 }
                 Record::Catalog(_) | Record::Inherited(_) => panic!("not a keyspace record"),
             }
@@ -83,58 +88,58 @@ impl Snapshot {
     }
 
     /// Merges this incremental snapshot with the previous snapshot, for the databases in the bit mask `databases`.
-    fn merge_onto(&mut self, previous: &Content, databases: u16) {
+    fn merge_with_previous(&mut self, previous: &EntriesByKey, databases: u16) {
         for (key, content) in previous {
-            let is_inherited = databases >> key.0 & 1 == 1 && !self.removed.contains(key);
+            let is_inherited = databases >> key.0 & 1 == 1 && !self.removed_keys.contains(key);
             if is_inherited && !self.entries.contains_key(key) {
                 self.entries.insert(key.clone(), content.clone());
             }
         }
-        self.removed.clear();
+        self.removed_keys.clear();
     }
 }
 
-/// Random mutations of a keyspace, interleaved with keys moving to and from other shards as in cross-shard commands.
+/// Random mutations of a keyspace, interleaved with keys moving to and from other shards as in multi-shard commands.
 struct Workload {
     keyspace: Keyspace,
     rng: TestRng,
     version: u64,
     now_ms: u64,
-    key_count: u64,
+    distinct_key_count: u64,
     /// Local entries that have temporarily moved to another shard.
     lent_entries: Vec<(usize, Entry)>,
-    /// Keys borrowed from other shards.
+    /// Keys that have temporarily moved here from other shards.
     borrowed_keys: Vec<(usize, Vec<u8>)>,
     borrow_count: u64,
     /// The version and content of the last completed snapshot.
-    previous: Option<(u64, Content)>,
-    incremental_count: usize,
+    previous_snapshot: Option<(u64, EntriesByKey)>,
+    incremental_snapshot_count: usize,
 }
 
 impl Workload {
-    fn new(seed: u64, key_count: u64) -> Workload {
+    fn new(seed: u64, distinct_key_count: u64) -> Workload {
         Workload {
             keyspace: Keyspace::new(seed),
             rng: TestRng(seed),
             version: 1 << 24,
             now_ms: 1000,
-            key_count,
+            distinct_key_count,
             lent_entries: Vec::new(),
             borrowed_keys: Vec::new(),
             borrow_count: 0,
-            previous: None,
-            incremental_count: 0,
+            previous_snapshot: None,
+            incremental_snapshot_count: 0,
         }
     }
 
     fn random_key(&mut self) -> (usize, Vec<u8>) {
         let db = [0, 0, 0, 1, 5][self.rng.below(5) as usize];
-        let key = format!("key:{}", self.rng.below(self.key_count));
+        let key = format!("key:{}", self.rng.below(self.distinct_key_count));
         (db, key.into_bytes())
     }
 
-    /// Applies one mutation, which is a removal with probability `removes` / 10.
-    fn mutate(&mut self, removes: u64) {
+    /// Applies one random write, which is a removal with probability `removals_in_ten` / 10.
+    fn mutate(&mut self, removals_in_ten: u64) {
         self.version += 1 + self.rng.below(3) * (1 << 24);
         self.now_ms += self.rng.below(3);
         let (db, key) = self.random_key();
@@ -148,7 +153,7 @@ impl Workload {
         }
         let (version, now_ms) = (self.version, self.now_ms);
         let database = self.keyspace.db_mut(db);
-        if self.rng.below(10) < removes {
+        if self.rng.below(10) < removals_in_ten {
             database.remove(&key, 0, version);
             return;
         }
@@ -181,7 +186,7 @@ impl Workload {
         }
     }
 
-    fn lend_or_return(&mut self) {
+    fn lend_or_take_back_key(&mut self) {
         if self.lent_entries.len() < 3 {
             let (db, key) = self.random_key();
             if let Some(entry) = self.keyspace.db_mut(db).take_entry(&key) {
@@ -207,7 +212,7 @@ impl Workload {
         }
     }
 
-    fn borrow_or_return(&mut self) {
+    fn borrow_or_return_key(&mut self) {
         if self.borrowed_keys.len() < 3 {
             self.borrow_count += 1;
             let key = format!("abroad:{}", self.borrow_count).into_bytes();
@@ -238,19 +243,20 @@ impl Workload {
     }
 }
 
-/// Takes a snapshot, calling `disturb` between chunks, and asserts that it equals the state at the start.
-fn assert_snapshot_is_exact(
+/// Takes a snapshot, calling `between_chunks` after each chunk but the last. Asserts that the snapshot equals the
+/// keyspace as it was when the snapshot started.
+fn assert_snapshot_equals_start_state(
     workload: &mut Workload,
     limit: usize,
-    mut disturb: impl FnMut(&mut Workload, usize),
+    mut between_chunks: impl FnMut(&mut Workload, usize),
 ) {
     workload.return_all_keys();
-    let expected = Snapshot::from_keyspace(&workload.keyspace);
-    let (version, previous) = (workload.version, workload.previous.take());
+    let expected = DecodedSnapshot::from_keyspace(&workload.keyspace);
+    let (version, previous) = (workload.version, workload.previous_snapshot.take());
     let since_version = previous.as_ref().map(|previous| previous.0);
     let incremental = workload.keyspace.start_snapshot(since_version, version);
     let removed_slack = if incremental == 0 { 0 } else { 20_000 };
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = DecodedSnapshot::default();
     let mut chunk_count = 0;
     loop {
         let mut chunk = Vec::new();
@@ -267,7 +273,7 @@ fn assert_snapshot_is_exact(
         if done {
             break;
         }
-        disturb(workload, chunk_count);
+        between_chunks(workload, chunk_count);
     }
     workload.keyspace.end_snapshot();
     assert_eq!(
@@ -277,15 +283,15 @@ fn assert_snapshot_is_exact(
         SnapshotProgress::NotRunning
     );
     if let Some((_, previous)) = &previous {
-        workload.incremental_count += usize::from(incremental != 0);
-        snapshot.merge_onto(previous, incremental);
+        workload.incremental_snapshot_count += usize::from(incremental != 0);
+        snapshot.merge_with_previous(previous, incremental);
         snapshot.digest = expected.digest;
     }
-    assert_eq!(snapshot.headers, expected.headers);
+    assert_eq!(snapshot.database_headers, expected.database_headers);
     assert_eq!(snapshot.tombstones, expected.tombstones);
     assert!(snapshot.entries == expected.entries, "entries differ");
     assert_eq!(snapshot.digest, expected.digest);
-    workload.previous = match workload.rng.below(5) {
+    workload.previous_snapshot = match workload.rng.below(5) {
         // Simulate a checkpoint that failed to persist.
         0 => previous,
         _ => Some((version, snapshot.entries)),
@@ -300,21 +306,21 @@ fn a_snapshot_taken_during_writes_equals_the_state_at_its_start() {
         for round in 0..6 {
             let limit = [700, 4000, 60_000][(seed as usize + round) % 3];
             // The table grows, shrinks until segments merge, and grows again.
-            let removes = [1, 8, 1][round % 3];
-            assert_snapshot_is_exact(&mut workload, limit, |workload, _| {
+            let removals_in_ten = [1, 8, 1][round % 3];
+            assert_snapshot_equals_start_state(&mut workload, limit, |workload, _| {
                 for _ in 0..workload.rng.below(40 * limit as u64 / 700) {
                     match workload.rng.below(10) {
-                        0 => workload.lend_or_return(),
-                        1 => workload.borrow_or_return(),
-                        _ => workload.mutate(removes),
+                        0 => workload.lend_or_take_back_key(),
+                        1 => workload.borrow_or_return_key(),
+                        _ => workload.mutate(removals_in_ten),
                     }
                 }
             });
         }
         assert!(
-            workload.incremental_count > 1,
+            workload.incremental_snapshot_count > 1,
             "{} incremental snapshots",
-            workload.incremental_count
+            workload.incremental_snapshot_count
         );
     }
 }
@@ -331,7 +337,7 @@ fn flush_and_swap_do_not_affect_a_running_snapshot() {
 }
 
 fn check_snapshot_during_flushes_and_swaps(workload: &mut Workload) {
-    assert_snapshot_is_exact(workload, 2000, |workload, chunk_number| {
+    assert_snapshot_equals_start_state(workload, 2000, |workload, chunk_number| {
         (0..30).for_each(|_| workload.mutate(2));
         if chunk_number % 9 == 3 {
             workload.return_all_keys();
@@ -347,7 +353,7 @@ fn check_snapshot_during_flushes_and_swaps(workload: &mut Workload) {
                 .swap(a, b, workload.version, &mut ChangeSink::default());
         }
         if chunk_number % 5 == 0 {
-            workload.lend_or_return();
+            workload.lend_or_take_back_key();
             workload.return_all_keys();
         }
     });
@@ -363,7 +369,7 @@ fn an_incremental_snapshot_writes_only_changed_keys() {
             .keyspace
             .start_snapshot(since_version, workload.version);
         since_version = Some(workload.version);
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = DecodedSnapshot::default();
         loop {
             let mut chunk = Vec::new();
             let progress = workload.keyspace.next_snapshot_chunk(64 * 1024, &mut chunk);
@@ -372,8 +378,8 @@ fn an_incremental_snapshot_writes_only_changed_keys() {
                 break;
             }
         }
-        let changes = snapshot.entries.len() + snapshot.removed.len();
-        assert!(changes <= changes_max, "{changes} of {changes_max}");
+        let changes = snapshot.entries.len() + snapshot.removed_keys.len();
+        assert!(changes <= changes_max, "{changes} keys written, expected at most {changes_max}");
         if changes_max > 400 {
             (0..400).for_each(|_| workload.mutate(3));
         }
@@ -381,13 +387,14 @@ fn an_incremental_snapshot_writes_only_changed_keys() {
 }
 
 #[test]
-fn skipped_entries_count_against_the_chunk_budget() {
+fn entries_that_a_snapshot_skips_count_towards_the_chunk_size_limit() {
     let mut keyspace = Keyspace::new(1);
     for n in 0..50_000 {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 7);
     }
-    // Every entry is too new for this snapshot, so only the visits are charged.
+    // Every entry is too new for this snapshot, so nothing is written. Only the cost of visiting the entries counts
+    // towards the chunk size limit.
     keyspace.start_snapshot(None, 6);
     let mut chunk_count = 1;
     while keyspace.next_snapshot_chunk(64 * 1024, &mut Vec::new()) == SnapshotProgress::More {
@@ -397,7 +404,7 @@ fn skipped_entries_count_against_the_chunk_budget() {
 }
 
 #[test]
-fn pre_images_are_drained_by_the_next_chunk() {
+fn old_values_of_keys_removed_during_a_snapshot_go_into_the_next_chunk() {
     let mut keyspace = Keyspace::new(1);
     for n in 0..1000 {
         let key = format!("k{n}");
@@ -418,13 +425,13 @@ fn pre_images_are_drained_by_the_next_chunk() {
     );
     assert!(chunk.len() > pre_image_bytes);
     assert_eq!(keyspace.pre_image_bytes(), 0);
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = DecodedSnapshot::default();
     snapshot.add_chunk(&chunk);
     assert_eq!(snapshot.entries.len(), 1000);
 }
 
 #[test]
-fn a_snapshot_loads_into_a_keyspace_with_another_seed() {
+fn a_snapshot_loads_into_a_keyspace_with_another_hash_seed() {
     let mut workload = Workload::new(4, 4000);
     (0..20_000).for_each(|_| workload.mutate(2));
     workload.version += 1;
@@ -432,7 +439,7 @@ fn a_snapshot_loads_into_a_keyspace_with_another_seed() {
     workload.keyspace.db_mut(5).clear(version);
     (0..500).for_each(|_| workload.mutate(2));
     workload.return_all_keys();
-    let expected = Snapshot::from_keyspace(&workload.keyspace);
+    let expected = DecodedSnapshot::from_keyspace(&workload.keyspace);
     workload.keyspace.start_snapshot(None, workload.version);
     let mut copy = Keyspace::new(99);
     loop {
@@ -450,7 +457,7 @@ fn a_snapshot_loads_into_a_keyspace_with_another_seed() {
             break;
         }
     }
-    assert_eq!(Snapshot::from_keyspace(&copy), expected);
+    assert_eq!(DecodedSnapshot::from_keyspace(&copy), expected);
     assert_eq!(copy.digest(), workload.keyspace.digest());
     for db in 0..6 {
         for key in ["key:1", "key:77", "nobody"] {

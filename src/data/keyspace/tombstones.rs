@@ -1,25 +1,28 @@
-//! The version of the last deletion in each hash slot, so that `WATCH` detects that an absent key was created and
-//! deleted again.
+//! Tombstones: the version (log position) of the last key deletion in each hash slot. They let `WATCH` detect that an
+//! absent key was created and deleted again.
 //!
-//! Slots are the same on all replicas, regardless of shard count and table seed. Deleting one key may abort a
-//! transaction that watches another, absent key of the same slot, but it does so on every replica.
+//! Deletions are tracked by hash slot because a key's slot is the same on all replicas, regardless of shard count and
+//! hash table seed. Deleting one key may abort a transaction that watches another, absent key of the same slot, but it
+//! does so on every replica.
 
 use std::sync::Arc;
 
 use crate::base::slot::SLOTS;
 
-const BLOCK_SLOTS: usize = 256;
-const BLOCKS: usize = SLOTS / BLOCK_SLOTS;
+const SLOTS_PER_BLOCK: usize = 256;
+const BLOCK_COUNT: usize = SLOTS / SLOTS_PER_BLOCK;
 
-/// Flag in a version: the key was last written at that version and has since expired.
+/// A flag bit in a version. It means that the key was last written at that version and has since expired.
 const EXPIRED_BIT: u64 = 1 << 63;
 
-/// The version of an expired key that was last written at `version`. It does not depend on when the key is removed.
+/// The deletion version of an expired key that was last written at `version`. It does not depend on when the key is
+/// removed.
 pub(super) fn expired_version(version: u64) -> u64 {
     version | EXPIRED_BIT
 }
 
-/// The later of two deletion versions. An expiry sorts directly after the key's last write.
+/// The later of two deletion versions. A version with `EXPIRED_BIT` sorts directly after the same version without it,
+/// which is the key's last write.
 pub(super) fn later_version(a: u64, b: u64) -> u64 {
     if a.rotate_left(1) < b.rotate_left(1) {
         b
@@ -28,13 +31,13 @@ pub(super) fn later_version(a: u64, b: u64) -> u64 {
     }
 }
 
-/// The tombstones of 256 neighbouring slots.
-pub(super) type Block = Arc<[u64; BLOCK_SLOTS]>;
+/// The tombstones of 256 consecutive hash slots.
+pub(super) type Block = Arc<[u64; SLOTS_PER_BLOCK]>;
 
-/// A version for each slot in which a key was deleted.
+/// One database's tombstones: the version of the last key deletion in each hash slot.
 #[derive(Default)]
 pub(super) struct Tombstones {
-    /// The version of the last flush or swap of the database, a lower bound for every slot.
+    /// The version of the database's last flush or `SWAPDB`, which counts as a deletion in every slot.
     cleared_version: u64,
     /// Allocated lazily, and shared copy-on-write with a running snapshot.
     blocks: Vec<Option<Block>>,
@@ -44,11 +47,11 @@ impl Tombstones {
     /// Records that a key of `slot` was deleted. O(1).
     pub fn record(&mut self, slot: u16, version: u64) {
         if self.blocks.is_empty() {
-            self.blocks = vec![None; BLOCKS];
+            self.blocks = vec![None; BLOCK_COUNT];
         }
         let block =
-            self.blocks[slot as usize / BLOCK_SLOTS].get_or_insert_with(|| Arc::new([0; _]));
-        Arc::make_mut(block)[slot as usize % BLOCK_SLOTS] = version;
+            self.blocks[slot as usize / SLOTS_PER_BLOCK].get_or_insert_with(|| Arc::new([0; _]));
+        Arc::make_mut(block)[slot as usize % SLOTS_PER_BLOCK] = version;
     }
 
     /// Records a deletion unless a later one is known.
@@ -61,10 +64,10 @@ impl Tombstones {
 
     /// The version of the last deletion in `slot`, or 0 if none.
     pub fn slot_version(&self, slot: u16) -> u64 {
-        let block = self.blocks.get(slot as usize / BLOCK_SLOTS);
+        let block = self.blocks.get(slot as usize / SLOTS_PER_BLOCK);
         let version = block
             .and_then(Option::as_ref)
-            .map_or(0, |block| block[slot as usize % BLOCK_SLOTS]);
+            .map_or(0, |block| block[slot as usize % SLOTS_PER_BLOCK]);
         later_version(version, self.cleared_version)
     }
 
@@ -87,7 +90,7 @@ impl Tombstones {
     /// write.
     pub fn blocks(&self) -> impl Iterator<Item = (u16, &Block)> {
         (0u16..)
-            .step_by(BLOCK_SLOTS)
+            .step_by(SLOTS_PER_BLOCK)
             .zip(&self.blocks)
             .filter_map(|(slot, block)| Some((slot, block.as_ref()?)))
     }

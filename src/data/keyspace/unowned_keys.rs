@@ -20,7 +20,8 @@ impl DropCursor {
 }
 
 impl Keyspace {
-    /// Removes the keys in the scan range `slice` that lie outside `slots`. Returns the number of keys visited.
+    /// Removes the keys in `slice`, a range of scan positions, whose hash slot is not in `slots`. Returns the number of
+    /// keys visited.
     pub fn retain_slots(&mut self, slice: ScanOrderRange, slots: SlotRange) -> usize {
         let (mut visited, mut unowned) = (0, Vec::new());
         self.for_each_in_range(slice, |db, entry| {
@@ -35,7 +36,7 @@ impl Keyspace {
         visited
     }
 
-    /// Visits about `count` keys from `cursor` on, and removes those outside `slots`. O(count).
+    /// Visits about `count` keys from `cursor` on, and removes those whose hash slot is not in `slots`. O(count).
     pub fn drop_unowned(&mut self, cursor: &mut DropCursor, slots: SlotRange, count: usize) {
         let (mut visited, mut unowned) = (0, Vec::new());
         while visited < count && !cursor.is_at_end() {
@@ -56,8 +57,8 @@ impl Keyspace {
 }
 
 impl Database {
-    /// Removes a key that now belongs to another group. This emits no event and leaves no tombstone; it is recorded
-    /// only for the next checkpoint.
+    /// Removes a key that now belongs to another Raft group. This emits no keyspace event and leaves no tombstone for
+    /// `WATCH`. The removal is recorded only for the next incremental checkpoint.
     fn drop_key(&mut self, key: &[u8]) {
         self.unlink(key);
         self.dirty_keys.record_removal(key);

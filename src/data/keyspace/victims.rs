@@ -1,6 +1,8 @@
-//! Selects keys for eviction. As in Redis, it takes the best of a random sample and a pool of earlier candidates.
+//! Selects keys for eviction (victims). As in Redis, each victim is the best candidate from a random sample and a pool
+//! of earlier candidates.
 //!
-//! Nothing is removed here. A key is not selected again while its removal may be in flight.
+//! This module removes nothing: evictions go through the Raft log. A key is not selected again while its eviction may
+//! still be waiting to be applied.
 
 use std::collections::HashMap;
 
@@ -10,7 +12,7 @@ use crate::base::limits::{EVICTION_SCAN_KEYS, VICTIMS_VALID_MS};
 use super::{AccessClock, Database, EntryRef, Hash64, Keyspace};
 
 /// The size of the candidate pool, as in Redis.
-const POOL_KEYS: usize = 16;
+const POOL_CANDIDATES_MAX: usize = 16;
 
 /// A key selected for eviction.
 #[derive(Debug, Clone)]
@@ -32,13 +34,13 @@ pub struct Victims {
     pub no_evictable_keys: bool,
 }
 
-/// The state carried between searches.
+/// The state that is kept from one search for victims to the next.
 #[derive(Debug, Default)]
 pub struct EvictionPool {
     /// Sorted by ascending score.
     candidates: Vec<Candidate>,
-    /// Keys whose removal may be in flight.
-    in_flight: HashMap<(u8, Hash64), PendingEviction>,
+    /// Selected keys whose eviction may not have been applied yet, by database and key hash.
+    pending_evictions: HashMap<(u8, Hash64), PendingEviction>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -51,11 +53,11 @@ struct Candidate {
 #[derive(Debug, Clone, Copy)]
 struct PendingEviction {
     version: u64,
-    at_ms: u64,
+    selected_at_ms: u64,
 }
 
 impl EvictionPool {
-    fn offer(&mut self, candidate: Candidate) {
+    fn add_candidate(&mut self, candidate: Candidate) {
         let is_known = |other: &Candidate| (other.db, other.hash) == (candidate.db, candidate.hash);
         if self.candidates.iter().any(is_known) {
             return;
@@ -63,7 +65,7 @@ impl EvictionPool {
         let index = self
             .candidates
             .partition_point(|other| other.score < candidate.score);
-        if self.candidates.len() < POOL_KEYS {
+        if self.candidates.len() < POOL_CANDIDATES_MAX {
             self.candidates.insert(index, candidate);
         } else if index > 0 {
             // Drop the lowest-scoring candidate.
@@ -89,10 +91,10 @@ impl Keyspace {
         let Some(policy) = eviction.policy else {
             return victims;
         };
-        pool.in_flight.retain(|(db, hash), pending| {
-            let entry = self.find(*db, *hash);
+        pool.pending_evictions.retain(|(db, hash), pending| {
+            let entry = self.entry_by_hash(*db, *hash);
             let is_same = entry.is_some_and(|entry| entry.version() == pending.version);
-            is_same && now_ms.saturating_sub(pending.at_ms) <= 2 * VICTIMS_VALID_MS
+            is_same && now_ms.saturating_sub(pending.selected_at_ms) <= 2 * VICTIMS_VALID_MS
         });
         let count = |db: &Database| match policy.volatile {
             true => db.volatile_keys(),
@@ -126,21 +128,21 @@ impl Keyspace {
                     db: db as u8,
                     hash: database.table().hash(entry.key()),
                 };
-                if !pool.in_flight.contains_key(&(candidate.db, candidate.hash)) {
-                    pool.offer(candidate);
+                if !pool.pending_evictions.contains_key(&(candidate.db, candidate.hash)) {
+                    pool.add_candidate(candidate);
                 }
             }
             let Some(Candidate { score, db, hash }) = pool.candidates.pop() else {
                 continue;
             };
             let is_volatile = |entry: &EntryRef<'_>| entry.expires_at_ms() != 0;
-            let entry = self.find(db, hash);
+            let entry = self.entry_by_hash(db, hash);
             let Some(entry) = entry.filter(|entry| !policy.volatile || is_volatile(entry)) else {
                 continue;
             };
-            let (version, at_ms) = (entry.version(), now_ms);
-            pool.in_flight
-                .insert((db, hash), PendingEviction { version, at_ms });
+            let (version, selected_at_ms) = (entry.version(), now_ms);
+            pool.pending_evictions
+                .insert((db, hash), PendingEviction { version, selected_at_ms });
             freed += entry.allocated_bytes() as u64;
             victims.keys.push(Victim {
                 score,
@@ -153,13 +155,13 @@ impl Keyspace {
         victims
     }
 
-    fn find(&self, db: u8, hash: Hash64) -> Option<EntryRef<'_>> {
+    fn entry_by_hash(&self, db: u8, hash: Hash64) -> Option<EntryRef<'_>> {
         self.db(db.into()).table().find(hash, |_| true)
     }
 }
 
-/// An entry's eviction score. An entry without an access clock has not been accessed under this policy, so it scores
-/// highest.
+/// An entry's eviction score. An entry without an LRU/LFU clock has not been accessed since the policy was set, so it
+/// scores highest.
 fn eviction_score(
     entry: EntryRef<'_>,
     order: EvictionOrder,

@@ -1,8 +1,9 @@
 //! The write handle: the only way to change a database's keys.
 //!
-//! Every change sets the key's version, saves its old value for a running checkpoint, updates the expiry and byte
-//! counts, and records an event in the change sink. This module does that for all commands, together with
-//! `Database::prepare_write`, `insert` and `unlink`.
+//! Every change sets the key's version (the log position of the write), saves its old value for a running checkpoint,
+//! updates the expiry index and the memory accounting, and records an event in the change sink, a buffer for listeners
+//! such as keyspace notifications. This module does that for all commands, together with `Database::prepare_write`,
+//! `insert` and `unlink`.
 
 use std::ops::{Deref, DerefMut};
 
@@ -24,14 +25,14 @@ pub struct WriteHandle<'g> {
     sink: &'g mut ChangeSink,
     /// The database's number.
     db: u8,
-    /// The time of the mutation.
+    /// The timestamp of the write, in Unix ms.
     now_ms: u64,
-    /// The mutation's log position.
+    /// The write's log position, which becomes the version of each key that it changes.
     version: u64,
-    is_legacy: bool,
+    uses_legacy_versions: bool,
 }
 
-/// An existing key, for reading or changing.
+/// A handle to an existing key, through which its value can be read or modified.
 pub struct EntryMut<'g> {
     entry: OccupiedSlot<'g>,
     hash: Hash64,
@@ -51,7 +52,7 @@ pub struct ValueMut<'g, K: ValueKind> {
     value: &'g mut K,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
-    was_volatile: bool,
+    had_expiring_fields: bool,
     volatile_hashes: &'g mut usize,
 }
 
@@ -63,7 +64,8 @@ pub struct StringMut<'g> {
 }
 
 impl<'g> WriteHandle<'g> {
-    /// A handle to `database`, number `db`, for a mutation with this time and version.
+    /// Creates a handle to `database`, whose number is `db`, for a write with timestamp `now_ms` and log position
+    /// `version`.
     #[inline]
     pub fn new(
         database: &'g mut Database,
@@ -78,15 +80,15 @@ impl<'g> WriteHandle<'g> {
             db: db as u8,
             now_ms,
             version,
-            is_legacy: false,
+            uses_legacy_versions: false,
         }
     }
 
-    /// Sets whether key versions are updated as the legacy release (commit `1d47c92`) did, for replaying its log
-    /// entries ([`crate::base::legacy`]).
+    /// Sets whether key versions are updated as in the legacy release (commit `1d47c92`), which is needed to replay the
+    /// log entries that it wrote ([`crate::base::legacy`]).
     #[inline]
-    pub fn with_legacy_versions(self, is_legacy: bool) -> Self {
-        WriteHandle { is_legacy, ..self }
+    pub fn with_legacy_versions(self, uses_legacy_versions: bool) -> Self {
+        WriteHandle { uses_legacy_versions, ..self }
     }
 
     /// The entry of `key`. An expired entry is removed, and `None` returned. O(1).
@@ -168,7 +170,7 @@ impl<'g> WriteHandle<'g> {
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
             let meta = self.database.new_meta(expires_at_ms, version, now_ms);
-            return self.create(hash, Entry::new(key, value, meta));
+            return self.insert_new_entry(hash, Entry::new(key, value, meta));
         };
         let before_ms = entry.view().expires_at_ms();
         let is_volatile = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
@@ -188,8 +190,8 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
-    /// Sets `key` to a string without expiry, as plain `SET` does. Takes one lookup, and no allocation if the old value
-    /// had a similar length.
+    /// Sets `key` to a string without expiry, as plain `SET` does. Needs one table lookup, and no allocation if the old
+    /// value had a similar length.
     #[inline]
     pub fn set_string(&mut self, key: &[u8], bytes: &[u8]) {
         let hash = self.database.table.hash(key);
@@ -197,7 +199,7 @@ impl<'g> WriteHandle<'g> {
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
             let meta = self.database.new_meta(0, version, now_ms);
-            return self.create(hash, Entry::from_string(key, bytes, meta));
+            return self.insert_new_entry(hash, Entry::from_string(key, bytes, meta));
         };
         let before_ms = entry.view().expires_at_ms();
         let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.view());
@@ -213,7 +215,7 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
-    fn create(&mut self, hash: Hash64, entry: Entry) {
+    fn insert_new_entry(&mut self, hash: Hash64, entry: Entry) {
         let created = entry.view();
         self.sink.record(Event::Created, self.db, created.key());
         if created.expires_at_ms() != 0 {
@@ -222,15 +224,15 @@ impl<'g> WriteHandle<'g> {
         self.database.insert(hash, entry);
     }
 
-    /// Sets the expiry of an existing key. 0 removes it, which is a no-op if there is none. Returns whether the key
-    /// exists.
+    /// Sets the expiry of an existing key. An `expires_at_ms` of 0 removes the expiry, which is a no-op if the key has
+    /// none. Returns whether the key exists.
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64) -> bool {
         let hash = self.database.table.hash(key);
         let Some(entry) = self.database.table.get(hash, key) else {
             return false;
         };
         let before_ms = entry.expires_at_ms();
-        if expires_at_ms == 0 && before_ms == 0 && !self.is_legacy {
+        if expires_at_ms == 0 && before_ms == 0 && !self.uses_legacy_versions {
             return true;
         }
         let prepared = self
@@ -249,31 +251,32 @@ impl<'g> WriteHandle<'g> {
         true
     }
 
-    /// Records an additional keyspace notification, such as `xtrim` after `XADD`, for a key that this mutation changed.
+    /// Records an additional keyspace notification, such as `xtrim` after `XADD`, for a key that this write changed.
     #[inline]
     pub fn record_secondary(&mut self, key: &[u8], name: &'static str) {
         self.sink.record(Event::Secondary(name), self.db, key);
     }
 
-    /// Schedules a hash's next field expiry. Call after each change that may have made it earlier. With
-    /// `only_if_earlier`, does so only if it precedes the one already scheduled. O(1).
+    /// Adds the earliest field expiry of the hash at `key` to the expiry index. Call after each change that may have
+    /// moved that time earlier. With `only_if_earlier`, the time is added only if it precedes the one already
+    /// scheduled. O(1).
     pub fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
         self.database.schedule_field_expiry(key, only_if_earlier);
     }
 
-    /// Removes a key and returns its entry, unless it had expired. Removing an expired key is not a change, since it
-    /// was already absent. O(1).
+    /// Removes a key and returns its entry. An expired key is removed too, but gives `None` and does not count as a
+    /// modification, since readers already saw it as absent. O(1).
     pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
-        self.remove_as(key, Event::Removed)
+        self.remove_with_event(key, Event::Removed)
     }
 
     /// Like [`WriteHandle::remove`], but records `event`.
-    fn remove_as(&mut self, key: &[u8], event: Event) -> Option<Entry> {
+    fn remove_with_event(&mut self, key: &[u8], event: Event) -> Option<Entry> {
         let entry = self.database.unlink(key)?;
         self.database.dirty_keys.record_removal(key);
         let tombstones = &mut self.database.tombstones;
         if entry.view().is_expired(self.now_ms) {
-            match self.is_legacy {
+            match self.uses_legacy_versions {
                 true => tombstones.record(slot_of(key), self.version),
                 false => tombstones.merge(slot_of(key), expired_version(entry.view().version())),
             }
@@ -296,15 +299,16 @@ impl<'g> WriteHandle<'g> {
         is_expired
     }
 
-    /// Evicts `key` if it still has the `version` at which it was selected. Returns whether it was evicted. O(1).
+    /// Evicts `key` if it still has the `version` that it had when it was selected for eviction. Returns whether it was
+    /// evicted. O(1).
     pub fn evict(&mut self, key: &[u8], version: u64) -> bool {
         let table = &self.database.table;
         let entry = table.get(table.hash(key), key);
         let is_same = entry.is_some_and(|entry| entry.version() == version);
-        is_same && self.remove_as(key, Event::Evicted).is_some()
+        is_same && self.remove_with_event(key, Event::Evicted).is_some()
     }
 
-    /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
+    /// Removes every key. O(1): a large table is freed on a background thread, once no checkpoint reads it.
     pub fn clear(&mut self) {
         self.database.clear(self.version);
         self.sink.record_database_event(Event::Flushed, self.db);
@@ -318,8 +322,8 @@ impl<'g> EntryMut<'g> {
         self.entry.view().read()
     }
 
-    /// Borrows the value mutably as a `K`, and marks the key as changed by this mutation. Returns `None`, without
-    /// marking the key, if the value has another type.
+    /// Borrows the value mutably as a `K`, and marks the key as changed by this write. Returns `None`, without marking
+    /// the key, if the value has another type.
     #[inline]
     pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
@@ -327,7 +331,8 @@ impl<'g> EntryMut<'g> {
         ValueMut::new(self)
     }
 
-    /// Like [`EntryMut::change`], but records no event. For counters that are not part of the data.
+    /// Like [`EntryMut::change`], but records no keyspace event. Used to update statistics, such as a stream's
+    /// count of duplicate `XADD`s.
     pub fn change_without_event<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
         self.prepare_write();
@@ -368,7 +373,7 @@ impl<'g, K: Structure> ValueMut<'g, K> {
         let value = entry.entry.into_structure::<K>()?;
         Some(ValueMut {
             bytes_before: value.heap_bytes(),
-            was_volatile: value.has_volatile_fields(),
+            had_expiring_fields: value.has_volatile_fields(),
             value,
             heap_bytes: entry.heap_bytes,
             volatile_hashes: entry.volatile_hashes,
@@ -394,7 +399,8 @@ impl<'g> StringMut<'g> {
         self.entry.modify(|entry| entry.set(value, expires_at_ms));
     }
 
-    /// Borrows the bytes mutably. From then on, the string keeps spare capacity.
+    /// Borrows the bytes mutably. This converts the string to a growable buffer, which keeps its spare capacity from
+    /// then on.
     #[inline]
     pub fn make_mut(&mut self) -> &mut Vec<u8> {
         self.entry.text_mut().make_mut()
@@ -430,7 +436,7 @@ impl<K: ValueKind> Drop for ValueMut<'_, K> {
     fn drop(&mut self) {
         let delta_bytes = size_delta(self.bytes_before, self.value.heap_bytes());
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
-        match (self.was_volatile, self.value.has_volatile_fields()) {
+        match (self.had_expiring_fields, self.value.has_volatile_fields()) {
             (false, true) => *self.volatile_hashes += 1,
             (true, false) => *self.volatile_hashes -= 1,
             _ => {}

@@ -1,12 +1,12 @@
-//! Test helpers that change a database through a write handle and discard its events. Higher layers' tests use them
-//! too.
+//! Test helpers that change a database through a write handle and discard the resulting keyspace events. Tests outside
+//! this module use them too.
 
 use crate::data::value::Value;
 
 use super::{ChangeSink, Database, Entry, EntryRef, Keyspace, WriteHandle};
 
 impl Database {
-    /// Calls `change` with a write handle, as database 0.
+    /// Calls `change` with a write handle to this database, which is treated as database number 0.
     pub fn with_handle<T>(
         &mut self,
         now_ms: u64,
@@ -17,7 +17,7 @@ impl Database {
         change(WriteHandle::new(self, &mut sink, 0, now_ms, version))
     }
 
-    /// Looks up a key like a write that then changes nothing.
+    /// Looks up a key as a write command would, without modifying it. This removes the key if it has expired.
     pub fn lookup_for_write(&mut self, key: &[u8], now_ms: u64, version: u64) {
         self.with_handle(now_ms, version, |handle| {
             handle.entry(key);
@@ -50,7 +50,7 @@ impl Database {
 }
 
 impl Keyspace {
-    /// Checks the memory accounting against a recount.
+    /// Asserts that each database's running totals (entry bytes, hashes with expiring fields) match a full recount.
     pub fn check_memory_accounting(&self) {
         for database in self.databases() {
             let counted: usize = database.table().iter().map(EntryRef::allocated_bytes).sum();

@@ -13,14 +13,14 @@ const CHECKSUM_BYTES: usize = 8;
 /// The first RDB version with auxiliary fields.
 pub const AUX_VERSION: u16 = 7;
 
-/// A writer that passes through an RDB file of [`AUX_VERSION`] or later, inserts auxiliary fields after its header, and
-/// replaces its checksum.
+/// A writer that passes through an RDB file of [`AUX_VERSION`] or later, inserts auxiliary fields after its
+/// header, and replaces its checksum.
 pub struct AuxFieldInserter<W> {
     out: W,
     /// The encoded fields, until they are written.
     fields: Option<Vec<u8>>,
-    /// Bytes that are held back: an incomplete header, or what may be the old checksum.
-    pending_bytes: Vec<u8>,
+    /// Input that is not yet passed on: an incomplete header, or the last 8 bytes, which may be the old checksum.
+    held_back_bytes: Vec<u8>,
     digest: Digest<'static, u64, Table<16>>,
 }
 
@@ -34,12 +34,12 @@ impl<W: Write> AuxFieldInserter<W> {
         AuxFieldInserter {
             out,
             fields: Some(encoded),
-            pending_bytes: Vec::new(),
+            held_back_bytes: Vec::new(),
             digest: CRC.digest(),
         }
     }
 
-    /// Writes the new checksum, once the whole file was written. Returns the output.
+    /// Writes the new checksum and returns the underlying writer. Call after the whole file has been written.
     ///
     /// # Errors
     /// Writing to the output failed.
@@ -52,19 +52,19 @@ impl<W: Write> AuxFieldInserter<W> {
 
 impl<W: Write> Write for AuxFieldInserter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.pending_bytes.extend_from_slice(bytes);
+        self.held_back_bytes.extend_from_slice(bytes);
         if let Some(fields) = self
             .fields
-            .take_if(|_| self.pending_bytes.len() >= HEADER_BYTES)
+            .take_if(|_| self.held_back_bytes.len() >= HEADER_BYTES)
         {
-            self.pending_bytes
+            self.held_back_bytes
                 .splice(HEADER_BYTES..HEADER_BYTES, fields);
         }
         if self.fields.is_none() {
-            let ready = self.pending_bytes.len().saturating_sub(CHECKSUM_BYTES);
-            self.digest.update(&self.pending_bytes[..ready]);
-            self.out.write_all(&self.pending_bytes[..ready])?;
-            self.pending_bytes.drain(..ready);
+            let ready = self.held_back_bytes.len().saturating_sub(CHECKSUM_BYTES);
+            self.digest.update(&self.held_back_bytes[..ready]);
+            self.out.write_all(&self.held_back_bytes[..ready])?;
+            self.held_back_bytes.drain(..ready);
         }
         Ok(bytes.len())
     }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_inserted_however_the_file_is_split() {
+    fn aux_fields_are_inserted_regardless_of_write_size() {
         let file = |aux: &[(&str, &str)]| FileWriter::new(RdbFormat::Redis5, false, aux).finish();
         let input = file(&[("old", "1")]);
         for step in 1..=input.len() {

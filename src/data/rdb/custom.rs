@@ -1,15 +1,15 @@
 //! Values of an embedding application's custom types, encoded in RDB as Redis module values. quorate reads them back;
 //! Redis and Valkey report the name of the missing module.
 //!
-//! After the module id, which spells `quorate-v`, come the type's name, version and content, each preceded by
-//! an opcode, and a final 0.
+//! A value starts with the module id, which encodes the name `quorate-v`. Then come the custom type's name, its format
+//! version and the serialized data, each preceded by an opcode, and the end opcode 0.
 
 use crate::data::value::Custom;
 
 use super::reader::{Reader, put_length, put_string};
 
 /// The RDB type of a module value.
-pub(super) const MODULE: u8 = 7;
+pub(super) const MODULE_TYPE: u8 = 7;
 
 /// The alphabet of module names. A module id encodes each character in 6 bits.
 pub(super) const MODULE_CHARACTERS: &[u8; 64] =
@@ -48,7 +48,8 @@ pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
     put_length(0, out);
 }
 
-/// Reads name, version and content. `None` if the value is another module's or is malformed.
+/// Reads the custom type's name, format version and serialized data. `None` if the value is another module's or is
+/// malformed.
 fn read_module_fields(reader: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
     let is_next = |reader: &mut Reader<'_>, what| (reader.count()? as u64 == what).then_some(());
     is_next(reader, MODULE_ID)?;
@@ -68,10 +69,11 @@ pub(super) fn read_custom(reader: &mut Reader<'_>) -> Option<Custom> {
     Custom::read(&name, version, &content).ok()
 }
 
-/// The reason why a payload's custom value cannot be loaded. `None` if it loads or is not a custom value.
+/// The reason why the custom value in a `DUMP` payload's `content` cannot be loaded. `None` if it loads or is not a
+/// custom value.
 pub fn custom_load_error(content: &[u8]) -> Option<String> {
     let (kind, rest) = content.split_first()?;
     let (name, version, content) = read_module_fields(&mut Reader::new(rest, content.len()))?;
     let read = Custom::read(&name, version, &content);
-    read.err().filter(|_| *kind == MODULE)
+    read.err().filter(|_| *kind == MODULE_TYPE)
 }

@@ -3,8 +3,8 @@
 //! | opcode | what follows |
 //! |---|---|
 //! | 241 | nothing: the next key is never evicted |
-//! | 242 | a hash template (field names that several hashes share): its number and the names |
-//! | 243 | Redis: module metadata of the next key; Valkey: slots being migrated |
+//! | 242 | a hash template (field names that several hashes share): the template's number, then the names |
+//! | 243 | Redis: module metadata of the next key; Valkey: hash slots being migrated |
 //! | 244 | size hints for a hash slot: slot number, key count, expiring key count |
 //! | 245 | a library of functions |
 //! | 247 | a module's auxiliary data |
@@ -26,16 +26,16 @@ use super::packed::decode_listpack;
 use super::reader::{Reader, put_length};
 use super::source::{CopyBuffer, RdbError, RdbInput};
 use super::strings::Strings;
-use super::types::{self, Dialect, RdbType, ReadMode, Shape};
+use super::types::{self, Dialect, RdbType, ReadMode, LayoutItem};
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
 /// The RDB type of a plain hash.
-const HASH: u8 = 4;
+const HASH_TYPE: u8 = 4;
 
 /// Memory limit for the field names of all hash templates, including overhead.
 const TEMPLATE_BYTES_MAX: usize = BULK_BYTES_MAX;
 
-/// A key with its value, or with one part of a large collection.
+/// A key with its value. A large collection is returned as several entries, each with one part of the elements.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Entry<'f> {
     pub db: u64,
@@ -71,11 +71,11 @@ pub enum Item<'f> {
     End,
 }
 
-/// A collection that is being read in parts.
-struct OpenCollection {
+/// A large collection of which some parts are still unread.
+struct UnfinishedCollection {
     rdb_type: &'static RdbType,
     /// Number of unread elements.
-    remaining: u64,
+    remaining_elements: u64,
     /// Length of the header that every part repeats before its elements.
     header_len: usize,
 }
@@ -94,13 +94,13 @@ pub struct FileReader<R> {
     aux_name: Vec<u8>,
     string_buffer: Vec<u8>,
     skip_description: String,
-    open_collection: Option<OpenCollection>,
-    /// The consumers' active times for the next stream.
+    unfinished_collection: Option<UnfinishedCollection>,
+    /// The `active-time`s of the next stream's consumers, from the auxiliary field that precedes the stream.
     active_times: Option<Vec<u8>>,
     /// The field names of each hash template, by template number.
     templates: HashMap<u64, Vec<Vec<u8>>>,
     template_bytes: usize,
-    is_done: bool,
+    has_reached_end: bool,
     has_checksum: bool,
 }
 
@@ -137,11 +137,11 @@ impl<R: Read> FileReader<R> {
             aux_name: Vec::new(),
             string_buffer: Vec::new(),
             skip_description: String::new(),
-            open_collection: None,
+            unfinished_collection: None,
             active_times: None,
             templates: HashMap::new(),
             template_bytes: 0,
-            is_done: false,
+            has_reached_end: false,
             has_checksum: false,
         })
     }
@@ -150,7 +150,7 @@ impl<R: Read> FileReader<R> {
         self.version
     }
 
-    /// The dialect of the file's type numbers.
+    /// Whether the file uses Redis' or Valkey's type numbers.
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
@@ -165,7 +165,7 @@ impl<R: Read> FileReader<R> {
         self.source.position()
     }
 
-    /// Returns the input after the file: the buffered bytes and the underlying reader.
+    /// Returns the input that follows the RDB file: the bytes that are already buffered, and the underlying reader.
     pub fn into_rest(self) -> (Vec<u8>, R) {
         self.source.into_rest()
     }
@@ -175,10 +175,10 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     /// The input is corrupt, unsupported or unreadable. Reading cannot continue.
     pub fn next_item(&mut self) -> Result<Item<'_>, RdbError> {
-        if self.is_done {
+        if self.has_reached_end {
             return Ok(Item::End);
         }
-        if self.open_collection.is_some() {
+        if self.unfinished_collection.is_some() {
             self.read_elements()?;
             return Ok(self.entry_item(true));
         }
@@ -186,7 +186,7 @@ impl<R: Read> FileReader<R> {
             let offset = self.source.position();
             match self.source.byte()? {
                 255 => {
-                    self.finish()?;
+                    self.verify_checksum_at_end()?;
                     return Ok(Item::End);
                 }
                 254 => self.db = self.read_length()?,
@@ -196,23 +196,24 @@ impl<R: Read> FileReader<R> {
                 }
                 252 => {
                     let at_ms = i64::from_le_bytes(self.source.array()?);
-                    // A time at or before the epoch must still expire the key, but 0 means never.
+                    // A time at or before the epoch must still expire the key, so clamp it to 1: 0 would mean no
+                    // expiry.
                     self.expires_at_ms = at_ms.max(1) as u64;
                 }
-                251 => self.skip(&[Shape::Length; 2])?,
+                251 => self.skip(&[LayoutItem::Length; 2])?,
                 250 => {
                     self.aux_name = self.read_string()?;
                     self.string_buffer = self.read_string()?;
-                    if self.aux_name != active_times::AUX_FIELD {
+                    if self.aux_name != active_times::AUX_FIELD_NAME {
                         return Ok(Item::Aux(&self.aux_name, &self.string_buffer));
                     }
                     self.active_times = Some(std::mem::take(&mut self.string_buffer));
                 }
-                249 => self.skip(&[Shape::Bytes(1)])?,
-                248 => self.skip(&[Shape::Length])?,
+                249 => self.skip(&[LayoutItem::Bytes(1)])?,
+                248 => self.skip(&[LayoutItem::Length])?,
                 247 => {
                     let id = self.read_length()?;
-                    self.skip(&[Shape::Length, Shape::Length, Shape::Module])?;
+                    self.skip(&[LayoutItem::Length, LayoutItem::Length, LayoutItem::Module])?;
                     self.skip_description = format!("auxiliary data of module {}", module_name(id));
                     return Ok(Item::Skipped(SkippedEntry {
                         db: self.db,
@@ -224,13 +225,13 @@ impl<R: Read> FileReader<R> {
                     self.string_buffer = self.read_string()?;
                     return Ok(Item::Library(&self.string_buffer));
                 }
-                244 => self.skip(&[Shape::Length; 3])?,
+                244 => self.skip(&[LayoutItem::Length; 3])?,
                 243 if self.dialect == Dialect::Redis => {
-                    self.skip(&[Shape::Repeated(&[Shape::Bytes(4), Shape::Module])])?;
+                    self.skip(&[LayoutItem::Repeated(&[LayoutItem::Bytes(4), LayoutItem::Module])])?;
                 }
                 243 => {
-                    let slots = Shape::Repeated(&[Shape::Length, Shape::Length]);
-                    self.skip(&[Shape::String, slots])?;
+                    let slots = LayoutItem::Repeated(&[LayoutItem::Length, LayoutItem::Length]);
+                    self.skip(&[LayoutItem::String, slots])?;
                 }
                 242 if self.dialect == Dialect::Redis => self.read_template()?,
                 241 if self.dialect == Dialect::Redis => {}
@@ -239,14 +240,14 @@ impl<R: Read> FileReader<R> {
                         let message = format!("unsupported value type {number}");
                         return Err(RdbError::Unsupported(offset, message));
                     };
-                    return self.read_key(rdb_type);
+                    return self.read_key_and_value(rdb_type);
                 }
             }
         }
     }
 
-    fn finish(&mut self) -> Result<(), RdbError> {
-        self.is_done = true;
+    fn verify_checksum_at_end(&mut self) -> Result<(), RdbError> {
+        self.has_reached_end = true;
         if self.version < 5 {
             return Ok(());
         }
@@ -260,8 +261,8 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    fn skip(&mut self, shapes: &[Shape]) -> Result<(), RdbError> {
-        self.source.copy_shapes(shapes, &mut CopyBuffer::default())
+    fn skip(&mut self, layout: &[LayoutItem]) -> Result<(), RdbError> {
+        self.source.copy_by_layout(layout, &mut CopyBuffer::default())
     }
 
     fn read_length(&mut self) -> Result<u64, RdbError> {
@@ -291,7 +292,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    fn read_key(&mut self, rdb_type: &'static RdbType) -> Result<Item<'_>, RdbError> {
+    fn read_key_and_value(&mut self, rdb_type: &'static RdbType) -> Result<Item<'_>, RdbError> {
         let key = self.read_string()?;
         self.key.reset(BULK_BYTES_MAX);
         self.key.bytes = key;
@@ -300,7 +301,7 @@ impl<R: Read> FileReader<R> {
             ReadMode::Whole => {
                 self.value.reset(BULK_BYTES_MAX);
                 self.value.bytes.push(rdb_type.number);
-                self.source.copy_shapes(rdb_type.shapes, &mut self.value)?;
+                self.source.copy_by_layout(rdb_type.layout, &mut self.value)?;
                 if self.value.overflowed {
                     self.skip_description = format!("{} of more than 512 MB", rdb_type.name);
                     return Ok(self.skipped_item());
@@ -308,45 +309,45 @@ impl<R: Read> FileReader<R> {
                 // Ignore active times that do not match the stream: a tool that filters keys may have kept the
                 // auxiliary field of another stream.
                 let merge =
-                    |times: Vec<u8>| active_times::merge(&self.value.bytes, self.dialect, &times);
+                    |times: Vec<u8>| active_times::merge_into_stream(&self.value.bytes, self.dialect, &times);
                 if let Some(merged) = active_times.and_then(merge) {
                     self.value.bytes = merged;
                 }
             }
-            ReadMode::Parts => {
+            ReadMode::InParts => {
                 self.value.reset(RDB_PART_BYTES + BULK_BYTES_MAX);
                 self.value.bytes.push(rdb_type.number);
-                let (_, header_len) = rdb_type
-                    .shapes
+                let (_, header_layout) = rdb_type
+                    .layout
                     .split_last()
-                    .unwrap_or((&Shape::Length, &[]));
-                self.source.copy_shapes(header_len, &mut self.value)?;
+                    .unwrap_or((&LayoutItem::Length, &[]));
+                self.source.copy_by_layout(header_layout, &mut self.value)?;
                 let header_len = self.value.bytes.len();
-                let remaining = self.read_length()?;
-                if remaining == 0 {
+                let remaining_elements = self.read_length()?;
+                if remaining_elements == 0 {
                     self.skip_description = format!("{} without elements", rdb_type.name);
                     return Ok(self.skipped_item());
                 }
-                self.open_collection = Some(OpenCollection {
+                self.unfinished_collection = Some(UnfinishedCollection {
                     rdb_type,
-                    remaining,
+                    remaining_elements,
                     header_len,
                 });
                 self.read_elements()?;
             }
-            ReadMode::Templated => self.read_templated(rdb_type)?,
+            ReadMode::FromTemplate => self.read_templated_hash(rdb_type)?,
             ReadMode::Skip => {
-                let is_module = matches!(rdb_type.shapes, [_, Shape::Module]);
+                let is_module = matches!(rdb_type.layout, [_, LayoutItem::Module]);
                 if is_module {
                     let id = self.read_length()?;
                     if id == MODULE_ID {
                         return self.read_custom(rdb_type);
                     }
                     self.skip_description = format!("{} of {}", rdb_type.name, module_name(id));
-                    self.skip(&rdb_type.shapes[1..])?;
+                    self.skip(&rdb_type.layout[1..])?;
                 } else {
                     self.skip_description = rdb_type.name.to_string();
-                    self.skip(rdb_type.shapes)?;
+                    self.skip(rdb_type.layout)?;
                 }
                 return Ok(self.skipped_item());
             }
@@ -354,13 +355,14 @@ impl<R: Read> FileReader<R> {
         Ok(self.entry_item(false))
     }
 
-    /// Reads a custom value whose module id was already consumed.
+    /// Reads a value of an embedding application's custom type, stored as a module value. The module id was already
+    /// consumed.
     fn read_custom(&mut self, rdb_type: &'static RdbType) -> Result<Item<'_>, RdbError> {
         self.value.reset(BULK_BYTES_MAX);
         self.value.bytes.push(rdb_type.number);
         put_length(MODULE_ID, &mut self.value.bytes);
         self.source
-            .copy_shapes(&rdb_type.shapes[1..], &mut self.value)?;
+            .copy_by_layout(&rdb_type.layout[1..], &mut self.value)?;
         if self.value.overflowed {
             self.skip_description = "application's value of more than 512 MB".into();
             return Ok(self.skipped_item());
@@ -368,12 +370,12 @@ impl<R: Read> FileReader<R> {
         Ok(self.entry_item(false))
     }
 
-    /// Reads the next part of the open collection.
+    /// Reads the next part of the unfinished collection.
     fn read_elements(&mut self) -> Result<(), RdbError> {
-        let Some(open) = &mut self.open_collection else {
+        let Some(open) = &mut self.unfinished_collection else {
             return Ok(());
         };
-        let Some(Shape::Repeated(element)) = open.rdb_type.shapes.last() else {
+        let Some(LayoutItem::Repeated(element)) = open.rdb_type.layout.last() else {
             return Ok(());
         };
         self.value.bytes.truncate(open.header_len);
@@ -381,27 +383,27 @@ impl<R: Read> FileReader<R> {
         self.value.bytes.push(0x81);
         let count_at = self.value.bytes.len();
         self.value.bytes.extend_from_slice(&[0; 8]);
-        let before = open.remaining;
-        while open.remaining > 0 && self.value.bytes.len() < RDB_PART_BYTES {
-            self.source.copy_shapes(element, &mut self.value)?;
+        let before = open.remaining_elements;
+        while open.remaining_elements > 0 && self.value.bytes.len() < RDB_PART_BYTES {
+            self.source.copy_by_layout(element, &mut self.value)?;
             if self.value.overflowed {
                 return Err(self.source.corrupt_error("an element of more than 512 MB"));
             }
-            open.remaining -= 1;
+            open.remaining_elements -= 1;
         }
-        let count = (before - open.remaining).to_be_bytes();
+        let count = (before - open.remaining_elements).to_be_bytes();
         self.value.bytes[count_at..count_at + 8].copy_from_slice(&count);
-        if open.remaining == 0 {
-            self.open_collection = None;
+        if open.remaining_elements == 0 {
+            self.unfinished_collection = None;
         }
         Ok(())
     }
 
-    /// Reads a templated hash and re-encodes it as a plain hash.
-    fn read_templated(&mut self, rdb_type: &'static RdbType) -> Result<(), RdbError> {
+    /// Reads a hash whose field names come from a template, and re-encodes it as a plain hash.
+    fn read_templated_hash(&mut self, rdb_type: &'static RdbType) -> Result<(), RdbError> {
         self.value.reset(BULK_BYTES_MAX);
         let mut values = Strings::default();
-        let number = if matches!(rdb_type.shapes, [Shape::String]) {
+        let number = if matches!(rdb_type.layout, [LayoutItem::String]) {
             self.source.copy_string(&mut self.value)?;
             let packed = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
             let unpacked = packed.and_then(|packed| decode_listpack(&packed, &mut values));
@@ -429,7 +431,7 @@ impl<R: Read> FileReader<R> {
         };
         self.value.reset(BULK_BYTES_MAX);
         let content = &mut self.value.bytes;
-        content.push(HASH);
+        content.push(HASH_TYPE);
         put_length(fields.len() as u64, content);
         for (field, value) in fields.iter().zip(values.iter().skip(1)) {
             for text in [field, value] {
@@ -442,7 +444,7 @@ impl<R: Read> FileReader<R> {
 
     fn entry_item(&mut self, is_continuation: bool) -> Item<'_> {
         let expires_at_ms = self.expires_at_ms;
-        if self.open_collection.is_none() {
+        if self.unfinished_collection.is_none() {
             self.expires_at_ms = 0;
         }
         Item::Entry(Entry {
@@ -451,7 +453,7 @@ impl<R: Read> FileReader<R> {
             expires_at_ms,
             content: &self.value.bytes,
             is_continuation,
-            has_more: self.open_collection.is_some(),
+            has_more: self.unfinished_collection.is_some(),
         })
     }
 
@@ -465,7 +467,7 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// Decodes a module id: nine 6-bit characters, above ten version bits.
+/// Decodes the name in a module id: the upper 54 bits are nine 6-bit characters, and the lower 10 are a version.
 fn module_name(id: u64) -> String {
     let characters = (0..9).rev().map(|index| id >> (10 + 6 * index) & 63);
     let name = characters.map(|character| MODULE_CHARACTERS[character as usize] as char);

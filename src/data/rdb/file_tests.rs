@@ -1,4 +1,5 @@
-//! Tests with synthetic RDB files: formats of servers that tests cannot start, and malformed input.
+//! Tests with synthetic RDB files: the formats of Redis and Valkey versions that are not available to the tests, and
+//! malformed input.
 
 use std::io::{Cursor, Read};
 
@@ -9,7 +10,7 @@ use super::{CHECKSUM, Dialect, FileWriter, RdbFormat, read_value};
 use crate::data::value::{EncodingLimits, Set, Text, Value, ValueKind};
 
 /// Renders one line for each item of a file. The last line is `end` or the error.
-fn render(file: &[u8]) -> Vec<String> {
+fn render_file(file: &[u8]) -> Vec<String> {
     let mut reader = match FileReader::new(Cursor::new(file)) {
         Ok(reader) => reader,
         Err(error) => return vec![error.to_string()],
@@ -74,7 +75,7 @@ fn build_file(magic: &[u8], content: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes an RDB entry: value type, key and already encoded value.
-fn encode_key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
+fn encode_entry(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];
     put_string(name.as_bytes(), &mut bytes);
     bytes.extend_from_slice(value);
@@ -83,7 +84,7 @@ fn encode_key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
 
 #[test]
 fn opcodes_between_keys_are_parsed() {
-    let string = |name: &str| encode_key(0, name, b"\x01v");
+    let string = |name: &str| encode_entry(0, name, b"\x01v");
     let parts: [&[u8]; 12] = [
         &[250, 9],
         b"redis-ver\x037.2",
@@ -99,7 +100,7 @@ fn opcodes_between_keys_are_parsed() {
         &[
             247, 0x81, 0x9C, 0x2A, 0x41, 0x11, 0xD1, 0x87, 0x50, 0x01, 2, 2, 2, 5, 5, 1, b'x', 0,
         ],
-        &encode_key(
+        &encode_entry(
             7,
             "m",
             &[
@@ -109,7 +110,7 @@ fn opcodes_between_keys_are_parsed() {
         ),
         &[245, 2, b'f', b'n'],
     ];
-    let lines = render(&build_file(b"REDIS0012", &parts.concat()));
+    let lines = render_file(&build_file(b"REDIS0012", &parts.concat()));
     assert_eq!(lines[..3], ["redis-ver 7.2", "2 a 5000: v", "2 b 9000: v"]);
     assert!(
         lines[3].starts_with("left out 2 : auxiliary data of module "),
@@ -123,39 +124,39 @@ fn opcodes_between_keys_are_parsed() {
 }
 
 #[test]
-fn type_numbers_are_decoded_by_dialect() {
+fn type_numbers_that_differ_between_redis_and_valkey_are_decoded_by_file_header() {
     let valkey = [
         &[2, 1, b'f', 1, b'v'][..],
         &[255; 8],
         &[1, b'g', 1, b'w'],
         &7u64.to_le_bytes(),
     ];
-    let valkey = build_file(b"VALKEY080", &encode_key(22, "h", &valkey.concat()));
-    assert_eq!(render(&valkey), ["0 h 0: f=v g=w@7", "end"]);
+    let valkey = build_file(b"VALKEY080", &encode_entry(22, "h", &valkey.concat()));
+    assert_eq!(render_file(&valkey), ["0 h 0: f=v g=w@7", "end"]);
     let redis = build_file(
         b"REDIS0012",
-        &encode_key(22, "h", &[2, 0, 1, b'f', 1, b'v', 7, 1, b'g', 1, b'w']),
+        &encode_entry(22, "h", &[2, 0, 1, b'f', 1, b'v', 7, 1, b'g', 1, b'w']),
     );
-    assert_eq!(render(&redis), ["0 h 0: f=v g=w@7", "end"]);
+    assert_eq!(render_file(&redis), ["0 h 0: f=v g=w@7", "end"]);
     let least = [
         &100u64.to_le_bytes()[..],
         &[2, 1, 1, b'f', 1, b'v', 0, 1, b'g', 1, b'w'],
     ];
-    let redis = build_file(b"REDIS0012", &encode_key(24, "h", &least.concat()));
-    assert_eq!(render(&redis), ["0 h 0: f=v@100 g=w", "end"]);
+    let redis = build_file(b"REDIS0012", &encode_entry(24, "h", &least.concat()));
+    assert_eq!(render_file(&redis), ["0 h 0: f=v@100 g=w", "end"]);
 }
 
 #[test]
-fn templated_hashes_are_expanded() {
+fn a_hash_that_refers_to_a_template_gets_the_field_names_of_the_template() {
     let values = [18, 0, 0, 0, 3, 0, 5, 1, 0x81, b'v', 2, 0x81, b'w', 2, 255];
     let listpack = [&[15][..], &[15], &values[1..]].concat();
     let content = [
         &[242, 5, 2, 1, b'f', 1, b'g'][..],
-        &encode_key(30, "a", &listpack),
-        &encode_key(32, "b", &[5, 1, b'x', 1, b'y']),
-        &encode_key(32, "c", &[6]),
+        &encode_entry(30, "a", &listpack),
+        &encode_entry(32, "b", &[5, 1, b'x', 1, b'y']),
+        &encode_entry(32, "c", &[6]),
     ];
-    let lines = render(&build_file(b"REDIS0015", &content.concat()));
+    let lines = render_file(&build_file(b"REDIS0015", &content.concat()));
     assert_eq!(lines[..2], ["0 a 0: f=v g=w", "0 b 0: f=x g=y"]);
     assert!(lines[2].contains("template"), "{lines:?}");
 }
@@ -163,7 +164,7 @@ fn templated_hashes_are_expanded() {
 #[test]
 fn invalid_and_unsupported_files_give_specific_errors() {
     let assert_last_line = |file: &[u8], part: &str| {
-        let lines = render(file);
+        let lines = render_file(file);
         let last = lines.last().unwrap();
         assert!(last.contains(part), "{last}");
     };
@@ -173,14 +174,14 @@ fn invalid_and_unsupported_files_give_specific_errors() {
     assert_last_line(b"something", "not an RDB file");
     assert_last_line(b"RED", "unexpected end of file");
     assert_last_line(
-        &build_file(b"REDIS0011", &encode_key(60, "a", &[])),
+        &build_file(b"REDIS0011", &encode_entry(60, "a", &[])),
         "at byte 9: unsupported value type 60",
     );
     assert_last_line(
-        &build_file(b"REDIS0009", &encode_key(0, "a", &[0xFF])),
+        &build_file(b"REDIS0009", &encode_entry(0, "a", &[0xFF])),
         "corrupt at byte 13",
     );
-    let mut damaged = build_file(b"REDIS0009", &encode_key(0, "a", b"\x01v"));
+    let mut damaged = build_file(b"REDIS0009", &encode_entry(0, "a", b"\x01v"));
     damaged[13] ^= 1;
     assert_last_line(&damaged, "checksum");
     // A checksum of 0 means none, so the corruption goes undetected.
@@ -211,7 +212,7 @@ fn huge_declared_lengths_do_not_allocate() {
         (28, &huge),
     ] {
         for cut in [false, true] {
-            let mut file = build_file(b"REDIS0017", &encode_key(kind, "a", value));
+            let mut file = build_file(b"REDIS0017", &encode_entry(kind, "a", value));
             file.truncate(file.len() - if cut { 12 } else { 0 });
             let mut reader = FileReader::new(Cursor::new(&file[..])).unwrap();
             while let Ok(item) = reader.next_item() {

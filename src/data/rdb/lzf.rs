@@ -2,16 +2,20 @@
 //!
 //! | first byte | meaning |
 //! |---|---|
-//! | 0..31 | a literal run of this many bytes plus one |
-//! | 32..255 | a back reference. Upper 3 bits: length minus 2; if 7, the next byte is added. Lower 5 bits and the next byte: distance minus 1 |
+//! | 0..31 | a literal run, whose length is the first byte plus one |
+//! | 32..255 | a back reference |
+//!
+//! In a back reference, the upper 3 bits of the first byte are the match length minus 2. If they are 7, one more byte
+//! follows and is added to the length. The lower 5 bits of the first byte, followed by the reference's last byte, are
+//! the distance minus 1.
 
-const LITERALS_MAX: usize = 32;
+const LITERAL_RUN_LEN_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
 const MATCH_LEN_MIN: usize = 3;
 const MATCH_LEN_MAX: usize = 264;
 
 /// Log2 of the hash table's size.
-const TABLE_BITS: u32 = 14;
+const HASH_TABLE_BITS: u32 = 14;
 
 /// Returns `None` if the input is malformed or does not decompress to exactly `count` bytes.
 pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
@@ -47,18 +51,18 @@ pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
 
 /// Compresses a sequence of strings, reusing one hash table.
 pub(super) struct Compressor {
-    /// The last position of each 3-byte hash. Positions keep increasing from one input to the next, so stale entries
-    /// need no clearing.
+    /// Maps the hash of a 3-byte sequence to the position where it last occurred. Positions keep increasing from one
+    /// input to the next, so stale entries need no clearing.
     positions: Box<[u32]>,
     /// The position of the next input's first byte. Position 0 marks an empty table entry.
-    base: u32,
+    next_input_position: u32,
 }
 
 impl Compressor {
     pub fn new() -> Compressor {
         Compressor {
-            positions: vec![0; 1 << TABLE_BITS].into(),
-            base: 1,
+            positions: vec![0; 1 << HASH_TABLE_BITS].into(),
+            next_input_position: 1,
         }
     }
 
@@ -66,12 +70,12 @@ impl Compressor {
     pub fn compress(&mut self, input: &[u8], len_max: usize, out: &mut Vec<u8>) -> bool {
         let Some(next) = u32::try_from(input.len())
             .ok()
-            .and_then(|length| self.base.checked_add(length))
+            .and_then(|length| self.next_input_position.checked_add(length))
         else {
             *self = Compressor::new();
             return input.len() < u32::MAX as usize && self.compress(input, len_max, out);
         };
-        let (base, end) = (std::mem::replace(&mut self.base, next), out.len() + len_max);
+        let (base, end) = (std::mem::replace(&mut self.next_input_position, next), out.len() + len_max);
         let (mut offset, mut literals) = (0, 0);
         while offset + MATCH_LEN_MIN <= input.len() {
             let hash = hash([input[offset], input[offset + 1], input[offset + 2]]);
@@ -108,7 +112,7 @@ impl Compressor {
 fn hash(bytes: [u8; 3]) -> usize {
     let [first, second, third] = bytes.map(u32::from);
     let number = first << 16 | second << 8 | third;
-    (number.wrapping_mul(0x9E37_79B1) >> (32 - TABLE_BITS)) as usize
+    (number.wrapping_mul(0x9E37_79B1) >> (32 - HASH_TABLE_BITS)) as usize
 }
 
 /// The length of the common prefix, up to `MATCH_LEN_MAX`.
@@ -118,7 +122,7 @@ fn match_len(left: &[u8], right: &[u8]) -> usize {
 }
 
 fn put_literals(input: &[u8], out: &mut Vec<u8>) {
-    for run in input.chunks(LITERALS_MAX) {
+    for run in input.chunks(LITERAL_RUN_LEN_MAX) {
         out.push(run.len() as u8 - 1);
         out.extend_from_slice(run);
     }
@@ -171,7 +175,7 @@ mod tests {
             let mut out = b"before".to_vec();
             // The last rounds make the position counter overflow.
             if round == 2900 {
-                compressor.base = u32::MAX - 100_000;
+                compressor.next_input_position = u32::MAX - 100_000;
             }
             if compressor.compress(&input, input.len(), &mut out) {
                 assert!(out.len() <= 6 + input.len());
@@ -191,7 +195,7 @@ mod tests {
         let input = b"{\"name\":\"one\",\"age\":1},".repeat(100);
         let mut out = Vec::new();
         assert!(Compressor::new().compress(&input, input.len() / 10, &mut out));
-        // Output over the limit is reported.
+        // `compress` returns false if the output would exceed the limit.
         assert!(!Compressor::new().compress(b"nothing repeats", 14, &mut Vec::new()));
     }
 }

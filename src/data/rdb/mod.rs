@@ -9,18 +9,18 @@
 //! | 2 | version of the format, little-endian |
 //! | 8 | CRC-64 of the preceding bytes, little-endian |
 //!
-//! A file (`file.rs`) has a magic and version, then keys with their values and metadata, then a CRC-64 of the preceding
-//! bytes. It is read from any [`std::io::Read`].
+//! A file (`file.rs`) has a magic string and a version, then keys with their values and metadata, then a CRC-64 of the
+//! preceding bytes. It is read from any [`std::io::Read`].
 //!
-//! The reader supports Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and Valkey up to 9.2 ([`VALKEY_VERSION_MAX`]). From
-//! version 12 on, the two use the same numbers for different types. The output depends on the server that will load it
-//! (`receiver.rs`); `convert.rs` rewrites a file for another receiver.
+//! The reader supports Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and Valkey up to 9.2 ([`VALKEY_VERSION_MAX`]). From RDB
+//! version 12 on, the two use the same numbers for different types; a file's *dialect* says whose numbering it uses.
+//! The output depends on the server that will load it (`receiver.rs`); `convert.rs` rewrites a file for another server.
 //!
 //! Invariants
-//! - Invalid input gives an error with its offset. Memory use is bounded by `INFLATION_MAX` times the input's length
-//!   plus [`crate::base::limits::BULK_BYTES_MAX`].
-//! - An unsupported value, such as a module's, is skipped and reported, never loaded in part. A custom value is written
-//!   as a module value (`custom.rs`).
+//! - Invalid input gives an error with its offset. Memory use is bounded by `DECOMPRESSION_RATIO_MAX` times the input's
+//!   length plus [`crate::base::limits::BULK_BYTES_MAX`].
+//! - An unsupported value, such as a module's, is skipped and reported, never partially loaded. A value of an embedding
+//!   application's custom type is written as a module value (`custom.rs`).
 //!
 //! The decoded keys and values are used in `command/` and `tools/`.
 
@@ -77,13 +77,13 @@ const ACTIVE_TIME_VERSION: u16 = 11;
 const EXPIRING_FIELDS_VERSION: u16 = 12;
 
 /// The first RDB version with idempotent stream producers (Redis 8.6).
-const IDEMPOTENT_VERSION: u16 = 13;
+const STREAM_IDEMPOTENCY_VERSION: u16 = 13;
 
 /// The first RDB version with pending stream entries that have no consumer (`XNACK`, Redis 8.8).
 const STREAM_NACK_VERSION: u16 = 14;
 
 /// Limit on the ratio of decompressed bytes to input bytes.
-const INFLATION_MAX: usize = 16;
+const DECOMPRESSION_RATIO_MAX: usize = 16;
 
 const FOOTER_BYTES: usize = 10;
 
@@ -101,15 +101,15 @@ pub fn min_version_for_payload(payload: &[u8]) -> u16 {
         Some(write::STREAM_LISTPACKS_2) => FUNCTIONS_VERSION,
         Some(write::STREAM_LISTPACKS_3) => ACTIVE_TIME_VERSION,
         Some(write::HASH_METADATA) => EXPIRING_FIELDS_VERSION,
-        Some(write::STREAM_LISTPACKS_4) => IDEMPOTENT_VERSION,
+        Some(write::STREAM_LISTPACKS_4) => STREAM_IDEMPOTENCY_VERSION,
         Some(write::STREAM_LISTPACKS_5) => STREAM_NACK_VERSION,
         _ => BASE_VERSION,
     }
 }
 
-/// The footer version for a payload whose content was read from a file of this dialect.
+/// The RDB version to put in the footer of a payload whose content was read from a file of this dialect.
 pub fn version_for_dialect(content: &[u8], dialect: Dialect) -> u16 {
-    // Above 21, Redis and Valkey use the same numbers for different types.
+    // Type numbers above 21 mean different types in Redis and Valkey.
     let is_dialect_specific = content.first().is_some_and(|kind| *kind > 21);
     match dialect {
         Dialect::Redis if is_dialect_specific => REDIS_VERSION_MAX,

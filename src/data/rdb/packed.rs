@@ -1,11 +1,15 @@
 //! Redis' compact encodings of small collections. Elements are strings or integers; all are decoded to strings.
 //!
-//! | encoding | header | each element | end marker |
-//! |---|---|---|---|
-//! | listpack | total size u32, element count u16 | encoding and length; content; size of those two, 7 bits per byte | 255 |
-//! | ziplist | total size u32, offset of the last element u32, element count u16 | previous element's size (u8, or 254 and a u32); encoding and length; content | 255 |
-//! | intset | bytes per integer u32, element count u32 | the integer | none |
-//! | zipmap | pair count u8 (ignored) | length (u8, or 254 and a u32); padding length u8 (values only); content; padding | 255 |
+//! - A listpack starts with its total size (u32) and element count (u16). Each element has a header with its encoding
+//!   and length, the content, and the combined size of header and content (the *backlen*), stored 7 bits per byte.
+//! - A ziplist starts with its total size (u32), the offset of its last element (u32) and its element count (u16). Each
+//!   element has the previous element's size (a u8, or the byte 254 and a u32), a header with its encoding and length,
+//!   and the content.
+//! - An intset starts with the bytes per integer (u32) and the element count (u32). The integers follow.
+//! - A zipmap starts with its pair count (u8), which is ignored. Each field has its length (a u8, or the byte 254 and a
+//!   u32) and its content. Each value has its length in the same form, a padding length (u8), content and padding.
+//!
+//! All encodings except the intset end with the byte 255.
 //!
 //! All numbers are little-endian, except string lengths in a ziplist.
 
@@ -14,27 +18,27 @@ use crate::net::resp::parse_int;
 use super::reader::{Reader, decode_signed_le};
 use super::strings::Strings;
 
-const END: u8 = 255;
+const END_MARKER: u8 = 255;
 
 /// An element's header: the byte length of a string or integer that follows, or an immediate integer.
 enum ElementHeader {
-    Text(usize),
-    Number(usize),
-    Immediate(i64),
+    StringLen(usize),
+    IntegerLen(usize),
+    ImmediateInteger(i64),
 }
 
 impl ElementHeader {
-    fn read(self, reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
+    fn read_element(self, reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
         match self {
-            ElementHeader::Text(count) => out.push(reader.bytes(count)?),
-            ElementHeader::Number(count) => out.push_number(decode_signed_le(reader.bytes(count)?)),
-            ElementHeader::Immediate(number) => out.push_number(number),
+            ElementHeader::StringLen(count) => out.push(reader.bytes(count)?),
+            ElementHeader::IntegerLen(count) => out.push_number(decode_signed_le(reader.bytes(count)?)),
+            ElementHeader::ImmediateInteger(number) => out.push_number(number),
         }
         Some(())
     }
 }
 
-/// Appends the elements of a listpack.
+/// Decodes a listpack and appends its elements to `out`. `None` if it is malformed.
 pub fn decode_listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     reader.array::<6>()?;
@@ -42,32 +46,32 @@ pub fn decode_listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
         let first = reader.byte()?;
         let low = usize::from(first);
         let (header, element) = match first {
-            END => break,
-            0..0x80 => (1, ElementHeader::Immediate(i64::from(first))),
-            0x80..0xC0 => (1, ElementHeader::Text(low & 0x3F)),
+            END_MARKER => break,
+            0..0x80 => (1, ElementHeader::ImmediateInteger(i64::from(first))),
+            0x80..0xC0 => (1, ElementHeader::StringLen(low & 0x3F)),
             0xC0..0xE0 => {
                 let number = i64::from(first & 0x1F) << 8 | i64::from(reader.byte()?);
                 // Sign-extends 13 bits.
-                (2, ElementHeader::Immediate(number << 51 >> 51))
+                (2, ElementHeader::ImmediateInteger(number << 51 >> 51))
             }
             0xE0..0xF0 => {
                 let more = usize::from(reader.byte()?);
-                (2, ElementHeader::Text((low & 0x0F) << 8 | more))
+                (2, ElementHeader::StringLen((low & 0x0F) << 8 | more))
             }
             0xF0 => {
                 let count = u32::from_le_bytes(reader.array()?);
-                (5, ElementHeader::Text(count as usize))
+                (5, ElementHeader::StringLen(count as usize))
             }
-            0xF1..=0xF3 => (1, ElementHeader::Number(low - 0xEF)),
-            0xF4 => (1, ElementHeader::Number(8)),
+            0xF1..=0xF3 => (1, ElementHeader::IntegerLen(low - 0xEF)),
+            0xF4 => (1, ElementHeader::IntegerLen(8)),
             _ => return None,
         };
         let length = header
             + match element {
-                ElementHeader::Text(count) | ElementHeader::Number(count) => count,
-                ElementHeader::Immediate(_) => 0,
+                ElementHeader::StringLen(count) | ElementHeader::IntegerLen(count) => count,
+                ElementHeader::ImmediateInteger(_) => 0,
             };
-        element.read(&mut reader, out)?;
+        element.read_element(&mut reader, out)?;
         reader.bytes(backlen_bytes(length))?;
     }
     reader.is_empty().then_some(())
@@ -131,8 +135,8 @@ impl ListpackWriter {
         self.put_backlen(start);
     }
 
-    /// Appends the element's length for backward traversal: 7 bits a byte, most significant first, with the top bit set
-    /// in all bytes but the first.
+    /// Appends the element's length for backward traversal: 7 bits per byte, most significant first, with the top bit
+    /// set in all bytes but the first.
     fn put_backlen(&mut self, start: usize) {
         let length = self.bytes.len() - start;
         let groups = backlen_bytes(length);
@@ -145,7 +149,7 @@ impl ListpackWriter {
     }
 
     pub fn finish(mut self) -> Vec<u8> {
-        self.bytes.push(END);
+        self.bytes.push(END_MARKER);
         let length = self.bytes.len() as u32;
         self.bytes[..4].copy_from_slice(&length.to_le_bytes());
         // `u16::MAX` means that the count is unknown.
@@ -166,43 +170,44 @@ fn backlen_bytes(length: usize) -> usize {
     }
 }
 
-/// Appends the elements of a ziplist.
+/// Decodes a ziplist and appends its elements to `out`. `None` if it is malformed.
 pub fn decode_ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     reader.array::<10>()?;
     loop {
         match reader.byte()? {
-            END => break,
+            END_MARKER => break,
             254 => drop(reader.array::<4>()?),
             _ => {}
         }
         let first = reader.byte()?;
         let low = usize::from(first & 0x3F);
         let element = match first {
-            0..0x40 => ElementHeader::Text(low),
-            0x40..0x80 => ElementHeader::Text(low << 8 | usize::from(reader.byte()?)),
-            0x80 => ElementHeader::Text(u32::from_be_bytes(reader.array()?) as usize),
-            0xC0 => ElementHeader::Number(2),
-            0xD0 => ElementHeader::Number(4),
-            0xE0 => ElementHeader::Number(8),
-            0xF0 => ElementHeader::Number(3),
-            0xFE => ElementHeader::Number(1),
-            0xF1..=0xFD => ElementHeader::Immediate(i64::from(first & 0x0F) - 1),
+            0..0x40 => ElementHeader::StringLen(low),
+            0x40..0x80 => ElementHeader::StringLen(low << 8 | usize::from(reader.byte()?)),
+            0x80 => ElementHeader::StringLen(u32::from_be_bytes(reader.array()?) as usize),
+            0xC0 => ElementHeader::IntegerLen(2),
+            0xD0 => ElementHeader::IntegerLen(4),
+            0xE0 => ElementHeader::IntegerLen(8),
+            0xF0 => ElementHeader::IntegerLen(3),
+            0xFE => ElementHeader::IntegerLen(1),
+            0xF1..=0xFD => ElementHeader::ImmediateInteger(i64::from(first & 0x0F) - 1),
             _ => return None,
         };
-        element.read(&mut reader, out)?;
+        element.read_element(&mut reader, out)?;
     }
     reader.is_empty().then_some(())
 }
 
-/// Appends the fields and values of a zipmap, which Redis wrote until 2.4.
+/// Decodes a zipmap, which Redis wrote until 2.4, and appends its fields and values to `out`. `None` if it is
+/// malformed.
 pub fn decode_zipmap(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     reader.byte()?;
     let mut is_value = false;
     loop {
         let length = match reader.byte()? {
-            END => break,
+            END_MARKER => break,
             254 => u32::from_le_bytes(reader.array()?) as usize,
             length => usize::from(length),
         };
@@ -214,7 +219,7 @@ pub fn decode_zipmap(bytes: &[u8], out: &mut Strings) -> Option<()> {
     (reader.is_empty() && !is_value).then_some(())
 }
 
-/// Appends the numbers of an intset.
+/// Decodes an intset and appends its integers to `out`. `None` if it is malformed.
 pub fn decode_intset(bytes: &[u8], out: &mut Strings) -> Option<()> {
     let mut reader = Reader::new(bytes, 0);
     let width = u32::from_le_bytes(reader.array()?) as usize;

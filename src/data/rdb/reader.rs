@@ -5,17 +5,17 @@ use crate::net::resp::parse_int;
 use super::lzf::decompress;
 
 /// Length of the longest string that can be integer-encoded.
-const DIGITS_MAX: usize = 11;
+const INTEGER_STRING_LEN_MAX: usize = 11;
 
 /// A cursor over encoded content. Its methods return `None` for malformed input.
 pub struct Reader<'b> {
     rest: &'b [u8],
-    /// Remaining limit on decompressed bytes.
+    /// How many more bytes decompression may produce.
     decompression_budget: usize,
 }
 
-/// The prefix of an encoded string.
-enum Length {
+/// The prefix of an encoded string: either its length, or a marker for a special encoding.
+enum LengthPrefix {
     Plain(usize),
     /// A little-endian integer of this many bytes follows.
     Number(usize),
@@ -43,7 +43,7 @@ pub fn put_length(number: u64, out: &mut Vec<u8>) {
 #[inline]
 pub fn put_string(text: &[u8], out: &mut Vec<u8>) {
     if matches!(text, [b'-' | b'0'..=b'9', ..])
-        && text.len() <= DIGITS_MAX
+        && text.len() <= INTEGER_STRING_LEN_MAX
         && let Some(number) = parse_int(text)
         && put_number(number, out)
     {
@@ -79,7 +79,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    /// The remaining limit on decompressed bytes.
+    /// How many more bytes decompression may produce.
     pub fn decompression_budget(&self) -> usize {
         self.decompression_budget
     }
@@ -106,20 +106,20 @@ impl<'b> Reader<'b> {
 
     /// Reads a length-encoded count.
     pub fn count(&mut self) -> Option<usize> {
-        match self.length()? {
-            Length::Plain(count) => Some(count),
-            Length::Number(_) | Length::Compressed => None,
+        match self.length_prefix()? {
+            LengthPrefix::Plain(count) => Some(count),
+            LengthPrefix::Number(_) | LengthPrefix::Compressed => None,
         }
     }
 
     pub fn string(&mut self) -> Option<Vec<u8>> {
-        match self.length()? {
-            Length::Plain(count) => self.bytes(count).map(<[u8]>::to_vec),
-            Length::Number(count) => {
+        match self.length_prefix()? {
+            LengthPrefix::Plain(count) => self.bytes(count).map(<[u8]>::to_vec),
+            LengthPrefix::Number(count) => {
                 let number = decode_signed_le(self.bytes(count)?);
                 Some(number.to_string().into_bytes())
             }
-            Length::Compressed => {
+            LengthPrefix::Compressed => {
                 let (from, to) = (self.count()?, self.count()?);
                 self.decompression_budget = self.decompression_budget.checked_sub(to)?;
                 decompress(self.bytes(from)?, to)
@@ -127,16 +127,16 @@ impl<'b> Reader<'b> {
         }
     }
 
-    fn length(&mut self) -> Option<Length> {
+    fn length_prefix(&mut self) -> Option<LengthPrefix> {
         let first = self.byte()?;
         let low = usize::from(first & 0x3F);
         Some(match (first >> 6, low) {
-            (0, _) => Length::Plain(low),
-            (1, _) => Length::Plain(low << 8 | usize::from(self.byte()?)),
-            (2, 0) => Length::Plain(u32::from_be_bytes(self.array()?) as usize),
-            (2, 1) => Length::Plain(usize::try_from(u64::from_be_bytes(self.array()?)).ok()?),
-            (3, 0..=2) => Length::Number(1 << low),
-            (3, 3) => Length::Compressed,
+            (0, _) => LengthPrefix::Plain(low),
+            (1, _) => LengthPrefix::Plain(low << 8 | usize::from(self.byte()?)),
+            (2, 0) => LengthPrefix::Plain(u32::from_be_bytes(self.array()?) as usize),
+            (2, 1) => LengthPrefix::Plain(usize::try_from(u64::from_be_bytes(self.array()?)).ok()?),
+            (3, 0..=2) => LengthPrefix::Number(1 << low),
+            (3, 3) => LengthPrefix::Compressed,
             _ => return None,
         })
     }

@@ -1,31 +1,31 @@
-//! The server that will load an RDB file or payload (the receiver): which RDB types it reads, and which state it cannot
-//! store.
+//! The server that will load an RDB file or payload (the target server): which RDB types it reads, and which state it
+//! cannot store.
 //!
-//! | receiver | RDB version | what this version adds |
+//! | target server | RDB version | what this version adds |
 //! |---|---|---|
 //! | Redis 5 and 6 | 9 | |
-//! | Redis 7.0 | 10 | functions; stream counters |
-//! | Redis 7.2, Valkey 7.2 and 8 | 11 | the active time of consumers |
-//! | Redis 7.4 to 8.4 | 12 | field expiry, as type 24 |
-//! | Redis 8.6 | 13 | idempotent producers |
+//! | Redis 7.0 | 10 | functions; a stream's `entries-added`, `max-deleted-entry-id` and `entries-read` |
+//! | Redis 7.2, Valkey 7.2 and 8 | 11 | the `active-time` of stream consumers |
+//! | Redis 7.4 to 8.4 | 12 | hash field expiry, as value type 24 |
+//! | Redis 8.6 | 13 | idempotent stream producers (`XADD .. IDMP`) |
 //! | Redis 8.8 | 14 | pending stream entries without a consumer (`XNACK`) |
-//! | Valkey 9 | 80 | compared with version 11: field expiry, as type 22 |
+//! | Valkey 9 | 80 | compared with version 11: hash field expiry, as value type 22 |
 
 use crate::data::value::{ConsumerGroup, Stream, StreamId, StreamRules, ValueRef};
 
-use super::custom::MODULE;
+use super::custom::MODULE_TYPE;
 use super::write::{
     HASH_METADATA, STREAM, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3, STREAM_LISTPACKS_4,
     STREAM_LISTPACKS_5, VALKEY_EXPIRING_HASH,
 };
 use super::{
     ACTIVE_TIME_VERSION, BASE_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FUNCTIONS_VERSION,
-    IDEMPOTENT_VERSION, REDIS_VERSION_MAX, STREAM_NACK_VERSION, VALKEY_VERSION_MAX,
+    STREAM_IDEMPOTENCY_VERSION, REDIS_VERSION_MAX, STREAM_NACK_VERSION, VALKEY_VERSION_MAX,
     VALKEY_VERSION_MIN,
 };
 
-/// The server that will load the output. Each value gets the oldest type that preserves all the state that this server
-/// supports.
+/// The server that will load the output. Each value is written as the oldest RDB type that preserves as much of its
+/// state as this server supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetServer {
     /// No particular server: all state is kept, in whichever RDB types that takes.
@@ -34,12 +34,12 @@ pub enum TargetServer {
     Redis(u16),
     /// A Valkey that reads up to this RDB version.
     Valkey(u16),
-    /// A replica that announces no version: Redis 7.0 or later. Field expiry is still sent, because 7.4 supports it; an
-    /// older replica then rejects the snapshot.
+    /// A replica that announces no version: Redis 7.0 or later. Hash field expiry is still sent, because the replica
+    /// may be Redis 7.4 or later; an older replica then rejects the snapshot.
     UnknownRedis,
 }
 
-/// State that a receiver cannot hold.
+/// A kind of state that is lost because the target server cannot store it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
     CustomType,
@@ -48,6 +48,7 @@ pub enum Loss {
     StreamCounters,
     ActiveTime,
     Idempotency,
+    /// Pending stream entries that `XNACK` has released, so that they have no consumer.
     ReleasedEntries,
 }
 
@@ -68,17 +69,18 @@ impl Loss {
     }
 }
 
-/// Each kind of stream state that the oldest stream type (15) lacks, with the first RDB type that stores it, oldest
-/// type first.
-const STREAM_STATE: [(Loss, u8); 4] = [
+/// Each stream feature that the oldest RDB stream type (15) cannot store, paired with the first RDB type that can.
+/// Sorted from oldest to newest type.
+const STREAM_TYPE_BY_FEATURE: [(Loss, u8); 4] = [
     (Loss::StreamCounters, STREAM_LISTPACKS_2),
     (Loss::ActiveTime, STREAM_LISTPACKS_3),
     (Loss::Idempotency, STREAM_LISTPACKS_4),
     (Loss::ReleasedEntries, STREAM_LISTPACKS_5),
 ];
 
-/// Whether a stream's `state` differs from the default that a loader derives from an older type. O(consumers).
-fn has_state(stream: &Stream, state: Loss) -> bool {
+/// Whether the stream would lose `state` in an older RDB type, because it differs from the default that a server
+/// assumes when it loads that type. O(consumers).
+fn stream_uses_feature(stream: &Stream, state: Loss) -> bool {
     let any_group =
         |test: &dyn Fn(&ConsumerGroup) -> bool| stream.groups().any(|(_, group)| test(group));
     match state {
@@ -130,7 +132,7 @@ impl TargetServer {
         }
     }
 
-    /// The Valkey release that sent `version` in `REPLCONF version`.
+    /// The target server for a Valkey replica that announced `version` with `REPLCONF version`.
     pub fn from_replconf_version(version: &[u8]) -> Option<TargetServer> {
         TargetServer::from_valkey_release(parse_release(std::str::from_utf8(version).ok()?)?)
     }
@@ -139,7 +141,7 @@ impl TargetServer {
         let versions = [
             ((8, 12), REDIS_VERSION_MAX),
             ((8, 8), STREAM_NACK_VERSION),
-            ((8, 6), IDEMPOTENT_VERSION),
+            ((8, 6), STREAM_IDEMPOTENCY_VERSION),
             ((7, 4), EXPIRING_FIELDS_VERSION),
             ((7, 2), ACTIVE_TIME_VERSION),
             ((7, 0), FUNCTIONS_VERSION),
@@ -159,8 +161,8 @@ impl TargetServer {
         found.map(|(_, version)| TargetServer::Valkey(*version))
     }
 
-    /// The newest Redis RDB version of which the receiver supports all types.
-    fn redis_version(self) -> u16 {
+    /// The newest Redis RDB version whose types the target server all supports.
+    fn redis_rdb_version(self) -> u16 {
         match self {
             TargetServer::Lossless => REDIS_VERSION_MAX,
             TargetServer::Redis(version) => version,
@@ -169,8 +171,9 @@ impl TargetServer {
         }
     }
 
-    /// The magic and version that a file begins with. `None` if the receiver is not known: the file then gets the
-    /// lowest version. It may still hold newer types, because Redis does not check types against the header's version.
+    /// The magic string and version that a file begins with. `None` if the target's version is unknown: the file then
+    /// gets the lowest version. Such a file may still hold newer types, because Redis does not check types against the
+    /// header's version.
     pub(super) fn file_header(self) -> Option<String> {
         match self {
             TargetServer::Lossless | TargetServer::UnknownRedis => None,
@@ -179,62 +182,63 @@ impl TargetServer {
             }
             _ => Some(format!(
                 "REDIS{:04}",
-                self.redis_version().min(STREAM_NACK_VERSION)
+                self.redis_rdb_version().min(STREAM_NACK_VERSION)
             )),
         }
     }
 
-    /// Whether the receiver loads every file that Redis or Valkey writes with this version.
+    /// Whether the target server can load every file that Redis or Valkey writes with this RDB version.
     pub fn reads_version(self, version: u16) -> bool {
-        version <= self.redis_version()
+        version <= self.redis_rdb_version()
             || matches!(self, TargetServer::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
     }
 
-    /// Whether the receiver loads a value of this type.
+    /// Whether the target server can load a value of the RDB type `number`.
     pub fn reads_type(self, number: u8, dialect: Dialect) -> bool {
         let since = match (number, dialect) {
             _ if self == TargetServer::Lossless => return true,
-            (MODULE, _) => return false,
+            (MODULE_TYPE, _) => return false,
             (..=STREAM, _) => BASE_VERSION,
             (..=STREAM_LISTPACKS_2, _) => FUNCTIONS_VERSION,
             (..=STREAM_LISTPACKS_3, _) => ACTIVE_TIME_VERSION,
             (VALKEY_EXPIRING_HASH, Dialect::Valkey) | (HASH_METADATA, Dialect::Redis) => {
                 return self.expiring_hash_type() == Some(number);
             }
-            (STREAM_LISTPACKS_4, Dialect::Redis) => IDEMPOTENT_VERSION,
+            (STREAM_LISTPACKS_4, Dialect::Redis) => STREAM_IDEMPOTENCY_VERSION,
             (STREAM_LISTPACKS_5, Dialect::Redis) => STREAM_NACK_VERSION,
             _ => return false,
         };
-        since <= self.redis_version()
+        since <= self.redis_rdb_version()
     }
 
     pub fn supports_functions(self) -> bool {
-        self.redis_version() >= FUNCTIONS_VERSION
+        self.redis_rdb_version() >= FUNCTIONS_VERSION
     }
 
     pub fn supports_field_expiry(self) -> bool {
         self.expiring_hash_type().is_some()
     }
 
-    /// The type of a hash with expiring fields, if the receiver has one.
+    /// The RDB type for a hash with expiring fields, if the target server supports one.
     pub(super) fn expiring_hash_type(self) -> Option<u8> {
         match self {
             TargetServer::Valkey(VALKEY_VERSION_MIN..) => Some(VALKEY_EXPIRING_HASH),
             TargetServer::UnknownRedis => Some(HASH_METADATA),
-            _ => (self.redis_version() >= EXPIRING_FIELDS_VERSION).then_some(HASH_METADATA),
+            _ => (self.redis_rdb_version() >= EXPIRING_FIELDS_VERSION).then_some(HASH_METADATA),
         }
     }
 
-    /// The oldest type that preserves all the stream's state that the receiver supports.
+    /// The oldest RDB type that preserves as much of the stream's state as the target server supports.
     pub(super) fn stream_type(self, stream: &Stream) -> u8 {
-        let mut newest_first = STREAM_STATE.into_iter().rev();
+        let mut newest_first = STREAM_TYPE_BY_FEATURE.into_iter().rev();
         let needed = newest_first.find(|(state, number)| {
-            self.reads_type(*number, Dialect::Redis) && has_state(stream, *state)
+            self.reads_type(*number, Dialect::Redis) && stream_uses_feature(stream, *state)
         });
         needed.map_or(STREAM, |(_, number)| number)
     }
 
-    /// Reports the state of a value that the receiver would lose. Returns false if it cannot load the value at all.
+    /// Calls `on_loss` for each kind of state in `value` that the target server cannot store. Returns false if the
+    /// server cannot load the value at all.
     #[inline]
     pub fn report_losses(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
         match value {
@@ -248,8 +252,8 @@ impl TargetServer {
                 on_loss(Loss::FieldExpiry);
             }
             ValueRef::Stream(stream) => {
-                for (state, number) in STREAM_STATE {
-                    if !self.reads_type(number, Dialect::Redis) && has_state(stream, state) {
+                for (state, number) in STREAM_TYPE_BY_FEATURE {
+                    if !self.reads_type(number, Dialect::Redis) && stream_uses_feature(stream, state) {
                         on_loss(state);
                     }
                 }
@@ -265,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_map_to_rdb_versions() {
+    fn server_names_map_to_rdb_file_headers() {
         for (name, header) in [
             ("redis-5", "REDIS0009"),
             ("redis-6.2", "REDIS0009"),

@@ -8,13 +8,13 @@ use crc::{Digest, Table};
 use crate::base::limits::RDB_PART_BYTES;
 
 use super::CHECKSUM;
-use super::types::Shape;
+use super::types::LayoutItem;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Special string encodings: 0 to 2 are integers of 1, 2 and 4 bytes; 3 is LZF.
-const INTEGER_KINDS: u8 = 3;
-const COMPRESSED: u8 = 3;
+const INTEGER_ENCODING_COUNT: u8 = 3;
+const LZF_ENCODING: u8 = 3;
 
 /// An error in reading RDB input.
 #[derive(Debug)]
@@ -73,6 +73,7 @@ impl CopyBuffer {
 pub(super) struct RdbInput<R> {
     reader: R,
     buffer: Box<[u8]>,
+    /// `buffer[start..end]` holds the bytes that were read but not yet consumed.
     start: usize,
     end: usize,
     /// The input offset of the buffer's first byte.
@@ -103,7 +104,7 @@ impl<R: Read> RdbInput<R> {
 
     /// The checksum of all consumed bytes. Later calls return 0.
     pub fn take_checksum(&mut self) -> u64 {
-        self.digest_consumed();
+        self.checksum_consumed_bytes();
         self.digest.take().map_or(0, |digest| digest.finalize())
     }
 
@@ -112,7 +113,7 @@ impl<R: Read> RdbInput<R> {
         (self.buffer[self.start..self.end].to_vec(), self.reader)
     }
 
-    fn digest_consumed(&mut self) {
+    fn checksum_consumed_bytes(&mut self) {
         if let Some(digest) = &mut self.digest {
             digest.update(&self.buffer[self.checksummed_end..self.start]);
         }
@@ -122,7 +123,7 @@ impl<R: Read> RdbInput<R> {
     /// Refills the buffer. Returns false at end of input.
     #[cold]
     fn fill(&mut self) -> Result<bool, RdbError> {
-        self.digest_consumed();
+        self.checksum_consumed_bytes();
         self.buffer_offset += self.start as u64;
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -230,8 +231,8 @@ impl<R: Read> RdbInput<R> {
     pub fn copy_string(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         match self.copy_length_or_encoding(out)? {
             Ok(count) => self.copy(count, out),
-            Err(kind) if kind < INTEGER_KINDS => self.copy(1 << kind, out),
-            Err(COMPRESSED) => {
+            Err(kind) if kind < INTEGER_ENCODING_COUNT => self.copy(1 << kind, out),
+            Err(LZF_ENCODING) => {
                 let count = self.copy_length(out)?;
                 self.copy_length(out)?;
                 self.copy(count, out)
@@ -240,27 +241,28 @@ impl<R: Read> RdbInput<R> {
         }
     }
 
-    /// Copies data with this layout, in time bounded by the input's length.
-    pub fn copy_shapes(&mut self, shapes: &[Shape], out: &mut CopyBuffer) -> Result<(), RdbError> {
-        for shape in shapes {
-            match shape {
-                Shape::Length => drop(self.copy_length(out)?),
-                Shape::String => self.copy_string(out)?,
-                Shape::Bytes(count) => self.copy(*count as u64, out)?,
-                Shape::TextScore => {
+    /// Copies the items that `layout` describes, without decoding them. The time taken is bounded by the input's
+    /// length, whatever counts the input declares.
+    pub fn copy_by_layout(&mut self, layout: &[LayoutItem], out: &mut CopyBuffer) -> Result<(), RdbError> {
+        for item in layout {
+            match item {
+                LayoutItem::Length => drop(self.copy_length(out)?),
+                LayoutItem::String => self.copy_string(out)?,
+                LayoutItem::Bytes(count) => self.copy(*count as u64, out)?,
+                LayoutItem::TextScore => {
                     let count = self.byte()?;
                     out.put(&[count]);
                     if count < 253 {
                         self.copy(u64::from(count), out)?;
                     }
                 }
-                Shape::Repeated(shapes) => {
+                LayoutItem::Repeated(layout) => {
                     for _ in 0..self.copy_length(out)? {
-                        self.copy_shapes(shapes, out)?;
+                        self.copy_by_layout(layout, out)?;
                     }
                 }
-                Shape::Module => self.copy_module_value(out)?,
-                Shape::Array => self.copy_array(out)?,
+                LayoutItem::Module => self.copy_module_value(out)?,
+                LayoutItem::Array => self.copy_array(out)?,
             }
         }
         Ok(())
@@ -279,6 +281,7 @@ impl<R: Read> RdbInput<R> {
         }
     }
 
+    /// Copies a value of Redis 8.8's array type.
     fn copy_array(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         let count = self.copy_length(out)?;
         if self.copy_length(out)? == 1 {

@@ -1,9 +1,10 @@
-//! Decodes streams. Entries are stored in listpacks, each headed by the field names that most of its entries share.
+//! Decodes Redis streams from RDB. Stream entries are stored in listpacks. Each listpack has a base id, and starts with
+//! the field names that most of its entries share (Redis' master entry).
 //!
-//! | listpack elements | present |
+//! | listpack elements | occurrence |
 //! |---|---|
-//! | entry count, deleted count, field count, shared field names, 0 | once, at the start |
-//! | flags (1 deleted, 2 uses the shared fields), ms and seq as deltas from the listpack's id | per entry |
+//! | live entry count, deleted entry count, shared field count and names, a terminating 0 | once, at the start |
+//! | flags (1: deleted, 2: uses the shared fields), then the id's ms and seq as deltas from the base id | per entry |
 //! | the values if the entry uses the shared fields; otherwise a field count and field-value pairs | per entry |
 //! | the number of listpack elements in this entry | per entry |
 
@@ -18,11 +19,11 @@ use super::packed::decode_listpack;
 use super::reader::Reader;
 use super::strings::Strings;
 
-const DELETED: i64 = 1;
-const SAME_FIELDS: i64 = 2;
+const FLAG_DELETED: i64 = 1;
+const FLAG_SAME_FIELDS: i64 = 2;
 
-/// The revisions of Redis' stream format. 7.0 added entry counters, 7.2 consumers' active times, 8.6 idempotent
-/// producers, and 8.8 released entries: pending entries without a consumer (`XNACK`).
+/// The revisions of Redis' stream format. Redis 7.0 added entry counters, 7.2 added consumers' active times, 8.6 added
+/// idempotent producers, and 8.8 added released entries: pending entries without a consumer (`XNACK`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StreamFormat {
     Redis5,
@@ -32,9 +33,9 @@ pub enum StreamFormat {
     Redis88,
 }
 
-/// The consumer to which released entries are assigned under [`StreamRules::V1`], where every pending entry must have a
-/// consumer.
-const RELEASED_CONSUMER: &[u8] = b"released";
+/// The consumer to which released entries are assigned under the older consumer group semantics ([`StreamRules::V1`]),
+/// where every pending entry must have a consumer.
+const CONSUMER_FOR_RELEASED_ENTRIES: &[u8] = b"released";
 
 /// Reads a stream. All readers in this file return `None` for malformed input.
 pub fn read_stream(
@@ -64,7 +65,7 @@ pub fn read_stream(
     stream.set_ids(last_id, Some(max_deleted_id), Some(added));
     for _ in 0..reader.count()? {
         let name = reader.string()?;
-        let mut group = read_group(reader, layout, rules)?;
+        let mut group = read_consumer_group(reader, layout, rules)?;
         if layout == StreamFormat::Redis5 && rules == StreamRules::V2 {
             group.entries_read = stream.entries_added_up_to(group.last_id, rules);
         }
@@ -82,7 +83,8 @@ pub fn read_stream(
     Some(stream.into_value())
 }
 
-/// Reads the idempotency state: the window, each producer's messages, and two counters.
+/// Reads the deduplication state of `XADD .. IDMP`: its time and size limits, each producer's remembered messages, and
+/// the counts of added and duplicate messages.
 fn read_idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
     let mut setting = |max: u32| Some(reader.count()?.clamp(1, max as usize) as u32);
     let mut idempotency = Idempotency::new(IdempotencyWindow {
@@ -104,8 +106,8 @@ fn read_idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
     Some(idempotency)
 }
 
-/// Appends the entries of a listpack whose base id is `first`. Shared field names are expanded for each entry, so
-/// `bytes_max` limits the stream's size.
+/// Appends the entries of a listpack whose base id is `first`. Shared field names are copied into each entry, so a
+/// small input can expand greatly; `bytes_max` limits the stream's size.
 fn read_entries<'e>(
     first: StreamId,
     elements: &mut impl Iterator<Item = &'e [u8]>,
@@ -127,7 +129,7 @@ fn read_entries<'e>(
             seq: first.seq.wrapping_add_signed(seq),
         };
         let mut fields = Vec::new();
-        if flags & SAME_FIELDS != 0 {
+        if flags & FLAG_SAME_FIELDS != 0 {
             for name in &shared {
                 fields.push((*name, elements.next()?));
             }
@@ -137,7 +139,7 @@ fn read_entries<'e>(
             }
         }
         next(elements)?;
-        if flags & DELETED == 0 {
+        if flags & FLAG_DELETED == 0 {
             if id <= stream.last_id() || fields.is_empty() || stream.heap_bytes() > bytes_max {
                 return None;
             }
@@ -147,7 +149,7 @@ fn read_entries<'e>(
     elements.next().is_none().then_some(())
 }
 
-fn read_group(
+fn read_consumer_group(
     reader: &mut Reader<'_>,
     layout: StreamFormat,
     rules: StreamRules,
@@ -211,7 +213,7 @@ fn read_group(
             match (group.pending_entry(id), rules) {
                 (Some(_), _) => {}
                 (None, StreamRules::V1) => group.assign(
-                    RELEASED_CONSUMER,
+                    CONSUMER_FOR_RELEASED_ENTRIES,
                     id,
                     delivered_ms,
                     deliveries,
@@ -257,7 +259,7 @@ mod tests {
         packed.push(&[b'n'; 4000]);
         packed.push_number(0);
         for entry in 0..entries {
-            for number in [SAME_FIELDS, 0, entry, 0, 4] {
+            for number in [FLAG_SAME_FIELDS, 0, entry, 0, 4] {
                 packed.push_number(number);
             }
         }

@@ -6,28 +6,29 @@ use crate::data::value::{
 };
 use crate::net::resp::{parse_double, parse_int};
 
-use super::INFLATION_MAX;
-use super::custom::{MODULE, read_custom};
+use super::DECOMPRESSION_RATIO_MAX;
+use super::custom::{MODULE_TYPE, read_custom};
 use super::packed::{decode_intset, decode_listpack, decode_ziplist, decode_zipmap};
 use super::reader::Reader;
 use super::stream::{StreamFormat, read_stream};
 use super::strings::Strings;
 use super::types::Dialect;
 
-/// Decodes a payload's content, which must be exactly one value. `None` if it is malformed or of an unsupported type.
+/// Decodes `content`, which must be exactly one RDB value: a type byte and the encoded value, as in a `DUMP` payload
+/// without its footer. `None` if it is malformed or of an unsupported type.
 pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> Option<Value> {
     read_value_with_rules(content, dialect, limits, StreamRules::V2)
 }
 
-/// Like [`read_value`], for a command in the Raft log: a stream is decoded with the `rules` of the cluster version
-/// under which the command was logged.
+/// Like [`read_value`], for a command in the Raft log: a stream is decoded with the consumer group semantics (`rules`)
+/// that the cluster used when the command was appended to the log.
 pub fn read_value_with_rules(
     content: &[u8],
     dialect: Dialect,
     limits: &EncodingLimits,
     rules: StreamRules,
 ) -> Option<Value> {
-    let inflated_max = BULK_BYTES_MAX + content.len().saturating_mul(INFLATION_MAX);
+    let inflated_max = BULK_BYTES_MAX + content.len().saturating_mul(DECOMPRESSION_RATIO_MAX);
     let mut reader = Reader::new(content, inflated_max);
     let from = &mut reader;
     let value = match (from.byte()?, dialect) {
@@ -37,19 +38,19 @@ pub fn read_value_with_rules(
         (3, _) => read_sorted_set(from, read_text_score, limits)?,
         (4, _) | (31, Dialect::Redis) => build_hash(&read_strings(from, 2)?, limits)?,
         (5, _) => read_sorted_set(from, |from| from.array().map(f64::from_le_bytes), limits)?,
-        (MODULE, _) => read_custom(from)?.into_value(),
-        (9, _) => build_hash(&read_packed(from, decode_zipmap)?, limits)?,
-        (10, _) => build_list(&read_packed(from, decode_ziplist)?, limits),
-        (11, _) => build_set(&read_packed(from, decode_intset)?, limits)?,
-        (12, _) => build_sorted_set(&read_packed(from, decode_ziplist)?, limits)?,
-        (13, _) => build_hash(&read_packed(from, decode_ziplist)?, limits)?,
+        (MODULE_TYPE, _) => read_custom(from)?.into_value(),
+        (9, _) => build_hash(&read_compact(from, decode_zipmap)?, limits)?,
+        (10, _) => build_list(&read_compact(from, decode_ziplist)?, limits),
+        (11, _) => build_set(&read_compact(from, decode_intset)?, limits)?,
+        (12, _) => build_sorted_set(&read_compact(from, decode_ziplist)?, limits)?,
+        (13, _) => build_hash(&read_compact(from, decode_ziplist)?, limits)?,
         (14, _) => build_list(&read_quicklist(from, read_ziplist_node)?, limits),
         (15, _) => read_stream(from, StreamFormat::Redis5, limits, rules)?,
-        (16, _) => build_hash(&read_packed(from, decode_listpack)?, limits)?,
-        (17, _) => build_sorted_set(&read_packed(from, decode_listpack)?, limits)?,
+        (16, _) => build_hash(&read_compact(from, decode_listpack)?, limits)?,
+        (17, _) => build_sorted_set(&read_compact(from, decode_listpack)?, limits)?,
         (18, _) => build_list(&read_quicklist(from, read_listpack_node)?, limits),
         (19, _) => read_stream(from, StreamFormat::Redis70, limits, rules)?,
-        (20, _) => build_set(&read_packed(from, decode_listpack)?, limits)?,
+        (20, _) => build_set(&read_compact(from, decode_listpack)?, limits)?,
         (21, _) => read_stream(from, StreamFormat::Redis72, limits, rules)?,
         (22, Dialect::Valkey) => read_expiring_hash(from, limits, |from| {
             let (field, value) = (from.string()?, from.string()?);
@@ -77,7 +78,7 @@ pub fn read_value_with_rules(
         (27, Dialect::Redis) => read_stream(from, StreamFormat::Redis88, limits, rules)?,
         (29, Dialect::Redis) => build_templated_hash(
             &read_strings(from, 1)?,
-            &read_packed(from, decode_listpack)?,
+            &read_compact(from, decode_listpack)?,
             limits,
         )?,
         _ => return None,
@@ -94,9 +95,10 @@ fn read_strings(reader: &mut Reader<'_>, strings_per_element: usize) -> Option<S
     Some(strings)
 }
 
-type Unpack = fn(&[u8], &mut Strings) -> Option<()>;
+/// Decodes one of the compact encodings: listpack, ziplist, intset or zipmap.
+type CompactDecoder = fn(&[u8], &mut Strings) -> Option<()>;
 
-fn read_packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Strings> {
+fn read_compact(reader: &mut Reader<'_>, unpack: CompactDecoder) -> Option<Strings> {
     let mut strings = Strings::default();
     unpack(&reader.string()?, &mut strings)?;
     Some(strings)
@@ -156,7 +158,8 @@ fn build_hash(fields: &Strings, limits: &EncodingLimits) -> Option<Value> {
 #[derive(Default)]
 struct ExpiringHashBuilder {
     hash: Hash,
-    /// The field expiries. They are applied last, because setting one converts the hash to its unpacked representation.
+    /// The field expiries. They are applied last, because setting one converts the hash from its compact representation
+    /// to the large one.
     expiries: Vec<(Vec<u8>, u64)>,
 }
 
@@ -198,7 +201,7 @@ fn read_expiring_hash(
 
 /// Reads a listpack of (field, value, expiry) triples; an expiry of 0 means never.
 fn read_expiring_hash_listpack(reader: &mut Reader<'_>, limits: &EncodingLimits) -> Option<Value> {
-    let elements = read_packed(reader, decode_listpack)?;
+    let elements = read_compact(reader, decode_listpack)?;
     let mut elements = elements.iter();
     let mut fields = ExpiringHashBuilder::default();
     while let Some(field) = elements.next() {
@@ -214,7 +217,8 @@ fn read_expiring_hash_listpack(reader: &mut Reader<'_>, limits: &EncodingLimits)
     Some(fields.finish())
 }
 
-/// Builds a hash from separate lists of fields and values. The values may start with the template's number.
+/// Builds a hash from separate lists of fields and values. The values may be preceded by the number of the template
+/// (the shared list of field names).
 fn build_templated_hash(
     fields: &Strings,
     values: &Strings,
@@ -293,8 +297,8 @@ mod tests {
         0x81, b'a', 2, 1, 1, 0x81, b'b', 2, 0xDF, 0xFF, 2,
     ];
 
-    /// A stream of Redis 7.0 with a deleted entry and two groups.
-    const STREAM: &[u8] = b"\
+    /// An encoded stream with a deleted entry and two consumer groups.
+    const STREAM_IN_REDIS_7_0_FORMAT: &[u8] = b"\
         \x13\x01\x10\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x0a@YY\0\0\0\x1f\0\x03\x01\x01\x01\x02\x01\
         \x85event\x06\x83job\x04\0\x01\x02\x01\0\x01\0\x01\x81a\x02\x01\x01\x05\x01\x02\x01\x01\
         \x01\xdf\xf6\x02\x81b\x02\x02\x01\x05\x01\x01\x01\x01\x01\xdf\xf7\x02\x01\x01\x85other\
@@ -305,9 +309,9 @@ mod tests {
         \x97\xa2\x01\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01\x01e\xb2-\xa7\x97\xa2\x01\0\0\0\
         \x01h\x07\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\0\0";
 
-    /// `STREAM` in the format of Redis 7.2, which adds each consumer's active time.
-    fn stream_of_7_2() -> Vec<u8> {
-        let mut bytes = [&[21], &STREAM[1..]].concat();
+    /// `STREAM_IN_REDIS_7_0_FORMAT` in the format of Redis 7.2, which adds each consumer's active time.
+    fn stream_in_redis_7_2_format() -> Vec<u8> {
+        let mut bytes = [&[21], &STREAM_IN_REDIS_7_0_FORMAT[1..]].concat();
         for name in [b"\x01c", b"\x01d", b"\x01e"] {
             let start = memchr::memmem::rfind(&bytes, name).expect("the consumer's name");
             // The seen time follows the name.
@@ -331,8 +335,8 @@ mod tests {
         let with = |kind: &[u8], rest: &[u8]| [kind, rest].concat();
         let expected = "5-10 event a job 1 6-0 event b job 2 7-1 event c job 3 g: c 6-0 d 7-1 e h:";
         vec![
-            (STREAM.to_vec(), expected),
-            (stream_of_7_2(), expected),
+            (STREAM_IN_REDIS_7_0_FORMAT.to_vec(), expected),
+            (stream_in_redis_7_2_format(), expected),
             (with(&[10], &string(&ZIPLIST)), "a 1 300 b -1"),
             (
                 with(&[14, 2], &[&four[..], &four].concat()),
@@ -398,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_of_other_versions_are_decoded() {
+    fn encodings_from_various_redis_versions_are_decoded() {
         for (content, expected) in sample_payloads() {
             let value = read_value(&content, Dialect::Redis, &EncodingLimits::default());
             let value = value.unwrap_or_else(|| panic!("{content:?}"));

@@ -7,7 +7,7 @@ use crate::data::value::{
     StringRef, ValueRef,
 };
 
-use super::custom::{MODULE, write_custom};
+use super::custom::{MODULE_TYPE, write_custom};
 use super::lzf::Compressor;
 use super::packed::ListpackWriter;
 use super::reader::{put_length, put_number, put_string};
@@ -36,15 +36,15 @@ pub(super) const HASH_METADATA: u8 = 24;
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 
 /// Entry and byte limits of a stream's listpack: Redis' defaults.
-const NODE_ENTRIES: usize = 100;
-const NODE_BYTES: usize = 4096;
+const STREAM_NODE_ENTRIES_MAX: usize = 100;
+const STREAM_NODE_BYTES_MAX: usize = 4096;
 
-/// Entry flag: the entry uses its listpack's shared field names.
-const SAME_FIELDS: i64 = 2;
+/// A stream entry's flag: the entry uses its listpack's shared field names.
+const FLAG_SAME_FIELDS: i64 = 2;
 
-const ID_BYTES: usize = 16;
+const STREAM_ID_BYTES: usize = 16;
 
-/// As in Redis, a string of at least this length is compressed if that saves `COMPRESSION_SAVING_MIN` bytes.
+/// As in Redis, a string of at least this length is compressed if that saves at least `COMPRESSION_SAVING_MIN` bytes.
 const COMPRESS_LEN_MIN: usize = 21;
 const COMPRESSION_SAVING_MIN: usize = 4;
 
@@ -54,12 +54,13 @@ const LZF_PREFIX: u8 = 0xC3;
 /// Selects the RDB types in which a value is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RdbFormat {
-    /// For Valkey, and Redis since 5. Omits a stream's entry counters and its consumers' active times.
+    /// Readable by Valkey, and by Redis 5 and later. Omits a stream's entry counters and its consumers' active times.
     Redis5,
-    /// For quorate, and Redis since 7.2.
+    /// Readable by quorate, and by Redis 7.2 and later.
     Redis72,
-    /// The oldest type that preserves all the state that the receiver supports; see [`TargetServer::report_losses`]. In
-    /// types before Redis 8.8, released stream entries (`XNACK`) are assigned to a consumer with an empty name.
+    /// The oldest type that preserves as much of the value's state as this server supports; see
+    /// [`TargetServer::report_losses`]. In types before Redis 8.8, released stream entries (`XNACK`) are assigned to a
+    /// consumer with an empty name.
     For(TargetServer),
 }
 
@@ -125,7 +126,7 @@ pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
         ValueRef::Set(_) => SET,
         ValueRef::Hash(hash) => hash_rdb_type(hash, format),
         ValueRef::SortedSet(_) => SORTED_SET,
-        ValueRef::Custom(_) => MODULE,
+        ValueRef::Custom(_) => MODULE_TYPE,
         ValueRef::Stream(stream) => stream_rdb_type(stream, format),
     }
 }
@@ -133,7 +134,7 @@ pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
 fn hash_rdb_type(hash: &Hash, format: RdbFormat) -> u8 {
     match format {
         _ if hash.next_expiry_ms().is_none() => HASH,
-        RdbFormat::For(receiver) => receiver.expiring_hash_type().unwrap_or(HASH),
+        RdbFormat::For(target) => target.expiring_hash_type().unwrap_or(HASH),
         RdbFormat::Redis5 | RdbFormat::Redis72 => HASH_METADATA,
     }
 }
@@ -141,7 +142,7 @@ fn hash_rdb_type(hash: &Hash, format: RdbFormat) -> u8 {
 fn stream_rdb_type(stream: &Stream, format: RdbFormat) -> u8 {
     let has_released = |(_, group): (&[u8], &ConsumerGroup)| group.released().next().is_some();
     match format {
-        RdbFormat::For(receiver) => receiver.stream_type(stream),
+        RdbFormat::For(target) => target.stream_type(stream),
         _ if stream.idempotency().is_some() || stream.groups().any(has_released) => {
             STREAM_LISTPACKS_5
         }
@@ -216,7 +217,7 @@ fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
             bytes: &mut nodes,
             compressor: out.compressor.as_deref_mut(),
         };
-        write_node(&mut entries, &mut nodes);
+        write_stream_node(&mut entries, &mut nodes);
         count += 1;
     }
     put_length(count, out);
@@ -231,7 +232,7 @@ fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
     put_length(stream.groups().len() as u64, out);
     for (name, group) in stream.groups() {
         out.write_string(name);
-        write_group(group, kind, out);
+        write_consumer_group(group, kind, out);
     }
     if kind >= STREAM_LISTPACKS_4 {
         let default = Idempotency::new(IdempotencyWindow::DEFAULT);
@@ -257,10 +258,10 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
 }
 
 /// Appends the next entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
-fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut RdbOutput<'_>) {
+fn write_stream_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut RdbOutput<'_>) {
     let (mut node, mut bytes) = (Vec::new(), 0);
-    while node.len() < NODE_ENTRIES
-        && bytes < NODE_BYTES
+    while node.len() < STREAM_NODE_ENTRIES_MAX
+        && bytes < STREAM_NODE_BYTES_MAX
         && let Some(entry) = entries.next()
     {
         let texts = entry.fields().map(|(name, value)| name.len() + value.len());
@@ -282,7 +283,7 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
         let is_same = entry.fields().map(|(name, _)| name).eq(names());
         let ms = entry.id.ms.wrapping_sub(first.id.ms) as i64;
         let seq = entry.id.seq.wrapping_sub(first.id.seq) as i64;
-        for number in [if is_same { SAME_FIELDS } else { 0 }, ms, seq] {
+        for number in [if is_same { FLAG_SAME_FIELDS } else { 0 }, ms, seq] {
             listpack.push_number(number);
         }
         let mut elements = 3;
@@ -299,12 +300,12 @@ fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut
         }
         listpack.push_number(elements);
     }
-    put_length(ID_BYTES as u64, out);
+    put_length(STREAM_ID_BYTES as u64, out);
     put_raw_id(first.id, out);
     out.write_string(&listpack.finish());
 }
 
-fn write_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
+fn write_consumer_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
     let has_active_time = kind >= STREAM_LISTPACKS_3;
     put_id(group.last_id, out);
     if kind >= STREAM_LISTPACKS_2 {
@@ -317,7 +318,8 @@ fn write_group(group: &ConsumerGroup, kind: u8, out: &mut RdbOutput<'_>) {
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         put_length(pending.delivery_count, out);
     }
-    // Older types need a consumer for every pending entry, so released entries go to one with an empty name.
+    // Older types need a consumer for every pending entry, so entries released by `XNACK` are assigned to a consumer
+    // with an empty name.
     let orphans = match kind {
         STREAM_LISTPACKS_5 => Vec::new(),
         _ => group.released().collect(),
@@ -374,7 +376,7 @@ mod tests {
         EncodingLimits::default()
     }
 
-    /// A stream with fields of all kinds, a deleted entry, and groups.
+    /// A stream with integer and long string values, differing field names, a deleted entry, and consumer groups.
     fn sample_stream() -> Value {
         let (mut stream, long) = (Stream::default(), vec![b'x'; 5000]);
         for number in 0..250u64 {
@@ -423,21 +425,21 @@ mod tests {
         strings.into_iter().chain(large).chain(others).collect()
     }
 
-    fn bytes(value: &Value) -> Vec<u8> {
+    fn checkpoint_encoding(value: &Value) -> Vec<u8> {
         let mut serialized = Vec::new();
         value.serialize(&mut serialized);
         serialized
     }
 
     #[test]
-    fn values_round_trip() {
+    fn values_round_trip_through_rdb() {
         for value in sample_values() {
             let mut exact = Vec::new();
             write_value(value.view(), RdbFormat::Redis72, &mut exact);
             let read = read_value(&exact, Dialect::Redis, &limits());
             let read = read.unwrap_or_else(|| panic!("{}", value.type_name()));
             if value.type_name() != "stream" {
-                assert_eq!(bytes(&read), bytes(&value), "{}", value.type_name());
+                assert_eq!(checkpoint_encoding(&read), checkpoint_encoding(&value), "{}", value.type_name());
             }
             // Loading rebuilds a stream's blocks, so its checkpoint encoding may differ, but its RDB encoding must not.
             let mut again = Vec::new();

@@ -17,7 +17,7 @@ pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     put_string(value, out);
 }
 
-/// Encodes into a buffer that the caller drains with [`FileWriter::take`]. Long strings are compressed.
+/// Encodes an RDB file into a buffer that the caller drains with [`FileWriter::take`]. Long strings are compressed.
 pub struct FileWriter {
     out: Vec<u8>,
     format: RdbFormat,
@@ -36,7 +36,7 @@ impl FileWriter {
             false => BASE_VERSION,
         };
         let header = match format {
-            RdbFormat::For(receiver) => receiver.file_header(),
+            RdbFormat::For(target) => target.file_header(),
             RdbFormat::Redis5 | RdbFormat::Redis72 => None,
         };
         let header = header.unwrap_or_else(|| format!("REDIS{version:04}"));
@@ -86,7 +86,7 @@ impl FileWriter {
         if let ValueRef::Stream(stream) = value
             && (format, kind) == (RdbFormat::For(TargetServer::Lossless), STREAM_LISTPACKS_3)
         {
-            self.write_aux(active_times::AUX_FIELD, &active_times::encode(stream));
+            self.write_aux(active_times::AUX_FIELD_NAME, &active_times::encode(stream));
             format = RdbFormat::For(TargetServer::Redis(FUNCTIONS_VERSION));
             kind = rdb_type(value, format);
         }
@@ -98,7 +98,7 @@ impl FileWriter {
         write_content(value, format, &mut out);
     }
 
-    /// Appends a key whose value is already encoded as type `kind`.
+    /// Appends a key whose value is already encoded as the RDB type `kind`.
     #[inline]
     pub(super) fn write_encoded_entry(
         &mut self,

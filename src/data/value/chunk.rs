@@ -1,26 +1,28 @@
-//! Chunks: the serialized form in which keys move to and from checkpoints, and to followers.
+//! Chunks: batches of serialized keys. Checkpoints are written and loaded in chunks, and Raft snapshots are sent to
+//! followers in chunks.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | layout version, [`CHUNK_VERSION`] |
+//! | 1 | format version, [`CHUNK_VERSION`] |
 //! | .. | records, up to the end of the chunk |
 //!
-//! Numbers are little-endian. A record is one of
+//! Numbers are little-endian. In a record, a *version* is the log position of a write. The record kinds are:
 //!
 //! | kind | fields after the kind byte |
 //! |---|---|
-//! | 1 entry | version u64, db u8, expires_at_ms u64, key length u32, value length u64, key, serialized value |
-//! | 2 tombstones | db u8, first slot u16, slot count u16, then for each slot the version u64 of its last deletion |
-//! | 3 database | db u8, entry count u64, version u64 of the last flush or swap |
-//! | 4 catalog | length u32, serialized catalog (`catalog/change.rs`) |
-//! | 5 removed | db u8, key length u32, key |
-//! | 6 inherited | database mask u16, first slot u16, exclusive end slot u16 |
+//! | 1 entry (a key) | version u64, db u8, expires_at_ms u64, key length u32, value length u64, key, serialized value |
+//! | 2 tombstones | db u8, first hash slot u16, slot count u16, then each slot's last deletion version u64 |
+//! | 3 database | db u8, entry count u64, version u64 of the last flush or `SWAPDB` |
+//! | 4 catalog | length u32, the serialized replicated state other than keys (`catalog/change.rs`) |
+//! | 5 removed key | db u8, key length u32, key |
+//! | 6 inherited range | database bit mask u16, first hash slot u16, exclusive end slot u16 |
 //!
-//! Kinds 5 and 6 describe an incremental checkpoint and never leave the node. Loading and exporting produce a full
-//! snapshot, which has neither.
+//! Kinds 5 and 6 occur only in an incremental checkpoint: they say which keys of the previous checkpoint were deleted,
+//! and in which databases and slots its other keys are still valid. They never leave the node, because loading or
+//! exporting a checkpoint produces a full snapshot.
 //!
-//! An entry's digest covers the contiguous fields from `db` on. A database record holds one shard's entry count, which
-//! readers verify.
+//! An entry's digest (checksum) covers `db` and all fields after it. A database record holds one shard's entry count,
+//! which readers verify.
 
 use super::field::{ByteReader, DeserializeError};
 use super::{Digest, Value, ValueRef};
@@ -33,16 +35,16 @@ const ENTRY: u8 = 1;
 const TOMBSTONES: u8 = 2;
 const DATABASE: u8 = 3;
 const CATALOG: u8 = 4;
-const REMOVED: u8 = 5;
-const INHERITED: u8 = 6;
+const REMOVED_KEY: u8 = 5;
+const INHERITED_RANGE: u8 = 6;
 
-/// The offset of an entry's digested fields, after kind and version.
-const DIGESTED_OFFSET: usize = 9;
+/// The offset in an entry record at which the bytes covered by its digest start, after the kind and the version.
+const DIGEST_INPUT_OFFSET: usize = 9;
 
 /// The offset of the key in an entry record.
-pub const ENTRY_KEY_OFFSET: usize = DIGESTED_OFFSET + 1 + 8 + 4 + 8;
+pub const ENTRY_KEY_OFFSET: usize = DIGEST_INPUT_OFFSET + 1 + 8 + 4 + 8;
 
-/// The offset of the key in a removal record.
+/// The offset of the key in a removed-key record.
 pub const REMOVED_KEY_OFFSET: usize = 2 + 4;
 
 /// One record of a chunk.
@@ -50,7 +52,7 @@ pub const REMOVED_KEY_OFFSET: usize = 2 + 4;
 pub enum Record<'c> {
     Entry(EntryRecord<'c>),
     Tombstones(TombstoneBlock<'c>),
-    /// One shard's summary of database `db`.
+    /// One shard's key count in database `db`, and the version of the database's last flush or `SWAPDB`.
     Database {
         db: u8,
         entries: u64,
@@ -63,7 +65,8 @@ pub enum Record<'c> {
         db: u8,
         key: &'c [u8],
     },
-    /// A range in which the previous checkpoint's entries still apply, unless replaced or removed.
+    /// The databases and hash slots in which the previous checkpoint's entries are still valid, unless this checkpoint
+    /// overwrites or removes them.
     Inherited(InheritedRange),
 }
 
@@ -79,7 +82,7 @@ pub struct InheritedRange {
 
 const _: () = assert!(DATABASES <= u16::BITS as usize);
 
-/// A serialized entry, as of the checkpoint's log position.
+/// A serialized key with its value, as of the checkpoint's log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntryRecord<'c> {
     pub db: u8,
@@ -148,8 +151,8 @@ pub fn put_entry(
     out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
 }
 
-/// An entry's contribution to the digest that replicas compare to detect divergence. `round` selects the sampled part
-/// of a large value. `bytes` is scratch space.
+/// An entry's contribution to the digest that replicas compare to detect divergence. Only a sample of a large value is
+/// hashed; `round`, the number of the comparison, selects which part. `bytes` is scratch space.
 pub fn sample_digest(
     bytes: &mut Vec<u8>,
     db: u8,
@@ -178,7 +181,7 @@ pub fn put_tombstones(out: &mut Vec<u8>, db: u8, slot_first: u16, versions: &[u6
     }
 }
 
-/// Appends a shard's summary of a database.
+/// Appends a database record: one shard's key count, and the version of the last flush or `SWAPDB`.
 pub fn put_database(out: &mut Vec<u8>, db: u8, entries: u64, cleared_version: u64) {
     out.push(DATABASE);
     out.push(db);
@@ -195,14 +198,14 @@ pub fn put_catalog(out: &mut Vec<u8>, catalog: &[u8]) {
 
 /// Appends a removed key.
 pub fn put_removed(out: &mut Vec<u8>, db: u8, key: &[u8]) {
-    out.extend_from_slice(&[REMOVED, db]);
+    out.extend_from_slice(&[REMOVED_KEY, db]);
     out.extend_from_slice(&(key.len() as u32).to_le_bytes());
     out.extend_from_slice(key);
 }
 
-/// Appends a range inherited from the previous checkpoint.
+/// Appends the databases and hash slots whose entries are inherited from the previous checkpoint.
 pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
-    out.push(INHERITED);
+    out.push(INHERITED_RANGE);
     for number in [range.database_mask, range.slot_first, range.slot_end] {
         out.extend_from_slice(&number.to_le_bytes());
     }
@@ -264,7 +267,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
                 expires_at_ms,
                 version,
                 value,
-                digest_input: &bytes[DIGESTED_OFFSET..bytes.len() - reader.rest().len()],
+                digest_input: &bytes[DIGEST_INPUT_OFFSET..bytes.len() - reader.rest().len()],
             })
         }
         TOMBSTONES => {
@@ -287,11 +290,11 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
             cleared_version: reader.u64()?,
         },
         CATALOG => Record::Catalog(reader.field()?),
-        REMOVED => Record::Removed {
+        REMOVED_KEY => Record::Removed {
             db: reader.byte()?,
             key: reader.field()?,
         },
-        INHERITED => Record::Inherited(InheritedRange {
+        INHERITED_RANGE => Record::Inherited(InheritedRange {
             database_mask: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
@@ -306,13 +309,13 @@ mod tests {
     use super::*;
     use crate::data::value::Text;
 
-    const RANGE: InheritedRange = InheritedRange {
+    const SAMPLE_INHERITED_RANGE: InheritedRange = InheritedRange {
         database_mask: 1 << 3,
         slot_first: 7,
         slot_end: 300,
     };
 
-    fn sample() -> Vec<u8> {
+    fn sample_chunk() -> Vec<u8> {
         let mut chunk = Vec::new();
         start_chunk(&mut chunk);
         start_chunk(&mut chunk);
@@ -322,13 +325,13 @@ mod tests {
         put_tombstones(&mut chunk, 3, 256, &[0, 5, 0, 6]);
         put_catalog(&mut chunk, b"catalog");
         put_removed(&mut chunk, 3, b"gone");
-        put_inherited(&mut chunk, RANGE);
+        put_inherited(&mut chunk, SAMPLE_INHERITED_RANGE);
         chunk
     }
 
     #[test]
     fn records_round_trip() {
-        let chunk = sample();
+        let chunk = sample_chunk();
         let mut reader = ChunkReader::new(&chunk).unwrap();
         let (record, _) = reader.next_record().unwrap().unwrap();
         assert!(matches!(
@@ -362,13 +365,13 @@ mod tests {
         ));
         assert_eq!(&bytes[REMOVED_KEY_OFFSET..], b"gone");
         let (record, _) = reader.next_record().unwrap().unwrap();
-        assert!(matches!(record, Record::Inherited(range) if range == RANGE));
+        assert!(matches!(record, Record::Inherited(range) if range == SAMPLE_INHERITED_RANGE));
         assert!(reader.next_record().unwrap().is_none());
     }
 
     #[test]
     fn a_truncated_chunk_fails_or_ends_at_a_record_boundary() {
-        let chunk = sample();
+        let chunk = sample_chunk();
         let mut ends = 0;
         for cut in 1..chunk.len() {
             let mut reader = ChunkReader::new(&chunk[..cut]).unwrap();

@@ -1,8 +1,8 @@
-//! Values of an application's custom types, like Redis module types.
+//! Values of the custom types that an embedding application defines, similar to Redis module types.
 //!
-//! The engine knows such a value's type name, its size, and how to serialize and deserialize it. So it behaves
-//! like any other value: it expires, moves between shards and nodes, and is stored in checkpoints. Only the
-//! application's custom commands interpret it (`command/custom.rs`).
+//! The server knows such a value's type name, its size, and how to serialize and deserialize it. So it behaves like any
+//! other value: it expires, moves between shards and nodes, and is stored in checkpoints. Only the application's custom
+//! commands interpret it (`command/custom.rs`).
 
 use std::any::Any;
 use std::cell::Cell;
@@ -13,7 +13,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use super::field::{ByteReader, DeserializeError, put_field};
 use super::{Structure, Type, Value, ValueKind};
 
-/// The application's data in a value.
+/// The application-defined state inside a custom value.
 pub trait CustomData: Any + Send {
     /// Serializes the state. Equal states must give equal bytes on every replica.
     fn write(&self, out: &mut Vec<u8>);
@@ -31,7 +31,7 @@ pub trait CustomData: Any + Send {
 ///
 /// # Errors
 /// The bytes are invalid.
-pub type Read = fn(u32, &[u8]) -> Result<Box<dyn CustomData>, String>;
+pub type DeserializeFn = fn(u32, &[u8]) -> Result<Box<dyn CustomData>, String>;
 
 /// A custom value type.
 #[derive(Debug)]
@@ -40,30 +40,30 @@ pub struct CustomType {
     pub name: &'static str,
     /// The format version, raised when the encoding changes. Older versions must stay readable.
     pub version: u32,
-    pub read: Read,
+    pub read: DeserializeFn,
 }
 
 /// The types that this process knows.
-static TYPES: RwLock<TypeRegistry> = RwLock::new(TypeRegistry {
-    known: Vec::new(),
-    allows_unknown: false,
+static TYPE_REGISTRY: RwLock<TypeRegistry> = RwLock::new(TypeRegistry {
+    registered_types: Vec::new(),
+    allows_unknown_types: false,
 });
 
 struct TypeRegistry {
-    known: Vec<&'static CustomType>,
-    allows_unknown: bool,
+    registered_types: Vec<&'static CustomType>,
+    allows_unknown_types: bool,
 }
 
 fn registry() -> RwLockReadGuard<'static, TypeRegistry> {
-    TYPES.read().unwrap_or_else(PoisonError::into_inner)
+    TYPE_REGISTRY.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl CustomType {
-    /// The type of this name. O(types).
+    /// Looks up a registered type by name. O(types).
     pub fn find(name: &[u8]) -> Option<&'static CustomType> {
         let types = registry();
         types
-            .known
+            .registered_types
             .iter()
             .find(|custom_type| custom_type.name.as_bytes() == name)
             .copied()
@@ -71,13 +71,13 @@ impl CustomType {
 
     /// Registers the type in this process. Returns false if its name is taken.
     pub fn register(&'static self) -> bool {
-        let mut types = TYPES.write().unwrap_or_else(PoisonError::into_inner);
+        let mut types = TYPE_REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
         let is_new = types
-            .known
+            .registered_types
             .iter()
             .all(|custom_type| custom_type.name != self.name);
         if is_new {
-            types.known.push(self);
+            types.registered_types.push(self);
         }
         is_new
     }
@@ -86,10 +86,10 @@ impl CustomType {
 /// Makes this process accept values of unregistered types as opaque bytes, for tools that only move data between
 /// servers.
 pub fn allow_unknown_types() {
-    TYPES
+    TYPE_REGISTRY
         .write()
         .unwrap_or_else(PoisonError::into_inner)
-        .allows_unknown = true;
+        .allows_unknown_types = true;
 }
 
 /// A value of an unregistered type: its format version and bytes.
@@ -117,7 +117,8 @@ impl CustomData for OpaqueValue {
 pub struct Custom {
     custom_type: &'static CustomType,
     data: Box<dyn CustomData>,
-    /// The size after the last change. Cached, so that memory accounting cannot drift.
+    /// The size that `data` reported after its last modification. It is cached so that memory accounting later
+    /// subtracts the same size that it added.
     cached_size: usize,
     /// The cached digest, cleared by each change.
     digest: Cell<Option<u128>>,
@@ -140,7 +141,7 @@ impl Custom {
     pub fn read(name: &[u8], version: u32, bytes: &[u8]) -> Result<Custom, String> {
         let escaped = name.escape_ascii();
         let Some(custom_type) = CustomType::find(name) else {
-            if registry().allows_unknown {
+            if registry().allows_unknown_types {
                 let name = String::from_utf8_lossy(name).into_owned().leak();
                 let read = |version, bytes: &[u8]| -> Result<Box<dyn CustomData>, String> {
                     Ok(Box::new(OpaqueValue(version, bytes.to_vec())))
@@ -184,7 +185,7 @@ impl Custom {
         self.custom_type.name
     }
 
-    /// The version that [`Custom::write`] writes.
+    /// The format version in which [`Custom::write`] serializes the value.
     pub fn version(&self) -> u32 {
         let data: &dyn Any = &*self.data;
         match data.downcast_ref::<OpaqueValue>() {
@@ -204,7 +205,7 @@ impl Custom {
         data.downcast_ref()
     }
 
-    /// Changes the state, if it is a `T`.
+    /// Calls `change` with mutable access to the state. `None` if the state is not a `T`.
     pub fn change<T: CustomData, R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
         let data: &mut dyn Any = &mut *self.data;
         let changed = catch_unwind(AssertUnwindSafe(|| data.downcast_mut().map(change)));
@@ -214,7 +215,8 @@ impl Custom {
         changed.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    /// Appends the type name and digest for replica comparison. O(size of the value) after a change.
+    /// Appends the type name and the state's digest, which replicas compare to detect divergence. O(size of the value)
+    /// if the state was modified since the last call.
     pub(super) fn write_sample(&self, out: &mut Vec<u8>) {
         let sum = self.digest.get().unwrap_or_else(|| {
             let mut bytes = Vec::new();
@@ -269,7 +271,7 @@ impl ValueKind for Custom {
     }
 }
 
-// SAFETY: no other structure has this type.
+// SAFETY: no other implementor of `Structure` uses `Type::Custom`.
 unsafe impl Structure for Custom {
     const TYPE: Type = Type::Custom;
 }
@@ -299,7 +301,7 @@ mod tests {
         }
     }
 
-    static COUNT: CustomType = CustomType {
+    static COUNT_TYPE: CustomType = CustomType {
         name: "count",
         version: 2,
         read: |_, bytes| {
@@ -311,9 +313,9 @@ mod tests {
 
     #[test]
     fn a_custom_value_round_trips_and_its_digest_tracks_changes() {
-        COUNT.register();
-        assert!(!COUNT.register());
-        let mut custom = Custom::new(&COUNT, Box::new(Count(7)));
+        COUNT_TYPE.register();
+        assert!(!COUNT_TYPE.register());
+        let mut custom = Custom::new(&COUNT_TYPE, Box::new(Count(7)));
         let sample = |custom: &Custom| {
             let mut out = Vec::new();
             custom.write_sample(&mut out);

@@ -1,7 +1,7 @@
-//! The digest that replicas compare to detect divergence: a sum of entry hashes.
+//! The digest that replicas compare to detect divergence: a sum of hashes, one per entry (a key with its value).
 //!
 //! The digest is the wrapping sum of each entry's XXH3-128, taken over its database, expiry, key and serialized value.
-//! It therefore depends neither on table order nor on the number of shards: shard digests can be added. It detects
+//! It therefore depends neither on iteration order nor on the number of shards: shard digests can be added. It detects
 //! accidental differences, not deliberate ones.
 
 use std::fmt;
@@ -10,7 +10,7 @@ use std::ops::AddAssign;
 /// The serialized size of a digest.
 pub const DIGEST_BYTES: usize = 24;
 
-/// An order-independent digest of a set of entries, and their number.
+/// An order-independent digest of a set of entries, together with the entry count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Digest {
     sum: u128,
@@ -31,7 +31,7 @@ impl Digest {
         Self::of_entry(serialized)
     }
 
-    /// The digest of a serialized catalog. Adds nothing to the entry count.
+    /// The digest of a serialized catalog (the replicated state other than keys). Adds nothing to the entry count.
     pub fn of_catalog(serialized: &[u8]) -> Self {
         Digest {
             sum: xxhash_rust::xxh3::xxh3_128(serialized),

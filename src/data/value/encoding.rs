@@ -1,11 +1,12 @@
 //! The size limits of Redis' compact encodings.
 //!
 //! These limits do not affect how quorate stores a collection. They determine only its *reported encoding*, the one
-//! that Redis would use. `OBJECT ENCODING` returns it, and a scan returns a compact collection in one call, as in
-//! Redis.
+//! that Redis would use. `OBJECT ENCODING` returns it, and `HSCAN`, `SSCAN` and `ZSCAN` return a whole compactly
+//! encoded collection in one call, as in Redis.
 
-/// The configured limits of compact encodings. A collection that exceeds one converts to the large encoding, and only
-/// lists convert back. Streams always consist of blocks, whose limits are here too.
+/// The configured limits of compact encodings. A collection that exceeds one converts to the general encoding
+/// (`hashtable`, `skiplist` or `quicklist`), and only lists convert back. A stream is always stored in blocks of
+/// entries (Redis' stream nodes), whose size limits are here too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EncodingLimits {
     /// `hash-max-listpack-entries`
@@ -22,11 +23,11 @@ pub struct EncodingLimits {
     pub zset_members: usize,
     /// `zset-max-listpack-value`: the maximum length of a member.
     pub zset_bytes: usize,
-    /// `list-max-listpack-size`: an element count or, if negative, a byte size class.
+    /// `list-max-listpack-size`: the maximum element count or, if negative, a byte limit from 4 KB (-1) to 64 KB (-5).
     pub list_size: i64,
-    /// `stream-node-max-entries`: entries per block; 0 for the maximum.
+    /// `stream-node-max-entries`: the most entries per block; 0 selects the built-in upper limit.
     pub stream_entries: usize,
-    /// `stream-node-max-bytes`: bytes per block; 0 for the maximum.
+    /// `stream-node-max-bytes`: the most bytes per block; 0 selects the built-in upper limit.
     pub stream_bytes: usize,
     /// `stream-idmp-duration` and `stream-idmp-maxsize`: the defaults for a new stream.
     pub stream_window: IdempotencyWindow,
@@ -63,7 +64,7 @@ pub struct IdempotencyWindow {
 }
 
 impl IdempotencyWindow {
-    /// Redis' default, used by every stream that stores no window.
+    /// Redis' default, used by every stream that has no window of its own.
     pub const DEFAULT: IdempotencyWindow = IdempotencyWindow {
         duration_s: 100,
         messages_max: 100,
@@ -77,7 +78,7 @@ impl IdempotencyWindow {
 /// The listpack size limits for `list-max-listpack-size` -1 to -5. Lower settings count as -5.
 const LIST_SIZE_CLASSES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
 
-/// The listpack size limit when the setting is an element count.
+/// The listpack's byte limit when `list-max-listpack-size` is an element count (Redis' `SIZE_SAFETY_LIMIT`).
 const LIST_SAFETY_BYTES_MAX: usize = 8192;
 
 impl EncodingLimits {
@@ -99,7 +100,7 @@ impl EncodingLimits {
 
     /// Whether a list of this size exceeds the listpack limit.
     #[inline]
-    pub(super) fn is_large_list(&self, elements: usize, bytes: usize) -> bool {
+    pub(super) fn exceeds_list_listpack_limit(&self, elements: usize, bytes: usize) -> bool {
         match self.list_bytes_max() {
             Some(bytes_max) => bytes > bytes_max,
             None => bytes > LIST_SAFETY_BYTES_MAX || elements > self.list_elements_max(),
@@ -108,7 +109,7 @@ impl EncodingLimits {
 
     /// Whether a quicklist has shrunk enough to become a listpack again.
     #[inline]
-    pub(super) fn is_small_list(&self, elements: usize, bytes: usize) -> bool {
+    pub(super) fn can_list_revert_to_listpack(&self, elements: usize, bytes: usize) -> bool {
         match self.list_bytes_max() {
             Some(bytes_max) => bytes <= bytes_max / 2,
             None => elements <= self.list_elements_max() / 2,

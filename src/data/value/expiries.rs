@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
 
-/// The estimated overhead per field: its entries in both trees, and the header of its shared name.
+/// The estimated overhead per field: its entries in `by_field` and `by_time`, and the `Arc` header of its name.
 const FIELD_OVERHEAD_BYTES: usize = 88;
 
 /// The expiry, in Unix ms, of each field that has one.
@@ -14,7 +14,8 @@ pub(super) struct FieldExpiries {
     by_field: BTreeMap<Arc<[u8]>, u64>,
     by_time: BTreeSet<(u64, Arc<[u8]>)>,
     name_bytes: usize,
-    /// The time at which the keyspace's expiry index will next check this hash, or 0 if none. Not replicated state.
+    /// The time at which the keyspace's expiry index will next check this hash, or 0 if none. This field is local to
+    /// the node and is not replicated.
     pub scheduled_ms: u64,
 }
 
@@ -33,11 +34,11 @@ impl FieldExpiries {
     }
 
     /// The earliest expiry. O(log n).
-    pub fn next_ms(&self) -> Option<u64> {
+    pub fn earliest_expiry_ms(&self) -> Option<u64> {
         self.by_time.first().map(|first| first.0)
     }
 
-    pub fn last_ms(&self) -> Option<u64> {
+    pub fn latest_expiry_ms(&self) -> Option<u64> {
         self.by_time.last().map(|(at_ms, _)| *at_ms)
     }
 
@@ -61,7 +62,7 @@ impl FieldExpiries {
         before_ms
     }
 
-    /// Fields that have expired at `now_ms`, in the order of their times.
+    /// Fields that have expired at `now_ms`, earliest expiry first.
     pub fn expired_fields(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
         let due = self
             .by_time
@@ -70,7 +71,7 @@ impl FieldExpiries {
         due.map(|expiry| &*expiry.1)
     }
 
-    /// Bytes on the heap, estimated. O(1).
+    /// The estimated heap size in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         size_of::<FieldExpiries>() + self.len() * FIELD_OVERHEAD_BYTES + self.name_bytes
     }

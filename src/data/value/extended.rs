@@ -19,7 +19,7 @@ const EXPONENT_MAX: i32 = 16320;
 const EXPONENT_MIN: i32 = -16508;
 
 /// Decimal places in the printed form.
-const DECIMALS: usize = 17;
+const DECIMAL_PLACES: usize = 17;
 
 impl LongDouble {
     /// The largest finite number.
@@ -132,7 +132,7 @@ impl LongDouble {
         difference.is_some_and(|value| value.negative && (value.infinite || value.mantissa != 0))
     }
 
-    /// The sum, rounded to even; infinite on overflow. `None` for NaN.
+    /// The sum, rounded to nearest with ties to even; infinite on overflow. `None` if it would be NaN.
     pub fn checked_add(self, other: LongDouble) -> Option<LongDouble> {
         if self.infinite || other.infinite {
             let sum = if self.infinite { self } else { other };
@@ -178,14 +178,14 @@ impl LongDouble {
             natural.shift_left(self.exponent as usize);
             natural.into_decimal()
         } else {
-            let scaled = self.mantissa as u128 * 10u128.pow(DECIMALS as u32);
+            let scaled = self.mantissa as u128 * 10u128.pow(DECIMAL_PLACES as u32);
             let shift = -self.exponent as u32;
             let whole = scaled.checked_shr(shift).unwrap_or(0);
             let rest = scaled - whole.checked_shl(shift).unwrap_or(0);
             let half = 1u128.checked_shl(shift - 1).unwrap_or(u128::MAX);
             let up = rest > half || (rest == half && whole & 1 == 1);
             let digits = format!("{:0>18}", whole + up as u128);
-            let (whole, decimals) = digits.split_at(digits.len() - DECIMALS);
+            let (whole, decimals) = digits.split_at(digits.len() - DECIMAL_PLACES);
             let decimals = decimals.trim_end_matches('0');
             match decimals {
                 "" => whole.to_string(),
@@ -200,7 +200,7 @@ impl LongDouble {
     }
 }
 
-/// Parses an exponent, `[+-]digits`, clamped to a million.
+/// Parses an exponent, `[+-]digits`, and clamps its magnitude to one million.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -216,7 +216,8 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -scale } else { scale })
 }
 
-/// Rounds `bits * 2^exponent` to 64 bits, half to even. `bits` must not be 0.
+/// Rounds `bits * 2^exponent` to a 64-bit mantissa, with ties to even, and returns the mantissa and its exponent.
+/// `bits` must not be 0.
 fn round(bits: u128, exponent: i32) -> (u64, i32) {
     let length = 128 - bits.leading_zeros();
     if length <= 64 {
@@ -272,7 +273,7 @@ impl BigUint {
         let mut shifted = BigUint(divisor.0.clone());
         shifted.shift_left(steps.saturating_sub(1));
         for _ in 0..steps {
-            let fits = self.at_least(&shifted);
+            let fits = self.is_at_least(&shifted);
             if fits {
                 self.subtract(&shifted);
             }
@@ -282,7 +283,7 @@ impl BigUint {
         (quotient, self.0.is_empty())
     }
 
-    fn at_least(&self, other: &BigUint) -> bool {
+    fn is_at_least(&self, other: &BigUint) -> bool {
         let ordering = self.0.len().cmp(&other.0.len());
         ordering
             .then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
@@ -298,7 +299,7 @@ impl BigUint {
             *limb = rest;
             borrow = first || second;
         }
-        self.trim();
+        self.trim_high_zero_limbs();
     }
 
     fn halve(&mut self) {
@@ -308,16 +309,17 @@ impl BigUint {
             *limb = *limb >> 1 | carry << 31;
             carry = low;
         }
-        self.trim();
+        self.trim_high_zero_limbs();
     }
 
-    fn trim(&mut self) {
+    fn trim_high_zero_limbs(&mut self) {
         while self.0.last() == Some(&0) {
             self.0.pop();
         }
     }
 
-    /// Rounds `self * 2^exponent` to 64 bits, half to even. `self` must not be zero.
+    /// Rounds `self * 2^exponent` to a 64-bit mantissa, with ties to even, and returns the mantissa and its exponent.
+    /// `self` must not be zero.
     fn round(&self, exponent: i32) -> (u64, i32) {
         let limbs = self.0.len();
         let top = &self.0[limbs.saturating_sub(4)..];
@@ -332,7 +334,7 @@ impl BigUint {
 
     fn into_decimal(mut self) -> String {
         let mut groups = Vec::new();
-        self.trim();
+        self.trim_high_zero_limbs();
         while !self.0.is_empty() {
             let mut rest = 0u64;
             for limb in self.0.iter_mut().rev() {
@@ -341,7 +343,7 @@ impl BigUint {
                 rest = dividend % 1_000_000_000;
             }
             groups.push(rest);
-            self.trim();
+            self.trim_high_zero_limbs();
         }
         let mut text = groups.pop().unwrap_or(0).to_string();
         for group in groups.iter().rev() {

@@ -1,4 +1,5 @@
-//! Serialization primitives for values and records: little-endian integers and length-prefixed byte strings (fields).
+//! Serialization primitives for values and checkpoint records: little-endian integers and length-prefixed byte strings
+//! (fields).
 
 /// A deserialization error, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Hashes: fields with values.
+//! The Redis hash type. A small hash is *packed* into one allocation; a large one, or one with expiring fields, is
+//! stored as a `LargeHash`. This is independent of the encoding that `OBJECT ENCODING` reports.
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
@@ -21,12 +22,14 @@ pub struct Hash(Thin<LargeHash>);
 #[derive(Debug, Clone)]
 struct LargeHash {
     fields: Members<true>,
-    is_hashtable: bool,
+    /// Whether `OBJECT ENCODING` reports `hashtable` rather than `listpack`.
+    reports_hashtable: bool,
     /// Present if any field has an expiry. Such a hash is never packed.
     expiries: Option<Box<FieldExpiries>>,
 }
 
-/// Flag: `OBJECT ENCODING` reports `hashtable`. It is never cleared.
+/// A flag in a packed block and in the serialized form: `OBJECT ENCODING` reports `hashtable`. Once set, it is never
+/// cleared.
 const FLAG_HASHTABLE: u8 = 1;
 
 /// Flag in the serialized form: expiries follow the fields.
@@ -133,7 +136,7 @@ impl Hash {
             || value.len() > limits.hash_bytes
             || (is_new && self.len() > limits.hash_fields)
         {
-            self.set_hashtable(true);
+            self.set_reports_hashtable(true);
         }
         is_new
     }
@@ -180,12 +183,12 @@ impl Hash {
     /// The earliest field expiry, in Unix ms.
     #[inline]
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries()?.next_ms()
+        self.expiries()?.earliest_expiry_ms()
     }
 
     /// The latest field expiry, in Unix ms. O(log n).
     pub fn last_expiry_ms(&self) -> Option<u64> {
-        self.expiries()?.last_ms()
+        self.expiries()?.latest_expiry_ms()
     }
 
     /// A field's expiry. `None` if it has none or does not exist. O(log n).
@@ -193,7 +196,7 @@ impl Hash {
         self.expiries()?.get(field)
     }
 
-    /// Fields that have expired at `now_ms`, in the order of their times.
+    /// Fields that have expired at `now_ms`, earliest expiry first.
     pub fn expired_fields(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
         let expiries = self.expiries().into_iter();
         expiries.flat_map(move |expiries| expiries.expired_fields(now_ms))
@@ -205,7 +208,7 @@ impl Hash {
             return;
         }
         if matches!(self.0.view(), View::Packed(_)) {
-            self.0 = Thin::large(self.to_large());
+            self.0 = Thin::large(self.to_large_hash());
         }
         let ViewMut::Large(large) = self.0.view_mut() else {
             return;
@@ -220,7 +223,8 @@ impl Hash {
         }
     }
 
-    /// Removes a field if it has expired. Call before setting it again. O(1) if no field has an expiry.
+    /// Removes a field if it has expired. Call this before setting the field, so that the new value does not keep the
+    /// old expiry. O(1) if no field has an expiry.
     #[inline]
     pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) {
         let is_due = |at_ms: u64| at_ms <= now_ms;
@@ -229,14 +233,14 @@ impl Hash {
         }
     }
 
-    /// Returns the next field expiry for the keyspace to schedule, and remembers it. With `only_if_earlier`, returns
-    /// `None` if the scheduled time is already early enough.
+    /// Returns the earliest field expiry, which the caller must add to the keyspace's expiry index, and records it as
+    /// scheduled. With `only_if_earlier`, returns `None` if a check is already scheduled at or before that time.
     pub fn schedule_expiry(&mut self, only_if_earlier: bool) -> Option<u64> {
         let ViewMut::Large(large) = self.0.view_mut() else {
             return None;
         };
         let expiries = large.expiries.as_deref_mut()?;
-        let (next_ms, scheduled_ms) = (expiries.next_ms()?, expiries.scheduled_ms);
+        let (next_ms, scheduled_ms) = (expiries.earliest_expiry_ms()?, expiries.scheduled_ms);
         let is_scheduled = only_if_earlier && scheduled_ms != 0 && scheduled_ms <= next_ms;
         (!is_scheduled).then(|| {
             expiries.scheduled_ms = next_ms;
@@ -272,9 +276,9 @@ impl Hash {
         }
     }
 
-    /// One step of a scan: the next cursor (0 at the end) and the fields visited.
+    /// One `HSCAN` iteration. Returns the next cursor (0 at the end) and the fields visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], &[u8])>) {
-        let count = match self.is_hashtable() {
+        let count = match self.reports_hashtable() {
             true => count,
             false => self.len(),
         };
@@ -283,22 +287,22 @@ impl Hash {
     }
 
     #[inline]
-    fn is_hashtable(&self) -> bool {
+    fn reports_hashtable(&self) -> bool {
         match self.0.view() {
             View::Packed(block) => block.flags() & FLAG_HASHTABLE != 0,
-            View::Large(large) => large.is_hashtable,
+            View::Large(large) => large.reports_hashtable,
         }
     }
 
-    fn set_hashtable(&mut self, is_hashtable: bool) {
+    fn set_reports_hashtable(&mut self, reports_hashtable: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(is_hashtable as u8 * FLAG_HASHTABLE),
-            ViewMut::Large(large) => large.is_hashtable = is_hashtable,
+            ViewMut::Packed(block) => block.set_flags(reports_hashtable as u8 * FLAG_HASHTABLE),
+            ViewMut::Large(large) => large.reports_hashtable = reports_hashtable,
         }
     }
 
     pub(super) fn encoding(&self) -> &'static str {
-        match self.is_hashtable() {
+        match self.reports_hashtable() {
             true => "hashtable",
             false => "listpack",
         }
@@ -311,7 +315,7 @@ impl Hash {
         } else {
             0
         };
-        out.push((self.is_hashtable() as u8 * FLAG_HASHTABLE) | expires);
+        out.push((self.reports_hashtable() as u8 * FLAG_HASHTABLE) | expires);
         put_count(self.len(), out);
         for (field, value) in self.iter() {
             put_field(field, out);
@@ -329,7 +333,7 @@ impl Hash {
             let field = reader.field()?;
             hash.insert(field, reader.field()?, &EncodingLimits::UNLIMITED);
         }
-        hash.set_hashtable(flags & FLAG_HASHTABLE != 0);
+        hash.set_reports_hashtable(flags & FLAG_HASHTABLE != 0);
         if flags & FLAG_HAS_EXPIRIES != 0 {
             FieldExpiries::deserialize(reader, |field, at_ms| {
                 hash.get(field)
@@ -341,11 +345,11 @@ impl Hash {
         Ok(hash)
     }
 
-    /// Copies the fields into the unpacked representation.
-    fn to_large(&self) -> LargeHash {
+    /// Copies the fields into the large representation.
+    fn to_large_hash(&self) -> LargeHash {
         let mut large = LargeHash {
             fields: Members::new(),
-            is_hashtable: self.is_hashtable(),
+            reports_hashtable: self.reports_hashtable(),
             expiries: None,
         };
         for (field, value) in self.iter() {
@@ -354,10 +358,10 @@ impl Hash {
         large
     }
 
-    /// Converts to the unpacked representation and sets a field. Returns whether the field is new.
+    /// Converts a packed hash to the large representation and sets a field. Returns whether the field is new.
     #[cold]
     fn unpack_and_insert(&mut self, field: &[u8], value: &[u8]) -> bool {
-        let mut large = self.to_large();
+        let mut large = self.to_large_hash();
         let is_new = large.fields.insert(field, value);
         self.0 = Thin::large(large);
         is_new
@@ -366,7 +370,7 @@ impl Hash {
     /// Converts back to the packed form if the remaining fields fit.
     #[cold]
     fn repack(&mut self) {
-        let mut block = Block::new(self.is_hashtable() as u8 * FLAG_HASHTABLE);
+        let mut block = Block::new(self.reports_hashtable() as u8 * FLAG_HASHTABLE);
         for (field, value) in self.iter() {
             let added = records::push::<true>(&mut block, field, value, records::NO_TAIL);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
@@ -378,7 +382,7 @@ impl Hash {
 }
 
 impl Drop for LargeHash {
-    /// Frees a hash with many fields on another thread.
+    /// Frees a hash with many fields on a background thread.
     fn drop(&mut self) {
         if self.fields.len() > INLINE_FREE_ELEMENTS_MAX {
             let fields = std::mem::replace(&mut self.fields, Members::new());
@@ -465,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_expiry_skips_a_later_time_if_only_if_earlier_is_set() {
+    fn schedule_expiry_with_only_if_earlier_keeps_an_earlier_scheduled_time() {
         let mut hash = Hash::default();
         hash.insert(b"a", b"", &EncodingLimits::default());
         hash.insert(b"b", b"", &EncodingLimits::default());

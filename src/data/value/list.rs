@@ -1,4 +1,6 @@
-//! Lists: one packed block if small, otherwise a deque of packed nodes, like Redis' quicklist.
+//! The Redis list type. A small list is *packed*: its elements are stored back to back in one allocation (a block). A
+//! large list is a deque of packed nodes, like Redis' quicklist. This is independent of the encoding that
+//! `OBJECT ENCODING` reports.
 
 use std::collections::VecDeque;
 
@@ -28,7 +30,8 @@ struct LargeList {
     packed_bytes: usize,
     /// The bytes allocated for the nodes.
     node_bytes: usize,
-    is_quicklist: bool,
+    /// Whether `OBJECT ENCODING` reports `quicklist` rather than `listpack`.
+    reports_quicklist: bool,
 }
 
 /// Block flag: `OBJECT ENCODING` reports `quicklist`. See [`List::update_encoding`].
@@ -36,7 +39,7 @@ const FLAG_QUICKLIST: u8 = 1;
 
 /// Whether another element of `len` bytes fits in the block.
 #[inline]
-fn fits(block: &Block, len: usize) -> bool {
+fn element_fits(block: &Block, len: usize) -> bool {
     block.bytes().len() + element_bytes(len) <= PACKED_BYTES_MAX
 }
 
@@ -72,10 +75,10 @@ impl List {
     #[inline]
     fn push(&mut self, end: End, bytes: &[u8]) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) if fits(block, bytes.len()) => {
+            ViewMut::Packed(block) if element_fits(block, bytes.len()) => {
                 elements::push(block, end, bytes);
             }
-            _ => self.ensure_large().push(end, bytes),
+            _ => self.ensure_large_list().push(end, bytes),
         }
     }
 
@@ -125,22 +128,23 @@ impl List {
             ViewMut::Large(_) => false,
         };
         if !is_set {
-            self.ensure_large().set(index, bytes);
+            self.ensure_large_list().set(index, bytes);
         }
         true
     }
 
-    /// Puts an element before the one at `index`; `index == len()` puts it last.
+    /// Inserts an element before the one at `index`, or appends it if `index == len()`.
     pub fn insert(&mut self, index: usize, bytes: &[u8]) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) if fits(block, bytes.len()) => {
+            ViewMut::Packed(block) if element_fits(block, bytes.len()) => {
                 elements::insert(block, index, bytes);
             }
-            _ => self.ensure_large().insert(index, bytes),
+            _ => self.ensure_large_list().insert(index, bytes),
         }
     }
 
-    /// Removes up to `limit` elements equal to `bytes`, from the back if `backward`. Returns their number. O(n).
+    /// Removes up to `limit` elements equal to `bytes`, from the back if `backward`. Returns how many were removed.
+    /// O(n).
     pub fn remove_equal(&mut self, bytes: &[u8], limit: usize, backward: bool) -> usize {
         let from = if backward { End::Back } else { End::Front };
         match self.0.view_mut() {
@@ -199,40 +203,40 @@ impl List {
             View::Packed(block) => (block.count(), block.bytes().len()),
             View::Large(large) => (large.len, large.packed_bytes),
         };
-        let was_quicklist = self.is_quicklist();
-        let is_quicklist = match was_quicklist {
-            false => limits.is_large_list(len, bytes),
-            true => !limits.is_small_list(len, bytes),
+        let was_quicklist = self.reports_quicklist();
+        let reports_quicklist = match was_quicklist {
+            false => limits.exceeds_list_listpack_limit(len, bytes),
+            true => !limits.can_list_revert_to_listpack(len, bytes),
         };
-        if is_quicklist != was_quicklist {
-            self.set_quicklist(is_quicklist);
+        if reports_quicklist != was_quicklist {
+            self.set_reports_quicklist(reports_quicklist);
         }
     }
 
     #[inline]
-    fn is_quicklist(&self) -> bool {
+    fn reports_quicklist(&self) -> bool {
         match self.0.view() {
             View::Packed(block) => block.flags() & FLAG_QUICKLIST != 0,
-            View::Large(large) => large.is_quicklist,
+            View::Large(large) => large.reports_quicklist,
         }
     }
 
-    fn set_quicklist(&mut self, quicklist: bool) {
+    fn set_reports_quicklist(&mut self, quicklist: bool) {
         match self.0.view_mut() {
             ViewMut::Packed(block) => block.set_flags(quicklist as u8 * FLAG_QUICKLIST),
-            ViewMut::Large(large) => large.is_quicklist = quicklist,
+            ViewMut::Large(large) => large.reports_quicklist = quicklist,
         }
     }
 
     pub(super) fn encoding(&self) -> &'static str {
-        match self.is_quicklist() {
+        match self.reports_quicklist() {
             true => "quicklist",
             false => "listpack",
         }
     }
 
     pub(super) fn serialize(&self, out: &mut Vec<u8>) {
-        out.push(self.is_quicklist() as u8);
+        out.push(self.reports_quicklist() as u8);
         put_count(self.len(), out);
         for element in self.iter() {
             put_field(element, out);
@@ -245,15 +249,15 @@ impl List {
         for _ in 0..reader.u32()? {
             list.push_back(reader.field()?);
         }
-        list.set_quicklist(quicklist);
+        list.set_reports_quicklist(quicklist);
         Ok(list)
     }
 
-    /// Returns the large form, converting a packed list first.
+    /// Returns the list as a `LargeList`, converting it first if it is packed.
     #[inline]
-    fn ensure_large(&mut self) -> &mut LargeList {
+    fn ensure_large_list(&mut self) -> &mut LargeList {
         if let View::Packed(block) = self.0.view() {
-            let mut large = LargeList::new(self.is_quicklist());
+            let mut large = LargeList::new(self.reports_quicklist());
             if block.count() > 0 {
                 let mut node = ListNode::new(End::Back, 0);
                 elements::append(&mut node, block);
@@ -267,15 +271,15 @@ impl List {
         }
     }
 
-    /// Converts back to the packed form once at most one half-full node is left. The margin avoids repeated
-    /// conversions.
+    /// Converts back to the packed form once at most one node is left and the elements take at most half the packed
+    /// size limit. This hysteresis avoids converting back and forth.
     #[inline]
     fn repack(&mut self) {
         let View::Large(large) = self.0.view() else {
             return;
         };
         if large.nodes.len() <= 1 && large.packed_bytes <= PACKED_BYTES_MAX / 2 {
-            let mut block = Block::new(large.is_quicklist as u8 * FLAG_QUICKLIST);
+            let mut block = Block::new(large.reports_quicklist as u8 * FLAG_QUICKLIST);
             if let Some(node) = large.nodes.front() {
                 elements::append(&mut block, node);
             }
@@ -285,17 +289,17 @@ impl List {
 }
 
 impl LargeList {
-    fn new(is_quicklist: bool) -> Self {
+    fn new(reports_quicklist: bool) -> Self {
         LargeList {
             nodes: VecDeque::new(),
             len: 0,
             packed_bytes: 0,
             node_bytes: 0,
-            is_quicklist,
+            reports_quicklist,
         }
     }
 
-    /// Applies `change` to a node and updates the totals.
+    /// Applies `change` to a node, and updates the list's element and byte counts.
     #[inline]
     fn update_node<R>(&mut self, node_index: usize, change: impl FnOnce(&mut ListNode) -> R) -> R {
         let node = &mut self.nodes[node_index];
@@ -316,9 +320,9 @@ impl LargeList {
         self.nodes.insert(node_index, node);
     }
 
-    /// Subtracts a removed node from the totals.
+    /// Subtracts a removed node from the list's element and byte counts.
     #[inline]
-    fn subtract_node(&mut self, node: &ListNode) {
+    fn subtract_node_from_counts(&mut self, node: &ListNode) {
         self.len -= node.count();
         self.packed_bytes -= node.bytes().len();
         self.node_bytes -= node.heap_bytes();
@@ -351,7 +355,7 @@ impl LargeList {
         if self.nodes[node_index].count() == 0
             && let Some(node) = self.nodes.remove(node_index)
         {
-            self.subtract_node(&node);
+            self.subtract_node_from_counts(&node);
         }
         element
     }
@@ -428,7 +432,7 @@ impl LargeList {
         let last = end.checked_sub(1).filter(|last| start <= *last);
         let ends = (self.locate(start), last.and_then(|last| self.locate(last)));
         let (Some((first, first_offset)), Some((last, last_offset))) = ends else {
-            return *self = LargeList::new(self.is_quicklist);
+            return *self = LargeList::new(self.reports_quicklist);
         };
         self.update_node(last, |node| elements::trim(node, 0, last_offset + 1));
         let mut removed = self.nodes.split_off(last + 1);
@@ -436,14 +440,14 @@ impl LargeList {
         self.update_node(first, |node| elements::trim(node, first_offset, count));
         let kept = self.nodes.split_off(first);
         removed.extend(std::mem::replace(&mut self.nodes, kept));
-        removed.iter().for_each(|node| self.subtract_node(node));
+        removed.iter().for_each(|node| self.subtract_node_from_counts(node));
         if removed.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(removed);
         }
     }
 
-    /// Returns the index of the node that holds element `index`, and the element's index in it. Walks from the nearer
-    /// end.
+    /// Returns the index of the node that holds element `index`, and the element's index within that node. Walks from
+    /// the nearer end.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -468,7 +472,7 @@ impl LargeList {
         None
     }
 
-    /// Drops empty nodes and merges small neighbours, to keep lookups short.
+    /// Drops empty nodes and merges small adjacent nodes, so that a lookup by index walks fewer nodes.
     fn compact(&mut self) {
         for node in std::mem::take(&mut self.nodes) {
             let len = node.bytes().len();
@@ -479,7 +483,7 @@ impl LargeList {
                 self.nodes.push_back(node);
                 continue;
             }
-            self.subtract_node(&node);
+            self.subtract_node_from_counts(&node);
             if node.count() > 0 {
                 let last = self.nodes.len() - 1;
                 self.update_node(last, |last| elements::append(last, &node));
@@ -489,7 +493,7 @@ impl LargeList {
 }
 
 impl Drop for LargeList {
-    /// Frees a list with many nodes on another thread.
+    /// Frees a list with many nodes on a background thread.
     fn drop(&mut self) {
         if self.nodes.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.nodes));

@@ -1,9 +1,9 @@
-//! A bucket: one cache line with nine entry slots.
+//! A bucket of the key hash table: one cache line with nine slots, each of which can point to a key-value entry.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 9 | a one-byte tag per slot, taken from the key's hash; 0 marks a free slot |
-//! | 1 | count of entries that overflowed past this bucket; saturates at 255 |
+//! | 1 | the overflow count: entries stored in a later bucket because this one was full; saturates at 255 |
 //! | 54 | an entry address per slot, 6 bytes each |
 
 use std::marker::PhantomData;
@@ -41,7 +41,7 @@ fn match_bytes(bytes: [u8; 16], wanted: u8) -> u32 {
         .fold(0, |bits, byte| bits << 1 | u32::from(*byte == wanted))
 }
 
-/// Owns the entries that it points to. All-zero bytes are an empty bucket.
+/// A bucket owns the entries that it points to. A zeroed bucket is valid and empty.
 #[repr(align(64))]
 pub struct Bucket([u8; 64], PhantomData<Entry>);
 
@@ -131,13 +131,13 @@ impl Bucket {
         (0..BUCKET_SLOTS).for_each(|index| drop(self.take(index)));
     }
 
-    /// Whether any entry overflowed past this bucket.
+    /// Whether any entry overflowed past this bucket, so that a lookup must also probe the next bucket.
     #[inline]
     pub fn has_overflow(&self) -> bool {
         self.0[OVERFLOW_OFFSET] != 0
     }
 
-    /// Counts an entry that overflowed past this bucket.
+    /// Increments the overflow count, for an entry that is stored in a later bucket because this one is full.
     #[inline]
     pub fn add_overflow(&mut self) {
         self.0[OVERFLOW_OFFSET] = self.0[OVERFLOW_OFFSET].saturating_add(1);
@@ -152,7 +152,7 @@ impl Bucket {
     }
 }
 
-/// Mutable access to an occupied slot. A change may reallocate the entry.
+/// Mutable access to an occupied slot. Modifying the slot's entry may reallocate it.
 pub struct OccupiedSlot<'b> {
     bucket: &'b mut Bucket,
     index: usize,
@@ -174,7 +174,7 @@ impl<'b> OccupiedSlot<'b> {
     #[inline]
     pub fn modify<R>(&mut self, change: impl FnOnce(&mut Entry) -> R) -> R {
         let address = self.bucket.address(self.index);
-        let mut guard = AddressGuard {
+        let mut guard = AddressWriteBackGuard {
             // SAFETY: the address is that of the bucket's entry, and `ManuallyDrop` keeps it from being freed here.
             entry: ManuallyDrop::new(unsafe { Entry::from_address(address) }),
             address,
@@ -183,10 +183,10 @@ impl<'b> OccupiedSlot<'b> {
         change(&mut guard.entry)
     }
 
-    /// The string for changing in place ([`Entry::text_mut`]).
+    /// Borrows the entry's string value mutably, to modify it in place ([`Entry::text_mut`]).
     pub fn text_mut(&mut self) -> &mut Text {
         let text = self.modify(|entry| std::ptr::from_mut(entry.text_mut()));
-        // SAFETY: the entry owns the text, and is borrowed with the slot.
+        // SAFETY: the entry owns the text, and the result borrows the slot that holds the entry.
         unsafe { &mut *text }
     }
 
@@ -195,19 +195,19 @@ impl<'b> OccupiedSlot<'b> {
     pub fn into_structure<K: Structure>(mut self) -> Option<&'b mut K> {
         let structure: *mut K =
             self.modify(|entry| entry.structure_mut::<K>().map(|value| value as _))?;
-        // SAFETY: the entry owns the structure, and is borrowed with the bucket.
+        // SAFETY: the entry owns the value, and the result borrows the bucket that owns the entry.
         Some(unsafe { &mut *structure })
     }
 }
 
-/// Writes the entry's address back to the bucket after a change, even on a panic.
-struct AddressGuard<'s, 'b> {
+/// Writes the entry's new address back to the bucket if a modification reallocated the entry, even on a panic.
+struct AddressWriteBackGuard<'s, 'b> {
     entry: ManuallyDrop<Entry>,
     address: u64,
     slot: &'s mut OccupiedSlot<'b>,
 }
 
-impl Drop for AddressGuard<'_, '_> {
+impl Drop for AddressWriteBackGuard<'_, '_> {
     #[inline]
     fn drop(&mut self) {
         let address = self.entry.view().address();

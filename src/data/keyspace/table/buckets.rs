@@ -1,4 +1,4 @@
-//! A segment's bucket array, in its own allocation.
+//! The bucket array of one segment of the key hash table, in its own allocation.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
@@ -7,12 +7,13 @@ use std::slice;
 
 use super::bucket::Bucket;
 
-/// Arrays of whole pages are page-aligned: only then does mimalloc use a size class of exactly their size.
+/// An array whose size is a multiple of the page size is page-aligned, because only then does mimalloc allocate it
+/// without rounding up to a larger size class.
 const PAGE_BYTES: usize = 4096;
 
 /// A fixed-size array of buckets.
 pub struct Buckets {
-    first: NonNull<Bucket>,
+    first_bucket: NonNull<Bucket>,
     count: u32,
 }
 
@@ -20,9 +21,9 @@ pub struct Buckets {
 unsafe impl Send for Buckets where Bucket: Send {}
 
 impl Buckets {
-    /// Allocates `count` empty buckets, fewer than 2^32. Does not allocate for 0.
+    /// Allocates `count` empty buckets. `count` must be below 2^32; if it is 0, nothing is allocated.
     pub fn new(count: usize) -> Buckets {
-        let first = match count {
+        let first_bucket = match count {
             0 => NonNull::dangling(),
             _ => {
                 let layout = layout(count);
@@ -32,7 +33,7 @@ impl Buckets {
             }
         };
         Buckets {
-            first,
+            first_bucket,
             count: count as u32,
         }
     }
@@ -60,15 +61,15 @@ impl Deref for Buckets {
     #[inline]
     fn deref(&self) -> &[Bucket] {
         // SAFETY: the allocation holds `count` buckets, and zeroed memory is a valid empty bucket.
-        unsafe { slice::from_raw_parts(self.first.as_ptr(), self.count as usize) }
+        unsafe { slice::from_raw_parts(self.first_bucket.as_ptr(), self.count as usize) }
     }
 }
 
 impl DerefMut for Buckets {
     #[inline]
     fn deref_mut(&mut self) -> &mut [Bucket] {
-        // SAFETY: as above.
-        unsafe { slice::from_raw_parts_mut(self.first.as_ptr(), self.count as usize) }
+        // SAFETY: as in `deref`, and `&mut self` makes the access exclusive.
+        unsafe { slice::from_raw_parts_mut(self.first_bucket.as_ptr(), self.count as usize) }
     }
 }
 
@@ -77,7 +78,7 @@ impl Drop for Buckets {
         self.iter_mut().for_each(Bucket::clear);
         if self.count > 0 {
             // SAFETY: the array was allocated with this layout, and its buckets are empty.
-            unsafe { dealloc(self.first.as_ptr().cast(), layout(self.count as usize)) }
+            unsafe { dealloc(self.first_bucket.as_ptr().cast(), layout(self.count as usize)) }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Key hashes, and the scan order that they define.
+//! Key hashes, and the order in which they make `SCAN` visit keys (the scan order).
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -9,7 +9,7 @@ use foldhash::fast::FixedState;
 pub struct Hash64(u64);
 
 impl Hash64 {
-    /// The position in scan order. Excludes the top seven bits, which the tag uses.
+    /// The key's position in scan order: the hash without its top seven bits, which go into the fingerprint (`tag`).
     #[inline]
     pub fn scan_position(self) -> u64 {
         self.0 << 7
@@ -27,7 +27,7 @@ impl Hash64 {
         Hash64(sort_key.rotate_right(7))
     }
 
-    /// A non-zero fingerprint that filters a bucket's entries without dereferencing them.
+    /// A non-zero fingerprint that lets a lookup rule out most entries of a bucket without dereferencing them.
     #[inline]
     pub(super) fn tag(self) -> u8 {
         ((self.0 >> 57 << 1 | self.0 & 1) as u8).max(1)

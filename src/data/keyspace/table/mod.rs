@@ -1,9 +1,9 @@
 //! The key table: extendible hashing over small open-addressing segments.
 //!
 //! A directory of 2^depth slots points to segments of up to 2016 entries (`segment.rs`), made of cache-line buckets
-//! (`bucket.rs`). A full segment splits by the next hash bit, so growth pauses for about 40 microseconds, regardless of
-//! table size. Scans visit keys in hash order, which splits and merges preserve. A cursor is a position in that order
-//! (a *scan position*), so a key that exists throughout a scan is visited exactly once.
+//! (`bucket.rs`). A full segment splits by the next hash bit, so growing the table delays an insertion by about 40
+//! microseconds, regardless of table size. Scans visit keys in hash order, which splits and merges preserve. A cursor
+//! is a position in that order (a *scan position*), so a key that exists throughout a scan is visited exactly once.
 //!
 //! Invariants
 //! - Buckets own their entries, so borrowing a bucket borrows its entries.
@@ -26,21 +26,21 @@ use crate::rt::memory::{good_size, prefetch};
 use super::entry::{Entry, EntryRef};
 use bucket::Bucket;
 use hash::KeyHasher;
-use segment::{BUCKETS_AFTER_SPLIT, BUCKETS_BEFORE_SPLIT, Segment, SlotIndex, for_each_hashed};
+use segment::{BUCKETS_AFTER_SPLIT, BUCKETS_BEFORE_SPLIT, Segment, SlotIndex, hash_each_entry};
 
-/// Sibling segments merge when together they hold at most this many entries: half the merged segment's slots, and less
-/// than half the split threshold.
+/// Sibling segments merge when together they hold at most this many entries: half the merged segment's capacity, and
+/// less than half the entry count at which a segment splits.
 const MERGE_ENTRIES_MAX: usize = 864;
 
-/// Limits the directory of each shard's database to 2^31 slots.
+/// The maximum directory depth, which limits the directory to 2^31 slots.
 const DEPTH_MAX: u8 = 31;
 
 /// The largest factor by which the directory may exceed the size that uniform hashes need. Only crafted collisions
 /// reach it.
-const SKEW_MAX: usize = 64;
+const DIRECTORY_OVERSIZE_FACTOR_MAX: usize = 64;
 
 /// The number of leading bits of a scan position that fit in a client's `SCAN` cursor. Entries that share these bits
-/// are returned by the same call.
+/// are returned by the same `SCAN` call.
 pub const SCAN_POSITION_BITS: u32 = 38;
 
 const _: () = assert!(SCAN_POSITION_BITS >= DEPTH_MAX as u32);
@@ -52,16 +52,18 @@ pub struct EntryPosition {
     slot: SlotIndex,
 }
 
-/// A hash table from keys to entries. A large table is freed on another thread.
+/// A hash table from keys to entries. Dropping a large table frees it on a background thread.
 pub struct Table {
     hasher: KeyHasher,
+    /// The global depth: the number of leading scan position bits that index the directory.
     depth: u8,
     /// Maps the top `depth` bits of a scan position to an index into `segments`. Empty until the first insertion.
     directory: Vec<u32>,
     segments: Vec<Segment>,
     /// Indexes of segments freed by merges.
     free_segments: Vec<u32>,
-    /// The number of segments at the directory's depth. At zero, the directory can be halved.
+    /// The number of segments whose local depth equals the directory's depth. When it is zero, the directory can be
+    /// halved.
     deepest_segment_count: usize,
     len: usize,
     /// The bytes allocated for the buckets of all segments.
@@ -85,8 +87,8 @@ impl Table {
 
     /// Presizes an empty table, so that inserting `entries` entries needs no rehashing.
     pub fn reserve(&mut self, entries: usize) {
-        /// The average entry counts at which a segment rarely overflows: with [`BUCKETS_AFTER_SPLIT`] buckets, and with
-        /// [`BUCKETS_BEFORE_SPLIT`] buckets.
+        /// The target entries per segment, low enough that a segment rarely fills up. A small segment has
+        /// [`BUCKETS_AFTER_SPLIT`] buckets, and a large one [`BUCKETS_BEFORE_SPLIT`].
         const SMALL_SEGMENT_ENTRIES: usize = 1450;
         const LARGE_SEGMENT_ENTRIES: usize = 1950;
         if !self.is_empty() || entries <= LARGE_SEGMENT_ENTRIES {
@@ -121,13 +123,13 @@ impl Table {
             self.len,
         ) = (0, 0, 0, 0);
         for mut segment in segments {
-            for_each_hashed(segment.take_all(), &hasher, |hash, entry| {
+            hash_each_entry(segment.take_all(), &hasher, |hash, entry| {
                 self.insert_new(hash, entry)
             });
         }
     }
 
-    /// Entries in the table.
+    /// The number of entries in the table.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -180,7 +182,7 @@ impl Table {
         segment.get(position.slot)
     }
 
-    /// The entry at a position, for changing anything but its key.
+    /// Mutable access to the entry at `position`. The caller must not change the entry's key.
     #[inline]
     pub fn slot_at(&mut self, position: EntryPosition) -> Option<OccupiedSlot<'_>> {
         let segment = self.segments.get_mut(position.segment as usize)?;
@@ -227,11 +229,11 @@ impl Table {
         }
     }
 
-    /// Prefetches the home bucket's entries whose tag matches. O(1).
+    /// Prefetches the entries in the home bucket of `hash` whose one-byte hash fingerprint (tag) matches. O(1).
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
         if let Some(segment) = self.segment(hash.scan_position()) {
-            // Never match, so that every candidate is prefetched.
+            // Return false, so that `find` goes on and every candidate is prefetched.
             segment.home_bucket(hash).find(hash.tag(), |entry| {
                 entry.prefetch();
                 false
@@ -239,13 +241,13 @@ impl Table {
         }
     }
 
-    /// The entry of `key` for changing anything but its key. O(1).
+    /// Mutable access to the entry of `key`. The caller must not change the entry's key. O(1).
     #[inline]
     pub fn slot(&mut self, hash: Hash64, key: &[u8]) -> Option<OccupiedSlot<'_>> {
         self.slot_at(self.locate(hash, key)?)
     }
 
-    /// Adds an entry whose key is not in the table. O(1) amortized; at worst one split.
+    /// Adds an entry whose key is not in the table. O(1) amortized; at worst one segment is split.
     #[inline]
     pub fn insert_new(&mut self, hash: Hash64, mut entry: Entry) {
         self.len += 1;
@@ -263,7 +265,7 @@ impl Table {
         self.segments = vec![first];
     }
 
-    /// Grows or splits the segment of `hash`.
+    /// Grows or splits the segment that `hash` maps to.
     #[cold]
     fn grow_or_split(&mut self, hash: Hash64) {
         let uniform_slots = self.len / 256 + 1;
@@ -271,9 +273,9 @@ impl Table {
         let Some(segment) = self.segment_mut(hash.scan_position()) else {
             return;
         };
-        let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= uniform_slots * SKEW_MAX;
+        let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= uniform_slots * DIRECTORY_OVERSIZE_FACTOR_MAX;
         if may_split && !segment.can_grow() {
-            return self.split(hash);
+            return self.split_segment(hash);
         }
         let before = segment.allocated_bytes();
         segment.grow(&hasher);
@@ -281,7 +283,7 @@ impl Table {
         self.bucket_bytes = self.bucket_bytes + after - before;
     }
 
-    /// Takes the entry of `key` out. O(1) amortized.
+    /// Removes and returns the entry of `key`. O(1) amortized.
     pub fn remove(&mut self, hash: Hash64, key: &[u8]) -> Option<Entry> {
         let hasher = self.hasher.clone();
         let segment = self.segment_mut(hash.scan_position())?;
@@ -294,7 +296,7 @@ impl Table {
         }
         self.len -= 1;
         if depth > 0 && len <= MERGE_ENTRIES_MAX / 2 {
-            self.merge(hash);
+            self.merge_with_sibling(hash);
         } else if self.len == 0 && self.depth > 0 {
             (self.directory, self.segments, self.free_segments) = Default::default();
             (self.depth, self.deepest_segment_count, self.bucket_bytes) = (0, 0, 0);
@@ -302,8 +304,8 @@ impl Table {
         Some(entry)
     }
 
-    /// Splits the segment of `hash` by the next bit of its hashes.
-    fn split(&mut self, hash: Hash64) {
+    /// Splits the segment that `hash` maps to in two, by the first scan position bit after the segment's prefix.
+    fn split_segment(&mut self, hash: Hash64) {
         let old = self.directory[self.directory_index(hash.scan_position())];
         let mut full = std::mem::take(&mut self.segments[old as usize]);
         let depth = full.depth + 1;
@@ -319,7 +321,7 @@ impl Table {
         self.bucket_bytes -= full.allocated_bytes();
         let mut halves = [(); 2].map(|()| Segment::new(depth, BUCKETS_AFTER_SPLIT));
         let bit = 64 - depth;
-        for_each_hashed(full.take_all(), &self.hasher, |hash, entry| {
+        hash_each_entry(full.take_all(), &self.hasher, |hash, entry| {
             let half = &mut halves[(hash.scan_position() >> bit & 1) as usize];
             half.insert_or_grow(hash, entry, &self.hasher);
         });
@@ -352,8 +354,8 @@ impl Table {
         start..start + width
     }
 
-    /// Merges the segment of `hash` with its sibling when both are nearly empty.
-    fn merge(&mut self, hash: Hash64) {
+    /// Merges the segment that `hash` maps to with its sibling when both are nearly empty.
+    fn merge_with_sibling(&mut self, hash: Hash64) {
         let target = self.directory[self.directory_index(hash.scan_position())];
         let depth = self.segments[target as usize].depth;
         let slots = self.directory_range(hash, depth - 1);
@@ -404,7 +406,7 @@ impl Table {
         let mut position = cursor;
         let mut visited = 0;
         while let Some(segment) = self.segment(position) {
-            // Estimate the range of this segment that holds the remaining entries to visit.
+            // Estimate how much of this segment's scan position range must be visited to reach `count` entries.
             let width = u64::MAX >> segment.depth;
             let parts = (segment.len() / count.saturating_sub(visited).max(1)) as u64 + 1;
             let upto = match parts {
@@ -429,7 +431,7 @@ impl Table {
 
     /// Mutably visits the entries whose scan position is in `first..=last`.
     ///
-    /// O(entries + a segment's size at either end).
+    /// O(entries in the range + entries in the segments at its two ends).
     pub fn for_each_between(
         &mut self,
         first: u64,
@@ -480,8 +482,8 @@ impl Table {
             .find_map(|segment| segment.random_entry(seed.rotate_left(32)))
     }
 
-    /// Samples about `count` consecutive entries from a random position. Neighbours are related only by their hashes.
-    /// O(count).
+    /// Samples about `count` consecutive entries from a random position. Entries are adjacent only because of their
+    /// hashes, so their keys are unrelated. O(count).
     pub fn sample(&self, count: usize, seed: u64) -> Vec<EntryRef<'_>> {
         let count = count.min(self.len);
         let mut sampled = Vec::with_capacity(count);
@@ -489,7 +491,7 @@ impl Table {
         while sampled.len() < count
             && let Some(segment) = self.segment(position)
         {
-            let buckets = segment.buckets_from(position);
+            let buckets = segment.buckets_from_position(position);
             let entries = buckets.iter().flat_map(Bucket::entries);
             sampled.extend(entries.take(count - sampled.len()));
             position = (position | u64::MAX >> segment.depth).wrapping_add(1);
@@ -498,7 +500,7 @@ impl Table {
         sampled
     }
 
-    /// Bytes of the table itself, without the entries. O(1).
+    /// The bytes allocated for the directory, segments and buckets, excluding the entries. O(1).
     pub fn allocated_bytes(&self) -> usize {
         good_size(self.directory.capacity() * size_of::<u32>())
             + good_size(self.segments.capacity() * size_of::<Segment>())

@@ -1,8 +1,9 @@
-//! A table segment: the buckets for one range of the scan order.
+//! A segment of the key table (extendible hashing): the buckets for all keys whose scan positions share a prefix. A
+//! key's scan position is derived from its hash; `SCAN` visits keys in the order of their scan positions.
 //!
 //! The bits of an entry's scan position after the segment's prefix select its home bucket, and collisions use linear
-//! probing. Each bucket counts the entries that overflowed past it, so a lookup stops at the first bucket without
-//! overflow.
+//! probing. Each bucket counts the entries that were stored in a later bucket because it was full (its overflow count),
+//! so a lookup stops at the first bucket whose count is zero.
 
 use super::super::entry::{Entry, EntryRef};
 use super::bucket::{BUCKET_SLOTS, Bucket, OccupiedSlot};
@@ -12,14 +13,14 @@ use super::hash::{Hash64, KeyHasher};
 /// The bucket count of a segment after a split (12 KB).
 pub const BUCKETS_AFTER_SPLIT: usize = 192;
 
-/// The bucket count (16 KB) at which a full segment splits instead of growing. The growth step from
-/// [`BUCKETS_AFTER_SPLIT`] to this size keeps the table at least half full.
+/// The bucket count (16 KB) at which a full segment splits instead of growing. A segment first grows from
+/// [`BUCKETS_AFTER_SPLIT`] to this size, rather than doubling, which keeps the table at least half full.
 pub const BUCKETS_BEFORE_SPLIT: usize = 256;
 
-/// The longest probe sequence. A segment grows if an insertion would exceed it.
+/// The most buckets that an insertion probes. If all of them are full, the segment counts as full.
 const PROBES_MAX: usize = 24;
 
-/// The prefetch distance while rehashing.
+/// How many entries ahead to prefetch while rehashing.
 const PREFETCH_DISTANCE: usize = 24;
 
 #[derive(Default)]
@@ -50,7 +51,7 @@ impl Segment {
         hasher: &KeyHasher,
     ) -> Self {
         let mut segment = Segment::new(depth, buckets);
-        for_each_hashed(entries, hasher, |hash, entry| {
+        hash_each_entry(entries, hasher, |hash, entry| {
             segment.insert_or_grow(hash, entry, hasher)
         });
         segment
@@ -84,7 +85,8 @@ impl Segment {
         }
     }
 
-    /// The most buckets that an insertion probes. An oversized segment cannot split, so it may probe all its buckets.
+    /// The most buckets that an insertion probes. There is no limit in a segment that has outgrown
+    /// [`BUCKETS_BEFORE_SPLIT`] because hash collisions keep it from splitting.
     #[inline]
     fn probe_limit(&self) -> usize {
         match self.buckets.len() {
@@ -132,7 +134,7 @@ impl Segment {
     }
 
     /// The buckets from the home bucket of a scan position to the end of the segment.
-    pub fn buckets_from(&self, position: u64) -> &[Bucket] {
+    pub fn buckets_from_position(&self, position: u64) -> &[Bucket] {
         self.buckets
             .get(self.home_index(position)..)
             .unwrap_or_default()
@@ -150,7 +152,7 @@ impl Segment {
             if let Some(index) = self.buckets[bucket_index].free_slot() {
                 self.buckets[bucket_index].put(index, hash.tag(), entry);
                 self.len += 1;
-                self.for_each_probed(home, bucket_index, Bucket::add_overflow);
+                self.for_each_probed_bucket(home, bucket_index, Bucket::add_overflow);
                 return Ok(());
             }
             bucket_index = self.next_bucket(bucket_index);
@@ -160,7 +162,7 @@ impl Segment {
 
     /// Calls `update` on each bucket from `home` up to, but excluding, `bucket_index`.
     #[inline]
-    fn for_each_probed(&mut self, home: usize, bucket_index: usize, update: fn(&mut Bucket)) {
+    fn for_each_probed_bucket(&mut self, home: usize, bucket_index: usize, update: fn(&mut Bucket)) {
         let mut probed = home;
         while probed != bucket_index {
             update(&mut self.buckets[probed]);
@@ -207,12 +209,12 @@ impl Segment {
         *self = Segment::from_entries(self.depth, buckets, self.take_all(), hasher);
     }
 
-    /// Takes the entry of `key` out.
+    /// Removes and returns the entry of `key`.
     pub fn remove(&mut self, hash: Hash64, key: &[u8]) -> Option<Entry> {
         let ((bucket_index, index), _) = self.locate(hash, |entry| entry.has_key(key))?;
         let entry = self.buckets[bucket_index].take(index)?;
         self.len -= 1;
-        self.for_each_probed(
+        self.for_each_probed_bucket(
             self.home_index(hash.scan_position()),
             bucket_index,
             Bucket::remove_overflow,
@@ -220,7 +222,7 @@ impl Segment {
         Some(entry)
     }
 
-    /// Takes every entry out.
+    /// Removes and returns all entries.
     pub fn take_all(&mut self) -> Vec<Entry> {
         let mut entries = Vec::with_capacity(self.len());
         for bucket in std::mem::take(&mut self.buckets).iter_mut() {
@@ -245,9 +247,10 @@ impl Segment {
         }
     }
 
-    /// Picks a uniformly random entry by `seed`. `None` if the segment is empty.
+    /// Picks an entry uniformly at random, using the random number `seed`. `None` if the segment is empty.
     pub fn random_entry(&self, mut seed: u64) -> Option<EntryRef<'_>> {
-        // At least one slot in eight is occupied, except in small segments and those about to merge.
+        // Rejection sampling usually succeeds: at least one slot in eight is occupied, except in small segments and
+        // those about to merge.
         for _ in 0..32 {
             let index = (seed >> 32) as usize % (self.buckets.len() * BUCKET_SLOTS).max(1);
             let bucket = self.buckets.get(index / BUCKET_SLOTS)?;
@@ -292,7 +295,7 @@ impl Segment {
 }
 
 /// Calls `visit` with each entry and its hash, prefetching ahead.
-pub fn for_each_hashed(
+pub fn hash_each_entry(
     entries: Vec<Entry>,
     hasher: &KeyHasher,
     mut visit: impl FnMut(Hash64, Entry),

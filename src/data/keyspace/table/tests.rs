@@ -46,9 +46,9 @@ fn table_matches_a_model_while_growing_and_shrinking() {
     check_memory_accounting(&table);
 }
 
-/// Includes a table that has shrunk from a much larger size.
+/// The last case is a table that has shrunk from a much larger size.
 #[test]
-fn random_picks_are_roughly_uniform() {
+fn random_entry_is_roughly_uniform_over_all_keys() {
     for (most, left) in [(300, 300), (1200, 1200), (5000, 300)] {
         let mut table = Table::new(7);
         (0..most).for_each(|n| insert(&mut table, &format!("key:{n}")));
@@ -69,13 +69,13 @@ fn random_picks_are_roughly_uniform() {
         let (least, most) = (counts.values().min(), counts.values().max());
         assert!(
             *least.unwrap() > 12 && *most.unwrap() < 150,
-            "{least:?} {most:?}"
+            "picks per key range from {least:?} to {most:?}"
         );
     }
 }
 
 #[test]
-fn a_scan_visits_stable_keys_exactly_once() {
+fn a_scan_visits_each_key_that_is_present_throughout_exactly_once() {
     for count in [1, 10, 1000, 100_000] {
         let mut table = Table::new(3);
         (0..5000).for_each(|n| insert(&mut table, &format!("stay:{n}")));
@@ -114,7 +114,7 @@ fn check_memory_accounting(table: &Table) {
     assert_eq!(table.bucket_bytes, counted);
 }
 
-/// Covers small tables, and the release of memory on removal.
+/// This also holds for small tables, and removing the entries releases the memory.
 #[test]
 fn memory_is_proportional_to_the_entry_count() {
     let mut table = Table::new(7);
@@ -126,7 +126,7 @@ fn memory_is_proportional_to_the_entry_count() {
             let each = table.allocated_bytes() / (index + 1);
             assert!(
                 each < 30 || table.allocated_bytes() < 1000,
-                "{} of {index}",
+                "{} bytes after inserting key {index}",
                 table.allocated_bytes()
             );
         }
@@ -149,14 +149,14 @@ fn memory_is_proportional_to_the_entry_count() {
 /// The keys are chosen to collide, so that their segment cannot split.
 #[test]
 #[cfg_attr(miri, ignore)]
-fn colliding_keys_do_not_loop_or_blow_up_the_directory() {
+fn colliding_keys_cause_neither_endless_splits_nor_a_huge_directory() {
     let mut table = Table::new(7);
     let names = (0u32..).map(|n| n.to_string());
     let collides = |key: &String| table.hash(key.as_bytes()).scan_position() >> 50 == 5;
     let colliding: Vec<String> = names.filter(collides).take(500).collect();
     colliding.iter().for_each(|key| insert(&mut table, key));
     assert!(
-        table.directory.len() <= 4 * SKEW_MAX,
+        table.directory.len() <= 4 * DIRECTORY_OVERSIZE_FACTOR_MAX,
         "{}",
         table.directory.len()
     );
@@ -185,7 +185,7 @@ fn colliding_keys_do_not_loop_or_blow_up_the_directory() {
 }
 
 #[test]
-fn a_reserved_table_holds_all_keys_and_shrinks_to_fit() {
+fn a_presized_table_holds_all_keys_and_shrink_to_fit_frees_excess_capacity() {
     for (reserved, count) in [
         (10_000, 10_000),
         (15_500, 15_500),
@@ -207,7 +207,7 @@ fn a_reserved_table_holds_all_keys_and_shrinks_to_fit() {
         table.shrink_to_fit();
         assert!(
             table.len() == count && table.bucket_bytes <= 2 * grown.bucket_bytes,
-            "{reserved}, {count}"
+            "reserved for {reserved} keys, inserted {count}"
         );
         for key in keys.iter().map(String::as_bytes) {
             assert!(table.remove(table.hash(key), key).is_some());
