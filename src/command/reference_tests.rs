@@ -19,14 +19,14 @@ arguments; [Compatibility](compatibility.md) lists the differences. *Script* mar
 can call. *Eventual* marks the data commands that an [eventual database](eventual.md) accepts.
 ";
 
-/// Prefixes of the commands that neither Redis nor Valkey has.
-const QUORATE_ONLY: &str =
+/// Space-separated name prefixes of the commands that neither Redis nor Valkey has.
+const QUORATE_ONLY_PREFIXES: &str =
     "raft with client|consistency client|durability latency|stages object|version";
 
 fn table_row(spec: &Spec) -> String {
     let mut words: Vec<&str> = spec.name.split('|').collect();
     let name = words.join(" ").to_uppercase();
-    let label = match QUORATE_ONLY
+    let label = match QUORATE_ONLY_PREFIXES
         .split(' ')
         .any(|prefix| spec.name.starts_with(prefix))
     {

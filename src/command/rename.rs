@@ -1,8 +1,9 @@
-//! `rename-command`: renames or disables commands. It is applied before the first lookup, so lookups cost nothing
-//! extra.
+//! The `rename-command` setting, which renames or disables commands. Renames are applied before the lookup table is
+//! built, so they add no cost to lookups.
 //!
 //! As in Redis, only the name that clients send changes: `COMMAND` and errors keep the original name, subcommands move
-//! with their container, and a disabled command appears not to exist. The log stores ids, so it is unaffected.
+//! with their container, and a disabled command appears not to exist. The Raft log stores command ids, so it is
+//! unaffected.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, MutexGuard};
@@ -16,7 +17,7 @@ use super::table::CLIENT_COMMANDS;
 /// Commands by the lower-case name that clients send.
 pub(super) type CommandNames = HashMap<String, &'static Spec>;
 
-static NAMES: LazyLock<Mutex<CommandNames>> = LazyLock::new(|| Mutex::new(original_names()));
+static CURRENT_NAMES: LazyLock<Mutex<CommandNames>> = LazyLock::new(|| Mutex::new(original_names()));
 
 /// Every command that a client can send, by its original name.
 fn original_names() -> CommandNames {
@@ -27,18 +28,18 @@ fn original_names() -> CommandNames {
 }
 
 /// Locks the table of current command names.
-pub(super) fn lock_names() -> MutexGuard<'static, CommandNames> {
+pub(super) fn lock_command_names() -> MutexGuard<'static, CommandNames> {
     // Poisoning is ignored: a panic under the lock leaves the map consistent.
-    NAMES.lock()
+    CURRENT_NAMES.lock()
 }
 
 /// Renames the command `old` to `new`, or disables it if `new` is empty. Both are case-insensitive. Applies to the
-/// whole process, and must be called before the first lookup.
+/// whole process, and must be called before the first command lookup.
 ///
 /// # Errors
-/// An unknown command, a subcommand, or a name in use. Nothing is changed then.
+/// `old` is an unknown command or a subcommand, or `new` is already in use. The names are then left unchanged.
 pub fn rename(old: &str, new: &str) -> Result<(), String> {
-    rename_in(&mut lock_names(), old, new)
+    rename_in(&mut lock_command_names(), old, new)
 }
 
 fn rename_in(names: &mut CommandNames, old: &str, new: &str) -> Result<(), String> {
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renames_apply_in_sequence() {
+    fn each_rename_sees_the_names_left_by_earlier_renames() {
         let mut names = original_names();
         let mut rename = |old: &str, new: &str| rename_in(&mut names, old, new);
         assert_eq!(rename("FLUSHALL", ""), Ok(()));

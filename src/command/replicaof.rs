@@ -1,18 +1,20 @@
-//! `REPLICAOF` and its log entries. Commands from the *source*, the Redis being replicated, are logged in batches. A
-//! batch and the replication offset after it form one mutation, so a new leader resumes at exactly that offset.
+//! `REPLICAOF` and its Raft log entries. Commands from the *source*, the Redis server being replicated, are appended to
+//! the log in batches. Each batch is one logged command that also sets the replication offset, so a new leader resumes
+//! at exactly that offset.
 //!
 //! | argument of [`SOURCE_BATCH_ID`] | meaning |
 //! |---|---|
 //! | 1 | id of the replication session |
-//! | 2 | replication offset before the batch; on a mismatch nothing is applied |
+//! | 2 | replication offset before the batch; if the cluster is at another offset, the batch is not applied |
 //! | 3 | replication offset after the batch |
 //! | 4.. | the commands, each encoded as in `mutation.rs` |
 //!
-//! A source write that cannot be logged (a *dropped write*) is represented by an [`ERROR_REPLY_ID`] command with a
-//! reason and a count, which every cluster version can apply. From version 2 on, the catalog counts dropped writes,
-//! including the commands that fail when applied.
+//! A write from the source that cannot be logged (a *dropped write*) is represented by an [`ERROR_REPLY_ID`] command
+//! with a reason and a count, which every cluster version can apply. From cluster version 2 on, the catalog (the
+//! replicated state other than keys) counts dropped writes, including the commands that fail when applied.
 //!
-//! Keys do not expire here while replicating: the source sends the deletion, and may just have extended the TTL.
+//! Keys do not expire in this cluster while it replicates: the source sends the deletions, and may just have extended a
+//! TTL.
 
 use crate::catalog::{Change, DroppedWrites, SourcePhase, SourcePosition, version};
 use crate::data::keyspace::Keyspace;
@@ -31,7 +33,7 @@ pub const SOURCE_BATCH_ID: u16 = 794;
 const REPLICAOF_ID: u16 = 790;
 const SLAVEOF_ID: u16 = 791;
 
-/// How long a repeated `REPLICAOF` counts as confirmation that all keys may be replaced.
+/// `REPLICAOF` replaces all keys, so on a non-empty dataset it must be repeated within this time as confirmation.
 const CONFIRM_WINDOW_MS: u64 = 60_000;
 
 /// The error code for a batch that another leader's batch has superseded.
@@ -42,7 +44,7 @@ const REPLICAOF_FLAGS: Flags = Flags::ADMIN
     .or(Flags::STALE)
     .or(Flags::NO_ASYNC_LOADING);
 
-const fn spec(id: u16, name: &'static str, since: &'static str) -> Spec {
+const fn replicaof_spec(id: u16, name: &'static str, since: &'static str) -> Spec {
     Spec {
         keys: Keys::None,
         category: Category::NONE,
@@ -54,8 +56,8 @@ const fn spec(id: u16, name: &'static str, since: &'static str) -> Spec {
 }
 
 pub(super) const SPECS: &[Spec] = &[
-    spec(REPLICAOF_ID, "replicaof", "5.0.0"),
-    spec(SLAVEOF_ID, "slaveof", "1.0.0"),
+    replicaof_spec(REPLICAOF_ID, "replicaof", "5.0.0"),
+    replicaof_spec(SLAVEOF_ID, "slaveof", "1.0.0"),
     Spec {
         complexity: "O(N) where N is the size of the data.",
         summary: "Sends the dataset as an RDB stream.",
@@ -85,11 +87,11 @@ pub(super) const SPECS: &[Spec] = &[
         version: version::FIRST,
         complexity: "That of the commands.",
         summary: "Applies a batch of commands from the replication source. Internal.",
-        ..spec(SOURCE_BATCH_ID, "__follow", "7.2.0")
+        ..replicaof_spec(SOURCE_BATCH_ID, "__follow", "7.2.0")
     },
 ];
 
-/// The spec of a replication command that the connection's core handles.
+/// The spec of a replication command that runs on the connection's core rather than on a shard.
 const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     session(
         id,
@@ -101,23 +103,24 @@ const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> 
     )
 }
 
-/// Whether this module runs the command, with access to all keyspaces.
+/// Whether the command is `REPLICAOF`, `SLAVEOF` or `__follow`, which run with access to the keyspaces of all shards.
 pub fn is_replicaof_command(spec: &Spec) -> bool {
     matches!(spec.id, SOURCE_BATCH_ID | REPLICAOF_ID | SLAVEOF_ID)
 }
 
-/// Whether a write may be logged while the cluster replicates from a source. Expiry and eviction need no exception:
-/// they are not proposed then.
+/// Whether a write may enter the Raft log while the cluster replicates from a source. Expiry and eviction deletions
+/// need no special case, because they are not proposed while replicating.
 pub fn may_write_while_replicating(spec: &Spec) -> bool {
     is_replicaof_command(spec) || spec.name.starts_with("__") && spec.id != EXEC_ID
 }
 
-/// Whether a client's logged command is rejected outright while the cluster replicates from a source.
+/// Whether a client's `command`, encoded for the log, is rejected without running while the cluster replicates from a
+/// source.
 pub fn is_rejected_while_replicating(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
     if spec.id != EXEC_ID || cluster_version < version::SECOND {
         return spec.flags.has(Flags::WRITE) && !may_write_while_replicating(spec);
     }
-    // A script in a transaction is refused only if it writes, as it is outside of one.
+    // A script is rejected only when it attempts a write, inside a transaction as well as outside.
     let (mut spans, mut inner) = (Vec::new(), Vec::new());
     let args = mutation::parse_header(command)
         .and_then(|header| mutation::parse_args(command, header, &mut spans));
@@ -166,11 +169,11 @@ pub(super) fn run(
 ) -> Outcome<'static> {
     match spec.id {
         SOURCE_BATCH_ID => apply_batch(context, args, run),
-        _ => replica_of(context, args),
+        _ => run_replicaof(context, args),
     }
 }
 
-fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
+fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let source = context.latest_catalog().source().cloned();
     if args.is(1, "no") && args.is(2, "one") {
         if let Some(source) = source.filter(|source| source.is_active()) {
@@ -209,7 +212,7 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
              command within a minute to confirm"
         )));
     }
-    // The log position is unique, so it serves as the id of the replication session.
+    // This command's log position (`context.version`) is unique, so it serves as the id of the replication session.
     context.change_catalog(Change::set_source(host, port, context.version))?;
     Ok(Reply::Ok)
 }
@@ -257,20 +260,20 @@ fn apply_batch(
             count(&String::from_utf8_lossy(args.get(1)), writes as u64);
             continue;
         }
-        // Drop writes to an eventually consistent database. It is not fed from the log, so clients would never see the
-        // keys.
-        let has_database = || !spec.publishes() && !is_db_independent(spec);
+        // Drop writes to an eventually consistent database. Such a database is not updated from the Raft log, so
+        // clients would never see the keys.
+        let uses_selected_db = || !spec.publishes() && !is_db_independent(spec);
         if counts_dropped
             && context.latest_catalog().is_eventually_consistent(db.into())
-            && has_database()
+            && uses_selected_db()
         {
             count(&format!("database {db} is eventual here"), 1);
             continue;
         }
         // Commands run at time 0, so that nothing expires. Only stream commands get the real time, for consumer
         // timestamps.
-        let has_times = spec.group == Group::Stream;
-        context.now_ms = if has_times { now_ms } else { 0 };
+        let needs_real_time = spec.group == Group::Stream;
+        context.now_ms = if needs_real_time { now_ms } else { 0 };
         if let Reply::Error(error) = run(context, spec, db, args) {
             failed += 1;
             first_error.get_or_insert_with(|| format!("{}: {}", spec.name, error.0));

@@ -7,10 +7,10 @@ use super::secret;
 use super::spec::Spec;
 use super::table::{by_name, table};
 
-/// The maximum bytes of the command name, and of its arguments, that an error message quotes, as in Redis.
+/// An error message quotes at most this many bytes of the command name, and as many of its arguments, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// The command that a request names, or its subcommand if it is a container.
+/// The command that a request names, or its subcommand if it is a container command such as `CONFIG`.
 ///
 /// # Errors
 /// An unknown command or subcommand, or wrong arity, with Redis' messages. A Redis command that quorate lacks gets its
@@ -53,10 +53,10 @@ fn find_subcommand(container: &'static Spec, word: &[u8]) -> Option<&'static Spe
     container
         .subcommands
         .iter()
-        .find(|spec| short_name(spec).as_bytes().eq_ignore_ascii_case(word))
+        .find(|spec| subcommand_name(spec).as_bytes().eq_ignore_ascii_case(word))
 }
 
-/// Looks up a name in the form of `COMMAND INFO`, such as `get` or `config|get`, ignoring case.
+/// Looks up a command by the name that `COMMAND INFO` shows, such as `get` or `config|get`, ignoring case.
 pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
         None => by_name(name),
@@ -64,7 +64,7 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// Resolves a request that the node makes itself, ignoring `rename-command`. O(commands).
+/// Resolves a request that the node itself issues, ignoring `rename-command`. O(number of commands).
 pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
     let spec = *table().iter().find(|spec| args.is(0, spec.name))?;
     match spec.subcommands.is_empty() {
@@ -73,17 +73,17 @@ pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
     }
 }
 
-/// A built-in command, even if `rename-command` has renamed or disabled it. O(commands).
+/// Looks up a built-in command by name, even if `rename-command` has renamed or disabled it. O(number of commands).
 ///
 /// # Panics
-/// If there is none of that name.
+/// If no built-in command has that name.
 pub fn built_in(name: &str) -> &'static Spec {
     let found = table().iter().find(|spec| spec.name == name);
     found.expect("the name of a built-in command")
 }
 
-/// A subcommand's name without its container's.
-fn short_name(spec: &Spec) -> &'static str {
+/// A subcommand's name without the container command: `get` for `config|get`.
+fn subcommand_name(spec: &Spec) -> &'static str {
     spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub)
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::super::golden::grammar::with_line_args;
     use super::*;
 
-    fn resolved(line: &str) -> Result<&'static str, String> {
+    fn resolve_line(line: &str) -> Result<&'static str, String> {
         with_line_args(line, |args| {
             resolve(args)
                 .map(|spec| spec.name)
@@ -181,9 +181,9 @@ mod tests {
                 Err("ERR unknown command 'config|get', with args beginning with: 'x' "),
             ),
         ] {
-            assert_eq!(resolved(line), expected.map_err(String::from), "{line}");
+            assert_eq!(resolve_line(line), expected.map_err(String::from), "{line}");
         }
-        let long = resolved(&format!("foo {}", "x".repeat(500))).unwrap_err();
+        let long = resolve_line(&format!("foo {}", "x".repeat(500))).unwrap_err();
         assert!(long.len() < 220, "{}", long.len());
     }
 

@@ -1,7 +1,7 @@
-//! The runner: the one place that calls a command's handler.
+//! The command runner: the only code that calls a command's handler.
 //!
-//! Reads, applied entries, commands in transactions and scripts, and each shard's subrequest of a multi-shard command
-//! all pass through it. After each command it reports the changes to the listener.
+//! Reads, writes from the Raft log, commands nested in transactions and scripts, and each shard's subrequest of a
+//! multi-shard command all pass through it. After each command it reports the changed keys to a [`Listener`].
 
 use crate::base::metrics::Timing;
 use crate::data::acl::User;
@@ -13,24 +13,25 @@ use super::families::pubsub::Fanout;
 use super::nested::run_nested;
 use super::permission::PermissionDenial;
 use super::script_calls::RunNested;
-use super::script_data::limit_reply;
+use super::script_data::reject_oversized_reply;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
 use super::{eval, replicaof};
 
-/// Where a change was made: its log position ([`Context::version`]) and its shard.
+/// Where a key change was made: the log position of the write ([`Context::version`]) and the shard index.
 pub type ChangeOrigin = (u64, usize);
 
 /// Observes the effects of commands. By default it ignores everything.
 pub trait Listener {
-    /// The events to record; see `data/keyspace/change_sink.rs`. Called before each command, so it must be cheap.
+    /// The kinds of key event that this listener wants recorded; see `data/keyspace/change_sink.rs`. Called before each
+    /// command, so it must be cheap.
     #[inline]
     fn wanted_events(&self) -> EventSet {
         EventSet::NONE
     }
 
-    /// Executes a `PUBLISH` or `SPUBLISH` nested in another command.
+    /// Executes a `PUBLISH` or `SPUBLISH` nested in a script or transaction.
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
         let _ = (spec, args, fanout);
     }
@@ -43,7 +44,7 @@ pub trait Listener {
     /// Called when a script has touched a key outside the slot of its declared keys.
     fn on_cross_slot_access(&mut self) {}
 
-    /// Receives a command's changes, in order. Not called if there are none.
+    /// Receives the key changes that a command made, in order. Not called if there are none.
     fn on_changes(
         &mut self,
         origin: ChangeOrigin,
@@ -54,7 +55,8 @@ pub trait Listener {
         let _ = (origin, spec, args, changes);
     }
 
-    /// Starts timing a nested command, since Redis counts each one separately.
+    /// Starts timing a command nested in a script or transaction. As in Redis, each one counts separately in the
+    /// command statistics.
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         let _ = (spec, args);
         Timing::NONE
@@ -80,8 +82,8 @@ pub trait Listener {
 /// The no-op listener.
 impl Listener for () {}
 
-/// Runs a command and passes its reply, which may borrow from the keyspace, to `on_reply`. Then reports the changes to
-/// `listener`.
+/// Runs a command and passes its reply, which may borrow from the keyspace, to `on_reply`. Then reports the command's
+/// key changes to `listener`.
 #[inline]
 pub fn run<L: Listener>(
     spec: &Spec,
@@ -117,7 +119,7 @@ pub fn run_owned<L: Listener>(
     let bytes_max = context.reply_bytes_max;
     let reply = call_handler(spec, context, args, listener).unwrap_or_else(Reply::Error);
     let reply = match bytes_max {
-        Some(limit) => limit_reply(spec, reply, limit).into_owned(),
+        Some(limit) => reject_oversized_reply(spec, reply, limit).into_owned(),
         None => reply.into_owned(),
     };
     if let Some(mut effects) = effects {
@@ -128,7 +130,7 @@ pub fn run_owned<L: Listener>(
     reply
 }
 
-/// Runs one queued command of a transaction that is executed in parallel, each command on the shard of its keys.
+/// Runs one queued command of a transaction whose commands run in parallel, each on the shard that owns its keys.
 pub fn run_queued_command<L: Listener>(
     context: &mut Context<'_>,
     spec: &'static Spec,
@@ -157,11 +159,12 @@ fn call_handler<'k, L: Listener>(
     }
     match spec.handler {
         Some(handler) => handler(context, args),
-        None => run_outer(spec, context, args, listener),
+        None => run_compound_command(spec, context, args, listener),
     }
 }
 
-/// Records a read's key accesses for the eviction policy. Writes record their own.
+/// Records the keys that a read-only command accesses, for LRU and LFU eviction. Write commands record their accesses
+/// when they write.
 #[cold]
 fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     if !spec.flags.has(Flags::READONLY) || NO_TOUCH_COMMANDS.contains(&spec.name) {
@@ -178,7 +181,7 @@ fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     }
 }
 
-/// Metadata reads that do not count as an access, as in Redis.
+/// Commands that read only metadata, and so do not update a key's LRU or LFU clock, as in Redis.
 const NO_TOUCH_COMMANDS: [&str; 12] = [
     "exists",
     "expiretime",
@@ -207,10 +210,10 @@ fn report_changes<L: Listener>(
     }
 }
 
-/// Runs a command that has no handler because it runs other commands, such as a transaction or a script. Each nested
-/// command passes through the runner separately.
+/// Runs a *compound* command, such as a transaction or a script, which has no handler because it runs other commands.
+/// Each nested command passes through the runner separately.
 #[inline(never)]
-fn run_outer<L: Listener>(
+fn run_compound_command<L: Listener>(
     spec: &Spec,
     context: &mut Context<'_>,
     args: Args<'_>,

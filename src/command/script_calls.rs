@@ -1,4 +1,5 @@
-//! What a script may call, and which keys it may touch.
+//! Executes the commands that a script or custom command calls (`redis.call`), and checks which commands and keys it
+//! may use.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -18,14 +19,14 @@ use super::placement::placement;
 use super::replicaof::READ_ONLY;
 use super::resolve::resolve;
 use super::runner::Listener;
-use super::script_cost::KeySizes;
+use super::script_cost::ValueSizes;
 use super::script_data::DataGrowth;
 use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
 use super::subscriber_counts::{CountKind, SubscriberCounts};
 use super::table::by_name;
 use super::transaction::for_each_db_key;
 
-/// A script's access to the command runner.
+/// The interface through which a script runs nested commands. Implemented in `runner.rs`.
 pub(super) trait RunNested {
     /// Runs a nested command; `context` is that of the outer command.
     fn run(
@@ -36,7 +37,7 @@ pub(super) trait RunNested {
         args: Args<'_>,
     ) -> Reply<'static>;
 
-    /// Reports the changes that the outer command made directly.
+    /// Reports to the listener the key changes that the outer command made itself, rather than through nested commands.
     fn report_changes(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
 
     /// The listener for the script's effects.
@@ -47,15 +48,15 @@ pub(super) trait RunNested {
 pub(super) enum AllowedKeys<'a> {
     /// Any key. The field holds the keys that the script declared.
     All(&'a [&'a [u8]]),
-    /// Keys in these slots. Commands that may reach beyond them are rejected.
+    /// Keys in these hash slots. Commands that may access keys in other slots are rejected.
     Slots(Vec<u16>),
     /// Only these keys, in this database.
     Named(u8, &'a [&'a [u8]]),
 }
 
 impl<'a> AllowedKeys<'a> {
-    /// The policy for a script that declares `keys`, given `script-undeclared-keys` and whether the script has access
-    /// to the other shards' keyspaces.
+    /// The keys allowed for a script that declares `keys`. They depend on `script-undeclared-keys`, and on whether the
+    /// script has access to the other shards' keyspaces.
     pub fn for_script(
         catalog: &Catalog,
         context: &Context<'_>,
@@ -93,25 +94,26 @@ impl<'a> AllowedKeys<'a> {
     }
 }
 
-/// The server as a script sees it.
+/// Handles the calls of one running script, and holds the state that lasts from one call to the next.
 pub(super) struct ScriptCalls<'s, 'c> {
     context: &'s mut Context<'c>,
     runner: &'s mut dyn RunNested,
-    allowed: AllowedKeys<'s>,
-    no_writes: bool,
-    /// The script may call `DENYOOM` commands, even if memory is full.
-    may_grow: bool,
+    allowed_keys: AllowedKeys<'s>,
+    is_read_only: bool,
+    /// Whether the script may call `DENYOOM` commands: memory is not full, or the script is exempt or has already
+    /// written.
+    allows_denyoom: bool,
     /// The database that the script has selected. The connection's selection is unaffected.
     db: u8,
-    /// The work charged for the last call; see [`Server::last_call_work`].
+    /// The work units that the last call costs the script's budget; see [`Server::last_call_work`].
     last_call_work: u64,
-    growth: DataGrowth,
+    data_growth: DataGrowth,
     /// The arguments of the `EVAL` or `FCALL`.
     args: Args<'s>,
-    /// Parsed on first use.
+    /// The Pub/Sub subscriber counts stored in the script's log entry, decoded on first use.
     subscriber_counts: Option<SubscriberCounts<'s>>,
     /// Whether the next cross-slot access should be reported; see [`ScriptCalls::report_cross_slot`].
-    reports_cross_slot: bool,
+    should_report_cross_slot: bool,
 }
 
 impl<'s, 'c> ScriptCalls<'s, 'c> {
@@ -119,36 +121,37 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         context: &'s mut Context<'c>,
         runner: &'s mut dyn RunNested,
         args: Args<'s>,
-        allowed: AllowedKeys<'s>,
-        no_writes: bool,
+        allowed_keys: AllowedKeys<'s>,
+        is_read_only: bool,
         allows_full_memory: bool,
     ) -> ScriptCalls<'s, 'c> {
         ScriptCalls {
             db: context.db as u8,
-            reports_cross_slot: context.is_origin,
-            may_grow: allows_full_memory || !context.is_memory_full,
+            should_report_cross_slot: context.is_origin,
+            allows_denyoom: allows_full_memory || !context.is_memory_full,
             context,
             runner,
-            allowed,
-            no_writes,
+            allowed_keys,
+            is_read_only,
             last_call_work: 0,
-            growth: DataGrowth::new(None),
+            data_growth: DataGrowth::new(None),
             args,
             subscriber_counts: None,
         }
     }
 
-    /// Enables the limit on the data that a script adds. Custom commands have no such limit.
+    /// Enables the limit on how many bytes a script may add to the dataset. Custom commands have no such limit.
     pub fn limit_data(&mut self, catalog: &Catalog) {
-        self.growth = DataGrowth::new(catalog.script_data_bytes_max());
+        self.data_growth = DataGrowth::new(catalog.script_data_bytes_max());
     }
 
     fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
         let spec = self.resolve_command(args)?;
         let is_v1 = !self.context.version_at_least(version::SECOND);
-        // `WAITAOF` is flagged `noscript` as in Redis 7.2, but is allowed as in later releases.
+        // `WAITAOF` is flagged `noscript` as in Redis 7.2, but from cluster version 2 on scripts may call it, as in
+        // later Redis releases.
         if spec.flags.has(Flags::NOSCRIPT) && (is_v1 || spec.name != "waitaof") {
-            return Err(NOT_ALLOWED);
+            return Err(NOT_ALLOWED_IN_SCRIPT);
         }
         if let Some(user) = self.context.user.clone()
             && let Err(denied) = check_permission(&user, spec, args)
@@ -158,8 +161,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
                 .on_acl_denial(&user, denied, spec, args);
             return Err(denied.error_in_script(&user, spec));
         }
-        if self.no_writes && spec.flags.has(Flags::WRITE) {
-            return Err(NO_WRITES);
+        if self.is_read_only && spec.flags.has(Flags::WRITE) {
+            return Err(WRITE_IN_READ_ONLY_SCRIPT);
         }
         let is_eventually_consistent = self
             .context
@@ -178,12 +181,12 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if is_eventually_consistent && let Some(error) = eventual_db_error(spec, args) {
             return Err(error);
         }
-        if !self.may_grow && spec.flags.has(Flags::DENYOOM) {
+        if !self.allows_denyoom && spec.flags.has(Flags::DENYOOM) {
             return Err(Error::OUT_OF_MEMORY);
         }
         // Once a script has written, `maxmemory` no longer rejects its calls, so that it does not stop halfway.
-        self.may_grow |= spec.flags.has(Flags::WRITE);
-        match self.allowed {
+        self.allows_denyoom |= spec.flags.has(Flags::WRITE);
+        match self.allowed_keys {
             AllowedKeys::All(declared) => self.report_cross_slot(declared, spec, args),
             _ => self.check_keys(spec, args)?,
         }
@@ -192,22 +195,22 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         let is_fast = spec.flags.has(Flags::FAST) && !matches!(spec.name, "digest" | "delex");
         self.last_call_work = match (is_fast, is_v1) {
             (true, _) => 0,
-            (false, true) => KeySizes { context, db }.work_v1(spec, args),
-            (false, false) => KeySizes { context, db }.work_before(spec, args),
+            (false, true) => ValueSizes { context, db }.work_v1(spec, args),
+            (false, false) => ValueSizes { context, db }.work_known_before_run(spec, args),
         };
         let charge = self
-            .growth
-            .before_call(&KeySizes { context, db }, spec, args)?;
+            .data_growth
+            .before_call(&ValueSizes { context, db }, spec, args)?;
         self.runner.listener().on_script_call(db, spec, args);
         (self.context.in_script, self.context.sink.scanned_units) = (true, 0);
-        self.context.reply_bytes_max = self.growth.limit();
+        self.context.reply_bytes_max = self.data_growth.limit();
         let reply = self.runner.run(self.context, spec, db, args);
         (self.context.in_script, self.context.reply_bytes_max) = (false, None);
         let context = &*self.context;
-        let sizes = KeySizes { context, db };
-        self.growth.after_call(charge, &sizes, (spec, args), &reply);
+        let sizes = ValueSizes { context, db };
+        self.data_growth.after_call(charge, &sizes, (spec, args), &reply);
         if !is_fast && !is_v1 {
-            self.last_call_work += sizes.work_after(spec, args, &reply);
+            self.last_call_work += sizes.work_known_after_run(spec, args, &reply);
         }
         Ok(reply)
     }
@@ -227,7 +230,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
     }
 
-    /// Runs `action` on the shard of a key that the outer command, `spec`, reads or writes directly.
+    /// Checks that the custom command `spec` may access `key` directly, without a nested command. Then runs `action` on
+    /// the shard that owns the key.
     ///
     /// # Errors
     /// The command may not access the key, or may not write it.
@@ -254,21 +258,21 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
         if writes {
             self.check_writable()?;
-            if !self.may_grow {
+            if !self.allows_denyoom {
                 return Err(Error::OUT_OF_MEMORY);
             }
         }
-        if !self.allowed.allows_key(self.db, key) {
+        if !self.allowed_keys.allows_key(self.db, key) {
             let name = String::from_utf8_lossy(key);
             return Err(self.undeclared_key_error(&format!("the key '{name}'")));
         }
-        if matches!(self.allowed, AllowedKeys::All(_))
-            && std::mem::take(&mut self.reports_cross_slot)
+        if matches!(self.allowed_keys, AllowedKeys::All(_))
+            && std::mem::take(&mut self.should_report_cross_slot)
         {
             self.runner.listener().on_cross_slot_access();
         }
         let db = usize::from(self.db);
-        // Restore the keyspaces and the selected database even if the application panics.
+        // Restore the keyspaces and the selected database even if the embedding application's code panics.
         let result = self.context.on_shard_of(key, |context| {
             let selected = std::mem::replace(&mut context.db, db);
             let result = catch_unwind(AssertUnwindSafe(|| action(context)));
@@ -279,11 +283,13 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         result.or_else(|panic| resume_unwind(panic))
     }
 
+    /// Checks that the script may write.
+    ///
     /// # Errors
     /// The script is read-only, or the cluster replicates from a source.
     fn check_writable(&self) -> Result<(), Error> {
-        if self.no_writes {
-            return Err(NO_WRITES);
+        if self.is_read_only {
+            return Err(WRITE_IN_READ_ONLY_SCRIPT);
         }
         match self.context.latest_catalog().has_active_source() {
             true => Err(READ_ONLY),
@@ -291,12 +297,13 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
     }
 
-    /// Reports a call outside the slot of the script's declared keys, which a cluster of several Raft groups would
-    /// reject. Reports at most once per script, and only on the client's node.
+    /// Tells the listener if a call accesses keys outside the slot of the script's declared keys, which a cluster of
+    /// several Raft groups would reject. Does so at most once per script, and only on the node that the client is
+    /// connected to.
     #[inline]
     fn report_cross_slot(&mut self, declared: &[&[u8]], spec: &Spec, args: Args<'_>) {
         let is_declared = || spec.is_single_key() && declared.first() == Some(&args.get(1));
-        if !self.reports_cross_slot || is_declared() {
+        if !self.should_report_cross_slot || is_declared() {
             return;
         }
         let home_slot = declared.first().map(|key| Placement::Slot(slot_of(key)));
@@ -305,24 +312,26 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             called => Some(called) == home_slot,
         };
         if !is_confined {
-            self.reports_cross_slot = false;
+            self.should_report_cross_slot = false;
             self.runner.listener().on_cross_slot_access();
         }
     }
 
+    /// Checks a call's keys against [`AllowedKeys`].
+    ///
     /// # Errors
     /// The command would touch a key that the script may not access.
     fn check_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let mut undeclared = None;
         let catalog = self.context.latest_catalog();
         let scope = for_each_db_key(catalog, spec, self.db, args, &mut |db, key| {
-            if !self.allowed.allows_key(db, key) {
+            if !self.allowed_keys.allows_key(db, key) {
                 undeclared.get_or_insert_with(|| String::from_utf8_lossy(key).into_owned());
             }
         });
         let subject = match undeclared {
             Some(key) => format!("the key '{key}'"),
-            None if !self.allowed.allows_scope(scope) => "keys".to_string(),
+            None if !self.allowed_keys.allows_scope(scope) => "keys".to_string(),
             None => return Ok(()),
         };
         Err(self.undeclared_key_error(&subject))
@@ -330,12 +339,13 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
 
     fn undeclared_key_error(&self, subject: &str) -> Error {
         let is_partitioned = self.context.catalog.is_partitioned();
-        // A script can store the error, so entries of older versions replay with its old wording.
+        // A script can store the error text in a key, so log entries of older cluster versions must replay with the old
+        // wording.
         let advice = match self.context.version_at_least(version::THIRD) {
             true => "pass them after",
             false => "name them behind",
         };
-        Error::new(match self.allowed {
+        Error::new(match self.allowed_keys {
             AllowedKeys::Slots(_) if is_partitioned => format!(
                 "ERR Script attempted to access {subject} outside the slot of its declared keys"
             ),
@@ -355,7 +365,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         Ok(reply)
     }
 
-    /// The total number of a channel's subscribers of the given kinds, from the counts logged with the script.
+    /// The total number of a channel's subscribers of the given kinds, from the counts stored in the script's log
+    /// entry.
     fn subscriber_count(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
         let Some(bytes) = self.context.subscriber_counts else {
             return 1;
@@ -367,11 +378,12 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
-        if self.no_writes {
-            return Err(NO_WRITES);
+        if self.is_read_only {
+            return Err(WRITE_IN_READ_ONLY_SCRIPT);
         }
-        // In an eventually consistent database, only the client's node publishes. It normally runs the script alone,
-        // but a script logged just before the database changed mode runs on every replica.
+        // In an eventually consistent database, only the node that the client is connected to publishes. Normally no
+        // other node runs the script, but a script that entered the Raft log just before the database became eventually
+        // consistent runs on every replica.
         let is_origin = self.context.is_origin;
         let fanout = match self
             .context
@@ -430,21 +442,22 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             name if name.starts_with("command") => {
                 command_at_version(args, self.context.catalog.version())?
             }
-            _ if !self.context.version_at_least(version::SECOND) => return Err(NOT_ALLOWED),
+            _ if !self.context.version_at_least(version::SECOND) => return Err(NOT_ALLOWED_IN_SCRIPT),
             "publish" | "spublish" => self.publish(spec, args)?,
             "pubsub|numsub" => self.count_subscribers(args, CountKind::Channel),
             "pubsub|shardnumsub" => self.count_subscribers(args, CountKind::Shard),
             "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
-            // These do not block in a script, and return zero because acknowledgements differ between nodes.
-            "wait" => check_wait(args).map(|()| Reply::Int(0))?,
-            "waitaof" => check_wait(args).map(|()| Reply::Array(vec![Reply::Int(0); 2]))?,
-            _ => return Err(NOT_ALLOWED),
+            // These do not block in a script, and return zero because the real acknowledgement counts would differ
+            // between nodes.
+            "wait" => validate_wait_args(args).map(|()| Reply::Int(0))?,
+            "waitaof" => validate_wait_args(args).map(|()| Reply::Array(vec![Reply::Int(0); 2]))?,
+            _ => return Err(NOT_ALLOWED_IN_SCRIPT),
         })
     }
 }
 
 /// Validates the arguments of `WAIT` and `WAITAOF`: integers, the last of which is a timeout.
-fn check_wait(args: Args<'_>) -> Result<(), Error> {
+fn validate_wait_args(args: Args<'_>) -> Result<(), Error> {
     let numbers: Option<Vec<i64>> = args.iter_from(1).map(parse_int).collect();
     match numbers.ok_or(Error::NOT_INTEGER)?[..] {
         [.., ..0] => Err(Error::fixed("ERR timeout is negative")),
@@ -452,8 +465,8 @@ fn check_wait(args: Args<'_>) -> Result<(), Error> {
     }
 }
 
-const NO_WRITES: Error = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
-const NOT_ALLOWED: Error = Error::fixed("ERR This Redis command is not allowed from script");
+const WRITE_IN_READ_ONLY_SCRIPT: Error = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
+const NOT_ALLOWED_IN_SCRIPT: Error = Error::fixed("ERR This Redis command is not allowed from script");
 const WRONG_ARITY: Error =
     Error::fixed("ERR Wrong number of args calling Redis command from script");
 

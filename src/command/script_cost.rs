@@ -1,7 +1,8 @@
-//! The work that a command charges to the calling script's budget, in addition to the cost of the call and its reply.
+//! Estimates a command's CPU cost in *work units*. The cost is charged to the calling script's budget, in addition to
+//! the cost of the call and its reply.
 //!
 //! Only commands that can be slow yet have a small reply are charged. The estimates depend only on logical sizes, so
-//! they are equal on all replicas. They are part of the engine version: see `lua/version.rs`.
+//! they are equal on all replicas. Changing them needs a new version of the Lua engine: see `lua/version.rs`.
 
 use crate::data::keyspace::Database;
 use crate::data::value::ValueRef;
@@ -10,18 +11,19 @@ use crate::net::resp::{Args, Reply, parse_int};
 use super::context::Context;
 use super::spec::Spec;
 
-/// The work units charged per element scanned, looked up or inserted: at most the nanoseconds that Redis needs for it.
-const LIST_STEP_WORK: u64 = 8;
+/// Work units charged per element scanned, looked up or inserted. One unit stands for 1 ns; each value is at most the
+/// time that Redis takes for the operation.
+const ELEMENT_SCAN_WORK: u64 = 8;
 const LOOKUP_WORK: u64 = 30;
 const INSERTION_WORK: u64 = 60;
 
-/// Measures keys in the database that a script has selected.
-pub(super) struct KeySizes<'a, 'c> {
+/// Looks up the sizes of values, on any shard, in the database that a script has selected.
+pub(super) struct ValueSizes<'a, 'c> {
     pub context: &'a Context<'c>,
     pub db: u8,
 }
 
-impl KeySizes<'_, '_> {
+impl ValueSizes<'_, '_> {
     fn databases(&self) -> impl Iterator<Item = &Database> {
         let shards = std::iter::once(&*self.context.keyspace).chain(&*self.context.other_keyspaces);
         shards.filter_map(|shard| shard.databases().nth(self.db.into()))
@@ -67,20 +69,21 @@ impl KeySizes<'_, '_> {
         sizes
     }
 
-    fn smallest_source(&self, spec: &Spec, args: Args<'_>) -> u64 {
+    fn smallest_source_size(&self, spec: &Spec, args: Args<'_>) -> u64 {
         self.source_sizes(spec, args).into_iter().min().unwrap_or(0)
     }
 
-    fn scanned_keys(&self, args: Args<'_>) -> u64 {
+    fn scanned_key_count(&self, args: Args<'_>) -> u64 {
         self.key_count()
-            .min(option_value(args, "count").unwrap_or(0) as u64)
+            .min(int_option_value(args, "count").unwrap_or(0) as u64)
     }
 
-    /// The cost in engine version 1, which charges for every element of every key even if the command stops early.
+    /// The work in version 1 of the Lua engine, which charges for every element of every key even if the command stops
+    /// early.
     pub fn work_v1(&self, spec: &Spec, args: Args<'_>) -> u64 {
         let elements = match spec.name {
             "keys" => self.key_count(),
-            "scan" => self.scanned_keys(args),
+            "scan" => self.scanned_key_count(args),
             "bitcount" | "bitop" | "bitpos" | "copy" | "dump" | "lcs" | "linsert" | "lpos"
             | "lrem" | "sdiff" | "sdiffstore" | "sinter" | "sintercard" | "sinterstore"
             | "sort" | "sort_ro" | "sunion" | "sunionstore" | "zdiff" | "zdiffstore" | "zinter"
@@ -93,7 +96,7 @@ impl KeySizes<'_, '_> {
     }
 
     /// The part of the work that is known before the command runs.
-    pub fn work_before(&self, spec: &Spec, args: Args<'_>) -> u64 {
+    pub fn work_known_before_run(&self, spec: &Spec, args: Args<'_>) -> u64 {
         let number = |arg_index: usize| args.try_get(arg_index).and_then(parse_int);
         let compares_digest =
             |arg_index: usize| args.is(arg_index, "ifdeq") || args.is(arg_index, "ifdne");
@@ -103,16 +106,16 @@ impl KeySizes<'_, '_> {
         };
         match spec.name {
             "keys" => self.key_count() * LOOKUP_WORK,
-            "scan" => self.scanned_keys(args) * LOOKUP_WORK,
+            "scan" => self.scanned_key_count(args) * LOOKUP_WORK,
             "hscan" | "sscan" | "zscan" => {
-                let count = option_value(args, "count").unwrap_or(0) as u64;
+                let count = int_option_value(args, "count").unwrap_or(0) as u64;
                 self.element_count(args.get(1)).min(count) * LOOKUP_WORK
             }
             "sunion" | "sunionstore" | "zunion" | "zunionstore" => {
                 self.source_sizes(spec, args).iter().sum::<u64>() * INSERTION_WORK
             }
             "sinter" | "sinterstore" | "zinter" | "zinterstore" => {
-                self.smallest_source(spec, args) * LOOKUP_WORK
+                self.smallest_source_size(spec, args) * LOOKUP_WORK
             }
             "lindex" | "lset" => {
                 let (length, index) = (self.element_count(args.get(1)), number(2).unwrap_or(0));
@@ -148,16 +151,16 @@ impl KeySizes<'_, '_> {
     }
 
     /// The part of the work that is known only after the command has run.
-    pub fn work_after(&self, spec: &Spec, args: Args<'_>, reply: &Reply<'_>) -> u64 {
-        let scanned = self.context.sink.scanned_units as u64 * LIST_STEP_WORK;
+    pub fn work_known_after_run(&self, spec: &Spec, args: Args<'_>, reply: &Reply<'_>) -> u64 {
+        let scanned = self.context.sink.scanned_units as u64 * ELEMENT_SCAN_WORK;
         match (spec.name, reply) {
             ("zrangestore" | "geosearchstore", Reply::Int(stored)) => {
                 stored.unsigned_abs() * INSERTION_WORK + scanned
             }
             ("sintercard" | "zintercard", Reply::Int(found)) => {
-                match *found > 0 && option_value(args, "limit") == Some(*found) {
+                match *found > 0 && int_option_value(args, "limit") == Some(*found) {
                     true => found.unsigned_abs() * LOOKUP_WORK,
-                    false => self.smallest_source(spec, args) * LOOKUP_WORK,
+                    false => self.smallest_source_size(spec, args) * LOOKUP_WORK,
                 }
             }
             _ => scanned,
@@ -166,7 +169,7 @@ impl KeySizes<'_, '_> {
 }
 
 /// The integer value of the first option named `word`.
-fn option_value(args: Args<'_>, word: &str) -> Option<i64> {
+fn int_option_value(args: Args<'_>, word: &str) -> Option<i64> {
     let arg_index = (2..args.len()).find(|arg_index| args.is(*arg_index, word))?;
     parse_int(args.try_get(arg_index + 1)?)
 }

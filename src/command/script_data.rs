@@ -1,41 +1,42 @@
-//! Bounds the memory that a script takes outside Lua's heap: the data that it adds, and the reply of each call.
+//! Bounds the memory that a script takes outside Lua's heap: the data that it adds to the dataset, and the reply of
+//! each call.
 //!
 //! All replicas must refuse the same call, so sizes are computed from the data's contents, not from allocations.
-//! Allocated sizes differ with a replica's shard count and with whether it has loaded a checkpoint. The estimates
-//! decide the results of log entries from cluster version 3 on: changing them needs a new version.
+//! Allocated sizes differ with a replica's shard count and with whether it has loaded a checkpoint. From cluster
+//! version 3 on, the estimates affect the results of log entries, so changing them needs a new cluster version.
 
 use crate::base::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASURED_BYTES};
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::script_cost::KeySizes;
+use super::script_cost::ValueSizes;
 use super::spec::{Flags, Route, Spec};
 
 /// An estimate of the bytes that one script has added to the dataset, less those that it has removed.
 pub(super) struct DataGrowth {
     limit: Option<u64>,
-    bytes: i64,
+    added_bytes: i64,
     /// How many more bytes of writes may be estimated from their arguments alone. That is cheaper than measuring,
     /// because it needs no key lookup.
     estimate_budget_bytes: u64,
 }
 
-/// How a call is charged once it has run.
-pub(super) enum Charge {
+/// What to add to [`DataGrowth`] once a call has run.
+pub(super) enum PendingCharge {
     Nothing,
-    /// Charge the change in its keys' shallow size (string lengths and element counts). Holds that size before the
-    /// call.
-    Keys(i64),
-    /// Charge the change in one key's deep size (including its elements' bytes). Holds the key's argument index and its
-    /// size before the call.
-    Contents(usize, i64),
+    /// The change in the shallow size (string lengths and element counts) of the call's keys. Holds that size before
+    /// the call.
+    ShallowSizeChange(i64),
+    /// The change in one key's deep size (including its elements' bytes). Holds the key's argument index and its size
+    /// before the call.
+    DeepSizeChange(usize, i64),
 }
 
 impl DataGrowth {
     pub fn new(limit: Option<u64>) -> DataGrowth {
         DataGrowth {
             limit,
-            bytes: 0,
+            added_bytes: 0,
             estimate_budget_bytes: SCRIPT_UNMEASURED_BYTES,
         }
     }
@@ -44,20 +45,22 @@ impl DataGrowth {
         self.limit
     }
 
+    /// Checks a call against the limit, and returns what [`DataGrowth::after_call`] must charge for it.
+    ///
     /// # Errors
     /// The command may add data, and its arguments do not fit within the limit.
     #[inline]
     pub fn before_call(
         &mut self,
-        sizes: &KeySizes<'_, '_>,
+        sizes: &ValueSizes<'_, '_>,
         spec: &Spec,
         args: Args<'_>,
-    ) -> Result<Charge, Error> {
+    ) -> Result<PendingCharge, Error> {
         let Some(limit) = self.limit.filter(|_| spec.flags.has(Flags::WRITE)) else {
-            return Ok(Charge::Nothing);
+            return Ok(PendingCharge::Nothing);
         };
-        // Arguments exist twice while the call runs: in its request and in the dataset.
-        if spec.flags.has(Flags::DENYOOM) && self.bytes + 2 * args.wire_len() as i64 > limit as i64
+        // The arguments take memory twice while the call runs: in its request and in the dataset.
+        if spec.flags.has(Flags::DENYOOM) && self.added_bytes + 2 * args.wire_len() as i64 > limit as i64
         {
             return Err(Error::new(format!(
                 "OOM the script would add more than {limit} bytes of data. Write less at a time, or set \
@@ -66,46 +69,46 @@ impl DataGrowth {
         }
         Ok(match spec.name {
             // The key moves to another database, so no memory is freed.
-            "move" => Charge::Nothing,
-            // The copy may be in another database.
-            "copy" => Charge::Contents(1, 0),
+            "move" => PendingCharge::Nothing,
+            // The copy may be in another database, so charge the full size of the source key.
+            "copy" => PendingCharge::DeepSizeChange(1, 0),
             "bitfield" | "bitop" | "pfmerge" | "setbit" | "setrange" => {
-                Charge::Keys(shallow_size_of_keys(sizes, spec, args))
+                PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
             }
             _ => match destination_index(spec, args) {
                 Some(arg_index) => {
-                    Charge::Contents(arg_index, deep_size(sizes, args.get(arg_index)))
+                    PendingCharge::DeepSizeChange(arg_index, deep_size(sizes, args.get(arg_index)))
                 }
-                None if self.charge_arguments(args) => Charge::Nothing,
-                None => Charge::Keys(shallow_size_of_keys(sizes, spec, args)),
+                None if self.charge_arguments(args) => PendingCharge::Nothing,
+                None => PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args)),
             },
         })
     }
 
-    /// Charges the size of the arguments as an estimate. Returns false once the budget for estimates is used up, so
-    /// that keys must be measured.
+    /// Charges the size of the arguments as an estimate. Returns false, charging nothing, if `estimate_budget_bytes` is
+    /// used up; the caller must then measure the keys.
     fn charge_arguments(&mut self, args: Args<'_>) -> bool {
         let bytes = args.wire_len() as u64 + args.len() as u64 * SCRIPT_ELEMENT_BYTES;
         let fits = bytes <= self.estimate_budget_bytes;
         self.estimate_budget_bytes = self.estimate_budget_bytes.saturating_sub(bytes);
-        self.bytes += if fits { bytes as i64 } else { 0 };
+        self.added_bytes += if fits { bytes as i64 } else { 0 };
         fits
     }
 
     #[inline]
     pub fn after_call(
         &mut self,
-        charge: Charge,
-        sizes: &KeySizes<'_, '_>,
+        charge: PendingCharge,
+        sizes: &ValueSizes<'_, '_>,
         (spec, args): (&Spec, Args<'_>),
         reply: &Reply<'_>,
     ) {
-        self.bytes += match charge {
-            Charge::Nothing => 0,
+        self.added_bytes += match charge {
+            PendingCharge::Nothing => 0,
             _ if matches!(reply, Reply::Error(_)) => 0,
-            Charge::Contents(..) if spec.name == "copy" && *reply == Reply::Int(0) => 0,
-            Charge::Contents(arg_index, before) => deep_size(sizes, args.get(arg_index)) - before,
-            Charge::Keys(before) => {
+            PendingCharge::DeepSizeChange(..) if spec.name == "copy" && *reply == Reply::Int(0) => 0,
+            PendingCharge::DeepSizeChange(arg_index, before) => deep_size(sizes, args.get(arg_index)) - before,
+            PendingCharge::ShallowSizeChange(before) => {
                 let change = shallow_size_of_keys(sizes, spec, args) - before;
                 change + element_bytes_change(sizes, (spec, args), reply, change)
             }
@@ -126,7 +129,7 @@ fn destination_index(spec: &Spec, args: Args<'_>) -> Option<usize> {
 }
 
 /// The size of a command's keys without the bytes in their elements. O(keys).
-fn shallow_size_of_keys(sizes: &KeySizes<'_, '_>, spec: &Spec, args: Args<'_>) -> i64 {
+fn shallow_size_of_keys(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>) -> i64 {
     let mut bytes = 0;
     spec.for_each_key(args, |arg_index| {
         let key = args.get(arg_index);
@@ -146,7 +149,7 @@ fn shallow_size(key: &[u8], value: ValueRef<'_>) -> usize {
 /// The bytes that a command has put into the elements of a collection, or taken out of them. Collections do not track
 /// the total size of their elements, so it is estimated from the arguments and the reply.
 fn element_bytes_change(
-    sizes: &KeySizes<'_, '_>,
+    sizes: &ValueSizes<'_, '_>,
     (spec, args): (&Spec, Args<'_>),
     reply: &Reply<'_>,
     length_change: i64,
@@ -171,7 +174,7 @@ fn element_bytes_change(
 }
 
 /// The size of a key including its elements' bytes. O(size of the value).
-fn deep_size(sizes: &KeySizes<'_, '_>, key: &[u8]) -> i64 {
+fn deep_size(sizes: &ValueSizes<'_, '_>, key: &[u8]) -> i64 {
     let mut digits = itoa::Buffer::new();
     let measure = |value: ValueRef<'_>| {
         let elements = match value {
@@ -191,7 +194,7 @@ fn deep_size(sizes: &KeySizes<'_, '_>, key: &[u8]) -> i64 {
     sizes.measure(key, measure) as i64
 }
 
-/// The bytes of a reply's strings, and `overhead` for each element.
+/// The total length of a reply's strings, plus `overhead` bytes for each element of the reply.
 fn payload_bytes(reply: &Reply<'_>, overhead: u64) -> u64 {
     let bytes = match reply {
         Reply::Bulk(bytes) | Reply::Raw(bytes) => bytes.len() as u64,
@@ -209,7 +212,7 @@ fn payload_bytes(reply: &Reply<'_>, overhead: u64) -> u64 {
 /// times.
 ///
 /// A write's reply is exempt: the write has already happened, and its reply holds no more data than it removed.
-pub(super) fn limit_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u64) -> Reply<'k> {
+pub(super) fn reject_oversized_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u64) -> Reply<'k> {
     let is_exempt = || match spec.route {
         Route::Read => false,
         Route::Write => spec.name != "sort",

@@ -6,8 +6,8 @@ use crate::net::resp::Args;
 /// The placeholder for a secret, as in Redis.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// Commands that can carry secrets, also when wrapped in another command.
-const SENSITIVE: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
+/// Commands that can carry secrets, also when wrapped in `WITH` or `ACL DRYRUN`.
+const SENSITIVE_COMMANDS: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
 
 /// Returns the argument at `index`, or [`REDACTED`] if it is secret. As in Redis, that covers credentials in `AUTH`,
 /// `HELLO`, `MIGRATE` and `CONFIG SET`, and the `ACL` subcommands that name a user. `name` is the case-insensitive name
@@ -15,7 +15,7 @@ const SENSITIVE: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
 pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, index: usize) -> &'a [u8] {
     let is = |command: &[u8]| name.eq_ignore_ascii_case(command);
     if is(b"with") || (is(b"acl") && args.is(1, "dryrun")) {
-        let is_sensitive = |index: &usize| SENSITIVE.iter().any(|name| args.is(*index, name));
+        let is_sensitive = |index: &usize| SENSITIVE_COMMANDS.iter().any(|name| args.is(*index, name));
         return match (1..index).find(is_sensitive) {
             Some(inner) => redacted_arg(args.get(inner), args.skip(inner), index - inner),
             None => args.get(index),
@@ -26,7 +26,7 @@ pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, index: usize) -> &'a [u8] {
     let is_secret = if is(b"auth") {
         index > 0
     } else if is(b"hello") || is(b"migrate") {
-        // `AUTH name password`, `AUTH password`, `AUTH2 name password`.
+        // The secrets follow a keyword: `AUTH name password`, `AUTH password` or `AUTH2 name password`.
         (1..=2).any(|distance| is_after(distance, "auth") || is_after(distance, "auth2"))
     } else if is(b"acl") {
         let names_users = ["setuser", "getuser", "deluser"];

@@ -1,4 +1,5 @@
-//! Optional side effects of a command, collected on demand: key misses, and propagation to Redis replicas.
+//! Side effects of a command that are collected only if enabled: `keymiss` notifications, and the commands to propagate
+//! to Redis replicas.
 
 use crate::net::resp::{Args, Reply};
 
@@ -42,7 +43,8 @@ impl SideEffects {
         }
     }
 
-    /// Writes the effects to the change sink, after the command has run.
+    /// Records the effects in the context's change sink, which buffers them for listeners. Call this after the command
+    /// has run.
     #[cold]
     pub fn finish(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
         if let Some(propagation) = self.propagation {

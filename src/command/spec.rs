@@ -9,7 +9,7 @@ use super::context::Context;
 /// A handler's result: a reply that may borrow from the keyspace, or an error reply.
 pub type Outcome<'k> = Result<Reply<'k>, Error>;
 
-/// A command's action on the keyspace.
+/// The function that runs a command against the keyspace.
 pub type Handler = for<'k, 'c> fn(&'k mut Context<'c>, Args<'_>) -> Outcome<'k>;
 
 /// Where a command is executed.
@@ -17,13 +17,13 @@ pub type Handler = for<'k, 'c> fn(&'k mut Context<'c>, Args<'_>) -> Outcome<'k>;
 pub enum Route {
     /// On the connection's core, using connection or node state rather than a keyspace (`node/`).
     Session,
-    /// On the shards of its keys, without a log entry.
+    /// On the shards that own its keys, without a Raft log entry.
     Read,
-    /// Through the log, applied by the shards of its keys.
+    /// Appended to the Raft log, then applied by the shards that own its keys.
     Write,
-    /// By every shard at one position of the log, as a read; the replies are combined.
+    /// As a read on every shard, all at the same log position; the replies are combined.
     ReadAll(Combine),
-    /// Through the log, applied by every shard; the replies are combined.
+    /// Appended to the Raft log, then applied by every shard; the replies are combined.
     WriteAll(Combine),
 }
 
@@ -32,18 +32,19 @@ pub enum Route {
 pub enum Combine {
     /// Integers are added.
     Sum,
-    /// Arrays are joined.
+    /// Arrays are concatenated.
     Concat,
     /// All replies are equal, so the first is used.
     First,
-    /// Like `First`, for a command that changes only the catalog. When nested, it runs once.
+    /// Like `First`, for a command that changes only the catalog (the replicated state other than keys). Inside a
+    /// transaction or script, such a command runs once rather than on every shard.
     Catalog,
-    /// Each reply is null, or a candidate and the number of keys it was sampled from. One is picked, so that every key
-    /// is equally likely.
+    /// For `RANDOMKEY`: each reply is null, or a random key and the number of keys on that shard. One reply is picked,
+    /// weighted so that every key is equally likely.
     RandomPick,
-    /// Digests are summed and formatted.
+    /// For `DEBUG DIGEST`: the shards' digests are summed, and the sum is formatted as text.
     Digest,
-    /// Only the shard encoded in the cursor (argument 1) runs the command.
+    /// Only the shard encoded in the `SCAN` cursor (argument 1) runs the command.
     Cursor,
 }
 
@@ -65,12 +66,12 @@ pub enum Keys {
     },
     /// A count at argument 1, then that many pairs of a key and its value.
     CountedPairs,
-    /// The first half of the arguments after `STREAMS`, which is searched from argument `from` on. The second half are
-    /// ids.
+    /// The keys are the first half of the arguments after the `STREAMS` keyword; the second half are stream ids. The
+    /// search for the keyword starts at argument `from`.
     Streams {
         from: usize,
     },
-    /// A function appends the positions of the keys and returns the key scope.
+    /// The function appends the keys' argument positions to the vector, and returns which other keys may be touched.
     Custom(fn(Args<'_>, &mut Vec<usize>) -> KeyScope),
 }
 
@@ -99,7 +100,7 @@ impl Keys {
 /// The number of arguments including the name, as in Redis: exactly `n`, or at least `-n` if negative.
 pub type Arity = i32;
 
-/// Redis' groups of commands.
+/// Redis' command groups, as `COMMAND DOCS` shows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
     Generic,
@@ -145,7 +146,7 @@ impl Flags {
     pub const SKIP_SLOWLOG: Flags = Flags(1 << 16);
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
-    /// Not a Redis flag: the cost depends on a numeric argument after the key.
+    /// Not a Redis flag: the command's running time depends on a numeric argument after the key, so it may be slow.
     pub const VARIABLE_COST: Flags = Flags(1 << 31);
 
     /// Names of Redis' flags in the order of the bits, as `COMMAND INFO` gives them.
@@ -171,7 +172,7 @@ impl Flags {
         "no_mandatory_keys",
     ];
 
-    /// Common combinations. `GROW` marks writes that may allocate memory.
+    /// Common combinations of flags.
     pub const READ: Flags = Flags::READONLY;
     pub const READ_FAST: Flags = Flags::READ.or(Flags::FAST);
     pub const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
@@ -189,7 +190,8 @@ impl Flags {
 }
 
 /// A set of Redis' ACL categories. [`Spec::categories`] adds those implied by the flags (`@read`, `@write`, `@fast`,
-/// `@slow`, `@admin`, and `@dangerous` with admin) and by the group. As in Redis, a container gets none from its group.
+/// `@slow`, `@admin`, and `@dangerous` with admin) and by the command group. As in Redis, a container command such as
+/// `CONFIG` gets no category from its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Category(pub u32);
 
@@ -218,7 +220,7 @@ impl Category {
     pub const SCRIPTING: Category = Category(1 << 20);
 
     /// Whether the set includes the category of a collection type.
-    const fn has_type(self) -> bool {
+    const fn has_collection_type(self) -> bool {
         let types = Category::SET.0 | Category::SORTEDSET.0 | Category::LIST.0 | Category::HASH.0;
         self.0 & types != 0
     }
@@ -249,8 +251,9 @@ impl Category {
     ];
 }
 
-/// Commands that consume stream entries for a group, or move its cursor. They count as reads for key-miss events.
-const STREAM_CONSUMING: &[&str] = &[
+/// Commands that consume stream entries for a consumer group, or move its cursor. They count as reads for `keymiss`
+/// notifications.
+const STREAM_CONSUMING_COMMANDS: &[&str] = &[
     "xack",
     "xackdel",
     "xautoclaim",
@@ -259,13 +262,13 @@ const STREAM_CONSUMING: &[&str] = &[
     "xreadgroup",
 ];
 
-/// Stream commands that can unblock a waiter.
-const STREAM_UNBLOCKING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", "xnack"];
+/// Stream commands that can unblock a client blocked on the stream.
+const STREAM_UNBLOCKING_COMMANDS: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", "xnack"];
 
 /// A command's metadata and handler.
 #[derive(Debug)]
 pub struct Spec {
-    /// The id stored in the log. Unique and never reused; see the ranges in `table.rs`.
+    /// The id that represents the command in the Raft log. Unique and never reused; see the ranges in `table.rs`.
     pub id: u16,
     /// The name in lower case. A subcommand's has the form `config|get`.
     pub name: &'static str,
@@ -276,16 +279,18 @@ pub struct Spec {
     pub category: Category,
     pub group: Group,
     pub route: Route,
-    /// `None` for commands that the node or the runner executes itself.
+    /// `None` for [`Route::Session`] commands, and for those that the command runner (`runner.rs`) or the shard
+    /// executes itself, such as scripts and transactions.
     pub handler: Option<Handler>,
     /// The blocking behaviour, if any; see `blocking.rs`.
     pub blocking: Option<&'static BlockingSpec>,
+    /// The Redis version that introduced the command, as `COMMAND DOCS` shows it.
     pub since: &'static str,
     /// The cluster version that introduced the command; see `catalog`.
     pub version: u16,
     pub complexity: &'static str,
-    /// Scripts can read the summary through `COMMAND DOCS`, so a released text changes only with the cluster version
-    /// (`docs.rs`). The same holds for `complexity`.
+    /// The description in `COMMAND DOCS`. Scripts can read it and must get the same text on every replica, so changing
+    /// a released summary needs a new cluster version (`docs.rs`). The same holds for `complexity`.
     pub summary: &'static str,
     pub subcommands: &'static [Spec],
 }
@@ -333,8 +338,8 @@ impl Spec {
         }
     }
 
-    /// Calls `visit` with the position of every key, in order, and returns the key scope. Malformed arguments may yield
-    /// fewer keys; the handler reports the error.
+    /// Calls `visit` with the position of every key, in order, and returns which other keys the command may touch.
+    /// Malformed arguments may yield fewer keys; the handler reports the error.
     pub fn for_each_key(&self, args: Args<'_>, mut visit: impl FnMut(usize)) -> KeyScope {
         match self.keys {
             Keys::None => {}
@@ -414,8 +419,8 @@ impl Spec {
         )
     }
 
-    /// Whether this request is certain to be quick, and so need not be timed: it does little work per byte and has
-    /// fewer than `bytes_max` bytes.
+    /// Whether this request is certain to run quickly, so that its duration need not be measured: it does little work
+    /// per byte and has fewer than `bytes_max` bytes.
     #[inline]
     pub fn is_cheap(&self, args: Args<'_>, bytes_max: usize) -> bool {
         (self.flags.has(Flags::FAST) || self.complexity == "O(1)")
@@ -430,19 +435,20 @@ impl Spec {
         matches!(self.route, Route::Write | Route::WriteAll(_))
     }
 
-    /// Whether the command consumes stream entries for a group, or moves the group's cursor.
+    /// Whether the command consumes stream entries for a consumer group, or moves that group's cursor.
     pub fn consumes_stream(&self) -> bool {
-        STREAM_CONSUMING.contains(&self.name)
+        STREAM_CONSUMING_COMMANDS.contains(&self.name)
     }
 
-    /// Whether the command's changes may unblock a blocked client. No client blocks on strings, hashes or sets,
-    /// although their commands may still replace or remove a stream that a consumer waits for.
+    /// Whether the command's changes may unblock a blocked client. False for string, hash and set commands, since no
+    /// client blocks on those types, even though such a command may replace or remove a stream that a client is blocked
+    /// on.
     pub fn may_serve_waiters(&self) -> bool {
         use Group::{Bitmap, Hash, HyperLogLog, Set, String};
         match self.group {
             String | Hash | Set | Bitmap | HyperLogLog => false,
-            // As in Redis, only commands that make an entry available, or create or destroy a group.
-            Group::Stream => STREAM_UNBLOCKING.contains(&self.name),
+            // As in Redis, only commands that make a stream entry available, or create or destroy a consumer group.
+            Group::Stream => STREAM_UNBLOCKING_COMMANDS.contains(&self.name),
             _ => self.writes(),
         }
     }
@@ -471,7 +477,7 @@ impl Spec {
             // Generic commands are in `@keyspace` only if they act on keys (`WAIT` does not).
             Group::Generic if self.route == Route::Session => Category::NONE,
             // A generic command with categories of data types (`SORT`) is not also in `@keyspace`.
-            Group::Generic if self.category.has_type() => Category::NONE,
+            Group::Generic if self.category.has_collection_type() => Category::NONE,
             Group::Generic => Category::KEYSPACE,
             Group::String => Category::STRING,
             Group::List => Category::LIST,

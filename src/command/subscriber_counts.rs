@@ -1,9 +1,9 @@
 //! Subscriber counts for the replies of `PUBLISH` and `PUBSUB NUMSUB` inside a script.
 //!
 //! Subscriptions are not replicated, but a script must compute the same result on every replica. So before a script
-//! that may publish is proposed, its node queries all nodes for the subscribers of each key and argument, and logs the
-//! counts with it. For any other channel, such as one whose name the script computes, the count is 1 if it may have a
-//! subscriber, else 0.
+//! that may publish is proposed, its node queries all nodes for subscriber counts, treating each key and argument as a
+//! channel name, and stores the counts in the script's log entry. For an *uncounted* channel, such as one whose name
+//! the script computes, the count is 1 if it may have a subscriber, else 0.
 //!
 //! | bytes | field of one logged count |
 //! |---|---|
@@ -20,14 +20,15 @@ use crate::net::resp::Args;
 
 use super::spec::Spec;
 
-/// The kind of a count. The discriminants are stored in the log.
+/// What a count refers to. The discriminants are stored in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CountKind {
-    /// Per-channel counts, in this order: subscribers of the channel, patterns that match it, and subscribers of a
-    /// shard channel.
+    /// The subscribers of one channel.
     Channel = 0,
+    /// The pattern subscriptions that match one channel.
     Pattern = 1,
+    /// The subscribers of one sharded Pub/Sub channel (`SSUBSCRIBE`).
     Shard = 2,
     /// For each of the three kinds above: nonzero if there may be subscriptions to channels that were not counted.
     OtherChannels = 3,
@@ -38,7 +39,7 @@ pub enum CountKind {
 }
 
 impl CountKind {
-    /// The map key of this kind of count for `channel`.
+    /// The key that identifies a count: the kind byte, followed by `channel`.
     pub fn key(self, channel: &[u8]) -> Vec<u8> {
         [&[self as u8], channel].concat()
     }
@@ -52,7 +53,7 @@ impl CountKind {
     }
 }
 
-/// Encodes counts, named by [`CountKind::key`], for the log.
+/// Encodes `(key, count)` pairs for the log entry. The keys come from [`CountKind::key`].
 pub fn encode<'k>(counts: impl Iterator<Item = (&'k [u8], u64)>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (key, count) in counts {
@@ -69,7 +70,7 @@ pub fn candidate_channels<'a>(args: Args<'a>) -> impl Iterator<Item = &'a [u8]> 
     words.filter(|word| word.len() <= SCRIPT_CHANNEL_BYTES_MAX)
 }
 
-/// Whether a script's text names a command that needs the counts.
+/// Whether `text` contains `publish` or `pubsub` in any letter case, so that the script may need the counts.
 fn mentions_pubsub(text: &[u8]) -> bool {
     memchr::memchr2_iter(b'b', b'B', text).any(|offset| {
         let is = |word: &[u8]| {
@@ -80,7 +81,8 @@ fn mentions_pubsub(text: &[u8]) -> bool {
     })
 }
 
-/// Detects the scripts that need subscriber counts, and caches the result for those in the catalog.
+/// Detects the scripts that need subscriber counts, and caches the result for the scripts and functions stored in the
+/// catalog (the replicated state other than keys).
 #[derive(Default)]
 pub struct PublishDetector {
     /// Cached results: by script SHA-1, and by function name.
@@ -106,7 +108,7 @@ impl PublishDetector {
             }),
             _ => return false,
         };
-        // Redisson passes the command's name as an argument.
+        // The Redisson client library passes the name of the publish command as a script argument.
         let is_command = |word: &[u8]| (6..=8).contains(&word.len()) && mentions_pubsub(word);
         in_text || args.iter_from(3).any(is_command)
     }
@@ -117,13 +119,14 @@ impl PublishDetector {
         name: &[u8],
         text: impl FnOnce() -> Option<&'c [u8]>,
     ) -> bool {
-        /// Bounds the cache, because each name has many case variants.
+        /// Bounds the cache, because a client can spell each SHA-1 or function name in many combinations of letter
+        /// case.
         const CACHE_ENTRIES_MAX: usize = 4096;
         let known = &mut self.caches[kind];
         if let Some(mentions) = known.get(name) {
             return *mentions;
         }
-        // An unknown script may be loaded by a command that is still in flight.
+        // Assume that an unknown script publishes: a command that is still in flight may load it.
         let Some(mentions) = text().map(mentions_pubsub) else {
             return true;
         };
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_is_exact_or_an_upper_bound() {
+    fn a_subscriber_count_is_exact_or_one_if_a_subscriber_may_exist() {
         let both = [CountKind::Channel, CountKind::Pattern];
         let count_for = |counts: &[(CountKind, &str, u64)], channel: &str, kinds: &[CountKind]| {
             let key = |(kind, name, _): &(CountKind, &str, u64)| kind.key(name.as_bytes());

@@ -1,23 +1,25 @@
 //! Argument syntax for `COMMAND DOCS`, from which redis-cli builds its hints, and for the `HELP` of container commands.
 //!
-//! `syntax.txt` has a line for each command with arguments: its name, then the arguments.
+//! `syntax.txt` has a line for each command that takes arguments: the command's name, then its arguments in this
+//! notation:
 //!
-//! | text | an argument that |
+//! | notation | meaning |
 //! |---|---|
-//! | `value`, `count:integer` | is a string, or of the type named |
-//! | `key:key` | is a key; a suffix such as `/1` selects a key specification other than the next one |
-//! | `ADDR=addr(ip:port)` | follows a keyword, and has a display text |
-//! | `NX`, `change=CH` | is a keyword, optionally with a different name |
-//! | `range=(start end)` | consists of all of the arguments in parentheses |
-//! | `order=(ASC \| DESC)` | is one of the alternatives in parentheses |
-//! | `[arg]` | is optional |
-//! | `arg...` | may repeat |
-//! | `KEYWORD=arg+...` | may repeat together with its keyword |
+//! | `value`, `count:integer` | a string argument, or an argument of the type after the colon |
+//! | `key:key` | a key; it uses the command's next key spec, or the one whose index a suffix such as `/1` gives |
+//! | `ADDR=addr(ip:port)` | the argument `addr`, preceded by the keyword `ADDR` and displayed as `ip:port` |
+//! | `NX`, `change=CH` | a keyword without a value, optionally preceded by its name in `COMMAND DOCS` |
+//! | `range=(start end)` | a block that consists of all of the arguments in parentheses |
+//! | `order=(ASC \| DESC)` | a choice of one of the alternatives in parentheses |
+//! | `[arg]` | an optional argument |
+//! | `arg...` | an argument that may repeat |
+//! | `KEYWORD=arg+...` | an argument that may repeat together with its keyword |
 //!
-//! `syntax_v1.txt` has the lines that were different at cluster version 1, where scripts could read them.
+//! `syntax_v1.txt` has the lines that were different at cluster version 1. Scripts can read the syntax through
+//! `COMMAND DOCS`, so it must stay the same at that version.
 //!
-//! The Redis release that added an argument is omitted. Clients use it only to hide arguments newer than the server,
-//! and there are none here.
+//! The `since` field of an argument is omitted. Clients use it only to hide arguments that are newer than the server,
+//! and this server has no such arguments.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -25,12 +27,12 @@ use std::sync::LazyLock;
 use crate::catalog::version;
 use crate::net::resp::Reply;
 
-static LINES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+static SYNTAX_BY_COMMAND: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
     let lines = include_str!("syntax.txt").lines();
     lines.filter_map(|line| line.split_once(' ')).collect()
 });
 
-/// The arguments of the command with this full name, as a list of maps in Redis' shape.
+/// The `arguments` field of `COMMAND DOCS` for the command with this full name, at cluster version `version`.
 pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
     let lines = include_str!("syntax_v1.txt").lines();
     let mut earlier = lines.filter(|_| version < version::SECOND);
@@ -45,7 +47,7 @@ pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
         }
         None => parse_syntax(name),
     };
-    arguments.iter().map(Argument::describe).collect()
+    arguments.iter().map(Argument::to_docs_reply).collect()
 }
 
 /// A command's arguments as usage text, with a space before each: ` <username> [<rule> [<rule> ...]]`.
@@ -59,7 +61,7 @@ pub(super) fn usage(name: &str) -> String {
 }
 
 fn parse_syntax(name: &str) -> Vec<Argument> {
-    let rest = LINES.get(name).copied().unwrap_or_default();
+    let rest = SYNTAX_BY_COMMAND.get(name).copied().unwrap_or_default();
     SyntaxParser {
         rest,
         next_key_spec_index: 0,
@@ -68,6 +70,7 @@ fn parse_syntax(name: &str) -> Vec<Argument> {
     .0
 }
 
+/// One argument's description. The fields are those of `COMMAND DOCS`, where `kind` is called `type`.
 #[derive(Default)]
 struct Argument {
     name: String,
@@ -77,13 +80,13 @@ struct Argument {
     key_spec_index: Option<i64>,
     optional: bool,
     multiple: bool,
-    /// Repeated together with its token.
+    /// The argument repeats together with its keyword (`token`).
     multiple_token: bool,
     arguments: Vec<Argument>,
 }
 
 impl Argument {
-    fn describe(&self) -> Reply<'static> {
+    fn to_docs_reply(&self) -> Reply<'static> {
         let text = |text: &str| Reply::bulk_owned(text);
         let mut map = vec![
             text("name"),
@@ -112,7 +115,7 @@ impl Argument {
             add("flags", Reply::Set(flags));
         }
         if !self.arguments.is_empty() {
-            let arguments = self.arguments.iter().map(Argument::describe);
+            let arguments = self.arguments.iter().map(Argument::to_docs_reply);
             add("arguments", Reply::Array(arguments.collect()));
         }
         Reply::Map(map)
@@ -163,7 +166,7 @@ impl SyntaxParser {
         word
     }
 
-    /// Parses arguments up to a closing bracket. Also returns whether they are alternatives.
+    /// Parses arguments up to a closing bracket. Also returns whether they are alternatives separated by `|`.
     fn parse_list(&mut self) -> (Vec<Argument>, bool) {
         let (mut list, mut is_oneof) = (Vec::new(), false);
         loop {
@@ -251,7 +254,7 @@ mod tests {
     use crate::command::resolve::by_full_name;
     use crate::command::table::public_commands;
 
-    /// The minimum number of words of an argument, and whether that number is fixed.
+    /// The minimum number of request words that an argument takes, and whether that number is fixed.
     fn min_word_count(argument: &Argument) -> (usize, bool) {
         let parts: Vec<(usize, bool)> = argument.arguments.iter().map(min_word_count).collect();
         let (min_words, fixed) = match argument.kind {
@@ -277,15 +280,15 @@ mod tests {
     }
 
     #[test]
-    fn arguments_agree_with_arity() {
-        assert_eq!(LINES.len(), include_str!("syntax.txt").lines().count());
-        for name in LINES.keys() {
+    fn each_commands_syntax_agrees_with_its_arity() {
+        assert_eq!(SYNTAX_BY_COMMAND.len(), include_str!("syntax.txt").lines().count());
+        for name in SYNTAX_BY_COMMAND.keys() {
             assert!(by_full_name(name.as_bytes()).is_some(), "{name}");
         }
         let all = public_commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         // The arity of `CLIENT KILL` requires a filter, but its syntax, like Redis', makes each one optional.
         let all = all.filter(|spec| spec.subcommands.is_empty() && spec.name != "client|kill");
-        // The centre is optional only with a polygon, which takes more arguments.
+        // The search centre of `GEOSEARCH` is optional only with a polygon, which takes more arguments.
         let all = all.filter(|spec| !spec.name.starts_with("geosearch"));
         for spec in all {
             let taken = parse_syntax(spec.name);

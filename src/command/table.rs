@@ -1,4 +1,4 @@
-//! All commands by name and by id.
+//! The command table, which looks up commands by name and by id. Each family of commands has its own range of ids:
 //!
 //! | ids | family |
 //! |---|---|
@@ -13,15 +13,15 @@
 //! | 370-399 | stream |
 //! | 400-499 | connection and server |
 //! | 500-549 | cluster |
-//! | 550-569 | partitioning |
+//! | 550-569 | partitioning the slots among Raft groups |
 //! | 570-599 | pub/sub, `MONITOR`, Sentinel |
 //! | 600-649 | scripts and functions |
 //! | 650-659 | HyperLogLog |
 //! | 660-679 | geo |
-//! | 700-749 | users |
-//! | 760-769 | log representation of custom commands |
-//! | 800 on | custom commands; valid in this process only |
+//! | 700-749 | ACL users |
+//! | 760-769 | placeholders that represent custom commands in the Raft log |
 //! | 790-799 | replication from and to Redis |
+//! | 800 on | custom commands of an embedding application; these ids are local to the process |
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -32,7 +32,7 @@ use super::families::{
     acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, keys, list, multi, pubsub,
     scripting, sentinel, server, set, stream, string, zset,
 };
-use super::rename::{CommandNames, lock_names};
+use super::rename::{CommandNames, lock_command_names};
 use super::spec::Spec;
 use super::{custom, group_split, levels, replicaof, transaction, user_change};
 
@@ -65,7 +65,8 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     custom::SPECS,
 ];
 
-/// The longest name in the fast lookup table. Longer names use the map.
+/// The longest name that the fast lookup table (`Table::buckets`) holds. Longer names are looked up in
+/// `Table::by_name`.
 const SHORT_NAME_BYTES_MAX: usize = 16;
 
 /// Buckets in the fast lookup table: a power of two well above the number of commands.
@@ -73,7 +74,7 @@ const BUCKETS: usize = 2048;
 
 struct Table {
     all: Vec<&'static Spec>,
-    /// The commands that clients can call by name.
+    /// The commands that clients can call: neither internal nor disabled by `rename-command`.
     public: Vec<&'static Spec>,
     by_id: Vec<Option<&'static Spec>>,
     by_name: CommandNames,
@@ -88,7 +89,7 @@ fn supported_commands() -> impl Iterator<Item = &'static Spec> {
         .chain(custom::specs())
 }
 
-/// Every command that a client can send, that is, all but the internal ones.
+/// Every command that a client can send, that is, all but the internal ones, whose names start with `__`.
 pub(super) static CLIENT_COMMANDS: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
     supported_commands()
         .filter(|spec| !spec.name.starts_with("__"))
@@ -108,7 +109,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         assert!(by_id[spec.id as usize].is_none(), "id {} twice", spec.id);
         by_id[spec.id as usize] = Some(spec);
     }
-    let by_name = lock_names().clone();
+    let by_name = lock_command_names().clone();
     for (name, &spec) in &by_name {
         if let Some(packed) = pack_name(name.as_bytes()) {
             let mut bucket = bucket_of(packed);
@@ -167,7 +168,8 @@ pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
     None
 }
 
-/// Packs a name of up to 16 bytes into a number, in lower case. Together with the length it identifies the name.
+/// Packs a name of up to 16 bytes into a number, in lower case. The number and the name's length together identify the
+/// name uniquely.
 #[inline]
 fn pack_name(name: &[u8]) -> Option<u128> {
     let word = |offset: usize| {
@@ -225,7 +227,7 @@ mod tests {
     use crate::command::{CATALOG_CHANGE_ID, Flags, Group, Route};
 
     #[test]
-    fn lookup_ignores_case() {
+    fn command_lookup_ignores_case_and_hides_internal_commands() {
         assert_eq!(by_name(b"get").unwrap().name, "get");
         assert_eq!(by_name(b"GeT").unwrap().name, "get");
         assert!(by_name(b"get\0").is_none());
@@ -249,7 +251,8 @@ mod tests {
             let is_exempt = is_scripting || replicaof::is_replicaof_command(spec);
             assert!(has_write_flag == writes || is_exempt, "{name}");
             let runs_a_script = is_scripting && !matches!(spec.keys, Keys::None);
-            // The runner executes commands that nest others, and the shard applies catalog changes itself.
+            // The command runner executes the commands that run other commands, and the shard applies catalog changes
+            // itself.
             let needs_no_handler = runs_a_script
                 || replicaof::is_replicaof_command(spec)
                 || matches!(spec.id, CATALOG_CHANGE_ID | transaction::EXEC_ID);

@@ -1,8 +1,9 @@
-//! Command tips: which replies are nondeterministic, and which nodes a cluster client should query and how it should
-//! merge the replies.
+//! The command tips of `COMMAND INFO`: which replies are nondeterministic, and which nodes a cluster client should
+//! query and how it should merge the replies.
 //!
-//! The tips are the same as Redis'. They are valid here too: settings and metrics are per node, and all slots of a Raft
-//! group have one owner, so a client need not divide a request within a group.
+//! The tips are the same as Redis'. They are valid here too: settings and metrics are per node, and each Raft group
+//! appears as one cluster shard whose slots all have the same owner, so a client need not split a request within a
+//! group.
 
 /// Each tip, with the commands that it applies to.
 const TIPS: &[(&str, &[&str])] = &[

@@ -1,7 +1,8 @@
-//! Encodes and runs a `MULTI` .. `EXEC` transaction as one mutation.
+//! Encodes and runs a `MULTI` .. `EXEC` transaction as one *mutation*: a command in the binary encoding of the Raft log
+//! (`mutation.rs`).
 //!
-//! The node handles the client's `EXEC` and logs the internal command [`EXEC_ID`]. That command's first argument lists
-//! the watched keys; the others are the queued commands, encoded as mutations.
+//! The node handles the client's `EXEC` and appends the internal command [`EXEC_ID`] to the log. That command's first
+//! argument lists the watched keys; the others are the queued commands, encoded as mutations.
 
 use std::sync::Arc;
 
@@ -22,16 +23,18 @@ use super::{custom, eval, mutation, replicaof};
 /// Id of `__exec`, the mutation that carries a transaction.
 pub const EXEC_ID: u16 = 330;
 
-/// Id of the query for a key's version.
+/// Id of `__version`, the internal read that returns a key's version for `WATCH`.
 pub const KEY_VERSION_ID: u16 = 332;
 
-/// Id of the query for the dataset's digest (`DEBUG DIGEST`).
+/// Id of `__digest`, the internal read that returns the dataset's digest (`DEBUG DIGEST`).
 pub const DIGEST_ID: u16 = 333;
 
-/// Id of `__catalog`, whose only argument is a catalog change. The shard applies the change directly.
+/// Id of `__catalog`, whose only argument is a change to the catalog (the replicated state other than keys). The shard
+/// applies the change directly.
 pub const CATALOG_CHANGE_ID: u16 = 334;
 
-/// Id of the placeholder for a queued command that was denied at `EXEC`. It returns its argument as an error.
+/// Id of `__refused`, which takes the place of a queued command that was denied at `EXEC`. It returns its argument as
+/// an error.
 pub const ERROR_REPLY_ID: u16 = 339;
 
 const EXEC_SPEC: Spec = Spec {
@@ -43,7 +46,7 @@ const EXEC_SPEC: Spec = Spec {
     category: Category::NONE,
     group: Group::Transactions,
     route: Route::Write,
-    // The runner calls `run_transaction` instead.
+    // The command runner (`runner.rs`) calls `run_transaction` instead.
     handler: None,
     blocking: None,
     since: "7.2.0",
@@ -66,7 +69,7 @@ pub(super) const SPECS: &[Spec] = &[
             step: 1,
         },
         route: Route::Read,
-        handler: Some(version),
+        handler: Some(key_version),
         complexity: "O(1)",
         summary: "Returns the version of a key. Internal.",
         ..EXEC_SPEC
@@ -129,7 +132,7 @@ pub(super) fn for_each_watched_key(list: &[u8], mut visit: impl FnMut(u8, &[u8],
 }
 
 /// Calls `visit` with the database and name of every key of the command, including watched keys and those of queued
-/// commands. Returns the key scope. `catalog` is the one at the command's log position.
+/// commands. Returns which other keys the command may touch. `catalog` is the catalog as of the command's log position.
 pub fn for_each_db_key(
     catalog: &Catalog,
     spec: &Spec,
@@ -244,8 +247,9 @@ pub fn run_transaction(
             None if mutation::parse_header(queued)
                 .is_some_and(|header| header.id == FIXED_REPLY_COMMAND_ID) =>
             {
-                // A connection command queued by the legacy release. No client waits for the reply, but later commands
-                // depend on the RNG advancing.
+                // The legacy release (commit `1d47c92`) logged this placeholder for a queued connection command. No
+                // client waits for the reply, but the RNG must advance so that later commands replay to the same
+                // results.
                 context.rng.next_u64();
                 Reply::Ok
             }
@@ -265,7 +269,7 @@ fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Err(Error::new(text))
 }
 
-fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let version = Version(context.database().version_of(args.get(1), context.now_ms));
     Ok(Reply::Int(
         version.external(context.catalog.generation()) as i64

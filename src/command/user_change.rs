@@ -1,4 +1,5 @@
-//! Logged changes to ACL users. Every shard of every node applies them identically.
+//! The internal commands that change ACL users through the Raft log, and the parsing of ACL files. Users are stored in
+//! the catalog (the replicated state other than keys), and every shard of every node applies the changes identically.
 //!
 //! The node that accepted the command has validated the rules against its own view of the users. The log holds only
 //! password hashes, never plain text.
@@ -16,13 +17,13 @@ use super::context::Context;
 use super::spec::{Combine, Flags, Group, Handler, Keys, Outcome, Route, Spec};
 use super::user_names::{REPLICATED_RULE_OPTIONS, users};
 
-/// Ids of the mutations that change, delete and replace users.
+/// Ids of the internal commands that change, delete and replace users.
 pub const SET_USER_ID: u16 = 720;
 pub const DELETE_USERS_ID: u16 = 721;
 pub const REPLACE_USERS_ID: u16 = 722;
 
-/// The spec of a mutation that changes users.
-const fn mutation_spec(
+/// The spec of an internal command that changes users.
+const fn user_command_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -46,25 +47,25 @@ const fn mutation_spec(
 }
 
 pub(super) const SPECS: &[Spec] = &[
-    mutation_spec(
+    user_command_spec(
         SET_USER_ID,
         "__setuser",
         -3,
-        set,
+        set_user,
         "Changes a user. Internal.",
     ),
-    mutation_spec(
+    user_command_spec(
         DELETE_USERS_ID,
         "__deluser",
         -2,
-        delete,
+        delete_users,
         "Deletes users. Internal.",
     ),
-    mutation_spec(
+    user_command_spec(
         REPLACE_USERS_ID,
         "__users",
         -1,
-        replace,
+        replace_users,
         "Replaces all users. Internal.",
     ),
 ];
@@ -72,7 +73,8 @@ pub(super) const SPECS: &[Spec] = &[
 /// The placeholder for a password, or for text that may be one.
 const REDACTED: &str = "(redacted)";
 
-/// Formats a rule for an error message, truncated where a password or hash may start, also inside a selector.
+/// Formats an ACL rule for an error message. The rule is cut off where a password or password hash may start, even
+/// inside a selector.
 pub fn redact_rule(rule: &[u8]) -> String {
     let starts_word = |index: usize| {
         index == 0 || rule[index - 1] == b'(' || rule[index - 1].is_ascii_whitespace()
@@ -115,7 +117,8 @@ pub(super) fn apply_rules<'r>(
     }
 }
 
-/// Validates `ACL SETUSER` rules against this node's view of the user. Returns them in the form that is logged.
+/// Validates `ACL SETUSER` rules against this node's view of the user. Returns the rules in the form that goes into the
+/// Raft log.
 ///
 /// # Errors
 /// Redis' message for the first invalid rule.
@@ -128,7 +131,7 @@ pub fn check_rules(
     validate_user(existing, name, rules, options).map(|(_, rules)| rules)
 }
 
-/// Validates rules. Returns the user as the catalog will store it, and the rules to log.
+/// Validates rules. Returns the user as the catalog will store it, and the rules for the log entry.
 fn validate_user(
     existing: Option<&User>,
     name: &[u8],
@@ -148,7 +151,7 @@ fn validate_user(
 
 /// `__setuser channels name rule ..`: changes or creates a user. `channels` is 1 if all channels are allowed by
 /// default, else 0.
-pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+pub(super) fn set_user<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = RuleOptions {
         all_channels: args.get(1) == b"1",
         ..REPLICATED_RULE_OPTIONS
@@ -168,7 +171,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
 }
 
 /// `__deluser name ..`: deletes users, and returns how many existed.
-pub(super) fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+pub(super) fn delete_users<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let all = users(context.latest_catalog());
     let mut names: Vec<&[u8]> = args.iter_from(1).collect();
     names.sort_unstable();
@@ -181,7 +184,7 @@ pub(super) fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 }
 
 /// `__users name rules name rules ..`: replaces all users. The default user is kept if it is not listed.
-pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+pub(super) fn replace_users<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let all = users(context.latest_catalog());
     let names: HashSet<&[u8]> = args.iter_from(1).step_by(2).collect();
     let mut change = Change::default();
@@ -261,7 +264,8 @@ pub(super) fn parse_user(
     let user = validate_user(None, name, &rules, options).map(|(user, _)| user);
     // Reword the error, since it does not come from `ACL SETUSER`.
     user.map_err(|error| {
-        // An unknown rule may be a password without its `>`, or the rest of one that contains a space.
+        // Do not quote an unknown rule: it may be a password without its `>`, or the rest of a password that contains a
+        // space.
         let is_unknown = |rule: &Vec<u8>| error.0 == rule_error(rule, RuleError::Syntax).0;
         if let Some(index) = rules.iter().position(is_unknown) {
             return format!("Syntax error in rule {}", index + 1);

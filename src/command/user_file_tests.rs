@@ -1,4 +1,5 @@
-//! Users written by `ACL SAVE` and `CONFIG REWRITE` can be loaded again, and so can those written by Redis and Valkey.
+//! Tests that ACL users saved by `ACL SAVE` and `CONFIG REWRITE` can be loaded again, as can those saved by Redis and
+//! Valkey.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -38,7 +39,7 @@ fn random_rule(rng: &mut StdRng) -> Vec<u8> {
     }
 }
 
-fn lines(users: &[User]) -> Vec<Vec<u8>> {
+fn acl_file_lines(users: &[User]) -> Vec<Vec<u8>> {
     users.iter().map(user_line).collect()
 }
 
@@ -59,7 +60,7 @@ fn accepted_users_round_trip_through_acl_and_config_files() {
         else {
             continue;
         };
-        // Apply the log entry and parse the catalog row, as every node does.
+        // Apply the rules of the log entry, then parse the stored form of the user, as every node does.
         let logged = logged.iter().map(Vec::as_slice);
         let applied = apply_rules(None, &name, 0, logged, &REPLICATED_RULE_OPTIONS).unwrap();
         let stored = User::read(&name, 0, &applied.rules(), &REPLICATED_RULE_OPTIONS).unwrap();
@@ -73,10 +74,10 @@ fn accepted_users_round_trip_through_acl_and_config_files() {
         users.push(user);
     }
     assert!(users.len() > 500 && users.iter().any(|user| user.name().is_empty()));
-    let saved = lines(&users).join(&b'\n');
+    let saved = acl_file_lines(&users).join(&b'\n');
     assert_eq!(
-        lines(&parse_acl_file(&saved, "f", &LOCAL_RULE_OPTIONS).unwrap()),
-        lines(&users)
+        acl_file_lines(&parse_acl_file(&saved, "f", &LOCAL_RULE_OPTIONS).unwrap()),
+        acl_file_lines(&users)
     );
 
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -88,9 +89,10 @@ fn accepted_users_round_trip_through_acl_and_config_files() {
     config.set_users(users.iter().map(config_line).collect());
     config.rewrite().unwrap();
     let reloaded = parse_user_directives(read().user_lines(), &LOCAL_RULE_OPTIONS).unwrap();
-    assert_eq!(lines(&reloaded), lines(&users));
+    assert_eq!(acl_file_lines(&reloaded), acl_file_lines(&users));
 }
 
+/// Validates `rules` as `ACL SETUSER` does. Returns them as they would enter the Raft log, joined by commas.
 fn logged_rules(rules: &[&str]) -> Result<String, String> {
     let rules: Vec<Vec<u8>> = rules.iter().map(|rule| Vec::from(*rule)).collect();
     let logged = check_rules(None, b"u", &rules, &LOCAL_RULE_OPTIONS)
@@ -99,7 +101,7 @@ fn logged_rules(rules: &[&str]) -> Result<String, String> {
 }
 
 #[test]
-fn rules_for_all_databases_are_not_logged_and_others_are_refused() {
+fn rules_that_allow_all_databases_are_stripped_and_database_restrictions_are_rejected() {
     let all = "db=0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16";
     let rules = ["on", "ALLDBS", all, "(~a alldbs +get)"];
     assert_eq!(logged_rules(&rules).unwrap(), "on,,,(~a +get)");
@@ -119,7 +121,7 @@ fn rules_that_do_not_round_trip_are_rejected() {
     for rules in [&["+select|0 +@all"][..], &["(+get ~a))"], &["%RW~*", "~a"]] {
         let error = logged_rules(rules).unwrap_err();
         assert!(error.contains("could not be saved and loaded"), "{error}");
-        // An earlier release may have logged them.
+        // An earlier release may have put such rules into the Raft log, so they must still apply from there.
         let rules = rules.iter().map(|rule| rule.as_bytes());
         assert!(apply_rules(None, b"u", 0, rules, &REPLICATED_RULE_OPTIONS).is_ok());
     }
@@ -140,8 +142,9 @@ fn rules_for_unsupported_commands_allow_nothing() {
     }
 }
 
-/// The bulk strings of a flat reply whose elements have no line breaks.
-fn bulks(redis: &mut Redis, request: &str) -> Vec<String> {
+/// Runs `request` and returns the bulk strings of its reply, which must be a flat array without line breaks in its
+/// elements.
+fn bulk_strings_of_reply(redis: &mut Redis, request: &str) -> Vec<String> {
     let reply = String::from_utf8(redis.run_line(request)).unwrap();
     let texts = reply.split("\r\n").skip(2).step_by(2);
     texts.map(String::from).collect()
@@ -151,8 +154,8 @@ fn bulks(redis: &mut Redis, request: &str) -> Vec<String> {
 #[ignore = "starts a redis-server"]
 fn redis_rules_and_default_settings_are_all_accepted() {
     let mut redis = Redis::start();
-    let commands = bulks(&mut redis, "COMMAND LIST");
-    let categories = bulks(&mut redis, "ACL CAT");
+    let commands = bulk_strings_of_reply(&mut redis, "COMMAND LIST");
+    let categories = bulk_strings_of_reply(&mut redis, "ACL CAT");
     assert!(commands.len() > 300 && categories.len() > 20);
     let categories = categories.iter().map(|name| format!("@{name}"));
     let rules = commands.into_iter().chain(categories);
@@ -164,7 +167,7 @@ fn redis_rules_and_default_settings_are_all_accepted() {
     assert_eq!(refused, [""; 0]);
 
     redis.run_line("ACL SETUSER u on >p ~a +@read (+set ~b)");
-    let saved = bulks(&mut redis, "ACL LIST").join("\n");
+    let saved = bulk_strings_of_reply(&mut redis, "ACL LIST").join("\n");
     assert_eq!(
         parse_acl_file(saved.as_bytes(), "f", &LOCAL_RULE_OPTIONS)
             .unwrap()
@@ -172,7 +175,7 @@ fn redis_rules_and_default_settings_are_all_accepted() {
         2
     );
 
-    let (settings, known) = (bulks(&mut redis, "CONFIG GET *"), redis.known_differences());
+    let (settings, known) = (bulk_strings_of_reply(&mut redis, "CONFIG GET *"), redis.known_differences());
     let pairs = settings.chunks_exact(2);
     let pairs = pairs.filter(|pair| !known.is_listed(&format!("setting {}", pair[0])));
     let pairs: Vec<_> = pairs

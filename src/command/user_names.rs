@@ -10,8 +10,9 @@ use super::missing::unsupported_suffix;
 use super::spec::{Category, Spec};
 use super::table::CLIENT_COMMANDS;
 
-/// The command set for each name. A container includes its subcommands.
-static COMMANDS: LazyLock<HashMap<&'static str, (&'static Spec, CommandSet)>> =
+/// For each command name, its spec and the ids that a rule with that name covers. A container command such as `CONFIG`
+/// covers its subcommands.
+static COMMANDS_BY_NAME: LazyLock<HashMap<&'static str, (&'static Spec, CommandSet)>> =
     LazyLock::new(|| {
         let all = CLIENT_COMMANDS.iter().copied().flat_map(with_subcommands);
         all.map(|spec| {
@@ -30,15 +31,15 @@ fn with_subcommands(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> 
     std::iter::once(spec).chain(spec.subcommands)
 }
 
-/// Parse options for rules from this node's clients and settings.
+/// Options for parsing the rules that come from this node's clients and settings.
 pub(super) const LOCAL_RULE_OPTIONS: RuleOptions = RuleOptions {
     names: resolve_name,
     all_channels: false,
     keeps_unknown: false,
 };
 
-/// Parse options for rules in the catalog and the log. Unknown names are kept, so that every node stores the same
-/// rules.
+/// Options for parsing the rules in the Raft log and in the catalog (the replicated state other than keys). Unknown
+/// command names are kept, so that every node stores the same rules.
 pub(super) const REPLICATED_RULE_OPTIONS: RuleOptions = RuleOptions {
     keeps_unknown: true,
     ..LOCAL_RULE_OPTIONS
@@ -76,7 +77,8 @@ const UNSUPPORTED_CATEGORIES: [&str; 9] = [
     "topk",
 ];
 
-/// A rule about a command that cannot run here neither allows nor denies anything.
+/// The target of a rule that names a command or category that quorate lacks. Such a rule neither allows nor denies
+/// anything.
 const NO_COMMANDS: RuleTarget = RuleTarget::Commands(CommandSet::NONE);
 
 fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
@@ -87,11 +89,11 @@ fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
                 .then_some(NO_COMMANDS);
             return nothing.ok_or(RuleError::UnknownName);
         };
-        // As in Redis, a container's category includes its subcommands.
+        // As in Redis, a category that includes a container command also includes its subcommands.
         let ids = found.flat_map(with_subcommands).map(|spec| spec.id);
         return Ok(RuleTarget::Commands(ids.collect()));
     }
-    if let Some((_, commands)) = COMMANDS.get(name) {
+    if let Some((_, commands)) = COMMANDS_BY_NAME.get(name) {
         return Ok(RuleTarget::Commands(*commands));
     }
     // ACL files from Redis may name commands that quorate lacks.
@@ -100,7 +102,7 @@ fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
         let nothing = is_missing(name).then_some(NO_COMMANDS);
         return nothing.ok_or(RuleError::UnknownName);
     };
-    match COMMANDS.get(command) {
+    match COMMANDS_BY_NAME.get(command) {
         Some(_) if command.contains('|') => Err(RuleError::SubcommandFirstArg),
         Some(_) if argument.is_empty() => Err(RuleError::Syntax),
         Some((spec, _)) if spec.subcommands.is_empty() => Ok(RuleTarget::FirstArgument(spec.id)),

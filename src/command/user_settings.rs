@@ -1,4 +1,5 @@
-//! Users defined by a node's settings: `aclfile` or `user` lines, and `requirepass`.
+//! ACL users defined by a node's settings: `aclfile` or `user` lines, and `requirepass`. Computes the changes that
+//! bring them into the catalog (the replicated state other than keys), which holds the cluster's users.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use crate::data::acl::{DEFAULT, Password, RuleOptions, User, Users, is_valid_use
 use super::user_change::{parse_acl_file, parse_user};
 use super::user_names::{LOCAL_RULE_OPTIONS, users};
 
-/// The parse options for rules given to this node.
+/// The options for parsing the ACL rules that come from this node's clients and settings.
 pub fn rule_options(config: &Config) -> RuleOptions {
     RuleOptions {
         all_channels: config.all_channels(),
@@ -33,7 +34,7 @@ pub fn load_acl_file(config: &Config) -> Result<Vec<User>, String> {
 pub struct ConfiguredUsers {
     /// The complete list of users. The default user is unchanged if it is not listed.
     users: Option<Vec<User>>,
-    /// `requirepass`, unless `users` defines the default user.
+    /// The hash of `requirepass`; `None` if that is not set, or if `users` defines the default user.
     password: Option<Password>,
     /// `reset-default-user`: restores all permissions of the default user.
     resets_default_user: bool,
@@ -79,18 +80,18 @@ impl ConfiguredUsers {
             let deleted = deleted.filter(|name| *name != DEFAULT && !is_configured(name));
             deleted.for_each(|name| change.remove_user(name));
         }
-        let default = self.default_user(current.default_user());
+        let default = self.configured_default_user(current.default_user());
         if !is_unchanged(current, &default) && !self.defines_default_user() {
             change.put_user(&default);
         }
         (!change.rows.is_empty()).then_some(change)
     }
 
-    /// The change that restores the default user's permissions, if that is configured and needed. Any node may propose
-    /// it at any time.
+    /// The change that restores the default user's permissions, if `reset-default-user` is set and they are not
+    /// restored yet. Any node may propose it at any time.
     pub fn plan_default_reset(&self, catalog: &Catalog) -> Option<Change> {
         let current = users(catalog);
-        let wanted = self.default_user(current.default_user());
+        let wanted = self.configured_default_user(current.default_user());
         if !self.resets_default_user || is_unchanged(current, &wanted) {
             return None;
         }
@@ -104,8 +105,9 @@ impl ConfiguredUsers {
         !self.resets_default_user && configured.any(|user| user.name() == DEFAULT)
     }
 
-    /// The default user after `reset-default-user` and `requirepass`, ignoring its `user` line.
-    fn default_user(&self, current: &User) -> User {
+    /// The default user with `reset-default-user` and `requirepass` applied to `current`. Ignores any `user default`
+    /// line.
+    fn configured_default_user(&self, current: &User) -> User {
         let mut user = match self.resets_default_user {
             true => User::unrestricted(DEFAULT, &LOCAL_RULE_OPTIONS),
             false => current.clone(),
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_contain_no_passwords() {
+    fn errors_for_invalid_user_settings_contain_no_passwords() {
         for (line, expected) in [
             (
                 "alice +nosuch",

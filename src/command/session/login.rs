@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::data::acl::{DEFAULT, User};
 
-/// The user of a connection.
+/// The authentication state of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct Login {
     /// The connection may do everything, so ACL checks are skipped.
@@ -20,7 +20,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// The login of in-process calls.
+    /// The login of an in-process client, which has all permissions.
     pub fn internal() -> Login {
         Login {
             is_unrestricted: true,
@@ -61,8 +61,8 @@ impl Login {
         self.update_user(user);
     }
 
-    /// Whether the client logged in under outdated rules: `user` changed before the login, but this node applied the
-    /// change after it.
+    /// Whether the client logged in under outdated ACL rules: `user` was changed before the login, but this node
+    /// applied that change only afterwards.
     pub fn used_stale_rules(&self, user: &User) -> bool {
         let before = self.user.as_ref().map(|user| user.changed_ms());
         before != Some(user.changed_ms()) && user.changed_ms() < self.login_ms
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::data::acl::{CommandSet, RuleOptions, RuleTarget, Users};
 
-    const OPTIONS: RuleOptions = RuleOptions {
+    const RULE_OPTIONS: RuleOptions = RuleOptions {
         names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
         all_channels: false,
         keeps_unknown: true,
@@ -103,7 +103,7 @@ mod tests {
     fn only_an_authenticated_unrestricted_user_skips_acl_checks() {
         let open = Users::default().default_user().clone();
         let mut locked = User::clone(&open);
-        locked.apply(b">s3cret", &OPTIONS).unwrap();
+        locked.apply(b">s3cret", &RULE_OPTIONS).unwrap();
         let locked = Arc::new(locked);
         let mut login = Login::default();
         assert!(!login.is_unrestricted() && login.name() == Some(DEFAULT));

@@ -2,7 +2,7 @@
 //! consistency levels, and client names.
 //!
 //! - A session lives on the core that accepted the connection, and no other core sees it.
-//! - Sessions are not replicated: a logged command carries the session state that it needs.
+//! - Sessions are not replicated: a command in the Raft log carries the session state that it needs.
 //!
 //! Sockets are handled in `server/`, and the commands that change a session in `node/`.
 
@@ -24,7 +24,9 @@ pub struct Session {
     pub login: Login,
     pub protocol: Protocol,
     pub db: u8,
+    /// Set by `CLIENT SETNAME`.
     pub name: Vec<u8>,
+    /// The client library's name and version, set by `CLIENT SETINFO`.
     pub library: Vec<u8>,
     pub library_version: Vec<u8>,
     pub address: String,
@@ -39,7 +41,7 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
-    /// Bytes of the watched keys, including those whose version is still pending.
+    /// The memory used by the watched keys, including those for which `WATCH` is still fetching the version.
     pub watched_bytes: usize,
     /// Overrides the server's durability level.
     pub durability: Option<crate::base::config::Durability>,
@@ -54,25 +56,26 @@ pub struct Session {
 /// The options that a connection has set with `REPLCONF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReplconfOptions {
-    /// `capa eof`: the client accepts a snapshot that ends with a marker instead of having a known length.
+    /// `capa eof`: the client accepts an RDB snapshot that ends with an EOF mark instead of starting with its length.
     pub supports_eof_mark: bool,
     /// The listening port that a replica announced.
     pub port: Option<u16>,
-    /// The RDB version of the Valkey release that the client announced.
+    /// The RDB version that matches the Valkey release that the client announced with `REPLCONF version`.
     pub valkey_rdb_version: Option<u16>,
-    /// The client announced a capability that Redis has since 8.0.
+    /// The client announced `capa rdb-channel-repl`, which identifies Redis 8.0 or later.
     pub is_redis_8: bool,
-    /// The client announced `capa quorate`. Any Valkey version that it announced is meant for Valkey servers only.
+    /// The client announced `capa quorate`. If it also announced a Valkey version, that is ignored: it is meant for
+    /// Valkey servers only.
     pub is_quorate: bool,
 }
 
-/// The `REPLCONF` option that asks which databases are eventually consistent, and therefore missing from snapshots.
+/// The `REPLCONF` option that asks which databases are eventually consistent, and therefore missing from RDB snapshots.
 /// Redis rejects the option, and the quorate release at commit `1286908` replies `OK`.
 pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 
-/// The connection name of quorate's own tools and console. `RAFT SPLIT` requires `FORCE` after clients have sent
-/// commands whose behaviour a split would change. These tools support partitioned clusters, so their commands do not
-/// count.
+/// The client name that quorate's own tools and web console set. `RAFT SPLIT` requires `FORCE` if clients have sent
+/// commands that would behave differently once the slots are split between Raft groups. These tools support several
+/// groups, so their commands are exempt from that check.
 pub const TOOL_NAME: &str = "quorate-tool";
 
 /// The mode of a connection.
@@ -98,7 +101,7 @@ pub struct SubscriptionUsage {
     pub bytes: usize,
 }
 
-/// A key that a connection watches, with the version it had then.
+/// A key that a connection watches, with the key's version at the time of the `WATCH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchedKey {
     pub db: u8,
@@ -121,7 +124,7 @@ pub enum ReplyMode {
 pub struct Transaction {
     /// The database of the next queued command: the connection's, or that of the last queued `SELECT`.
     pub db: u8,
-    /// The queued commands in order, each encoded as a mutation (`command/mutation.rs`).
+    /// The queued commands in order, each in the binary encoding of the Raft log (`command/mutation.rs`).
     pub queued: VecDeque<Vec<u8>>,
     pub queued_bytes: usize,
     /// A command was rejected while queueing, so `EXEC` will abort.
@@ -132,13 +135,15 @@ pub struct Transaction {
     pub may_allocate: bool,
     /// Whether any queued command acts on the node or the connection rather than on keys.
     pub has_session_commands: bool,
-    /// The combined placement of the queued key commands: which Raft group of a partitioned cluster must run them.
+    /// The hash slots that the queued key commands need, taken together. In a cluster of several Raft groups, this
+    /// determines which group must run them.
     pub placement: crate::base::slot::Placement,
     pub phase: ExecPhase,
 }
 
-/// The phase of a transaction. Its *key commands* run first, as one unit. Its *session commands*, which act on the node
-/// or the connection, run afterwards. Without session commands, the `Transaction` is dropped at `EXEC`.
+/// The phase of a transaction. Its *key commands*, which act on the keyspace, run first and atomically. Its *session
+/// commands*, which act on the node or the connection, run afterwards. Without session commands, the `Transaction` is
+/// dropped at `EXEC`.
 #[derive(Debug, Default)]
 pub enum ExecPhase {
     #[default]
@@ -147,8 +152,8 @@ pub enum ExecPhase {
     KeysInFlight,
     /// The encoded reply of the key commands has arrived.
     KeysReplied(Vec<u8>),
-    /// The session commands are running, interleaved with the key commands' replies. Holds those replies and the offset
-    /// of the next one.
+    /// The session commands are running, and their replies are interleaved with those of the key commands in queue
+    /// order. Holds the key commands' encoded replies and the byte offset of the next one to send.
     SessionCommands(Vec<u8>, usize),
 }
 
@@ -176,6 +181,7 @@ impl Session {
         self.role as u8 | u8::from(self.tracking.has_override()) == 0
     }
 
+    /// Whether the client is one of quorate's own tools; see [`TOOL_NAME`].
     pub fn is_tool(&self) -> bool {
         self.name == TOOL_NAME.as_bytes()
     }
@@ -213,14 +219,14 @@ impl Session {
 }
 
 impl WatchedKey {
-    /// The memory that watching `key` takes, here and in the transaction.
+    /// The memory that watching `key` takes, in the session and later in the encoded transaction.
     pub fn bytes_of(key: &[u8]) -> usize {
         size_of::<WatchedKey>() + key.len()
     }
 }
 
 impl SubscriptionUsage {
-    /// The overhead of one subscription in its core's tables.
+    /// The fixed memory overhead of one subscription in the Pub/Sub tables of the connection's core.
     const OVERHEAD_BYTES: usize = 160;
 
     pub fn has_any(&self) -> bool {

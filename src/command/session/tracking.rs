@@ -15,12 +15,12 @@ pub enum TrackingMode {
     Broadcast,
 }
 
-/// The connection that receives another's invalidations (`REDIRECT`).
+/// The connection that receives another connection's invalidations (`REDIRECT`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redirect {
     /// The target's `CLIENT ID`.
     pub session_id: u64,
-    /// The target's core, and its client id on that core.
+    /// The core that serves the target, and the target's key in that core's table of clients.
     pub core: usize,
     pub client: u64,
 }
@@ -39,7 +39,7 @@ pub enum RedirectLookup {
 pub struct Tracking {
     mode: TrackingMode,
     /// `CLIENT CACHING` overrides the mode for the next command or transaction.
-    has_override: bool,
+    has_caching_override: bool,
     /// Whether the current command's reads are tracked.
     tracks_reads: bool,
     /// `NOLOOP`: the connection's own writes send it no invalidation.
@@ -47,9 +47,9 @@ pub struct Tracking {
     pub redirect: Option<Redirect>,
     /// The lookup of the `REDIRECT` target of a pending `CLIENT TRACKING`.
     pub redirect_lookup: Option<RedirectLookup>,
-    /// A message could not be redirected because the target had disconnected.
+    /// An invalidation could not be redirected because the target had disconnected.
     pub is_redirect_broken: bool,
-    /// Approximate memory used by the prefixes.
+    /// Approximate memory used by the `BCAST` prefixes.
     pub prefix_bytes: usize,
 }
 
@@ -90,12 +90,12 @@ impl Tracking {
     /// Whether `CLIENT CACHING` applies to the next command.
     #[inline]
     pub fn has_override(&self) -> bool {
-        self.has_override
+        self.has_caching_override
     }
 
     /// Sets or clears the `CLIENT CACHING` override for the next command.
     pub fn set_override(&mut self, has_override: bool) {
-        self.has_override = has_override;
+        self.has_caching_override = has_override;
         self.tracks_reads = match self.mode {
             TrackingMode::Off | TrackingMode::Broadcast => false,
             TrackingMode::Reads => true,

@@ -1,4 +1,4 @@
-//! Sets of commands.
+//! The set of commands that an ACL rule names or a selector allows.
 
 /// The exclusive upper bound of command ids.
 pub const IDS_MAX: usize = 1024;
@@ -9,7 +9,7 @@ pub struct CommandSet([u64; IDS_MAX / 64]);
 
 impl CommandSet {
     pub const NONE: CommandSet = CommandSet([0; IDS_MAX / 64]);
-    /// All commands, including future ones.
+    /// All commands, including any that a later release adds.
     pub const ALL: CommandSet = CommandSet([u64::MAX; IDS_MAX / 64]);
 
     #[inline]
@@ -19,7 +19,7 @@ impl CommandSet {
     }
 
     /// Adds the commands in `others` if `adds` is true, and otherwise removes them.
-    pub fn change(&mut self, others: &CommandSet, adds: bool) {
+    pub fn add_or_remove(&mut self, others: &CommandSet, adds: bool) {
         for (own, other) in self.0.iter_mut().zip(others.0) {
             match adds {
                 true => *own |= other,

@@ -1,7 +1,8 @@
-//! Valkey's rules for databases: `alldbs`, `resetdbs` and `db=`.
+//! Valkey's ACL rules for databases: `alldbs`, `resetdbs` and `db=`.
 //!
-//! Every user may use every database. A rule that allows all databases is stripped before it is applied or logged, so
-//! nodes of earlier releases never see it. A rule that excludes a database cannot be enforced and is rejected.
+//! In quorate, every user may use every database. A rule that allows all databases is stripped before it is applied or
+//! enters the Raft log, so nodes of earlier releases never see it. A rule that excludes a database cannot be enforced
+//! and is rejected.
 
 use crate::base::limits::DATABASES;
 
@@ -14,14 +15,14 @@ use super::user::split_words;
 /// A database rule excludes a database, or is malformed.
 pub fn strip_database_rules(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
     let [b'(', inner @ .., b')'] = rule else {
-        return Ok(match allows_all(rule)? {
+        return Ok(match allows_all_databases(rule)? {
             true => Vec::new(),
             false => rule.to_vec(),
         });
     };
     let mut kept = Vec::new();
     for word in split_words(inner) {
-        if !allows_all(word)? {
+        if !allows_all_databases(word)? {
             kept.push(word);
         }
     }
@@ -30,7 +31,7 @@ pub fn strip_database_rules(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
 
 /// True for a rule that allows every database, false for a rule that is not about databases. A rule that excludes a
 /// database is an error.
-fn allows_all(rule: &[u8]) -> Result<bool, RuleError> {
+fn allows_all_databases(rule: &[u8]) -> Result<bool, RuleError> {
     let rule = rule.to_ascii_lowercase();
     let list = match &rule[..] {
         b"alldbs" => return Ok(true),

@@ -8,9 +8,9 @@
 //! - Serialized rules parse back to the same user.
 //! - Only the SHA-256 of a password is stored, and `Debug` never prints it.
 //! - Commands are numeric ids here. The command table resolves names such as `get` or `@read` ([`NameResolver`]).
-//! - Rules that cannot be parsed allow nothing.
+//! - A stored user whose rules cannot be parsed gets no permissions.
 //!
-//! Not done here: finding a request's keys and channels (`command`), and a connection's login (`session`).
+//! The `command` module finds a request's keys and channels, and `command::session` holds a connection's login state.
 
 mod command_set;
 mod databases;
@@ -35,9 +35,10 @@ pub use users::{DEFAULT, Users};
 /// The commands that a name after `+` or `-` refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleTarget {
-    /// `get`, `config`, `config|get`, `@read`
+    /// A command, container command, subcommand or category, such as `get`, `config`, `config|get` or `@read`.
     Commands(CommandSet),
-    /// `select|0`: the command with this id, if its first argument equals the text after the bar.
+    /// A name such as `select|0`: the command with this id, but only if its first argument equals the text after the
+    /// `|`.
     FirstArgument(u16),
 }
 
@@ -60,14 +61,14 @@ pub struct RuleOptions {
 pub enum RuleError {
     UnknownName,
     Syntax,
-    AfterAllKeys,
-    AfterAllChannels,
+    PatternAfterAllKeys,
+    PatternAfterAllChannels,
     NoSuchPassword,
     InvalidHash,
     SubcommandFirstArg,
     DatabaseRestriction,
     /// The user's serialized rules would not parse back to the same user.
-    Ambiguous,
+    DoesNotRoundTrip,
 }
 
 impl fmt::Display for RuleError {
@@ -76,11 +77,11 @@ impl fmt::Display for RuleError {
         f.write_str(match self {
             RuleError::UnknownName => "Unknown command or category name in ACL",
             RuleError::Syntax => "Syntax error",
-            RuleError::AfterAllKeys => {
+            RuleError::PatternAfterAllKeys => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
                  not have any effect. Try 'resetkeys' to start with an empty list of patterns"
             }
-            RuleError::AfterAllChannels => {
+            RuleError::PatternAfterAllChannels => {
                 "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
                  does not have any effect. Try 'resetchannels' to start with an empty list of channels"
             }
@@ -95,7 +96,7 @@ impl fmt::Display for RuleError {
             RuleError::DatabaseRestriction => {
                 "Restricting a user to some databases is not supported; use key patterns"
             }
-            RuleError::Ambiguous => {
+            RuleError::DoesNotRoundTrip => {
                 "The rules could not be saved and loaded again: a first argument cannot contain \
                  whitespace, a pattern in a selector cannot end with ')', and no key pattern can \
                  follow a '*' that allows both reading and writing"

@@ -1,4 +1,4 @@
-//! Key and channel patterns, with fast paths for literals and for the common form `prefix*`.
+//! ACL key and channel patterns, with fast paths for literals and for the common form `prefix*`.
 
 use crate::base::glob;
 
@@ -52,7 +52,7 @@ impl Pattern {
         &self.text[..self.text.len().saturating_sub(1)]
     }
 
-    /// Whether `name` matches. A match that exceeds the work limit counts as a mismatch.
+    /// Whether `name` matches. If glob matching exceeds its work limit, the result is false.
     #[inline]
     pub fn matches(&self, name: &[u8]) -> bool {
         match &self.kind {
@@ -64,7 +64,7 @@ impl Pattern {
 
     /// Whether every name that starts with `prefix` matches. Conservative: true only for patterns of the form
     /// `literal*`.
-    pub fn covers(&self, prefix: &[u8]) -> bool {
+    pub fn matches_all_with_prefix(&self, prefix: &[u8]) -> bool {
         matches!(self.kind, PatternKind::Prefix) && prefix.starts_with(self.prefix())
     }
 }

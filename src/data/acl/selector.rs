@@ -13,7 +13,7 @@ impl Permission {
     pub const WRITE: Permission = Permission(2);
     pub const ALL: Permission = Permission(3);
 
-    pub const fn and(self, other: Permission) -> Permission {
+    pub const fn union(self, other: Permission) -> Permission {
         Permission(self.0 | other.0)
     }
 
@@ -38,7 +38,7 @@ struct CommandRule {
     name: Box<str>,
 }
 
-/// One set of permissions.
+/// A set of allowed commands, with the keys and channels that they may access.
 #[derive(Debug, Clone)]
 pub struct Selector {
     /// The allowed key patterns; `None` allows all keys.
@@ -46,13 +46,13 @@ pub struct Selector {
     /// The allowed channel patterns; `None` allows all channels.
     channels: Option<Vec<Pattern>>,
     /// Whether the command rules start with `+@all` rather than `-@all`.
-    starts_with_all: bool,
+    starts_with_all_commands: bool,
     /// The command rules after the initial `+@all` or `-@all`, in order.
-    commands: Vec<CommandRule>,
-    /// The resulting set of allowed commands.
-    allowed: CommandSet,
-    /// Commands that are allowed only with these first arguments.
-    first_arguments: Vec<(u16, Box<str>)>,
+    command_rules: Vec<CommandRule>,
+    /// The commands that these rules allow.
+    allowed_commands: CommandSet,
+    /// Pairs of a command id and a first argument with which that command is allowed, from rules such as `+select|0`.
+    allowed_first_arguments: Vec<(u16, Box<str>)>,
 }
 
 impl Selector {
@@ -61,17 +61,17 @@ impl Selector {
         Selector {
             keys: Some(Vec::new()),
             channels: (!all_channels).then(Vec::new),
-            starts_with_all: false,
-            commands: Vec::new(),
-            allowed: CommandSet::NONE,
-            first_arguments: Vec::new(),
+            starts_with_all_commands: false,
+            command_rules: Vec::new(),
+            allowed_commands: CommandSet::NONE,
+            allowed_first_arguments: Vec::new(),
         }
     }
 
-    /// Applies a rule.
+    /// Applies an ACL rule about commands, keys or channels.
     ///
     /// # Errors
-    /// The rule is invalid. Nothing is changed then.
+    /// The rule is invalid. The selector is then left unchanged.
     pub fn apply(&mut self, rule: &[u8], options: &RuleOptions) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
@@ -81,14 +81,14 @@ impl Selector {
             _ if is("resetchannels") => self.channels = Some(Vec::new()),
             _ if is("allcommands") || is("+@all") => self.reset_commands(true),
             _ if is("nocommands") || is("-@all") => self.reset_commands(false),
-            [b'~', pattern @ ..] => self.add_keys(Permission::ALL, pattern)?,
+            [b'~', pattern @ ..] => self.add_key_pattern(Permission::ALL, pattern)?,
             // As in Redis, this error takes precedence over a syntax error in the rule.
-            [b'%', ..] if self.keys.is_none() => return Err(RuleError::AfterAllKeys),
+            [b'%', ..] if self.keys.is_none() => return Err(RuleError::PatternAfterAllKeys),
             [b'%', rest @ ..] => {
                 let (permission, pattern) = parse_key_permission(rest)?;
-                self.add_keys(permission, pattern)?;
+                self.add_key_pattern(permission, pattern)?;
             }
-            [b'&', channels @ ..] => self.add_channels(channels)?,
+            [b'&', channels @ ..] => self.add_channel_pattern(channels)?,
             [b'+', name @ ..] => self.apply_command_rule(true, name, options)?,
             [b'-', name @ ..] => self.apply_command_rule(false, name, options)?,
             _ => return Err(RuleError::Syntax),
@@ -96,12 +96,12 @@ impl Selector {
         Ok(())
     }
 
-    fn add_keys(&mut self, permission: Permission, pattern: &[u8]) -> Result<(), RuleError> {
-        let keys = self.keys.as_mut().ok_or(RuleError::AfterAllKeys)?;
+    fn add_key_pattern(&mut self, permission: Permission, pattern: &[u8]) -> Result<(), RuleError> {
+        let keys = self.keys.as_mut().ok_or(RuleError::PatternAfterAllKeys)?;
         let pattern = Pattern::new(pattern)?;
         let mut known = keys.iter_mut();
         match known.find(|rule| rule.pattern.text() == pattern.text()) {
-            Some(known) => known.permission = known.permission.and(permission),
+            Some(known) => known.permission = known.permission.union(permission),
             None => keys.push(KeyPattern {
                 permission,
                 pattern,
@@ -110,8 +110,8 @@ impl Selector {
         Ok(())
     }
 
-    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
-        let channels = self.channels.as_mut().ok_or(RuleError::AfterAllChannels)?;
+    fn add_channel_pattern(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
+        let channels = self.channels.as_mut().ok_or(RuleError::PatternAfterAllChannels)?;
         let pattern = Pattern::new(pattern)?;
         if !channels.iter().any(|rule| rule.text() == pattern.text()) {
             channels.push(pattern);
@@ -120,10 +120,10 @@ impl Selector {
     }
 
     fn reset_commands(&mut self, with_all: bool) {
-        self.starts_with_all = with_all;
-        self.commands.clear();
-        self.first_arguments.clear();
-        self.allowed = match with_all {
+        self.starts_with_all_commands = with_all;
+        self.command_rules.clear();
+        self.allowed_first_arguments.clear();
+        self.allowed_commands = match with_all {
             true => CommandSet::ALL,
             false => CommandSet::NONE,
         };
@@ -141,30 +141,30 @@ impl Selector {
             Ok(RuleTarget::FirstArgument(_)) if !allows => return Err(RuleError::UnknownName),
             Ok(RuleTarget::FirstArgument(id)) => {
                 let argument = name.rsplit('|').next().unwrap_or_default();
-                self.first_arguments.push((id, argument.into()));
+                self.allowed_first_arguments.push((id, argument.into()));
             }
             Ok(RuleTarget::Commands(commands)) => {
-                self.allowed.change(&commands, allows);
-                self.first_arguments.retain(|(id, _)| !commands.has(*id));
+                self.allowed_commands.add_or_remove(&commands, allows);
+                self.allowed_first_arguments.retain(|(id, _)| !commands.has(*id));
             }
             Err(_) if options.keeps_unknown => {}
             Err(error) => return Err(error),
         }
         // The new rule supersedes earlier rules for the same name or its subcommands.
-        self.commands.retain(|old| {
+        self.command_rules.retain(|old| {
             let suffix = old.name.strip_prefix(&*name);
             !suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('|'))
         });
         let name = name.into();
-        self.commands.push(CommandRule { allows, name });
+        self.command_rules.push(CommandRule { allows, name });
         Ok(())
     }
 
     /// Whether the command is allowed with this first argument.
     #[inline]
     pub fn may_run(&self, id: u16, argument: Option<&[u8]>) -> bool {
-        self.allowed.has(id)
-            || (!self.first_arguments.is_empty() && self.allows_first_argument(id, argument))
+        self.allowed_commands.has(id)
+            || (!self.allowed_first_arguments.is_empty() && self.allows_first_argument(id, argument))
     }
 
     #[cold]
@@ -172,7 +172,7 @@ impl Selector {
         let Some(argument) = argument else {
             return false;
         };
-        let mut allowed = self.first_arguments.iter();
+        let mut allowed = self.allowed_first_arguments.iter();
         allowed.any(|(command_id, word)| {
             *command_id == id && argument.eq_ignore_ascii_case(word.as_bytes())
         })
@@ -181,13 +181,13 @@ impl Selector {
     /// Whether a rule such as `+select|0` has whitespace, which would split it in two when the serialized rules are
     /// parsed.
     pub(super) fn has_whitespace_argument(&self) -> bool {
-        let mut bytes = self.commands.iter().flat_map(|rule| rule.name.bytes());
+        let mut bytes = self.command_rules.iter().flat_map(|rule| rule.name.bytes());
         bytes.any(|byte| byte.is_ascii_whitespace())
     }
 
-    /// Whether every command is allowed, including future ones.
+    /// Whether every command is allowed, including any that a later release adds.
     pub fn may_run_all(&self) -> bool {
-        self.allowed == CommandSet::ALL
+        self.allowed_commands == CommandSet::ALL
     }
 
     /// Whether all keys may be read and written.
@@ -218,7 +218,7 @@ impl Selector {
     /// Whether every key with this prefix may be read.
     pub fn may_read_from(&self, prefix: &[u8]) -> bool {
         let is_allowed = |rule: &KeyPattern| {
-            rule.permission.has(Permission::READ) && rule.pattern.covers(prefix)
+            rule.permission.has(Permission::READ) && rule.pattern.matches_all_with_prefix(prefix)
         };
         self.keys
             .as_ref()
@@ -268,12 +268,12 @@ impl Selector {
 
     /// The command rules, as `ACL GETUSER` shows them.
     pub fn command_rules(&self) -> String {
-        let first = if self.starts_with_all {
+        let first = if self.starts_with_all_commands {
             "+@all"
         } else {
             "-@all"
         };
-        self.commands.iter().fold(first.to_string(), |rules, rule| {
+        self.command_rules.iter().fold(first.to_string(), |rules, rule| {
             let mark = if rule.allows { '+' } else { '-' };
             format!("{rules} {mark}{}", rule.name)
         })
@@ -323,7 +323,7 @@ fn parse_key_permission(rule: &[u8]) -> Result<(Permission, &[u8]), RuleError> {
         if permission.has(more) {
             return Err(RuleError::Syntax);
         }
-        permission = permission.and(more);
+        permission = permission.union(more);
     }
     match permission {
         Permission::NONE => Err(RuleError::Syntax),

@@ -2,7 +2,8 @@ use std::sync::Arc;
 
 use super::*;
 
-/// A test command table: `get` is 1, `set` 2, `config` 3 with subcommands 4 and 5, and `select` 6.
+/// Resolves names against a fake command table with these ids: `get` is 1, `set` 2, `config` 3 with subcommands 4 and
+/// 5, and `select` 6.
 fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
     let ids: &[u16] = match name {
         "get" => &[1],
@@ -34,7 +35,7 @@ fn user_with(rules: &str) -> Result<User, RuleError> {
     Ok(user)
 }
 
-fn normalized(rules: &str) -> String {
+fn normalized_rules(rules: &str) -> String {
     let user = user_with(rules).unwrap_or_else(|error| panic!("{rules}: {error}"));
     String::from_utf8(user.rules()).unwrap()
 }
@@ -72,7 +73,7 @@ fn rules_format_as_in_redis_and_round_trip() {
             "off sanitize-payload ~a %R~ resetchannels -@all",
         ),
     ] {
-        let text = normalized(rules);
+        let text = normalized_rules(rules);
         assert_eq!(text, expected, "{rules}");
         let again = User::read(b"alice", 7, text.as_bytes(), &OPTIONS).unwrap();
         assert_eq!(again.rules(), text.as_bytes());
@@ -91,8 +92,8 @@ fn invalid_rules_are_rejected() {
         ("%~x", RuleError::Syntax),
         ("%RR~x", RuleError::Syntax),
         ("(on)", RuleError::Syntax),
-        ("~* ~x", RuleError::AfterAllKeys),
-        ("&* &x", RuleError::AfterAllChannels),
+        ("~* ~x", RuleError::PatternAfterAllKeys),
+        ("&* &x", RuleError::PatternAfterAllChannels),
         ("<nosuch", RuleError::NoSuchPassword),
         ("#123", RuleError::InvalidHash),
         (&long, RuleError::InvalidHash),
@@ -138,7 +139,7 @@ fn commands_are_allowed_by_the_last_rule_that_names_them() {
 }
 
 #[test]
-fn keys_and_channels_match_patterns() {
+fn key_and_channel_access_follows_the_selectors_patterns() {
     let user = user_with("~app:* %R~other ~h?llo ~a*c &news.* &plain").unwrap();
     let selector = &user.selectors()[0];
     for (key, permission, expected) in [

@@ -49,7 +49,7 @@ impl User {
         user
     }
 
-    /// Sets the time of the last rule change, in Unix ms.
+    /// Returns this user with the time of its last rule change set to `changed_ms`, in Unix ms.
     pub fn changed_at(self, changed_ms: u64) -> User {
         User { changed_ms, ..self }
     }
@@ -75,7 +75,7 @@ impl User {
     /// Applies an `ACL SETUSER` rule. A rule in parentheses adds a selector. O(bytes).
     ///
     /// # Errors
-    /// The rule is invalid. Nothing is changed then.
+    /// The rule is invalid. The user is then left unchanged.
     pub fn apply(&mut self, rule: &[u8], options: &RuleOptions) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
@@ -116,7 +116,7 @@ impl User {
         Ok(())
     }
 
-    /// Serializes and reparses the rules, which gives the user as every node will load it from the replicated catalog.
+    /// Serializes and reparses the rules, which gives the user as every node will load it from the replicated state.
     /// O(bytes).
     ///
     /// # Errors
@@ -128,21 +128,22 @@ impl User {
         };
         let has_blanks = self.selectors.iter().any(Selector::has_whitespace_argument);
         if has_blanks || self.selectors[1..].iter().any(closes_early) {
-            return Err(RuleError::Ambiguous);
+            return Err(RuleError::DoesNotRoundTrip);
         }
         let options = RuleOptions {
             keeps_unknown: true,
             ..*options
         };
         let user = User::read(&self.name, self.created_version, &self.rules(), &options);
-        user.map_err(|_| RuleError::Ambiguous)
+        user.map_err(|_| RuleError::DoesNotRoundTrip)
     }
 
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// The log position at which the user was created, or 0 for an initial user.
+    /// The log position at which the user was created, or 0 for the built-in default user and for users created from
+    /// the settings at startup.
     pub fn created_version(&self) -> u64 {
         self.created_version
     }
@@ -167,7 +168,8 @@ impl User {
         self.is_on && self.nopass
     }
 
-    /// Whether the user is enabled and accepts this password. Compares with each password in constant time.
+    /// Whether the user is enabled and accepts this password. Compares the hash with every stored hash in constant
+    /// time.
     pub fn accepts_password(&self, password: &Password) -> bool {
         let known = self.passwords.iter();
         let is_known = known.fold(false, |found, stored| {
@@ -176,6 +178,7 @@ impl User {
         self.is_on && (self.nopass || is_known)
     }
 
+    /// The root selector first, then those in parentheses.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
@@ -248,10 +251,10 @@ pub fn is_valid_user_name(name: &[u8]) -> bool {
     !has_whitespace_or_nul(name)
 }
 
-/// Turns words into rules by joining the words of each parenthesized selector.
+/// Groups whitespace-separated words into rules: the words of a parenthesized selector are joined into one rule.
 ///
 /// # Errors
-/// The word with an unmatched opening parenthesis.
+/// A parenthesis is not closed. The error is the word that opens it.
 pub fn join_selectors<'w>(words: &[&'w [u8]]) -> Result<Vec<Vec<u8>>, &'w [u8]> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
     let mut open = None;

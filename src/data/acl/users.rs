@@ -1,4 +1,5 @@
-//! The set of all ACL users. Each is parsed from its row in the catalog (the replicated state other than keys).
+//! The set of all ACL users. Each is parsed from its *row*: its serialized form in the catalog (the replicated state
+//! other than keys).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,36 +12,36 @@ pub const DEFAULT: &[u8] = b"default";
 /// The users of a cluster. There is always one called [`DEFAULT`].
 #[derive(Debug, Clone)]
 pub struct Users {
-    by_name: BTreeMap<Box<[u8]>, Entry>,
+    by_name: BTreeMap<Box<[u8]>, ParsedUser>,
     default: Arc<User>,
 }
 
 #[derive(Debug, Clone)]
-struct Entry {
+struct ParsedUser {
     /// The catalog row that the user was parsed from. `None` for the initial default user.
     row: Option<Arc<[u8]>>,
     user: Arc<User>,
 }
 
 /// Options for parsing rules that contain no command names.
-const NO_COMMANDS: RuleOptions = RuleOptions {
+const OPTIONS_WITHOUT_COMMAND_NAMES: RuleOptions = RuleOptions {
     names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
     all_channels: false,
     keeps_unknown: true,
 };
 
 impl Default for Users {
-    /// Only the unrestricted default user.
+    /// A set that holds only the unrestricted default user.
     fn default() -> Self {
-        Users::of(std::iter::empty(), None, &NO_COMMANDS)
+        Users::of(std::iter::empty(), None, &OPTIONS_WITHOUT_COMMAND_NAMES)
     }
 }
 
 /// The size of a row's header, which precedes the rules.
-const HEADER_BYTES: usize = 16;
+const ROW_HEADER_BYTES: usize = 16;
 
 impl User {
-    /// The user's catalog row, which excludes the name.
+    /// Serializes the user as its catalog row. The row does not include the name.
     ///
     /// | bytes | meaning |
     /// |---|---|
@@ -54,7 +55,7 @@ impl User {
 
     /// Parses a row. A corrupt row gives a user without permissions.
     fn from_row(name: &[u8], row: &[u8], options: &RuleOptions) -> User {
-        let Some((header, rules)) = row.split_first_chunk::<HEADER_BYTES>() else {
+        let Some((header, rules)) = row.split_first_chunk::<ROW_HEADER_BYTES>() else {
             return User::new(name, 0, false);
         };
         let (created_version, changed_ms) = (read_u64_le(&header[..8]), read_u64_le(&header[8..]));
@@ -89,9 +90,9 @@ impl Users {
             let read = || User::from_row(name, row, options).into();
             let user = before(name, Some(row)).unwrap_or_else(read);
             let row = Some(row.clone());
-            by_name.insert(name.into(), Entry { row, user });
+            by_name.insert(name.into(), ParsedUser { row, user });
         }
-        let first = || Entry {
+        let first = || ParsedUser {
             row: None,
             user: before(DEFAULT, None)
                 .unwrap_or_else(|| User::unrestricted(DEFAULT, options).into()),

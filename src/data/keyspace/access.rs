@@ -1,18 +1,18 @@
 //! Tracks key accesses for LRU and LFU eviction.
 //!
-//! As in Redis 7.2 (`evict.c`), an entry has a 24-bit clock. For LRU it holds seconds and wraps every 194 days. For LFU
-//! it holds 16 bits of minutes and an 8-bit logarithmic counter that decays over time.
+//! As in Redis 7.2 (`evict.c`), a key's entry has a 24-bit *access clock*. For LRU it holds seconds and wraps every 194
+//! days. For LFU it holds 16 bits of minutes and an 8-bit logarithmic counter that decays over time.
 //!
 //! Invariants
 //! - No replicated state is derived from an access clock, since replicas serve different reads.
-//! - An entry gets a clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory or
-//!   time.
+//! - An entry gets an access clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory
+//!   or time.
 
 use super::entry::AccessClock;
 use super::table::OccupiedSlot;
 
 /// The LFU counter of a new key, which keeps it from being evicted immediately.
-const COUNTER_INITIAL: u8 = 5;
+const LFU_COUNTER_INITIAL: u8 = 5;
 
 /// The access statistic that the eviction policy needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum AccessTracking {
     Frequency {
         /// Slows the counter's growth as it rises (`lfu-log-factor`).
         log_factor: u32,
-        /// Minutes in which the counter falls by one; 0 = never (`lfu-decay-time`).
+        /// The counter is decremented once per this many minutes; 0 = never (`lfu-decay-time`).
         decay_minutes: u32,
     },
 }
@@ -35,7 +35,7 @@ pub enum AccessTracking {
 #[derive(Default)]
 pub(super) struct AccessTracker {
     tracking: AccessTracking,
-    /// The random state for probabilistic increments.
+    /// The state of the random generator for the LFU counter's probabilistic increments.
     rng_state: u64,
 }
 
@@ -68,9 +68,9 @@ impl AccessTracker {
                 decay_minutes,
             } => {
                 let counter = match before {
-                    None => COUNTER_INITIAL,
+                    None => LFU_COUNTER_INITIAL,
                     Some(clock) => {
-                        self.increment(clock.frequency(now_ms, decay_minutes), log_factor)
+                        self.increment_lfu_counter(clock.frequency(now_ms, decay_minutes), log_factor)
                     }
                 };
                 Some(AccessClock::from_frequency(now_ms, counter))
@@ -78,7 +78,7 @@ impl AccessTracker {
         }
     }
 
-    /// Records an access in `entry`. Returns the change in its size, in bytes.
+    /// Records an access in `entry`. Returns the change in the entry's size in bytes, since adding a clock may grow it.
     #[inline]
     pub fn touch(&mut self, entry: &mut OccupiedSlot<'_>, now_ms: u64) -> isize {
         let clock = self.clock_after_access(entry.view().clock(), now_ms);
@@ -100,12 +100,12 @@ impl AccessTracker {
         }
     }
 
-    /// Increments the counter with a probability that falls as it grows.
-    fn increment(&mut self, counter: u8, log_factor: u32) -> u8 {
+    /// Increments an LFU counter with a probability that falls as the counter grows.
+    fn increment_lfu_counter(&mut self, counter: u8, log_factor: u32) -> u8 {
         // SplitMix64 (Steele et al., OOPSLA 2014), shortened: only the upper half is used.
         self.rng_state = self.rng_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.rng_state ^ self.rng_state >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let above = u64::from(counter.saturating_sub(COUNTER_INITIAL));
+        let above = u64::from(counter.saturating_sub(LFU_COUNTER_INITIAL));
         let one_in = above * u64::from(log_factor) + 1;
         match mixed >> 32 < (1 << 32) / one_in {
             true => counter.saturating_add(1),
@@ -137,7 +137,8 @@ mod tests {
         }
     }
 
-    /// With a factor of 10, Redis' counter is about 10 after 100 accesses, 18 after 1000 and 142 after 100,000.
+    /// With an `lfu-log-factor` of 10, Redis' counter is about 10 after 100 accesses, 18 after 1000 and 142 after
+    /// 100,000.
     #[test]
     fn lfu_counters_grow_logarithmically_and_decay() {
         let mut tracker = AccessTracker::default();

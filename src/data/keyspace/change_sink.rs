@@ -1,4 +1,5 @@
-//! The change sink: collects a command's changes for listeners.
+//! The change sink: a buffer that collects the key changes of a command for listeners, such as keyspace notifications
+//! and client-side caching.
 //!
 //! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each event that is in the sink's filter. The
 //! command runner (`command/runner.rs`) drains the sink after each command and passes the changes to the
@@ -10,28 +11,32 @@
 //!   writes to one key are merged into a single `Created` or `Written`. `LPOP` of the last element is `Written`, then
 //!   `Removed`. An idempotent `XADD` that detects a duplicate changes only a counter, and reports nothing.
 //! - A command that changes more keys than it names, such as `FLUSHDB`, records one database-wide event on each shard.
-//!   So the recorded changes are bounded by the length of the command.
+//!   So the number of recorded changes is bounded by the length of the command.
 //! - If no event is requested, nothing is recorded.
 //!
-//! Keyspace notifications follow from the event and the command. `name` is Redis' event name for the
-//! command: its own name, with a few exceptions (`SETEX` is `set`, `DECR` is `incrby`, `LMOVE` is
-//! `lpop` of one key and `rpush` of the other, depending on its arguments).
+//! Keyspace notifications are derived from the event and the command. In the table, `name` is Redis' event name for the
+//! command: the command's own name, with a few exceptions (`SETEX` is `set`, `DECR` is `incrby`, `LMOVE` is `lpop` of
+//! one key and `rpush` of the other, depending on its arguments). A *class* is a letter of `notify-keyspace-events`.
 //!
 //! | event | keyspace notification in Redis |
 //! |---|---|
 //! | `Created` | `new` (class `n`), followed by the notification for `Written` |
-//! | `Written` | `name`, in the class of the command's group |
-//! | `ExpirySet` | `expire` (class `g`) for `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing for commands that carry an expiry over |
+//! | `Written` | `name`, in the class of the command's family, such as `l` for list commands |
+//! | `ExpirySet` | `expire` (class `g`) if the command sets the expiry itself; see below |
 //! | `ExpiryRemoved` | `persist` (class `g`) |
-//! | `Secondary` | a secondary effect, named by the command, in the class of its group (`XADD` trims: `xtrim`) |
-//! | `Removed` | `del` (class `g`); `rename_from` for `RENAME`, `move_from` for `MOVE`. `LTRIM` and `LREM` that empty the list emit `name` first |
+//! | `Secondary` | the event's own name, in the class of the command's family (`xtrim` when `XADD` trims) |
+//! | `Removed` | `del` (class `g`); `rename_from` for `RENAME`, `move_from` for `MOVE` |
 //! | `Expired` | `expired` (class `x`) |
 //! | `Evicted` | `evicted` (class `e`) |
 //! | `Flushed`, `Swapped` | nothing; client-side caches invalidate the whole database |
 //! | `Missed` | `keymiss` (class `m`) |
 //!
-//! Not reported here: keys that return from another shard after a cross-shard command, since that shard has reported
-//! their changes; and a keyspace replaced by another node's checkpoint, which no command causes (`shard/install.rs`).
+//! `expire` is emitted for `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family, but
+//! not for commands that move or copy an existing expiry. If `LTRIM` or `LREM` empties the list, `name` precedes `del`.
+//!
+//! Two kinds of change are not reported. A key that was lent to another shard for a multi-shard command is not reported
+//! when it returns, since that shard has reported its changes. Nor is the installation of a snapshot from another node,
+//! which no command causes (`shard/install.rs`).
 
 use crate::data::value::Text;
 
@@ -49,7 +54,8 @@ pub enum Event {
     ExpirySet,
     /// The key's expiry was removed, and its value is unchanged.
     ExpiryRemoved,
-    /// A secondary effect on the key just written, with its Redis event name.
+    /// An additional effect of the command on the key that it just wrote, with its Redis event name, such as `xtrim`
+    /// when `XADD` trims the stream.
     Secondary(&'static str),
     /// The key was deleted.
     Removed,
@@ -94,7 +100,8 @@ pub struct EventSet(u16);
 impl EventSet {
     pub const NONE: EventSet = EventSet(0);
     pub const ALL: EventSet = EventSet(u16::MAX);
-    /// Every change, plus propagation to Redis replicas ([`ChangeSink::propagated`]).
+    /// Every event except `Missed`, plus the flag that enables propagation to Redis replicas
+    /// ([`ChangeSink::propagated`]).
     pub const PROPAGATED: EventSet = EventSet(EventSet::ALL.0 & !Event::Missed.bit());
 
     pub const fn from_events(events: &[Event]) -> EventSet {
@@ -106,7 +113,7 @@ impl EventSet {
         EventSet(bits)
     }
 
-    /// These events and one more.
+    /// This set with `event` added.
     pub const fn with(self, event: Event) -> EventSet {
         EventSet(self.0 | EventSet::from_events(&[event]).0)
     }
@@ -142,7 +149,8 @@ pub struct Change {
 pub struct ChangeSink {
     filter: EventSet,
     changes: Vec<Change>,
-    /// A sample of the keys read, for the leader's eviction policy.
+    /// A sample of the keys read on this node. It is sent to the leader, so that eviction takes these reads into
+    /// account.
     pub read_sample: ReadSample,
     /// The commands to propagate to Redis replicas.
     pub propagated: PropagationBuffer,
@@ -179,7 +187,7 @@ impl ChangeSink {
         &self.changes
     }
 
-    /// Whether the runner must also record key misses or propagate commands.
+    /// Whether the command runner must also record key misses or propagate commands.
     #[inline]
     pub fn wants_misses_or_propagation(&self) -> bool {
         self.filter.0 & (PROPAGATE_BIT | Event::Missed.bit()) != 0
@@ -190,7 +198,7 @@ impl ChangeSink {
         self.filter.0 & PROPAGATE_BIT != 0
     }
 
-    /// Records key misses, ahead of the command's changes.
+    /// Records key misses. They are inserted before the changes that the command has already recorded.
     pub fn record_misses(&mut self, db: u8, keys: Vec<Text>) {
         let missed = keys.into_iter().map(|key| Change {
             db,

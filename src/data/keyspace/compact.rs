@@ -1,14 +1,15 @@
-//! Active defragmentation: moves entries out of sparse pages, so that the allocator can release them.
+//! Active defragmentation: moves entries out of sparsely used allocator pages, so that the allocator can release them.
 //!
-//! Replacing values with ones of another size leaves holes that cannot be reused. Compaction does not change the
-//! keyspace's content.
+//! Replacing values with ones of another size leaves holes in the pages of the old size class, which other sizes cannot
+//! reuse. A compaction *pass* visits all entries of all databases, a few hash table segments at a time. It does not
+//! change the keyspace's content.
 
 use crate::base::limits::DATABASES;
 
 use super::Keyspace;
 
-/// A pass is worthwhile only if it moves more than one in this many entries.
-const VISITS_PER_MOVE_MAX: usize = 64;
+/// A pass that moves at most one in this many entries is followed by a pause of [`COMPACTION_PAUSE_MS`].
+const VISITED_PER_MOVED_ENTRY_MAX: usize = 64;
 
 /// The pause after a pass that moved almost nothing.
 const COMPACTION_PAUSE_MS: u64 = 10_000;
@@ -17,6 +18,7 @@ const COMPACTION_PAUSE_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub struct Compaction {
     db: usize,
+    /// The next hash table segment to visit in database `db`.
     segment: usize,
     /// The entries visited, and those moved, in the current pass through all databases.
     visited_entries: usize,
@@ -63,7 +65,7 @@ impl Keyspace {
             (compaction.db, compaction.segment) = (compaction.db + 1, 0);
         }
         let is_worth_it =
-            compaction.moved_entries > compaction.visited_entries / VISITS_PER_MOVE_MAX;
+            compaction.moved_entries > compaction.visited_entries / VISITED_PER_MOVED_ENTRY_MAX;
         let pause_ms = if is_worth_it { 1 } else { COMPACTION_PAUSE_MS };
         *compaction = Compaction {
             paused_until_ms: now_ms + pause_ms,

@@ -1,4 +1,7 @@
-//! One database of one shard.
+//! One shard's portion of a numbered Redis database.
+//!
+//! A key's *version* is the Raft log position of its last write. A *tombstone* is the version of the last deletion in a
+//! hash slot, which `WATCH` uses for absent keys. A *checkpoint* writes the data to disk from a copy-on-write snapshot.
 
 use std::cell::Cell;
 
@@ -22,7 +25,7 @@ pub struct Database {
     pub(super) table: Table,
     /// The number of keys that have an expiry.
     volatile_keys: usize,
-    /// Bytes allocated for entries, including out-of-line values.
+    /// Bytes allocated for entries, including values in separate allocations.
     pub(super) heap_bytes: usize,
     /// The number of hashes with at least one field that has an expiry.
     pub(super) volatile_hashes: usize,
@@ -30,12 +33,12 @@ pub struct Database {
     expired_fields: Cell<u64>,
     /// The number of cached scripts that an `EVAL` in this database evicted.
     pub evicted_scripts: Cell<u64>,
-    expiry: ExpiryIndex,
+    expiry_index: ExpiryIndex,
     pub(super) access_tracker: AccessTracker,
     pub(super) tombstones: Tombstones,
     /// The keys changed since the last checkpoint.
     pub(super) dirty_keys: DirtyKeys,
-    /// The copy-on-write snapshot of a running checkpoint, if any. Every change to the table must notify it.
+    /// The copy-on-write snapshot of a running checkpoint, if any. It must be notified of every change to the table.
     pub(super) snapshot: Option<Box<DbSnapshot>>,
 }
 
@@ -52,7 +55,7 @@ impl Database {
             expired_fields: Cell::new(0),
             evicted_scripts: Cell::new(0),
             heap_bytes: 0,
-            expiry: ExpiryIndex::default(),
+            expiry_index: ExpiryIndex::default(),
             access_tracker: AccessTracker::default(),
             tombstones: Tombstones::default(),
             dirty_keys: DirtyKeys::default(),
@@ -125,12 +128,13 @@ impl Database {
         found.filter(|entry| !entry.is_expired(now_ms))
     }
 
-    /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Existing clocks are retained. O(1).
+    /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Keys keep their existing LRU or LFU clocks.
+    /// O(1).
     pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
         self.access_tracker.set_tracking(tracking);
     }
 
-    /// Whether accesses are tracked.
+    /// Whether key accesses are tracked for LRU or LFU eviction.
     #[inline]
     pub fn tracks_accesses(&self) -> bool {
         !self.access_tracker.is_off()
@@ -151,12 +155,12 @@ impl Database {
     /// Samples up to `count` random entries, only those with an expiry if `volatile`. Returns fewer if the database is
     /// small or many expiries changed recently. May return duplicates and expired entries.
     ///
-    /// O(count), plus a few hundred cheap steps if `volatile`.
+    /// O(count), plus a walk over the few hundred buckets of the expiry index if `volatile`.
     pub fn sample(&self, count: usize, volatile: bool, seed: u64) -> Vec<EntryRef<'_>> {
         if !volatile {
             return self.table.sample(count, seed);
         }
-        let sampled = self.expiry.sample(count, seed);
+        let sampled = self.expiry_index.sample(count, seed);
         prefetch_expiry_entries(&self.table, &sampled);
         let find = |due: &ExpiryItem| {
             self.table
@@ -182,7 +186,7 @@ impl Database {
     pub fn memory_bytes(&self) -> usize {
         self.table.allocated_bytes()
             + self.heap_bytes
-            + self.expiry.allocated_bytes()
+            + self.expiry_index.allocated_bytes()
             + self.dirty_keys.bytes()
     }
 
@@ -193,7 +197,7 @@ impl Database {
 
     /// The part of [`Database::memory_bytes`] that the expiry index takes.
     pub fn expiry_bytes(&self) -> usize {
-        self.expiry.allocated_bytes()
+        self.expiry_index.allocated_bytes()
     }
 
     /// Prepares the entry of `key` for a change: saves its old value for a running checkpoint, then updates its version
@@ -234,7 +238,7 @@ impl Database {
         let next_expiry_ms = fields.and_then(|fields| fields.schedule_expiry(false));
         if let Some(at_ms) = next_expiry_ms {
             self.volatile_hashes += 1;
-            self.expiry.push(ExpiryItem { hash, at_ms });
+            self.expiry_index.push(ExpiryItem { hash, at_ms });
         }
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.on_insert(hash, entry.view());
@@ -246,7 +250,7 @@ impl Database {
         self.update_expiry(hash, 0, expires_at_ms);
     }
 
-    /// Unlinks the entry of `key`, saving its old value for a running checkpoint.
+    /// Removes the entry of `key` from the table, saving its old value for a running checkpoint.
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let entry = self.table.remove(hash, key)?;
@@ -259,8 +263,9 @@ impl Database {
         Some(entry)
     }
 
-    /// The version of the last deletion in the hash slot of `key`, or 0 if none. It moves with a key between shards in
-    /// a cross-shard command, so that [`Database::version_of`] gives the same result for an absent key on every shard.
+    /// The version of the last deletion in the hash slot of `key`, or 0 if none. It accompanies a key that is lent to
+    /// another shard for a multi-shard command, so that [`Database::version_of`] gives the same result for an absent
+    /// key on every shard.
     pub fn tombstone_version(&self, key: &[u8]) -> u64 {
         self.tombstones.slot_version(slot_of(key))
     }
@@ -282,14 +287,14 @@ impl Database {
         self.unlink(key)
     }
 
-    /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
+    /// Removes every key. O(1): a large table is freed in the background, once no checkpoint reads it.
     pub(super) fn clear(&mut self, version: u64) {
         self.tombstones.clear(version);
         self.dirty_keys.invalidate();
         self.volatile_keys = 0;
         self.volatile_hashes = 0;
         self.heap_bytes = 0;
-        self.expiry = ExpiryIndex::default();
+        self.expiry_index = ExpiryIndex::default();
         let table = std::mem::replace(&mut self.table, Table::new(self.seed));
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.on_flush(table);
@@ -308,7 +313,7 @@ impl Database {
         let hash = self.table.hash(key);
         let removed = self.tombstones.slot_version(slot_of(key));
         match self.table.get(hash, key) {
-            // An entry can predate `cleared_version` only after `SWAPDB`.
+            // `cleared_version` is that of the last flush or `SWAPDB`. An entry can be older only after `SWAPDB`.
             Some(entry) if !entry.is_expired(now_ms) => {
                 entry.version().max(self.tombstones.cleared_version())
             }
@@ -317,7 +322,8 @@ impl Database {
         }
     }
 
-    /// [`Database::version_of`] in release 1d47c92, where an expired key ignored its slot's tombstone.
+    /// [`Database::version_of`] as the legacy release (commit `1d47c92`) computed it, for replaying its log entries.
+    /// There, the version of an expired key did not depend on its slot's tombstone.
     pub fn legacy_version_of(&self, key: &[u8], now_ms: u64) -> u64 {
         match self.table.get(self.table.hash(key), key) {
             Some(entry) if entry.is_expired(now_ms) => expired_version(entry.version()),
@@ -325,13 +331,13 @@ impl Database {
         }
     }
 
-    /// Returns keys that have expired, or have expired fields, at `now_ms`. Each index item and expired field costs one
-    /// unit of `budget`; if the budget reaches 0, more keys may be due. A key that is not removed is returned again
-    /// later, since its removal goes through the log and may be rejected.
+    /// Returns keys that have expired, or have expired fields, at `now_ms`. Each visited item of the expiry index and
+    /// each expired field costs one unit of `budget`; if the budget reaches 0, more keys may be due. A key that is not
+    /// removed is returned again later, since its removal goes through the log and may be rejected.
     pub fn take_expired_keys(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
         let mut keys = Vec::new();
-        while let Some(due) = self.expiry.pop_due(now_ms, budget) {
-            let Some(entry) = self.table.find(due.hash, |entry| is_current(entry, &due)) else {
+        while let Some(due) = self.expiry_index.pop_due(now_ms, budget) {
+            let Some(entry) = self.table.find(due.hash, |entry| is_expiry_item_current(entry, &due)) else {
                 continue;
             };
             let key = Text::from_bytes(entry.key());
@@ -348,7 +354,7 @@ impl Database {
             *budget -= fields;
             keys.push(key);
             let retry_ms = now_ms.saturating_add(EXPIRE_RETRY_MS);
-            self.expiry.push_at(retry_ms, due);
+            self.expiry_index.push_with_check_time(retry_ms, due);
         }
         keys
     }
@@ -365,18 +371,18 @@ impl Database {
     }
 
     fn schedule_expiry(&mut self, due: ExpiryItem) {
-        self.expiry.push(due);
+        self.expiry_index.push(due);
         let table = &self.table;
         let is_current = |due: &ExpiryItem| {
             table
-                .find(due.hash, |entry| is_current(entry, due))
+                .find(due.hash, |entry| is_expiry_item_current(entry, due))
                 .is_some()
         };
         let prefetch = |items: &[ExpiryItem]| prefetch_expiry_entries(table, items);
-        self.expiry.sweep(self.volatile_keys, prefetch, is_current);
+        self.expiry_index.sweep(self.volatile_keys, prefetch, is_current);
     }
 
-    /// Adjusts the memory accounting by `delta_bytes`.
+    /// Adjusts the bytes allocated for entries by `delta_bytes`.
     #[inline]
     pub(super) fn add_heap_bytes(&mut self, delta_bytes: isize) {
         self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
@@ -391,8 +397,8 @@ impl Database {
         }
     }
 
-    /// Starts a snapshot of the current state as database `db`, replacing any running snapshot. Returns whether it is
-    /// incremental, which is possible only if all changes since `since_version` were tracked.
+    /// Starts a snapshot of the current state, labelled with the database number `db`, replacing any running snapshot.
+    /// Returns whether it is incremental, which is possible only if all changes since `since_version` were tracked.
     pub(super) fn start_snapshot(
         &mut self,
         db: u8,
@@ -459,19 +465,19 @@ pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
         .is_some_and(ValueKind::has_volatile_fields)
 }
 
-/// Prefetches the entries of these expiry items.
+/// Prefetches into the CPU cache the table entries that these items of the expiry index refer to.
 fn prefetch_expiry_entries(table: &Table, items: &[ExpiryItem]) {
     items.iter().for_each(|due| table.prefetch_bucket(due.hash));
     items.iter().for_each(|due| table.prefetch_entry(due.hash));
 }
 
-/// Whether the entry still has the item's expiry.
+/// Whether the entry's expiry time is still the one recorded in `due`, an item of the expiry index.
 fn matches_expiry(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
     entry.expires_at_ms() == due.at_ms
 }
 
 /// Whether an item of the expiry index is still current: it matches the entry's expiry or its scheduled field expiry.
-fn is_current(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
+fn is_expiry_item_current(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
     let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
     matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
 }
@@ -531,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_get_a_clock_only_when_accessed_while_tracking() {
+    fn entries_get_an_access_clock_only_when_accessed_with_access_tracking_on() {
         let mut database = Database::new(0);
         let start_ms = 1_800_000_000_000;
         database.set_string(b"read", b"value", 1);

@@ -2,18 +2,20 @@
 //! chunks while writes continue.
 //!
 //! A cursor walks the table in scan order (the order of key hashes, which is stable while the table resizes), and skips
-//! entries written after the snapshot started. Before an unvisited key is changed, removed or moved to another shard
-//! for a cross-shard command, its old value (the *pre-image*) is serialized to a buffer that the next chunk drains.
+//! entries written after the snapshot started, which it recognizes by their version (the log position of their last
+//! write). Before an unvisited key is changed, removed or *lent* (temporarily moved to another shard for a multi-shard
+//! command), its old value (the *pre-image*) is serialized to a buffer that the next chunk drains.
 //!
 //! Invariants
 //! - An entry with a version of at most `upto_version` is written exactly once, by the scan or as a pre-image. An
 //!   incremental snapshot (see `storage/checkpoint/`) writes only entries newer than the previous checkpoint.
 //! - No key is lent to another shard when the snapshot starts. So an entry that is inserted later with an old version
-//!   was already serialized, when it was taken out of its table. Such keys are remembered, so that the scan skips them.
+//!   has been lent since, and was serialized when it was taken out of its table. Such keys are remembered, so that the
+//!   scan skips them.
 //! - A table that is flushed during the scan is retained and scanned to its end. The table that replaces it holds no
 //!   entry of the snapshot.
 //!
-//! Values are never split: the shard is blocked while one is serialized, however large it is.
+//! A value is never split across chunks: the shard is blocked while one is serialized, however large it is.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -24,14 +26,16 @@ use super::entry::EntryRef;
 use super::table::{Hash64, Table};
 use super::tombstones::{Block, Tombstones};
 
-/// Entries per scan step: about one table segment, so that no entry is hashed twice for one chunk.
-const STEP_ENTRIES: usize = 1024;
+/// The entries to request per call of `Table::scan`: about one hash table segment, so that no entry is hashed twice for
+/// one chunk.
+const ENTRIES_PER_SCAN_CALL: usize = 1024;
 
-/// The cost of visiting an entry, charged to a chunk's byte budget.
+/// Visiting an entry counts as this many bytes towards a chunk's size limit, which bounds the time per chunk even if
+/// few entries are written.
 const VISIT_COST_BYTES: usize = 16;
 
-/// The cost of looking up an entry by its hash, charged to the same budget.
-const FIND_COST_BYTES: usize = 128;
+/// Looking up an entry by its hash counts as this many bytes towards a chunk's size limit.
+const LOOKUP_COST_BYTES: usize = 128;
 
 /// A snapshot of one database, while it is being serialized.
 pub(super) struct DbSnapshot {
@@ -39,12 +43,14 @@ pub(super) struct DbSnapshot {
     db: u8,
     versions: VersionRange,
     header: Option<DatabaseHeader>,
-    /// The keys removed since the previous checkpoint (see [`keys_in_block`]). `changed_hashes` has those added or
-    /// changed; if it is `None`, the scan visits every entry.
+    /// The keys removed since the previous checkpoint, in blocks (see [`keys_in_block`]).
     removed_keys: Vec<Vec<u8>>,
+    /// The hashes of the keys added or changed since the previous checkpoint. If `None`, the scan visits every entry.
     changed_hashes: Option<DirtyHashes>,
+    /// The blocks of tombstones (the version of the last deletion in each hash slot) that are still to be written, each
+    /// with its first slot.
     tombstones: VecDeque<(u16, Block)>,
-    /// The scan has visited all entries before this scan position.
+    /// The scan has visited all entries before this scan position (a position in scan order).
     cursor: u64,
     is_scan_done: bool,
     /// The serialized old values of entries that changed before the scan reached them.
@@ -72,6 +78,7 @@ impl VersionRange {
 /// The database record that precedes the entries.
 struct DatabaseHeader {
     entry_count: u64,
+    /// The version of the last flush or `SWAPDB`.
     cleared_version: u64,
 }
 
@@ -102,7 +109,8 @@ impl DbSnapshot {
         }
     }
 
-    /// Restricts the snapshot to changes after `since_version`, which the previous checkpoint lacks.
+    /// Restricts the snapshot to changes after `since_version`, the version up to which the previous checkpoint is
+    /// complete.
     pub fn set_incremental(
         &mut self,
         since_version: Option<u64>,
@@ -117,7 +125,7 @@ impl DbSnapshot {
         self.pre_images.len()
     }
 
-    /// Whether an entry of the live table is still to be written.
+    /// Whether an entry of the database's current table belongs to the snapshot and has not been written yet.
     fn is_pending(&self, hash: Hash64, entry: EntryRef<'_>) -> bool {
         !self.is_scan_done
             && self.flushed_table.is_none()
@@ -142,7 +150,7 @@ impl DbSnapshot {
         }
     }
 
-    /// Retains a flushed table if the scan still needs it.
+    /// Retains the table that `FLUSHDB` or `FLUSHALL` has removed, if the scan still needs it.
     pub fn on_flush(&mut self, table: Table) {
         if !self.is_scan_done && self.flushed_table.is_none() {
             self.flushed_table = Some(table);
@@ -180,7 +188,7 @@ impl DbSnapshot {
         self.is_scan_done && self.tombstones.is_empty() && self.removed_keys.is_empty()
     }
 
-    /// Like [`DbSnapshot::scan_all`], but visits only the hashes of changed keys.
+    /// Like [`DbSnapshot::scan_all`], but visits only the entries whose key hashes are in `changed`.
     fn scan_changed(
         &mut self,
         table: &Table,
@@ -198,7 +206,7 @@ impl DbSnapshot {
                 return;
             }
             changed.advance();
-            visit_cost += FIND_COST_BYTES;
+            visit_cost += LOOKUP_COST_BYTES;
             table.for_each_with_hash(hash, |entry| {
                 let is_pending = versions.contains(entry.version())
                     && (self.reinserted_keys.is_empty()
@@ -211,12 +219,13 @@ impl DbSnapshot {
         self.is_scan_done = true;
     }
 
+    /// Continues the scan of the whole table, and writes the snapshot's entries to `out` until the chunk is full.
     fn scan_all(&mut self, table: &Table, limit: usize, out: &mut Vec<u8>) {
         let versions = self.versions;
         let mut visit_cost = 0;
         let mut pending: Vec<(u64, EntryRef<'_>)> = Vec::new();
         while !self.is_scan_done && out.len() + visit_cost < limit {
-            let next = table.scan(self.cursor, STEP_ENTRIES, |entry| {
+            let next = table.scan(self.cursor, ENTRIES_PER_SCAN_CALL, |entry| {
                 visit_cost += VISIT_COST_BYTES;
                 if versions.contains(entry.version()) {
                     pending.push((table.hash(entry.key()).scan_position(), entry));

@@ -1,8 +1,9 @@
-//! Digests of a keyspace or a range of it, for `DEBUG DIGEST`, tests and divergence checks.
+//! Digests (checksums) of a shard's keyspace or a range of it, for `DEBUG DIGEST`, tests and the checks that replicas
+//! have not diverged.
 //!
-//! Computing a digest blocks the shard, so a large keyspace is digested in slices, each at its own log position. A
-//! slice ([`ScanOrderRange`]) is a range of the scan order, the order of key hashes, which is the same on every node
-//! with any number of shards.
+//! Computing a digest blocks the shard, so a large keyspace is digested one range at a time, each at its own log
+//! position. A [`ScanOrderRange`] is a range of *scan positions*. A key's scan position is derived from its hash, and
+//! is the same on every node with any number of shards.
 
 use crate::base::slot::{SlotRange, slot_of};
 use crate::data::value::Digest;
@@ -11,10 +12,10 @@ use crate::data::value::chunk::{self, Record};
 use super::Keyspace;
 use super::entry::EntryRef;
 
-/// The most leading bits of a scan position that can identify a slice.
+/// The most leading bits of a scan position that can identify a range.
 const PREFIX_BITS_MAX: u8 = 32;
 
-/// A slice of the keyspace: the scan positions whose top `prefix_bits` bits equal `prefix`.
+/// A range of the keyspace: the keys at the scan positions whose top `prefix_bits` bits equal `prefix`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanOrderRange {
     prefix_bits: u8,
@@ -22,14 +23,14 @@ pub struct ScanOrderRange {
 }
 
 impl ScanOrderRange {
-    /// The entire scan order.
+    /// The range of all scan positions.
     pub const ALL: ScanOrderRange = ScanOrderRange {
         prefix_bits: 0,
         prefix: 0,
     };
 
-    /// The largest slice that starts at `start` and has a prefix of at least `prefix_bits` bits. `start` is the top 32
-    /// bits of a scan position: 0, or the end of another slice.
+    /// The largest range that starts at `start` and has a prefix of at least `prefix_bits` bits. `start` is the top 32
+    /// bits of a scan position: 0, or the end of another range.
     pub fn starting_at(start: u32, prefix_bits: u8) -> ScanOrderRange {
         let prefix_bits =
             prefix_bits.max(PREFIX_BITS_MAX.saturating_sub(start.trailing_zeros() as u8));
@@ -41,18 +42,18 @@ impl ScanOrderRange {
         }
     }
 
-    /// The start of the next slice, or `None` after the last.
+    /// The start of the next range, or `None` if this range is the last.
     pub fn end(self) -> Option<u32> {
         let end = (u64::from(self.prefix) + 1) << (PREFIX_BITS_MAX - self.prefix_bits);
         u32::try_from(end).ok()
     }
 
-    /// Encodes the slice as one integer.
+    /// Encodes the range as one integer.
     pub fn to_code(self) -> u64 {
         u64::from(self.prefix_bits) << 32 | u64::from(self.prefix)
     }
 
-    /// Decodes [`ScanOrderRange::to_code`]. `None` if the code is invalid.
+    /// Decodes [`ScanOrderRange::to_code`]. `None` if the integer encodes no valid range.
     pub fn from_code(code: u64) -> Option<ScanOrderRange> {
         let (prefix_bits, prefix) = (u8::try_from(code >> 32).ok()?, code as u32);
         let is_valid = prefix_bits <= PREFIX_BITS_MAX && u64::from(prefix) < 1 << prefix_bits;
@@ -62,7 +63,7 @@ impl ScanOrderRange {
         })
     }
 
-    /// The slice's first and last scan position.
+    /// The range's first and last scan position.
     pub fn bounds(self) -> (u64, u64) {
         let width = u64::MAX
             .checked_shr(u32::from(self.prefix_bits))
@@ -93,31 +94,32 @@ impl Keyspace {
         digest
     }
 
-    /// Visits each entry of a slice, including expired ones, with its database number. O(entries of the slice + a
-    /// segment of each table).
+    /// Visits each entry in the range, including expired ones, with its database number. O(entries in the range + one
+    /// hash table segment per database).
     pub fn for_each_in_range(
         &mut self,
-        slice: ScanOrderRange,
+        range: ScanOrderRange,
         mut visit: impl FnMut(u8, EntryRef<'_>),
     ) {
-        let (first, last) = slice.bounds();
+        let (first, last) = range.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
             let table = &mut database.table;
             table.for_each_between(first, last, |entry| visit(db as u8, entry.view()));
         }
     }
 
-    /// The digest of a slice's entries in `slots`, for divergence checks. `round` is any number, and selects which part
-    /// of a large value is sampled. For the same `round`, the digests of all slices add up to that of
-    /// [`ScanOrderRange::ALL`]. Read-only. O(bytes of the slice + a segment of each table).
+    /// The digest of the entries that are in both the range and `slots`, for comparing replicas. Only a sample of a
+    /// large value is hashed; `round`, which may be any number, selects the sample. For the same `round`, the digests
+    /// of all ranges add up to that of [`ScanOrderRange::ALL`]. Changes nothing. O(bytes in the range + one hash table
+    /// segment per database).
     pub fn sampled_digest(
         &mut self,
-        slice: ScanOrderRange,
+        range: ScanOrderRange,
         slots: SlotRange,
         round: u64,
     ) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
-        let (first, last) = slice.bounds();
+        let (first, last) = range.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
             database.table.for_each_between(first, last, |mut entry| {
                 if !is_in_slots(entry.view(), slots) {
@@ -170,40 +172,40 @@ mod tests {
     }
 
     #[test]
-    fn slice_digests_add_up_for_any_slice_size() {
+    fn range_digests_add_up_to_the_total_for_any_range_size() {
         for keys in [0, 1, 10, 5000] {
             let mut keyspace = populated_keyspace(keys);
             let total = keyspace.sampled_digest(ScanOrderRange::ALL, SlotRange::ALL, 3);
             assert_eq!(total.entry_count(), keys);
             for prefix_bits in [0, 1, 5, 11] {
-                let (mut sum, mut start, mut slices) = (Digest::default(), Some(0), 0);
+                let (mut sum, mut start, mut ranges) = (Digest::default(), Some(0), 0);
                 while let Some(at) = start {
-                    // Mix in smaller slices, as the divergence check does after a slice took too long.
-                    let finer = u8::from(slices % 3 == 1 && prefix_bits > 0);
-                    let slice = ScanOrderRange::starting_at(at, prefix_bits + finer);
-                    assert_eq!(ScanOrderRange::from_code(slice.to_code()), Some(slice));
-                    sum += keyspace.sampled_digest(slice, SlotRange::ALL, 3);
-                    start = slice.end();
-                    slices += 1;
+                    // Mix in smaller ranges, as the comparison of replicas does after a range took too long.
+                    let finer = u8::from(ranges % 3 == 1 && prefix_bits > 0);
+                    let range = ScanOrderRange::starting_at(at, prefix_bits + finer);
+                    assert_eq!(ScanOrderRange::from_code(range.to_code()), Some(range));
+                    sum += keyspace.sampled_digest(range, SlotRange::ALL, 3);
+                    start = range.end();
+                    ranges += 1;
                 }
-                assert_eq!(sum, total, "{keys} keys in {slices} slices");
+                assert_eq!(sum, total, "{keys} keys in {ranges} ranges");
             }
         }
     }
 
     #[test]
-    fn a_changed_key_changes_the_digest_of_its_slice_alone() {
+    fn a_changed_key_changes_only_the_digest_of_its_range() {
         let (mut keyspace, prefix_bits) = (populated_keyspace(1000), 4);
-        let slices: Vec<ScanOrderRange> = (0..16)
+        let ranges: Vec<ScanOrderRange> = (0..16)
             .map(|prefix| ScanOrderRange {
                 prefix_bits,
                 prefix,
             })
             .collect();
         let digests = |keyspace: &mut Keyspace| -> Vec<Digest> {
-            slices
+            ranges
                 .iter()
-                .map(|slice| keyspace.sampled_digest(*slice, SlotRange::ALL, 3))
+                .map(|range| keyspace.sampled_digest(*range, SlotRange::ALL, 3))
                 .collect()
         };
         let before = digests(&mut keyspace);
@@ -212,12 +214,12 @@ mod tests {
         let changed = before
             .iter()
             .zip(&after)
-            .filter(|(slice, other)| slice != other);
+            .filter(|(range, other)| range != other);
         assert_eq!(changed.count(), 1);
     }
 
     #[test]
-    fn invalid_slice_codes_are_rejected() {
+    fn invalid_range_encodings_are_rejected() {
         assert_eq!(ScanOrderRange::from_code(33 << 32), None);
         assert_eq!(ScanOrderRange::from_code(1 << 32 | 2), None);
         let last = ScanOrderRange::starting_at(u32::MAX, 0);

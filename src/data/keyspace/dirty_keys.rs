@@ -1,8 +1,9 @@
-//! Tracks the keys changed since the last checkpoint started, so that the next one need not scan every key.
+//! Tracks the keys changed since the last checkpoint started, so that the next, incremental checkpoint need not scan
+//! every key. A *version* is the Raft log position of a write.
 //!
-//! Removed keys are stored in full, and added or changed keys as hashes. If there are too many hashes, the checkpoint
-//! checks every entry's version instead. False positives are harmless (a key was recreated, was never checkpointed, or
-//! changed back); there are no false negatives.
+//! Removed keys are stored in full; of added or changed keys, only the key's hash is stored. If there are too many
+//! hashes, the checkpoint checks every entry's version instead. False positives are harmless (a key was recreated, was
+//! never checkpointed, or changed back); there are no false negatives.
 
 use crate::base::limits::{CHANGED_KEYS_MAX, DELETED_KEYS_BYTES_MAX};
 
@@ -14,8 +15,9 @@ const BLOCK_BYTES: usize = 16 * 1024;
 /// The size of a key's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// Log2 of the number of ranges into which [`DirtyHashes`] partitions the scan positions.
-const RANGES_LOG2: u32 = 6;
+/// Log2 of the number of ranges into which [`DirtyHashes`] partitions the hashes, so that it can sort one range at a
+/// time.
+const RANGE_COUNT_LOG2: u32 = 6;
 
 /// The keys changed since a version, if they are being tracked.
 #[derive(Default)]
@@ -29,11 +31,11 @@ pub(super) struct DirtyKeys {
     changed_hashes: Option<DirtyHashes>,
 }
 
-/// Hashes of changed keys, consumed in scan order.
+/// The hashes of changed keys. They are consumed in scan order, the order in which a table scan visits keys.
 #[derive(Default)]
 pub(super) struct DirtyHashes {
-    /// Buckets indexed by the top `RANGES_LOG2` bits of [`Hash64::scan_position`]. Each is sorted, descending, when
-    /// `peek` reaches it.
+    /// The hashes, partitioned by the top `RANGE_COUNT_LOG2` bits of [`Hash64::scan_position`]. Each range is sorted,
+    /// descending, when `peek` reaches it.
     ranges: Vec<Vec<Hash64>>,
     count: usize,
     /// The number of ranges that `peek` has sorted so far.
@@ -50,8 +52,8 @@ impl DirtyKeys {
         }
     }
 
-    /// Records that a key, currently at `version`, is about to change. A key newer than the checkpoint is already
-    /// recorded. O(1).
+    /// Records that a key, currently at `version`, is about to change. A key whose version is newer than the checkpoint
+    /// has been recorded before, and is skipped. O(1).
     #[inline]
     pub fn record_change(&mut self, hash: Hash64, version: u64) {
         if self.since_version.is_some_and(|since| version <= since) {
@@ -129,9 +131,9 @@ impl DirtyKeys {
 impl DirtyHashes {
     fn push(&mut self, hash: Hash64) {
         if self.ranges.is_empty() {
-            self.ranges = vec![Vec::new(); 1 << RANGES_LOG2];
+            self.ranges = vec![Vec::new(); 1 << RANGE_COUNT_LOG2];
         }
-        let range = hash.scan_position() >> (u64::BITS - RANGES_LOG2);
+        let range = hash.scan_position() >> (u64::BITS - RANGE_COUNT_LOG2);
         self.ranges[range as usize].push(hash);
         self.count += 1;
     }
@@ -218,7 +220,7 @@ mod tests {
         let (_, changed) = changes.into_changes_since(Some(7)).unwrap();
         assert!(
             changed.is_none(),
-            "the hashes overflowed, but changes are still tracked"
+            "the changed hashes should be discarded once they reach CHANGED_KEYS_MAX"
         );
     }
 }

@@ -1,8 +1,11 @@
-//! The expiry index: key hashes in time buckets. Stale items are not removed eagerly, but by an incremental sweep.
+//! The expiry index, which finds the keys that are due to expire. It stores *items*, each a key's hash and expiry time,
+//! in buckets by time. An item becomes stale when its key is deleted or gets another expiry; stale items are removed by
+//! an incremental sweep.
 //!
-//! A distant expiry is in a wide bucket, which is checked up to a quarter of the remaining time early. The item then
-//! moves to a narrower bucket, until it is due: five moves for an expiry an hour away. Each step does bounded work,
-//! however many keys expire at once.
+//! As in a hierarchical timer wheel, a distant expiry goes into a bucket that spans a long time. That bucket is checked
+//! before the expiry, by at most a quarter of the time that remained at insertion. The item then moves to a narrower
+//! bucket, and so on until it is due: an expiry an hour away moves five times. Each call does bounded work, however
+//! many keys expire at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -17,7 +20,8 @@ const BUCKET_WIDTH_MS_MIN: u64 = 64;
 /// Expiries closer than this use the narrowest buckets.
 const NEAR_EXPIRY_MS: u64 = 1024;
 
-/// Items per chunk: one page of memory, and the work of one sweep step.
+/// A bucket stores its items in chunks of this many. A chunk fills one page of memory, and one sweep step checks one
+/// chunk.
 const CHUNK_ITEMS: usize = 256;
 
 /// Insertions between sweep steps, so that the sweep checks four items per insertion.
@@ -27,7 +31,7 @@ const INSERTS_PER_SWEEP: u32 = CHUNK_ITEMS as u32 / 4;
 /// against its key. The index is derived from the table and is not replicated state.
 #[derive(Default)]
 pub struct ExpiryIndex {
-    /// Keyed by the time at which the bucket is checked.
+    /// The buckets, each a queue of chunks, keyed by the time at which the bucket is to be checked.
     buckets: BTreeMap<u64, VecDeque<Vec<ExpiryItem>>>,
     len: usize,
     /// The bytes allocated for items.
@@ -47,6 +51,7 @@ pub struct ExpiryItem {
 /// The position of the sweep for stale items.
 #[derive(Default)]
 struct SweepCursor {
+    /// The key of the bucket that is being swept.
     bucket: u64,
     /// The number of chunks of `bucket` that are still to be swept.
     remaining_chunks: usize,
@@ -64,11 +69,11 @@ impl ExpiryIndex {
             }
             _ => due.at_ms & !((1 << (left_ms / 4).ilog2()) - 1),
         };
-        self.push_at(check_ms, due);
+        self.push_with_check_time(check_ms, due);
     }
 
-    /// Adds an item to be checked from `check_ms` on.
-    pub fn push_at(&mut self, check_ms: u64, due: ExpiryItem) {
+    /// Adds an item that [`ExpiryIndex::pop_due`] checks no earlier than `check_ms`.
+    pub fn push_with_check_time(&mut self, check_ms: u64, due: ExpiryItem) {
         push_item(
             self.buckets.entry(check_ms).or_default(),
             due,
@@ -117,8 +122,8 @@ impl ExpiryIndex {
         self.len
     }
 
-    /// Pops an item that is due at `now_ms`, which may be stale. Each item visited costs one unit of `budget`; returns
-    /// `None` once it is 0.
+    /// Pops an item that is due at `now_ms`. The item may be stale. Each item visited costs one unit of `budget`;
+    /// returns `None` once the budget is 0.
     pub fn pop_due(&mut self, now_ms: u64, budget: &mut usize) -> Option<ExpiryItem> {
         self.now_ms = now_ms;
         while *budget > 0 {
@@ -177,7 +182,7 @@ impl ExpiryIndex {
         self.allocated_bytes -= chunk_bytes(&chunk);
         prefetch(&chunk);
         chunk.retain(is_live);
-        // A key that returned from another shard, after a cross-shard command, has two items.
+        // A key that was lent to another shard for a multi-shard command gets a duplicate item when it returns.
         chunk.sort_unstable();
         chunk.dedup();
         self.len -= before - chunk.len();
@@ -211,7 +216,7 @@ mod tests {
     use super::*;
     use crate::data::keyspace::Table;
 
-    fn due(n: u64, at_ms: u64) -> ExpiryItem {
+    fn expiry_item(n: u64, at_ms: u64) -> ExpiryItem {
         let hash = Table::new(1).hash(&n.to_le_bytes());
         ExpiryItem { hash, at_ms }
     }
@@ -224,7 +229,7 @@ mod tests {
         expiry.pop_due(start_ms, &mut 1);
         let ahead = |n: u64| [n, n * 7 % 1000, n * 997 % 5_000_000, 40_000][n as usize % 4];
         for n in 0..4000 {
-            expiry.push(due(n, start_ms + ahead(n)));
+            expiry.push(expiry_item(n, start_ms + ahead(n)));
         }
         let (mut now_ms, mut popped, mut visited) = (start_ms, 0, 0);
         while popped < 4000 {
@@ -246,11 +251,11 @@ mod tests {
     /// A key that is repeatedly reinserted or given a new expiry uses at most a few chunks, and each sweep step checks
     /// at most one chunk.
     #[test]
-    fn the_sweep_bounds_stale_items() {
+    fn sweeping_bounds_the_number_of_stale_items() {
         let mut expiry = ExpiryIndex::default();
         for round in 0..100_000u64 {
             let last = round - round % 2;
-            expiry.push(due(1, 3_600_000 + last));
+            expiry.push(expiry_item(1, 3_600_000 + last));
             let checks = std::cell::Cell::new(0);
             let is_live = |due: &ExpiryItem| {
                 checks.set(checks.get() + 1);
@@ -277,7 +282,7 @@ mod tests {
         let mut expiry = ExpiryIndex::default();
         for n in 0..2000u64 {
             let ahead = if n < 1500 { 1 << 40 } else { 1 << (n % 40) };
-            expiry.push(due(n, ahead));
+            expiry.push(expiry_item(n, ahead));
         }
         let mut counts = std::collections::HashMap::new();
         let mut sampled = 0;

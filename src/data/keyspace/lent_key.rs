@@ -3,7 +3,7 @@
 use super::Keyspace;
 use super::entry::Entry;
 
-/// A key moved from one keyspace to another without changing its version.
+/// A key moved from one keyspace to another without changing its version (the log position of its last write).
 pub struct LentKey {
     pub db: u8,
     pub key: Vec<u8>,

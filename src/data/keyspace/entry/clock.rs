@@ -1,9 +1,10 @@
 //! The 24-bit LRU or LFU clock of a key (see `keyspace/access.rs`).
 
-const SECONDS_BITS: u32 = 24;
-const MINUTES_BITS: u32 = 16;
+const LRU_SECONDS_BITS: u32 = 24;
+const LFU_MINUTES_BITS: u32 = 16;
 
-/// A key's 24-bit access clock. After a switch between LRU and LFU, it is meaningless until the next access.
+/// A key's 24-bit access clock. After the eviction policy switches between LRU and LFU, its value is meaningless until
+/// the next access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessClock(u32);
 
@@ -11,12 +12,12 @@ impl AccessClock {
     /// An LRU clock for a key idle for `idle_s` seconds, as for `RESTORE` with `IDLETIME`.
     pub fn from_idle_time(now_ms: u64, idle_s: u64) -> AccessClock {
         let seconds = (now_ms / 1000).wrapping_sub(idle_s);
-        AccessClock(seconds as u32 & ((1 << SECONDS_BITS) - 1))
+        AccessClock(seconds as u32 & ((1 << LRU_SECONDS_BITS) - 1))
     }
 
     /// An LFU clock with this counter, as for `RESTORE` with `FREQ`.
     pub fn from_frequency(now_ms: u64, counter: u8) -> AccessClock {
-        let minutes = (now_ms / 60_000) as u32 & ((1 << MINUTES_BITS) - 1);
+        let minutes = (now_ms / 60_000) as u32 & ((1 << LFU_MINUTES_BITS) - 1);
         AccessClock(minutes << 8 | u32::from(counter))
     }
 
@@ -25,13 +26,13 @@ impl AccessClock {
         let elapsed = AccessClock::from_idle_time(now_ms, 0)
             .0
             .wrapping_sub(self.0);
-        u64::from(elapsed & ((1 << SECONDS_BITS) - 1))
+        u64::from(elapsed & ((1 << LRU_SECONDS_BITS) - 1))
     }
 
-    /// The decayed counter, for an LFU clock (`OBJECT FREQ`).
+    /// The access counter after time decay, for an LFU clock (`OBJECT FREQ`).
     pub fn frequency(self, now_ms: u64, decay_minutes: u32) -> u8 {
         let elapsed = ((now_ms / 60_000) as u32).wrapping_sub(self.0 >> 8);
-        let elapsed = elapsed & ((1 << MINUTES_BITS) - 1);
+        let elapsed = elapsed & ((1 << LFU_MINUTES_BITS) - 1);
         let decay = elapsed.checked_div(decay_minutes).unwrap_or(0);
         (self.0 as u8).saturating_sub(decay.min(255) as u8)
     }

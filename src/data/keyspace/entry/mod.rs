@@ -1,14 +1,18 @@
-//! A key with its value, in one allocation.
+//! A keyspace entry: a key with its value and metadata, in one allocation with this layout:
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 8 | header, from the lowest bit: key length (6), value length or kind (7), optional-field flags (3), version (48) |
-//! | 0 or 8 | key and value length, 4 bytes each, if either does not fit in the header |
+//! | 8 | header word, with the bit fields described below |
+//! | 0 or 8 | key and value length, 4 bytes each; only in a *long* entry, whose lengths do not fit in the header |
 //! | 0 or 2 | the version's upper 16 bits; only in a *wide* entry, whose version or expiry needs 64 bits |
 //! | 0, 5 or 8 | expiry, if any: ms since [`EXPIRY_EPOCH_MS`] (5 bytes), or Unix ms in a wide entry (8 bytes) |
-//! | 0 or 3 | access clock ([`AccessClock`]), if any |
+//! | 0 or 3 | LRU or LFU clock ([`AccessClock`]), if any |
 //! | .. | key |
-//! | .. | value: a string's bytes, a minimal-length integer, or an 8-byte pointer |
+//! | .. | value: a string's bytes, an integer in the fewest bytes, or an 8-byte pointer to an out-of-line value |
+//!
+//! From the lowest bit, the header word holds the key length (6 bits), the value's length or type (7 bits), flags for
+//! the optional fields (3 bits) and the version, which is the Raft log position of the last write (48 bits). An entry's
+//! *shape* ([`EntryShape`]) is this layout information in decoded form.
 //!
 //! Numbers are little-endian, and nothing is aligned. A 16-byte key with a 32-byte string takes 56 bytes.
 
@@ -28,7 +32,7 @@ use crate::data::value::{Hash, List, Set, SortedSet, StringRef, Structure, Text,
 use shape::{
     CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY, HASH,
     HEAP_STRING, INLINE_BYTES_MAX, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT,
-    WIDE, WORD_BYTES, fields_for, is_wide_version, pack_version,
+    HAS_WIDE_FIELDS, WORD_BYTES, required_field_flags, is_wide_version, pack_version,
 };
 
 /// An entry's metadata.
@@ -52,7 +56,7 @@ impl EntryMeta {
 
     #[inline]
     fn field_flags(self) -> u8 {
-        fields_for(self.expires_at_ms, self.version)
+        required_field_flags(self.expires_at_ms, self.version)
             | if self.clock.is_some() { HAS_CLOCK } else { 0 }
     }
 }
@@ -60,13 +64,13 @@ impl EntryMeta {
 /// A key, its value, its expiry and the version of its last change.
 pub struct Entry(NonNull<u8>);
 
-// SAFETY: an entry owns its memory and a `Value`, which may go to another thread.
+// SAFETY: an entry owns its memory and a `Value`, and the `where` clause ensures that the `Value` is `Send`.
 unsafe impl Send for Entry where Value: Send {}
 
 impl Entry {
     pub fn new(key: &[u8], value: Value, meta: EntryMeta) -> Entry {
         EncodedValue::encode_with(value, |body| {
-            Entry::build(key, body.kind, body.bytes(), meta)
+            Entry::build(key, body.type_tag, body.bytes(), meta)
         })
     }
 
@@ -74,26 +78,27 @@ impl Entry {
     #[inline]
     pub fn from_string(key: &[u8], bytes: &[u8], meta: EntryMeta) -> Entry {
         let body = EncodedValue::from_string(StringRef::from_bytes(bytes));
-        Entry::build(key, body.kind, body.bytes(), meta)
+        Entry::build(key, body.type_tag, body.bytes(), meta)
     }
 
     #[inline]
-    fn build(key: &[u8], kind: u8, value: &[u8], meta: EntryMeta) -> Entry {
+    fn build(key: &[u8], type_tag: u8, value: &[u8], meta: EntryMeta) -> Entry {
         let shape = EntryShape {
-            kind,
+            type_tag,
             field_flags: meta.field_flags(),
             key_len: key.len(),
             value_len: value.len(),
         };
-        // SAFETY: the layout is non-zero and covers the shape. Neither key nor value can overlap a new allocation.
+        // SAFETY: the layout has a non-zero size that covers the shape. Neither key nor value can overlap a new
+        // allocation.
         unsafe {
             let Some(pointer) = NonNull::new(alloc(shape.layout())) else {
                 handle_alloc_error(shape.layout())
             };
             let entry = Entry(pointer);
-            entry.put_header(shape, meta);
-            entry.put(shape.key_offset(), key);
-            entry.put(shape.value_offset(), value);
+            entry.write_header(shape, meta);
+            entry.write_bytes(shape.key_offset(), key);
+            entry.write_bytes(shape.value_offset(), value);
             entry
         }
     }
@@ -103,24 +108,24 @@ impl Entry {
     /// # Safety
     /// The allocation must have the size that `shape` gives, and `shape` must include the fields that `meta` needs.
     #[inline]
-    unsafe fn put_header(&self, shape: EntryShape, meta: EntryMeta) {
+    unsafe fn write_header(&self, shape: EntryShape, meta: EntryMeta) {
         // SAFETY: all writes are within the shape's size.
         unsafe {
             let word = u64::from(shape.header_bits()) | pack_version(meta.version) << VERSION_SHIFT;
-            self.put(0, &word.to_le_bytes());
+            self.write_bytes(0, &word.to_le_bytes());
             if shape.field_flags == 0 && !shape.is_long() {
                 return;
             }
-            self.put_shape(shape);
-            if shape.has(WIDE) {
+            self.write_shape(shape);
+            if shape.has(HAS_WIDE_FIELDS) {
                 let upper = (pack_version(meta.version) >> (64 - VERSION_SHIFT)) as u16;
-                self.put(shape.fields_offset(), &upper.to_le_bytes());
+                self.write_bytes(shape.fields_offset(), &upper.to_le_bytes());
             }
             if shape.has(HAS_EXPIRY) {
-                self.put_expiry(shape, meta.expires_at_ms);
+                self.write_expiry(shape, meta.expires_at_ms);
             }
             if let Some(clock) = meta.clock {
-                self.put(shape.key_offset() - CLOCK_BYTES, &clock.to_bytes());
+                self.write_bytes(shape.key_offset() - CLOCK_BYTES, &clock.to_bytes());
             }
         }
     }
@@ -130,14 +135,14 @@ impl Entry {
     /// # Safety
     /// The allocation must have the shape's size.
     #[inline]
-    unsafe fn put_shape(&self, shape: EntryShape) {
+    unsafe fn write_shape(&self, shape: EntryShape) {
         // SAFETY: all writes are within the shape's size.
         unsafe {
-            self.put(0, &shape.header_bits().to_le_bytes());
+            self.write_bytes(0, &shape.header_bits().to_le_bytes());
             if shape.is_long() {
                 let [key, value] = shape.long_lengths().map(u32::to_le_bytes);
-                self.put(WORD_BYTES, &key);
-                self.put(WORD_BYTES + key.len(), &value);
+                self.write_bytes(WORD_BYTES, &key);
+                self.write_bytes(WORD_BYTES + key.len(), &value);
             }
         }
     }
@@ -145,14 +150,14 @@ impl Entry {
     /// # Safety
     /// The entry must have this shape, with an expiry field wide enough for `expires_at_ms`.
     #[inline]
-    unsafe fn put_expiry(&self, shape: EntryShape, expires_at_ms: u64) {
+    unsafe fn write_expiry(&self, shape: EntryShape, expires_at_ms: u64) {
         // SAFETY: guaranteed by the caller.
         unsafe {
-            if shape.has(WIDE) {
-                self.put(shape.expiry_offset(), &expires_at_ms.to_le_bytes());
+            if shape.has(HAS_WIDE_FIELDS) {
+                self.write_bytes(shape.expiry_offset(), &expires_at_ms.to_le_bytes());
             } else {
                 let relative = expires_at_ms.wrapping_sub(EXPIRY_EPOCH_MS).to_le_bytes();
-                self.put(shape.expiry_offset(), &relative[..5]);
+                self.write_bytes(shape.expiry_offset(), &relative[..5]);
             }
         }
     }
@@ -160,7 +165,7 @@ impl Entry {
     /// # Safety
     /// The destination range must be within the allocation, and `bytes` must not overlap the allocation.
     #[inline]
-    unsafe fn put(&self, offset: usize, bytes: &[u8]) {
+    unsafe fn write_bytes(&self, offset: usize, bytes: &[u8]) {
         // SAFETY: guaranteed by the caller.
         unsafe {
             ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(offset), bytes.len())
@@ -177,7 +182,7 @@ impl Entry {
     #[inline]
     pub fn set_version(&mut self, version: u64) -> isize {
         let shape = self.view().shape();
-        if !shape.has(WIDE) && is_wide_version(version) {
+        if !shape.has(HAS_WIDE_FIELDS) && is_wide_version(version) {
             let meta = self.view().meta();
             return self.reallocate(EntryMeta { version, ..meta });
         }
@@ -185,9 +190,9 @@ impl Entry {
         let (lower, upper) = packed.split_at(WORD_BYTES - 2);
         // SAFETY: every entry stores the version's lower 48 bits, and the shape says whether it stores the upper 16.
         unsafe {
-            self.put(2, lower);
-            if shape.has(WIDE) {
-                self.put(shape.fields_offset(), upper);
+            self.write_bytes(2, lower);
+            if shape.has(HAS_WIDE_FIELDS) {
+                self.write_bytes(shape.fields_offset(), upper);
             }
         }
         0
@@ -196,12 +201,12 @@ impl Entry {
     /// Sets the expiry; 0 removes it.
     pub fn set_expiry(&mut self, expires_at_ms: u64) -> isize {
         let (shape, meta) = (self.view().shape(), self.view().meta());
-        let fields = fields_for(expires_at_ms, meta.version);
+        let fields = required_field_flags(expires_at_ms, meta.version);
         let fits =
             shape.has(HAS_EXPIRY) && fields & HAS_EXPIRY != 0 && fields & !shape.field_flags == 0;
         if fits {
             // SAFETY: this is the entry's shape, and its expiry field is wide enough.
-            unsafe { self.put_expiry(shape, expires_at_ms) };
+            unsafe { self.write_expiry(shape, expires_at_ms) };
             return 0;
         }
         self.reallocate(EntryMeta {
@@ -216,7 +221,7 @@ impl Entry {
         let shape = self.view().shape();
         if shape.has(HAS_CLOCK) {
             // SAFETY: the shape has a clock field.
-            unsafe { self.put(shape.key_offset() - CLOCK_BYTES, &clock.to_bytes()) };
+            unsafe { self.write_bytes(shape.key_offset() - CLOCK_BYTES, &clock.to_bytes()) };
             return 0;
         }
         let meta = self.view().meta();
@@ -231,9 +236,9 @@ impl Entry {
     fn reallocate(&mut self, meta: EntryMeta) -> isize {
         let old = self.view();
         // Ownership of an out-of-line value moves with its pointer.
-        let next = Entry::build(old.key(), old.shape().kind, old.value_bytes(), meta);
+        let next = Entry::build(old.key(), old.shape().type_tag, old.value_bytes(), meta);
         let grown = size_delta(old.shape().size(), next.view().shape().size());
-        std::mem::replace(self, next).free();
+        std::mem::replace(self, next).free_without_value();
         grown
     }
 
@@ -250,14 +255,14 @@ impl Entry {
         let shape = self.view().shape();
         let string = StringRef::from_bytes(bytes);
         let same_layout =
-            shape.kind == INLINE_STRING && shape.value_len == bytes.len() && !shape.has(HAS_EXPIRY);
+            shape.type_tag == INLINE_STRING && shape.value_len == bytes.len() && !shape.has(HAS_EXPIRY);
         if same_layout && matches!(string, StringRef::Bytes(_)) {
             // SAFETY: the inline value has this length, and `bytes` cannot alias the mutably borrowed entry.
-            unsafe { self.put(shape.value_offset(), bytes) };
+            unsafe { self.write_bytes(shape.value_offset(), bytes) };
             return 0;
         }
         let before = self.view().allocated_bytes();
-        if shape.kind == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
+        if shape.type_tag == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
             self.text_mut().assign(bytes);
         } else {
             self.set_encoded_value(&EncodedValue::from_string(string), 0);
@@ -272,7 +277,7 @@ impl Entry {
             ..self.view().meta()
         };
         let shape = EntryShape {
-            kind: body.kind,
+            type_tag: body.type_tag,
             field_flags: meta.field_flags(),
             key_len: before.key_len,
             value_len: body.bytes().len(),
@@ -281,20 +286,20 @@ impl Entry {
         if shape.key_offset() == before.key_offset() && shape.size() == before.size() {
             // SAFETY: the size is the same, and the key stays where it is.
             unsafe {
-                self.put_header(shape, meta);
-                self.put(shape.value_offset(), body.bytes());
+                self.write_header(shape, meta);
+                self.write_bytes(shape.value_offset(), body.bytes());
             }
         } else {
-            let next = Entry::build(self.view().key(), body.kind, body.bytes(), meta);
-            std::mem::replace(self, next).free();
+            let next = Entry::build(self.view().key(), body.type_tag, body.bytes(), meta);
+            std::mem::replace(self, next).free_without_value();
         }
         drop(old);
     }
 
-    /// Returns the string for in-place changes, moving it out of line. A value of another type is replaced with an
-    /// empty string.
+    /// Returns the string for in-place changes, first moving it to its own allocation if it is stored inline. A value
+    /// of another type is replaced with an empty string.
     pub fn text_mut(&mut self) -> &mut Text {
-        if self.view().shape().kind != HEAP_STRING {
+        if self.view().shape().type_tag != HEAP_STRING {
             let string = self.view().string().unwrap_or(StringRef::Bytes(b""));
             let text = Box::new(string.to_text());
             let expires_at_ms = self.view().expires_at_ms();
@@ -304,29 +309,31 @@ impl Entry {
         unsafe { &mut *self.view().heap_ptr::<Text>() }
     }
 
-    /// Borrows the value mutably as a `K`. `None` if it has another type.
+    /// Borrows the value mutably as a `K`, a non-string type such as `Hash`. `None` if it has another
+    /// type.
     #[inline]
     pub fn structure_mut<K: Structure>(&mut self) -> Option<&mut K> {
-        let is_match = self.view().shape().kind == LIST + K::TYPE as u8;
-        // SAFETY: the kind shows that the value is a `K`. The entry owns it, and the result borrows the entry mutably.
+        let is_match = self.view().shape().type_tag == LIST + K::TYPE as u8;
+        // SAFETY: the type tag shows that the value is a `K`. The entry owns it, and the result borrows the entry
+        // mutably.
         is_match.then(|| unsafe { &mut *self.view().structure_ptr::<K>() })
     }
 
-    /// Calls `visit` with the key and a temporary [`Value`].
+    /// Calls `visit` with the key and the value, which is temporarily presented as a [`Value`].
     pub fn with_value<R>(&mut self, visit: impl FnOnce(&[u8], &Value) -> R) -> R {
         let entry = self.view();
-        let value = match entry.shape().kind {
+        let value = match entry.shape().type_tag {
             INLINE_STRING | INTEGER => return visit(entry.key(), &entry.value().to_value()),
             // SAFETY: the copy is never dropped, so the entry keeps ownership. The mutable borrow excludes other
             // access.
             HEAP_STRING => unsafe { Value::String(ptr::read(entry.heap_ptr())) },
             // SAFETY: as above, the copy is never dropped and the entry is mutably borrowed.
-            _ => unsafe { self.read_structure() },
+            _ => unsafe { self.copy_structure_bitwise() },
         };
         visit(entry.key(), &ManuallyDrop::new(value))
     }
 
-    /// The value, and when it expires.
+    /// Consumes the entry, and returns its value and its expiry in Unix ms (0 = never).
     pub fn into_value(mut self) -> (Value, u64) {
         let expires_at_ms = self.view().expires_at_ms();
         let heap_value = self.take_heap_value();
@@ -339,17 +346,17 @@ impl Entry {
     #[inline]
     fn take_heap_value(&mut self) -> Option<Value> {
         let mut shape = self.view().shape();
-        // SAFETY: the kind identifies the type, and is reset below so that the entry no longer owns the value.
+        // SAFETY: the type tag identifies the type, and is reset below so that the entry no longer owns the value.
         let value = unsafe {
-            match shape.kind {
+            match shape.type_tag {
                 INLINE_STRING | INTEGER => return None,
                 HEAP_STRING => Value::String(*Box::from_raw(self.view().heap_ptr::<Text>())),
-                _ => self.read_structure(),
+                _ => self.copy_structure_bitwise(),
             }
         };
-        shape.kind = INLINE_STRING;
-        // SAFETY: only the kind differs from the entry's shape, so the size is unchanged.
-        unsafe { self.put_shape(shape) };
+        shape.type_tag = INLINE_STRING;
+        // SAFETY: only the type tag differs from the entry's shape, so the size is unchanged.
+        unsafe { self.write_shape(shape) };
         Some(value)
     }
 
@@ -357,11 +364,11 @@ impl Entry {
     ///
     /// # Safety
     /// The value must be a structure, and only one of the two copies may be dropped.
-    unsafe fn read_structure(&self) -> Value {
+    unsafe fn copy_structure_bitwise(&self) -> Value {
         let entry = self.view();
-        // SAFETY: the kind identifies the type. Streams and custom values come from `Box::into_raw`.
+        // SAFETY: the type tag identifies the type. Streams and custom values come from `Box::into_raw`.
         unsafe {
-            match entry.shape().kind {
+            match entry.shape().type_tag {
                 LIST => Value::List(ptr::read(entry.structure_ptr())),
                 SET => Value::Set(ptr::read(entry.structure_ptr())),
                 HASH => Value::Hash(ptr::read(entry.structure_ptr())),
@@ -376,7 +383,7 @@ impl Entry {
     pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
         let before = self.view().allocated_bytes();
         let shape = self.view().shape();
-        match shape.kind {
+        match shape.type_tag {
             INLINE_STRING | INTEGER => {}
             HEAP_STRING => {
                 let text = self.text_mut();
@@ -388,18 +395,18 @@ impl Entry {
             SET => self.defrag_structure::<Set>(&is_sparse),
             HASH => self.defrag_structure::<Hash>(&is_sparse),
             SORTED_SET => self.defrag_structure::<SortedSet>(&is_sparse),
-            // Stream blocks are large, and custom values manage their own memory.
+            // Not defragmented: a stream's blocks are large, and custom values manage their own memory.
             _ => {}
         }
         if is_sparse(self.0.as_ptr()) {
             // Ownership of an out-of-line value moves with its pointer.
             let next = Entry::build(
                 self.view().key(),
-                shape.kind,
+                shape.type_tag,
                 self.view().value_bytes(),
                 self.view().meta(),
             );
-            std::mem::replace(self, next).free();
+            std::mem::replace(self, next).free_without_value();
         }
         size_delta(before, self.view().allocated_bytes())
     }
@@ -412,7 +419,7 @@ impl Entry {
 
     /// Frees the allocation without dropping an out-of-line value.
     #[inline]
-    fn free(self) {
+    fn free_without_value(self) {
         let entry = ManuallyDrop::new(self);
         // SAFETY: the entry owns the allocation, which is not used again.
         unsafe { dealloc(entry.0.as_ptr(), entry.view().shape().layout()) }

@@ -1,4 +1,5 @@
-//! Layout of an entry's header word and inline values.
+//! The *shape* of a keyspace entry: the layout that its header word describes. Also encodes values for storage in an
+//! entry. The parent module shows the byte layout.
 //!
 //! An entry is *long* if its key or value length does not fit in the header word; both lengths then follow the word. It
 //! is *wide* if its version or expiry needs the full 64 bits.
@@ -11,16 +12,17 @@ use crate::base::key_version::Version;
 use crate::data::value::{StringRef, Structure, Text, Type, Value};
 use crate::rt::memory::good_size;
 
-/// The longest inline string. Adding or removing an expiry copies the entry, so longer ones are stored out of line.
+/// The longest string that is stored inline, in the entry's own allocation. Adding or removing an expiry copies the
+/// entry, so longer ones are stored out of line.
 pub const INLINE_BYTES_MAX: usize = 1024;
 
-/// The epoch of 5-byte expiries: 2020-01-01, which gives a range until 2054.
+/// Expiries are normally stored in 5 bytes, as ms since this epoch: 2020-01-01, which gives a range until 2054.
 pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 
 /// The size of the header word.
 pub const WORD_BYTES: usize = 8;
 
-// Value kinds. The kind of a non-string value is `LIST` plus its `Type`.
+// Type tags, which say how an entry stores its value. The tag of a non-string value is `LIST` plus its `Type`.
 pub const INLINE_STRING: u8 = 0;
 pub const INTEGER: u8 = 1;
 /// A boxed [`Text`], for strings that are long or were changed in place.
@@ -36,38 +38,38 @@ pub const CUSTOM: u8 = LIST + Type::Custom as u8;
 pub const HAS_EXPIRY: u8 = 1;
 pub const HAS_CLOCK: u8 = 2;
 /// The version and the expiry are stored at their full 64-bit width.
-pub const WIDE: u8 = 4;
+pub const HAS_WIDE_FIELDS: u8 = 4;
 
 /// The total size of the optional fields, indexed by the field flags.
-const FIELD_BYTES: [u8; 8] = [0, 5, 3, 8, 2, 10, 5, 13];
+const OPTIONAL_FIELDS_BYTES: [u8; 8] = [0, 5, 3, 8, 2, 10, 5, 13];
 
-/// The size of the clock, which directly precedes the key.
+/// The size of the LRU or LFU clock, which directly precedes the key.
 pub const CLOCK_BYTES: usize = 3;
 
-const KEY_BITS: u32 = 6;
-const VALUE_BITS: u32 = 7;
-const FIELDS_SHIFT: u32 = KEY_BITS + VALUE_BITS;
+const KEY_LENGTH_BITS: u32 = 6;
+const VALUE_CODE_BITS: u32 = 7;
+const FIELD_FLAGS_SHIFT: u32 = KEY_LENGTH_BITS + VALUE_CODE_BITS;
 pub const VERSION_SHIFT: u32 = 16;
 
 /// The longest key whose length fits in the header word. For longer keys, both lengths follow the word.
-const KEY_SHORT_MAX: usize = (1 << KEY_BITS) - 1;
+const SHORT_KEY_BYTES_MAX: usize = (1 << KEY_LENGTH_BITS) - 1;
 
-// The header's 7-bit value code is one of: an inline string's length; `INTEGER_CODE` plus an integer's size minus 1;
-// `HEAP_CODE` plus an out-of-line value's kind minus `HEAP_STRING`; or `LONG_CODE` for a long entry.
-const INTEGER_CODE: usize = 112;
-const HEAP_CODE: usize = INTEGER_CODE + 8;
-const LONG_CODE: usize = (1 << VALUE_BITS) - 1;
+// The header's 7-bit value code is one of: an inline string's length; `FIRST_INTEGER_CODE` plus an integer's size minus
+// 1; `FIRST_HEAP_CODE` plus an out-of-line value's type tag minus `HEAP_STRING`; or `LONG_ENTRY_CODE` for a long entry.
+const FIRST_INTEGER_CODE: usize = 112;
+const FIRST_HEAP_CODE: usize = FIRST_INTEGER_CODE + 8;
+const LONG_ENTRY_CODE: usize = (1 << VALUE_CODE_BITS) - 1;
 
-const _: () = assert!(HEAP_CODE + ((CUSTOM - HEAP_STRING) as usize) < LONG_CODE);
+const _: () = assert!(FIRST_HEAP_CODE + ((CUSTOM - HEAP_STRING) as usize) < LONG_ENTRY_CODE);
 
-/// The bit position of the kind in the value length field of a long entry, whose lengths follow the header word.
-const LONG_KIND_SHIFT: u32 = 28;
+/// A long entry stores the type tag in its value length field, from this bit up.
+const LONG_TYPE_TAG_SHIFT: u32 = 28;
 
 /// An entry's memory layout, decoded from its header.
 #[derive(Clone, Copy)]
 pub struct EntryShape {
-    pub kind: u8,
-    /// [`HAS_EXPIRY`], [`HAS_CLOCK`] and [`WIDE`].
+    pub type_tag: u8,
+    /// Which optional fields the entry has: a combination of [`HAS_EXPIRY`], [`HAS_CLOCK`] and [`HAS_WIDE_FIELDS`].
     pub field_flags: u8,
     pub key_len: usize,
     pub value_len: usize,
@@ -77,68 +79,68 @@ impl EntryShape {
     /// Decodes a header word. Calls `lengths` only for a long entry.
     #[inline]
     pub fn decode(word: u64, lengths: impl FnOnce() -> [u32; 2]) -> EntryShape {
-        let field_flags = (word >> FIELDS_SHIFT) as u8 & 7;
-        let key_len = word as usize & KEY_SHORT_MAX;
-        let code = (word >> KEY_BITS) as usize & LONG_CODE;
-        let (kind, value_len) = match code {
-            0..INTEGER_CODE => (INLINE_STRING, code),
-            INTEGER_CODE..HEAP_CODE => (INTEGER, code - INTEGER_CODE + 1),
-            LONG_CODE => {
+        let field_flags = (word >> FIELD_FLAGS_SHIFT) as u8 & 7;
+        let key_len = word as usize & SHORT_KEY_BYTES_MAX;
+        let code = (word >> KEY_LENGTH_BITS) as usize & LONG_ENTRY_CODE;
+        let (type_tag, value_len) = match code {
+            0..FIRST_INTEGER_CODE => (INLINE_STRING, code),
+            FIRST_INTEGER_CODE..FIRST_HEAP_CODE => (INTEGER, code - FIRST_INTEGER_CODE + 1),
+            LONG_ENTRY_CODE => {
                 let [key, value] = lengths();
                 return EntryShape {
-                    kind: (value >> LONG_KIND_SHIFT) as u8,
+                    type_tag: (value >> LONG_TYPE_TAG_SHIFT) as u8,
                     field_flags,
                     key_len: key as usize,
-                    value_len: value as usize & ((1 << LONG_KIND_SHIFT) - 1),
+                    value_len: value as usize & ((1 << LONG_TYPE_TAG_SHIFT) - 1),
                 };
             }
-            _ => ((code - HEAP_CODE) as u8 + HEAP_STRING, WORD_BYTES),
+            _ => ((code - FIRST_HEAP_CODE) as u8 + HEAP_STRING, WORD_BYTES),
         };
         EntryShape {
-            kind,
+            type_tag,
             field_flags,
             key_len,
             value_len,
         }
     }
 
-    /// The key's offset and length, unless the entry is long.
+    /// The key's offset and length, from the header word alone. `None` for a long entry.
     #[inline]
-    pub fn short_key_range(word: u64) -> Option<(usize, usize)> {
-        let fields = (word >> FIELDS_SHIFT) as usize & 7;
-        let is_long = (word >> KEY_BITS) as usize & LONG_CODE == LONG_CODE;
-        let offset = WORD_BYTES + usize::from(FIELD_BYTES[fields]);
-        (!is_long).then_some((offset, word as usize & KEY_SHORT_MAX))
+    pub fn key_range_unless_long(word: u64) -> Option<(usize, usize)> {
+        let fields = (word >> FIELD_FLAGS_SHIFT) as usize & 7;
+        let is_long = (word >> KEY_LENGTH_BITS) as usize & LONG_ENTRY_CODE == LONG_ENTRY_CODE;
+        let offset = WORD_BYTES + usize::from(OPTIONAL_FIELDS_BYTES[fields]);
+        (!is_long).then_some((offset, word as usize & SHORT_KEY_BYTES_MAX))
     }
 
     /// Whether the header word has the expiry flag.
     #[inline]
     pub fn has_expiry(word: u64) -> bool {
-        word >> FIELDS_SHIFT & u64::from(HAS_EXPIRY) != 0
+        word >> FIELD_FLAGS_SHIFT & u64::from(HAS_EXPIRY) != 0
     }
 
     #[inline]
     pub fn is_long(self) -> bool {
-        self.key_len > KEY_SHORT_MAX || self.kind == INLINE_STRING && self.value_len >= INTEGER_CODE
+        self.key_len > SHORT_KEY_BYTES_MAX || self.type_tag == INLINE_STRING && self.value_len >= FIRST_INTEGER_CODE
     }
 
     /// The low 16 bits of the header word: key length, value code and field flags.
     #[inline]
     pub fn header_bits(self) -> u16 {
-        let (key, code) = match self.kind {
-            _ if self.is_long() => (0, LONG_CODE),
+        let (key, code) = match self.type_tag {
+            _ if self.is_long() => (0, LONG_ENTRY_CODE),
             INLINE_STRING => (self.key_len, self.value_len),
-            INTEGER => (self.key_len, INTEGER_CODE - 1 + self.value_len),
-            kind => (self.key_len, HEAP_CODE + usize::from(kind - HEAP_STRING)),
+            INTEGER => (self.key_len, FIRST_INTEGER_CODE - 1 + self.value_len),
+            type_tag => (self.key_len, FIRST_HEAP_CODE + usize::from(type_tag - HEAP_STRING)),
         };
-        (key | code << KEY_BITS | usize::from(self.field_flags) << FIELDS_SHIFT) as u16
+        (key | code << KEY_LENGTH_BITS | usize::from(self.field_flags) << FIELD_FLAGS_SHIFT) as u16
     }
 
     /// The two lengths that follow a long entry's header word.
     #[inline]
     pub fn long_lengths(self) -> [u32; 2] {
-        let kind = u32::from(self.kind) << LONG_KIND_SHIFT;
-        [self.key_len as u32, self.value_len as u32 | kind]
+        let type_tag = u32::from(self.type_tag) << LONG_TYPE_TAG_SHIFT;
+        [self.key_len as u32, self.value_len as u32 | type_tag]
     }
 
     #[inline]
@@ -154,12 +156,12 @@ impl EntryShape {
 
     #[inline]
     pub fn expiry_offset(self) -> usize {
-        self.fields_offset() + if self.has(WIDE) { 2 } else { 0 }
+        self.fields_offset() + if self.has(HAS_WIDE_FIELDS) { 2 } else { 0 }
     }
 
     #[inline]
     pub fn key_offset(self) -> usize {
-        self.fields_offset() + usize::from(FIELD_BYTES[usize::from(self.field_flags & 7)])
+        self.fields_offset() + usize::from(OPTIONAL_FIELDS_BYTES[usize::from(self.field_flags & 7)])
     }
 
     #[inline]
@@ -175,7 +177,8 @@ impl EntryShape {
 
     #[inline]
     pub fn layout(self) -> Layout {
-        // SAFETY: 1 is a power of two; keys and strings have at most 512 MB.
+        // SAFETY: the alignment, 1, is a power of two. The size cannot overflow, since keys and strings have at most
+        // 512 MB.
         unsafe { Layout::from_size_align_unchecked(self.size(), 1) }
     }
 }
@@ -200,42 +203,44 @@ pub fn is_wide_version(version: u64) -> bool {
     pack_version(version) >> 48 != 0
 }
 
-/// The optional fields that this expiry and version need, excluding the clock.
+/// The flags of the optional fields that this expiry and version need, excluding the clock.
 #[inline]
-pub fn fields_for(expires_at_ms: u64, version: u64) -> u8 {
+pub fn required_field_flags(expires_at_ms: u64, version: u64) -> u8 {
     let is_near = expires_at_ms >= EXPIRY_EPOCH_MS && expires_at_ms - EXPIRY_EPOCH_MS < 1 << 40;
     let expiry = if expires_at_ms == 0 { 0 } else { HAS_EXPIRY };
     let is_wide = expires_at_ms != 0 && !is_near || is_wide_version(version);
-    expiry | if is_wide { WIDE } else { 0 }
+    expiry | if is_wide { HAS_WIDE_FIELDS } else { 0 }
 }
 
 /// A value, encoded for storage in an entry. If the encoding is a pointer, the entry that stores it takes ownership of
 /// the value.
 pub struct EncodedValue<'b> {
-    pub kind: u8,
+    pub type_tag: u8,
     /// An integer, the address of a boxed value, or a pointer-sized collection.
     word: MaybeUninit<[u8; 8]>,
+    /// How many bytes of `word` the entry stores.
     word_bytes: usize,
+    /// The bytes of an inline string; empty for other values.
     string: &'b [u8],
 }
 
 impl<'b> EncodedValue<'b> {
-    fn from_word(kind: u8, word: u64, word_bytes: usize) -> Self {
+    fn from_word(type_tag: u8, word: u64, word_bytes: usize) -> Self {
         EncodedValue {
-            kind,
+            type_tag,
             word: MaybeUninit::new(word.to_le_bytes()),
             word_bytes,
             string: &[],
         }
     }
 
-    pub fn boxed<T>(kind: u8, boxed: Box<T>) -> Self {
-        EncodedValue::from_word(kind, Box::into_raw(boxed).expose_provenance() as u64, 8)
+    pub fn boxed<T>(type_tag: u8, boxed: Box<T>) -> Self {
+        EncodedValue::from_word(type_tag, Box::into_raw(boxed).expose_provenance() as u64, 8)
     }
 
-    fn from_collection<K: Structure>(kind: u8, collection: K) -> Self {
-        const { assert!(is_inline::<K>()) };
-        let mut body = EncodedValue::from_word(kind, 0, WORD_BYTES);
+    fn from_collection<K: Structure>(type_tag: u8, collection: K) -> Self {
+        const { assert!(is_stored_inline::<K>()) };
+        let mut body = EncodedValue::from_word(type_tag, 0, WORD_BYTES);
         // SAFETY: `K` has the word's size and an alignment of 1. It is written as is, since an integer would lose the
         // pointer's provenance.
         unsafe { body.word.as_mut_ptr().cast::<K>().write(collection) };
@@ -276,7 +281,7 @@ impl<'b> EncodedValue<'b> {
 
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        match self.kind {
+        match self.type_tag {
             INLINE_STRING => self.string,
             // SAFETY: the word is fully initialized, and `word_bytes` is at most 8.
             _ => unsafe { slice::from_raw_parts(self.word.as_ptr().cast(), self.word_bytes) },
@@ -285,7 +290,7 @@ impl<'b> EncodedValue<'b> {
 }
 
 /// Whether the value type `K` is a single pointer, which the entry stores directly. Other types are boxed.
-pub const fn is_inline<K: Structure>() -> bool {
+pub const fn is_stored_inline<K: Structure>() -> bool {
     size_of::<K>() == WORD_BYTES && align_of::<K>() == 1
 }
 

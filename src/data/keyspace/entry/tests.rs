@@ -8,8 +8,8 @@ use super::shape::unpack_version;
 use super::*;
 
 impl TestRng {
-    /// Random bytes, with a length near one of the layout's limits.
-    fn bytes(&mut self) -> Vec<u8> {
+    /// Random bytes, with a length near one of the thresholds at which an entry's layout changes.
+    fn random_bytes(&mut self) -> Vec<u8> {
         let around = [
             0,
             1,
@@ -26,7 +26,7 @@ impl TestRng {
         (0..length).map(|_| b'a' + self.below(26) as u8).collect()
     }
 
-    fn number(&mut self) -> i64 {
+    fn random_number(&mut self) -> i64 {
         let sign = [1, -1][self.below(2) as usize];
         let bits = self.below(64) as u32;
         (1i64 << bits)
@@ -34,7 +34,7 @@ impl TestRng {
             .wrapping_mul(sign)
     }
 
-    fn expiry(&mut self) -> u64 {
+    fn random_expiry(&mut self) -> u64 {
         let (near, span) = (EXPIRY_EPOCH_MS, 1 << 40);
         let times = [
             0,
@@ -49,36 +49,36 @@ impl TestRng {
     }
 
     /// A random version. Its log index and write position may each be too large for the header word.
-    fn version(&mut self) -> u64 {
+    fn random_version(&mut self) -> u64 {
         let index = [7, (1 << 36) - 1, 1 << 36, (1 << 40) - 1][self.below(4) as usize];
         let write = [0, 4095, 4096, 0xFF_FFFF][self.below(4) as usize];
         index << 24 | write
     }
 
-    fn clock(&mut self) -> AccessClock {
+    fn random_clock(&mut self) -> AccessClock {
         AccessClock::from_idle_time(self.below(1 << 31) * 1000, 0)
     }
 
-    fn value(&mut self) -> Value {
+    fn random_value(&mut self) -> Value {
         match self.below(6) {
-            0 => Value::String(Text::from_int(self.number())),
-            1 => Value::String(Text::from_value(self.number().to_string().as_bytes())),
+            0 => Value::String(Text::from_int(self.random_number())),
+            1 => Value::String(Text::from_value(self.random_number().to_string().as_bytes())),
             2 => {
-                let mut text = Text::from_bytes(&self.bytes());
+                let mut text = Text::from_bytes(&self.random_bytes());
                 text.make_mut().push(b'!');
                 Value::String(text)
             }
             3 => {
                 let mut list = List::default();
-                list.push_back(&self.bytes());
+                list.push_back(&self.random_bytes());
                 list.into_value()
             }
             4 => {
                 let mut hash = Hash::default();
-                hash.insert(&self.bytes(), b"value", &EncodingLimits::default());
+                hash.insert(&self.random_bytes(), b"value", &EncodingLimits::default());
                 hash.into_value()
             }
-            _ => Value::String(Text::from_bytes(&self.bytes())),
+            _ => Value::String(Text::from_bytes(&self.random_bytes())),
         }
     }
 }
@@ -117,24 +117,24 @@ impl Model {
 fn apply_random_change(rng: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<isize> {
     match rng.below(8) {
         0 => {
-            model.meta.version = rng.version();
+            model.meta.version = rng.random_version();
             Some(entry.set_version(model.meta.version))
         }
         1 => {
-            model.meta.expires_at_ms = rng.expiry();
+            model.meta.expires_at_ms = rng.random_expiry();
             Some(entry.set_expiry(model.meta.expires_at_ms))
         }
         2 => {
-            let clock = rng.clock();
+            let clock = rng.random_clock();
             model.meta.clock = Some(clock);
             Some(entry.set_clock(clock))
         }
         3 | 4 => {
-            (model.value, model.meta.expires_at_ms) = (rng.value(), rng.expiry());
+            (model.value, model.meta.expires_at_ms) = (rng.random_value(), rng.random_expiry());
             Some(entry.set(model.value.clone(), model.meta.expires_at_ms))
         }
         5 => {
-            let bytes = rng.bytes();
+            let bytes = rng.random_bytes();
             (model.value, model.meta.expires_at_ms) = (Value::String(Text::from_value(&bytes)), 0);
             Some(entry.set_string(&bytes))
         }
@@ -162,12 +162,12 @@ fn an_entry_matches_its_model_under_random_changes() {
     for seed in 0..rounds {
         let mut rng = TestRng(seed);
         let mut model = Model {
-            key: rng.bytes(),
-            value: rng.value(),
+            key: rng.random_bytes(),
+            value: rng.random_value(),
             meta: EntryMeta {
-                version: rng.version(),
-                expires_at_ms: rng.expiry(),
-                clock: [None, Some(rng.clock())][rng.below(2) as usize],
+                version: rng.random_version(),
+                expires_at_ms: rng.random_expiry(),
+                clock: [None, Some(rng.random_clock())][rng.below(2) as usize],
             },
         };
         let mut entry = Entry::new(&model.key, model.value.clone(), model.meta);
@@ -211,7 +211,7 @@ fn packed_versions_round_trip() {
     assert!(!is_wide_version(last) && is_wide_version(last + 1));
 }
 
-/// The key and value sizes are those of the memory-per-key benchmark.
+/// The 16-byte key and 32-byte value are the sizes used in the memory-per-key benchmark.
 #[test]
 fn a_short_string_with_expiry_and_clock_fits_in_64_bytes() {
     let meta = EntryMeta::with_version(1 << 50);

@@ -1,4 +1,7 @@
-//! Read-only access to entries.
+//! Read-only access to keyspace entries. The parent module shows their byte layout.
+//!
+//! An entry's *shape* is the layout information decoded from its header word. A *long* entry stores its key and value
+//! lengths after that word, and a *wide* entry stores its version and expiry in 64 bits each.
 
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
@@ -12,7 +15,7 @@ use crate::rt::memory::{good_size, prefetch};
 use super::clock::AccessClock;
 use super::shape::{
     CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EntryShape, HAS_CLOCK, HAS_EXPIRY, HASH, HEAP_STRING,
-    INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT, WIDE, WORD_BYTES, is_inline,
+    INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT, HAS_WIDE_FIELDS, WORD_BYTES, is_stored_inline,
     unpack_version,
 };
 use super::{Entry, EntryMeta};
@@ -61,7 +64,7 @@ impl<'e> EntryRef<'e> {
         self.0.expose_provenance().get() as u64
     }
 
-    /// Prefetches the first 64 bytes, which cover a short entry.
+    /// Prefetches the first 64 bytes, which hold all of a small entry.
     #[inline]
     pub fn prefetch(self) {
         prefetch(self.0.as_ptr());
@@ -100,7 +103,7 @@ impl<'e> EntryRef<'e> {
         })
     }
 
-    /// The inline value, or the bytes of its pointer.
+    /// The bytes of an inline value, or of the pointer to an out-of-line value.
     #[inline]
     pub(super) fn value_bytes(self) -> &'e [u8] {
         let shape = self.shape();
@@ -122,7 +125,7 @@ impl<'e> EntryRef<'e> {
     /// A pointer to the entry's value, which must be a `K`.
     #[inline]
     pub(super) fn structure_ptr<K: Structure>(self) -> *mut K {
-        match is_inline::<K>() {
+        match is_stored_inline::<K>() {
             // SAFETY: the offset comes from the entry's shape.
             true => unsafe { self.0.add(self.shape().value_offset()) }
                 .cast()
@@ -140,7 +143,7 @@ impl<'e> EntryRef<'e> {
 
     #[inline]
     pub fn has_key(self, key: &[u8]) -> bool {
-        match EntryShape::short_key_range(self.header_word()) {
+        match EntryShape::key_range_unless_long(self.header_word()) {
             // SAFETY: the range comes from the header word.
             Some((offset, len)) => keys_equal(unsafe { self.slice(offset, len) }, key),
             None => self.key() == key,
@@ -151,7 +154,7 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn version(self) -> u64 {
         let shape = self.shape();
-        let upper = match shape.has(WIDE) {
+        let upper = match shape.has(HAS_WIDE_FIELDS) {
             // SAFETY: a wide entry has the upper version bits.
             true => u16::from_le_bytes(unsafe { self.read_array(shape.fields_offset()) }),
             false => 0,
@@ -165,7 +168,7 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn expires_at_ms(self) -> u64 {
         let shape = self.shape();
-        match (shape.has(HAS_EXPIRY), shape.has(WIDE)) {
+        match (shape.has(HAS_EXPIRY), shape.has(HAS_WIDE_FIELDS)) {
             (false, _) => 0,
             (true, false) => {
                 // SAFETY: the shape has a 5-byte expiry.
@@ -188,7 +191,7 @@ impl<'e> EntryRef<'e> {
         shape.has(HAS_CLOCK).then(clock)
     }
 
-    /// The version, expiry and clock.
+    /// The version, expiry and access clock.
     pub fn meta(self) -> EntryMeta {
         EntryMeta {
             version: self.version(),
@@ -210,19 +213,19 @@ impl<'e> EntryRef<'e> {
     /// The value, if it is a string.
     #[inline]
     pub fn string(self) -> Option<StringRef<'e>> {
-        match self.shape().kind {
+        match self.shape().type_tag {
             INLINE_STRING => Some(StringRef::Bytes(self.value_bytes())),
             INTEGER => Some(StringRef::Int(self.integer())),
-            // SAFETY: the kind shows that the value is a `Text`, which lives as long as the entry is borrowed.
+            // SAFETY: the type tag shows that the value is a `Text`, which lives as long as the entry is borrowed.
             HEAP_STRING => Some(unsafe { &*self.heap_ptr::<Text>() }.view()),
             _ => None,
         }
     }
 
-    /// See [`Text::shared_bytes`].
+    /// The value, if it is a string held in a reference-counted buffer; see [`Text::shared_bytes`].
     pub fn shared_string(self) -> Option<&'e Bytes> {
         // SAFETY: as in `string`.
-        (self.shape().kind == HEAP_STRING)
+        (self.shape().type_tag == HEAP_STRING)
             .then(|| unsafe { &*self.heap_ptr::<Text>() })?
             .shared_bytes()
     }
@@ -235,18 +238,18 @@ impl<'e> EntryRef<'e> {
         i64::from_le_bytes(word)
     }
 
-    /// The value, if it is a `K`.
+    /// The value, if it is a `K`: a non-string type such as `Hash` or `List`.
     #[inline]
     pub fn read<K: Structure>(self) -> Option<&'e K> {
-        let is_match = self.shape().kind == LIST + K::TYPE as u8;
-        // SAFETY: the kind shows that the value is a `K`, which lives as long as the entry is borrowed.
+        let is_match = self.shape().type_tag == LIST + K::TYPE as u8;
+        // SAFETY: the type tag shows that the value is a `K`, which lives as long as the entry is borrowed.
         is_match.then(|| unsafe { &*self.structure_ptr::<K>() })
     }
 
     pub fn value(self) -> ValueRef<'e> {
-        // SAFETY: the kind identifies the type, and the value lives as long as the entry is borrowed.
+        // SAFETY: the type tag identifies the type, and the value lives as long as the entry is borrowed.
         unsafe {
-            match self.shape().kind {
+            match self.shape().type_tag {
                 INLINE_STRING => ValueRef::String(StringRef::Bytes(self.value_bytes())),
                 INTEGER => ValueRef::String(StringRef::Int(self.integer())),
                 HEAP_STRING => ValueRef::String((*self.heap_ptr::<Text>()).view()),
@@ -264,7 +267,7 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn allocated_bytes(self) -> usize {
         let shape = self.shape();
-        let heap_bytes = match shape.kind {
+        let heap_bytes = match shape.type_tag {
             INLINE_STRING | INTEGER => 0,
             _ => self.heap_value_bytes(),
         };
