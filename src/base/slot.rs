@@ -1,5 +1,5 @@
-//! Maps keys to slots, and slots to shards. A key's slot is the CRC16 (XMODEM) of the key or its hash tag, modulo
-//! 16384, as in the [Redis Cluster
+//! Maps keys to hash slots, and slots to shards (the per-core partitions of a node's keyspace). A key's slot is the
+//! CRC16 (XMODEM) of the key or its hash tag, modulo 16384, as in the [Redis Cluster
 //! specification](https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/).
 
 use std::fmt;
@@ -27,7 +27,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// The length of a *stripe*, a range of consecutive slots that is divided among all shards. Striping keeps every shard
-/// busy even if a group serves only part of the slots.
+/// busy even if the node's Raft group serves only part of the slots.
 const STRIPE_SLOTS: usize = 512;
 
 /// The shard, `0..shards`, that owns `slot` when a node has `shards` of them.
@@ -101,7 +101,7 @@ pub enum Placement {
     #[default]
     Anywhere,
     Slot(u16),
-    /// The command changes state that all groups share, so the first group runs it.
+    /// The command changes state that all groups share, such as ACL users, so the group that owns slot 0 runs it.
     Shared,
     /// No group can run the command, because its keys lie in several slots.
     CrossSlot,
@@ -146,12 +146,12 @@ impl Placement {
     }
 }
 
-/// A set of shards.
+/// A set of shard indexes, stored as a bitmask.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShardSet(u128);
 
 impl ShardSet {
-    /// Shards `0..shards`, of which there are 1 to 128.
+    /// The set of all shards, `0..shards`. `shards` must be between 1 and 128.
     pub fn all(shards: usize) -> ShardSet {
         ShardSet(u128::MAX >> (128 - shards))
     }

@@ -1,4 +1,4 @@
-//! Blocking primitives: locks that ignore poisoning, and waiting for a future on a thread.
+//! Blocking primitives: locks that ignore poisoning, and a minimal `block_on` for futures.
 //!
 //! Holders of these locks keep the data consistent after each statement. So a panic on one thread, such as in an
 //! application's callback, need not spread to the others.
@@ -23,7 +23,8 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Unwraps a lock result, ignoring poisoning. Also for the result of a `Condvar` wait on the guard of a [`Mutex`].
+/// Unwraps a lock result, ignoring poisoning. Also use it for the result of a `Condvar` wait on the guard of a
+/// [`Mutex`].
 pub fn unpoisoned<T>(result: sync::LockResult<T>) -> T {
     result.unwrap_or_else(PoisonError::into_inner)
 }
@@ -41,7 +42,7 @@ impl Wake for ThreadWaker {
     }
 }
 
-/// Runs `future` on this thread, which sleeps meanwhile.
+/// Runs `future` to completion on this thread, parking the thread while the future is pending.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let waker = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
     let mut context = Context::from_waker(&waker);

@@ -1,4 +1,5 @@
-//! The log encoding of catalog changes. A checkpoint stores the change that builds the catalog from an empty one.
+//! The log encoding of changes to the catalog (the replicated state other than keys, held as tables of name-value
+//! rows). A checkpoint stores the whole catalog in the same encoding, as one change that inserts every row.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -6,8 +7,8 @@
 //! | 1 | 1 if the change applies only to an uninitialized catalog, else 0 |
 //! | rest | the rows, one after another |
 //!
-//! A row is its table number (1 byte), 1 for a put or 0 for a removal, its name and, for a put, its value. Name and
-//! value are length-prefixed (4 bytes, little-endian).
+//! A row consists of its table number (1 byte), an operation byte (1 for a put, 0 for a removal), its name and, for a
+//! put, its value. Name and value are length-prefixed (4 bytes, little-endian).
 
 use crate::data::value::{ByteReader, DeserializeError};
 
@@ -18,10 +19,11 @@ const FORMAT_VERSION: u8 = 1;
 const OP_REMOVE: u8 = 0;
 const OP_PUT: u8 = 1;
 
-/// Rows to be written, in order.
+/// An atomic update of the catalog: row puts and removals, applied in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
-    /// The change applies only to an uninitialized catalog, since its proposer may not have applied the entire log.
+    /// The change is ignored if the catalog is already initialized. The leader that proposes the initial rows may not
+    /// have applied the entire log, and so may not know that an earlier leader wrote them.
     pub is_initial: bool,
     pub rows: Vec<Row>,
 }
@@ -114,7 +116,7 @@ impl Change {
     }
 
     /// # Errors
-    /// The layout is unknown to this build, or the bytes are truncated.
+    /// The format is unknown to this build, or the bytes are truncated.
     pub fn from_bytes(bytes: &[u8]) -> Result<Change, String> {
         let mut reader = ByteReader::new(bytes);
         let (Ok(FORMAT_VERSION), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {

@@ -20,7 +20,7 @@ pub const VERSION_FILE: &str = "version";
 /// Name of the file in which `restore --slots` records its slots, as `FIRST-LAST`.
 pub const RESTORED_SLOTS_FILE: &str = "restored-slots";
 
-/// The subdirectories that mark a data directory as used.
+/// If any of these subdirectories exists, the data directory is not new.
 const DATA_SUBDIRS: [&str; 3] = ["log", "meta", "checkpoint"];
 
 /// Checks that this build can read `directory`, and writes the version file if the directory is new.
@@ -36,7 +36,7 @@ pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
                 .iter()
                 .any(|name| directory.join(name).exists())
             {
-                return check_legacy(directory);
+                return check_created_by_legacy_release(directory);
             }
             let written = raise_version(directory, version::FIRST);
             return written.map_err(|error| Fatal::io("writing", path, error));
@@ -58,7 +58,7 @@ pub fn stored_version(directory: &Path) -> Option<u16> {
 }
 
 /// Accepts a directory without a version file only if the legacy release created it.
-fn check_legacy(directory: &Path) -> Result<(), Fatal> {
+fn check_created_by_legacy_release(directory: &Path) -> Result<(), Fatal> {
     let meta = Meta::open(&directory.join("meta"))?;
     let is_legacy = |vote: Vec<u8>| legacy::raft::convert_vote(&vote).is_some();
     if meta.get(LOG_END_KEY).is_some() || meta.get(VOTE_KEY).is_none_or(is_legacy) {
@@ -70,8 +70,8 @@ fn check_legacy(directory: &Path) -> Result<(), Fatal> {
     )))
 }
 
-/// Durably records a new cluster version, which locks out older builds. Never lowers the stored version, even though a
-/// restart replays the log from a checkpoint with an older one. Does blocking I/O.
+/// Durably records a new cluster version, which locks out older builds. Never lowers the stored version, although after
+/// a restart the log is replayed from a checkpoint that may have an older cluster version. Does blocking I/O.
 pub fn raise_version(directory: &Path, version: u16) -> io::Result<()> {
     let version = version.max(stored_version(directory).unwrap_or(version));
     replace_file(directory, VERSION_FILE, format!("{version}\n").as_bytes())

@@ -1,8 +1,9 @@
-//! Counts dropped writes: writes from the `REPLICAOF` source that this cluster could not apply, since the last full
-//! sync started.
+//! Counts dropped writes: writes from the source (the Redis server named in `REPLICAOF`) that this cluster could not
+//! apply, since the last full sync started.
 //!
-//! The catalog row is empty if no write was dropped. Otherwise its first line is the replication offset before the
-//! first dropped write, and each further line is a count and a reason separated by a space.
+//! The counts are replicated as one text row in the catalog. That row is empty if no write was dropped. Otherwise its
+//! first line is the replication offset before the first dropped write, and each further line is a count and a reason
+//! separated by a space.
 
 use std::fmt;
 
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_row_is_bounded_and_reads_back() {
+    fn the_serialized_row_is_bounded_in_size_and_round_trips() {
         let mut dropped = DroppedWrites::default();
         assert_eq!(DroppedWrites::parse(b""), Some(dropped.clone()));
         dropped.add("two\r\nlines", 2, 70);

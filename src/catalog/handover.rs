@@ -1,8 +1,10 @@
 //! Transfers slot ownership between Raft groups, from cluster version 3 on: by a split, or by a forced recovery after
 //! quorum loss. A group's id is its first slot.
 //!
-//! A split is a two-phase commit that the old group coordinates. The steps *freeze* and *await* are its prepare phase.
-//! For the split entry and the fork entry, see `raft/lineage.rs`.
+//! In a split, some learners leave a group and form a new one with the upper part of its slots. The *split entry* is
+//! the last log entry that both groups have, and the *fork entry* is the first that only the new group has (see
+//! `raft/lineage.rs`). A split is a two-phase commit that the old group coordinates. The steps *freeze* and *await* are
+//! its prepare phase.
 //!
 //! | step | logged by | effect |
 //! |---|---|---|
@@ -11,18 +13,19 @@
 //! | commit or abort | old group | The first decision is final. After an abort, the old group serves the slots again. |
 //! | take ownership | new group | The new group serves the slots, once the old group has confirmed the commit. |
 //!
-//! These rows are stored in addition to those of `owned_slots.rs`:
+//! The state is kept in these rows of the catalog (the replicated state other than keys), in addition to the rows
+//! described in `owned_slots.rs`:
 //!
 //! | row | value (decimal) |
 //! |---|---|
 //! | `epoch` | The epoch of the last split in this log. Each attempt at a split has a higher epoch. |
-//! | `undecided` | 1 until that split is committed or aborted. |
+//! | `undecided` | Has the value 1 while that split is neither committed nor aborted. |
 //! | `awaited` | New group only: the end of the slot range that it will own once the split commits. |
 //! | `parent` | New group only: the id of the group that coordinates the split. |
 //! | `given:GROUP` | The epoch, plus 1, of the committed split that gave slots to `GROUP`. |
 //! | `left:ADDRESS` | The id of the group to which a split moved the node at `ADDRESS`. |
 //! | `generation` | See [`Catalog::generation`]. |
-//! | `missing:GROUP` | Always 1. See [`Catalog::missing_groups`]. |
+//! | `missing:GROUP` | Has the value 1 if `GROUP` is one of the [`Catalog::missing_groups`]. |
 
 use crate::base::slot::SlotRange;
 
@@ -59,7 +62,7 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
         .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
-/// One attempt at a split: the new group, and its epoch.
+/// One attempt at a split: the id of the new group, and the epoch that identifies the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SplitAttempt {
     pub group: u16,
@@ -87,7 +90,7 @@ fn departure_row_name(address: &[u8]) -> Vec<u8> {
     [DEPARTED_NODE_PREFIX.as_bytes(), address].concat()
 }
 
-fn change(rows: impl IntoIterator<Item = Row>) -> Change {
+fn change_from_rows(rows: impl IntoIterator<Item = Row>) -> Change {
     Change {
         is_initial: false,
         rows: rows.into_iter().collect(),
@@ -95,20 +98,21 @@ fn change(rows: impl IntoIterator<Item = Row>) -> Change {
 }
 
 impl Catalog {
-    /// The recovery generation: 0 initially, and raised by each forced recovery, after which log indexes are reused. A
-    /// group created by a split inherits it.
+    /// The recovery generation: 0 initially, and raised by each forced recovery, because log indexes are reused after
+    /// one. A group created by a split inherits its parent's generation.
     #[inline]
     pub fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// The change that starts `generation` and records the `missing` groups. `None` unless the generation is newer.
+    /// The catalog change that records a forced recovery: its new `generation`, and the `missing` groups. `None` unless
+    /// the generation is newer.
     pub fn recovery_change(&self, generation: u32, missing: &[u16]) -> Option<Change> {
         let missing = missing
             .iter()
             .map(|group| number_row(format!("{MISSING_GROUP_PREFIX}{group}").as_bytes(), 1));
         (generation > self.generation)
-            .then(|| change(missing.chain([number_row(GENERATION_ROW, generation.into())])))
+            .then(|| change_from_rows(missing.chain([number_row(GENERATION_ROW, generation.into())])))
     }
 
     /// The groups that may own some of this group's slots. A forced recovery assumed that they were down, and no node
@@ -128,7 +132,7 @@ impl Catalog {
         self.partition_value(EPOCH_ROW) as u32
     }
 
-    /// The split that this group has yet to decide.
+    /// The split that this group coordinates and has neither committed nor aborted yet.
     pub fn undecided_split(&self) -> Option<SplitAttempt> {
         (self.partition_value(SPLIT_UNDECIDED_ROW) > 0).then(|| SplitAttempt {
             group: self.slots().end,
@@ -136,14 +140,15 @@ impl Catalog {
         })
     }
 
-    /// The split that created this group, and the parent group that decides it. `None` once this group owns its slots.
+    /// The split that created this group, and the id of the parent group that will commit or abort it. `None` once this
+    /// group owns its slots.
     pub fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
-        let handover = SplitAttempt {
+        let attempt = SplitAttempt {
             group: self.slots().start,
             epoch: self.split_epoch(),
         };
         (self.partition_value(PENDING_END_SLOT_ROW) > 0)
-            .then(|| (handover, self.partition_value(PARENT_ROW) as u16))
+            .then(|| (attempt, self.partition_value(PARENT_ROW) as u16))
     }
 
     /// The slots that this group serves, and those that an undecided split may yet give to it.
@@ -159,20 +164,21 @@ impl Catalog {
         }
     }
 
-    /// The decision on a split in this log. `None` if no decision has been applied yet.
-    pub fn split_decision(&self, handover: SplitAttempt) -> Option<SplitDecision> {
+    /// Whether `attempt` was committed or aborted, according to this group's log. `None` if no decision has been
+    /// applied yet.
+    pub fn split_decision(&self, attempt: SplitAttempt) -> Option<SplitDecision> {
         let open = self
             .undecided_split()
             .or(self.awaited_split().map(|(open, _)| open));
-        if self.is_split_committed(handover) {
+        if self.is_split_committed(attempt) {
             return Some(SplitDecision::Committed);
         }
-        (open != Some(handover) && handover.epoch <= self.split_epoch())
+        (open != Some(attempt) && attempt.epoch <= self.split_epoch())
             .then_some(SplitDecision::Aborted)
     }
 
-    pub fn is_split_committed(&self, handover: SplitAttempt) -> bool {
-        self.partition_value(&handover.commit_row_name()) == u64::from(handover.epoch) + 1
+    pub fn is_split_committed(&self, attempt: SplitAttempt) -> bool {
+        self.partition_value(&attempt.commit_row_name()) == u64::from(attempt.epoch) + 1
     }
 
     /// The group to which a split moved the node at `address`.
@@ -181,21 +187,23 @@ impl Catalog {
             .filter(|group| *group > 0)
     }
 
-    /// The change that the split entry applies. `None` unless both the old and the new group would have slots.
-    pub fn freeze_change(&self, handover: SplitAttempt) -> Option<Change> {
-        let mut change = self.release_change(handover.group)?;
+    /// The catalog change that the split entry applies: the old group stops serving the slots that will move. `None`
+    /// unless both the old and the new group would have slots.
+    pub fn freeze_change(&self, attempt: SplitAttempt) -> Option<Change> {
+        let mut change = self.release_change(attempt.group)?;
         change.rows.extend([
-            number_row(EPOCH_ROW, handover.epoch.into()),
+            number_row(EPOCH_ROW, attempt.epoch.into()),
             number_row(SPLIT_UNDECIDED_ROW, 1),
         ]);
         Some(change)
     }
 
-    /// The change that the fork entry applies. `None` unless it follows the split entry.
-    pub fn fork_change(&self, handover: SplitAttempt) -> Option<Change> {
-        (self.undecided_split() == Some(handover)).then(|| {
-            change([
-                number_row(START_ROW, handover.group.into()),
+    /// The catalog change that the fork entry applies: this becomes the new group's catalog, with no slots yet. `None`
+    /// unless the split entry of `attempt` has been applied and the split is undecided.
+    pub fn fork_change(&self, attempt: SplitAttempt) -> Option<Change> {
+        (self.undecided_split() == Some(attempt)).then(|| {
+            change_from_rows([
+                number_row(START_ROW, attempt.group.into()),
                 number_row(
                     PENDING_END_SLOT_ROW,
                     self.partition_value(RELEASED_END_SLOT_ROW),
@@ -208,30 +216,31 @@ impl Catalog {
         })
     }
 
-    /// The change that commits the split, transferring the frozen slots to the nodes at `addresses`. `None` if the
-    /// split is already decided.
+    /// The catalog change that commits the split, transferring the frozen slots to the nodes at `addresses`. `None` if
+    /// the split is already decided.
     pub fn commit_split_change<'a>(
         &self,
-        handover: SplitAttempt,
+        attempt: SplitAttempt,
         addresses: impl Iterator<Item = &'a [u8]>,
     ) -> Option<Change> {
         let left = addresses
-            .map(|address| number_row(&departure_row_name(address), handover.group.into()));
-        (self.undecided_split() == Some(handover)).then(|| {
-            change(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), handover.commit_row()]))
+            .map(|address| number_row(&departure_row_name(address), attempt.group.into()));
+        (self.undecided_split() == Some(attempt)).then(|| {
+            change_from_rows(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), attempt.commit_row()]))
         })
     }
 
-    /// The change that takes the frozen slots back. `None` if the split is already decided.
-    pub fn abort_split_change(&self, handover: SplitAttempt) -> Option<Change> {
-        (self.undecided_split() == Some(handover)).then(|| {
+    /// The catalog change that aborts the split, so that the old group serves the frozen slots again. `None` if the
+    /// split is already decided.
+    pub fn abort_split_change(&self, attempt: SplitAttempt) -> Option<Change> {
+        (self.undecided_split() == Some(attempt)).then(|| {
             let slots = self.claimed_slots();
             let end = if slots == SlotRange::ALL {
                 0
             } else {
                 slots.end
             };
-            change([
+            change_from_rows([
                 number_row(END_ROW, end.into()),
                 number_row(SPLIT_UNDECIDED_ROW, 0),
                 number_row(RELEASED_END_SLOT_ROW, 0),
@@ -240,47 +249,49 @@ impl Catalog {
         })
     }
 
-    /// The change that lets the new `group` serve its slots. `None` unless this catalog is that group's and awaits the
-    /// slots. The id is checked because a group's log also holds the splits that created its ancestors.
+    /// The catalog change that lets the new `group` serve its slots. `None` unless this catalog belongs to that group,
+    /// and the group is still waiting for its slots. The id is checked because a group's log also holds the splits that
+    /// created its ancestors.
     pub fn take_ownership_change(&self, group: u16) -> Option<Change> {
-        let (handover, _) = self
+        let (attempt, _) = self
             .awaited_split()
             .filter(|(attempt, _)| attempt.group == group)?;
-        Some(change([
+        Some(change_from_rows([
             number_row(END_ROW, self.partition_value(PENDING_END_SLOT_ROW)),
             number_row(PENDING_END_SLOT_ROW, 0),
             number_row(PARENT_ROW, 0),
-            handover.commit_row(),
+            attempt.commit_row(),
         ]))
     }
 
-    /// The change that gives up the slots from `handover.group` on, when that group owns them but the split's commit is
-    /// missing from this log. Also ends an undecided split. `None` if this group claims none of the slots.
-    pub fn cede_change(&self, handover: SplitAttempt) -> Option<Change> {
+    /// The catalog change that gives up all slots from `attempt.group` upwards. Used when the new group already owns
+    /// them, but the split's commit is missing from this group's log. Also ends an undecided split. `None` if this
+    /// group claims none of the slots.
+    pub fn cede_change(&self, attempt: SplitAttempt) -> Option<Change> {
         let claimed = self.claimed_slots();
-        let is_inside = claimed.start < handover.group && handover.group < claimed.end;
+        let is_inside = claimed.start < attempt.group && attempt.group < claimed.end;
         is_inside.then(|| match self.awaited_split() {
-            Some(_) => change([number_row(PENDING_END_SLOT_ROW, handover.group.into())]),
-            None => change([
-                number_row(END_ROW, handover.group.into()),
+            Some(_) => change_from_rows([number_row(PENDING_END_SLOT_ROW, attempt.group.into())]),
+            None => change_from_rows([
+                number_row(END_ROW, attempt.group.into()),
                 number_row(RELEASED_END_SLOT_ROW, claimed.end.into()),
-                // Do not reset 2 (deletion allowed) to 1: replicas may already be deleting unowned keys, and their
-                // keyspaces differ until all finish.
+                // If the row is already 2 (replicas may delete the keys of other groups), keep that value: replicas may
+                // already be deleting those keys, and their keyspaces differ until all have finished.
                 number_row(
                     UNOWNED_KEYS_ROW,
                     self.partition_value(UNOWNED_KEYS_ROW).max(1),
                 ),
                 number_row(SPLIT_UNDECIDED_ROW, 0),
-                handover.commit_row(),
+                attempt.commit_row(),
             ]),
         })
     }
 
-    /// The change that turns a single-group cluster, restored from a backup, into group `id` of a partitioned one.
-    /// `None` if it is already partitioned.
+    /// The catalog change that turns a single-group cluster, restored from a backup, into group `id` of a partitioned
+    /// one. `None` if it is already partitioned.
     pub fn become_group_change(&self, id: u16) -> Option<Change> {
         (!self.is_partitioned() && id > 0).then(|| {
-            change([
+            change_from_rows([
                 number_row(START_ROW, id.into()),
                 number_row(END_ROW, SlotRange::ALL.end.into()),
                 number_row(UNOWNED_KEYS_ROW, 1),
@@ -293,12 +304,12 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    const FIRST: SplitAttempt = SplitAttempt {
+    const FIRST_SPLIT: SplitAttempt = SplitAttempt {
         group: 5000,
         epoch: 1,
     };
 
-    fn with_change(catalog: &Catalog, change: Option<Change>) -> Catalog {
+    fn apply_and_check_round_trip(catalog: &Catalog, change: Option<Change>) -> Catalog {
         let mut next = catalog.clone();
         next.apply_change(change.unwrap()).unwrap();
         assert_eq!(Catalog::from_bytes(next.as_bytes()).unwrap(), next);
@@ -306,30 +317,30 @@ mod tests {
     }
 
     fn frozen_catalog() -> Catalog {
-        with_change(&Catalog::default(), Catalog::default().freeze_change(FIRST))
+        apply_and_check_round_trip(&Catalog::default(), Catalog::default().freeze_change(FIRST_SPLIT))
     }
 
     #[test]
-    fn neither_group_serves_the_slots_until_the_decision() {
+    fn neither_group_serves_the_moving_slots_until_the_split_commits() {
         let parent = frozen_catalog();
-        let child = with_change(&parent, parent.fork_change(FIRST));
+        let child = apply_and_check_round_trip(&parent, parent.fork_change(FIRST_SPLIT));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().count(), 0);
-        assert_eq!(child.awaited_split(), Some((FIRST, 0)));
+        assert_eq!(child.awaited_split(), Some((FIRST_SPLIT, 0)));
         assert_eq!(
-            [&parent, &child].map(|catalog| catalog.split_decision(FIRST)),
+            [&parent, &child].map(|catalog| catalog.split_decision(FIRST_SPLIT)),
             [None; 2]
         );
 
-        let parent = with_change(
+        let parent = apply_and_check_round_trip(
             &parent,
-            parent.commit_split_change(FIRST, [&b"a:1"[..]].into_iter()),
+            parent.commit_split_change(FIRST_SPLIT, [&b"a:1"[..]].into_iter()),
         );
-        let child = with_change(&child, child.take_ownership_change(5000));
+        let child = apply_and_check_round_trip(&child, child.take_ownership_change(5000));
         assert_eq!(child.slots().to_string(), "5000-16383");
-        assert!(parent.is_split_committed(FIRST) && child.is_split_committed(FIRST));
+        assert!(parent.is_split_committed(FIRST_SPLIT) && child.is_split_committed(FIRST_SPLIT));
         assert!(
-            parent.abort_split_change(FIRST).is_none()
+            parent.abort_split_change(FIRST_SPLIT).is_none()
                 && child.take_ownership_change(5000).is_none()
         );
         assert_eq!(
@@ -339,18 +350,18 @@ mod tests {
     }
 
     #[test]
-    fn a_parents_commit_does_not_activate_its_child_group() {
-        let parent = with_change(&frozen_catalog(), frozen_catalog().fork_change(FIRST));
-        let parent = with_change(&parent, parent.take_ownership_change(FIRST.group));
+    fn take_ownership_for_an_ancestor_group_does_not_give_a_child_its_slots() {
+        let parent = apply_and_check_round_trip(&frozen_catalog(), frozen_catalog().fork_change(FIRST_SPLIT));
+        let parent = apply_and_check_round_trip(&parent, parent.take_ownership_change(FIRST_SPLIT.group));
         let second = SplitAttempt {
             group: 9000,
             epoch: 2,
         };
-        let parent = with_change(&parent, parent.freeze_change(second));
-        let child = with_change(&parent, parent.fork_change(second));
-        assert!(child.take_ownership_change(FIRST.group).is_none());
+        let parent = apply_and_check_round_trip(&parent, parent.freeze_change(second));
+        let child = apply_and_check_round_trip(&parent, parent.fork_change(second));
+        assert!(child.take_ownership_change(FIRST_SPLIT.group).is_none());
         assert_eq!(
-            with_change(&child, child.take_ownership_change(9000))
+            apply_and_check_round_trip(&child, child.take_ownership_change(9000))
                 .slots()
                 .to_string(),
             "9000-16383"
@@ -358,25 +369,25 @@ mod tests {
     }
 
     #[test]
-    fn an_abort_is_final_for_its_attempt_only() {
-        let unsplit = with_change(
+    fn an_aborted_split_cannot_commit_but_a_later_attempt_can() {
+        let unsplit = apply_and_check_round_trip(
             &frozen_catalog(),
-            frozen_catalog().abort_split_change(FIRST),
+            frozen_catalog().abort_split_change(FIRST_SPLIT),
         );
         assert!(!unsplit.is_partitioned() && !unsplit.has_unowned_keys());
-        let second = SplitAttempt { epoch: 2, ..FIRST };
+        let second = SplitAttempt { epoch: 2, ..FIRST_SPLIT };
         assert_eq!(unsplit.split_decision(second), None);
-        let parent = with_change(&unsplit, unsplit.freeze_change(second));
+        let parent = apply_and_check_round_trip(&unsplit, unsplit.freeze_change(second));
         assert!(
             parent
-                .commit_split_change(FIRST, std::iter::empty())
+                .commit_split_change(FIRST_SPLIT, std::iter::empty())
                 .is_none()
         );
-        let parent = with_change(
+        let parent = apply_and_check_round_trip(
             &parent,
             parent.commit_split_change(second, std::iter::empty()),
         );
-        let decisions = [FIRST, second].map(|attempt| parent.split_decision(attempt));
+        let decisions = [FIRST_SPLIT, second].map(|attempt| parent.split_decision(attempt));
         assert_eq!(
             decisions,
             [SplitDecision::Aborted, SplitDecision::Committed].map(Some)
@@ -387,24 +398,24 @@ mod tests {
     fn a_missing_group_is_reported_by_the_owner_of_its_first_slot() {
         let missing = |catalog: &Catalog| catalog.missing_groups().collect::<Vec<_>>();
         let unsplit = Catalog::default();
-        let unsplit = with_change(&unsplit, unsplit.recovery_change(1, &[3000, 5000, 9000]));
+        let unsplit = apply_and_check_round_trip(&unsplit, unsplit.recovery_change(1, &[3000, 5000, 9000]));
         assert_eq!(missing(&unsplit), [3000, 5000, 9000]);
         assert_eq!(
-            missing(&with_change(&unsplit, unsplit.cede_change(FIRST))),
+            missing(&apply_and_check_round_trip(&unsplit, unsplit.cede_change(FIRST_SPLIT))),
             [3000]
         );
-        let parent = with_change(&unsplit, unsplit.freeze_change(FIRST));
-        let child = with_change(&parent, parent.fork_change(FIRST));
+        let parent = apply_and_check_round_trip(&unsplit, unsplit.freeze_change(FIRST_SPLIT));
+        let child = apply_and_check_round_trip(&parent, parent.fork_change(FIRST_SPLIT));
         assert_eq!(
-            missing(&with_change(&child, child.take_ownership_change(5000))),
+            missing(&apply_and_check_round_trip(&child, child.take_ownership_change(5000))),
             [9000]
         );
     }
 
     #[test]
-    fn a_group_cedes_only_what_it_claims() {
+    fn a_group_cedes_slots_only_within_its_claimed_range() {
         for (group, slots) in [(100, "0-99"), (5000, "0-4999"), (9000, "0-8999")] {
-            let ceded = with_change(
+            let ceded = apply_and_check_round_trip(
                 &frozen_catalog(),
                 frozen_catalog().cede_change(SplitAttempt { group, epoch: 3 }),
             );
@@ -416,12 +427,12 @@ mod tests {
                     .is_none()
             );
         }
-        let restored = with_change(
+        let restored = apply_and_check_round_trip(
             &Catalog::default(),
             Catalog::default().become_group_change(6000),
         );
         assert!(
-            restored.cede_change(FIRST).is_none() && restored.become_group_change(7000).is_none()
+            restored.cede_change(FIRST_SPLIT).is_none() && restored.become_group_change(7000).is_none()
         );
         assert_eq!(restored.slots().to_string(), "6000-16383");
     }

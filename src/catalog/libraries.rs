@@ -1,9 +1,10 @@
-//! Function libraries (`FUNCTION LOAD`). A row's name is the library's name, and its value is:
+//! Function libraries (`FUNCTION LOAD`), as stored in the replicated catalog. Each library is one row, whose name is
+//! the library's name and whose value is:
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 4 | number of functions |
-//! | varies | per function: name; presence byte (0 or 1); description, if present; flags byte |
+//! | varies | for each function: its name, 1 if it has a description (else 0), that description, and a flags byte |
 //! | rest | the library's source code |
 //!
 //! Names and descriptions are length-prefixed (4 bytes, little-endian).
@@ -15,7 +16,7 @@ use crate::data::value::ByteReader;
 
 use super::{Catalog, Change, Row, Table, version};
 
-/// A library.
+/// A function library, borrowed from its catalog row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Library<'c> {
     pub functions: Vec<Function<'c>>,
@@ -27,7 +28,7 @@ pub struct Library<'c> {
 pub struct Function<'c> {
     pub name: &'c [u8],
     pub description: Option<&'c [u8]>,
-    /// The script engine's flag bits.
+    /// The function's flags, such as `no-writes`, as a bitmask.
     pub flags: u8,
 }
 

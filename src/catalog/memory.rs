@@ -1,15 +1,16 @@
-//! Memory rows: each node's `maxmemory` and script memory limit, and the leader's out-of-memory flag.
+//! The memory rows of the catalog (the replicated state other than keys): each node's `maxmemory` and script memory
+//! limit, and the leader's out-of-memory flag.
 //!
 //! A limit row's name is the node id (8 bytes, little-endian), and its value the byte count in decimal. The row
 //! [`OOM_ROW`] exists while commands that need memory are rejected.
 //!
-//! From cluster version 3 on, a node with less script memory than the default `script-max-memory` has a second such
-//! row, whose name is prefixed with [`SCRIPT_PREFIX`].
+//! From cluster version 3 on, a node with less script memory than the default `script-max-memory` has a second limit
+//! row for its scripts, whose name is prefixed with [`SCRIPT_LIMIT_PREFIX`].
 
 use super::{Catalog, Change, Row, Table};
 
 const OOM_ROW: &[u8] = b"full";
-const SCRIPT_PREFIX: &[u8] = b"script";
+const SCRIPT_LIMIT_PREFIX: &[u8] = b"script";
 
 /// Whether this is a valid memory row.
 pub(super) fn is_known_row(name: &[u8], value: &[u8]) -> bool {
@@ -19,10 +20,10 @@ pub(super) fn is_known_row(name: &[u8], value: &[u8]) -> bool {
 }
 
 fn parse_script_limit(name: &[u8], value: &[u8]) -> Option<(u64, u64)> {
-    parse_limit(name.strip_prefix(SCRIPT_PREFIX)?, value)
+    parse_limit(name.strip_prefix(SCRIPT_LIMIT_PREFIX)?, value)
 }
 
-/// The row write that sets a limit to `bytes`, or removes the limit if `bytes` is 0.
+/// The row update that sets a limit to `bytes`, or removes the limit if `bytes` is 0.
 fn limit_row(name: &[u8], bytes: u64) -> Row {
     match bytes {
         0 => Row::remove(Table::Memory, name),
@@ -42,7 +43,7 @@ impl Catalog {
         rows.filter_map(|(name, value)| parse_limit(name, value))
     }
 
-    /// Script memory limits in bytes, by node id, for the nodes that are below the default. O(nodes).
+    /// Script memory limits in bytes, by node id, for the nodes whose limit is below the default. O(nodes).
     pub fn script_memory_limits(&self) -> impl Iterator<Item = (u64, u64)> {
         let rows = self.rows_of(Table::Memory);
         rows.filter_map(|(name, value)| parse_script_limit(name, value))
@@ -62,7 +63,7 @@ impl Change {
 
     /// Sets a node's script memory limit; 0 restores the default. Needs cluster version 3.
     pub fn limit_script_memory(&mut self, node: u64, bytes: u64) {
-        let name = [SCRIPT_PREFIX, &node.to_le_bytes()].concat();
+        let name = [SCRIPT_LIMIT_PREFIX, &node.to_le_bytes()].concat();
         self.rows.push(limit_row(&name, bytes));
     }
 

@@ -1,33 +1,35 @@
 //! The catalog: replicated state other than keys.
 //!
 //! It holds the cluster version, cluster-wide settings, scripts, function libraries, ACL users, the Raft group's slots
-//! and the `REPLICAOF` source. Every shard has a copy, which commands read without coordination. A logged mutation
-//! changes it at the same position on every shard of every node. Checkpoints store it as a record, so a node loads it
-//! together with the keys. The digests that replicas compare include it.
+//! and the Redis server named in `REPLICAOF` (the *source*). Every shard has a copy, which commands read without
+//! coordination. A command in the Raft log changes it at the same log position on every shard of every node.
+//! Checkpoints include the catalog, so a node loads it together with the keys. So do the digests that replicas compare
+//! to detect divergence.
 //!
 //! Invariants
-//! - Only a [`Change`] modifies the catalog, either logged directly or computed by a logged command (`SCRIPT LOAD`).
-//!   Equal logs give equal catalogs.
+//! - Only a [`Change`] modifies the catalog, either stored in the Raft log itself or computed by a command in that log,
+//!   such as `SCRIPT LOAD`. Equal logs give equal catalogs.
 //! - The catalog is plain data: applying a change only writes rows.
-//! - An unknown layout, table, setting or version is rejected with advice for the operator. The node then stops, since
+//! - An unknown format, table, setting or version is rejected with advice for the operator. The node then stops, since
 //!   it would otherwise diverge.
 //! - The cluster version never decreases.
 //!
 //! # Adding a command or changing a format
-//! The cluster version ([`Catalog::version`]) is a version that all members support. During a rolling upgrade, nodes of
-//! two adjacent versions run together, and any node can be downgraded until the version rises. It rises at one log
-//! position, once every member supports a higher one. New behaviour must wait for that position:
+//! The cluster version ([`Catalog::version`]) is the level of features and formats that all members support. During a
+//! rolling upgrade, nodes of two adjacent versions run together, and any node can be downgraded until the version
+//! rises. It rises at one log position, once every member supports a higher version. New behaviour may take effect only
+//! from that position on:
 //! 1. Raise [`NEWEST`](version::NEWEST), once for each release that needs it.
 //! 2. Set `Spec::version` on a new command. Below that version it is rejected and never logged.
-//! 3. A logged command must have the same effect and reply in both builds, so a changed handler checks
-//!    `context.version_at_least(version)`.
+//! 3. A command in the log must have the same effect and reply in the old and the new build, so a changed handler
+//!    checks `context.version_at_least(version)`.
 //! 4. The formats of the log, checkpoints and peer messages stay unchanged until the version rises. Each format has its
-//!    own version byte. A build reads both formats, and writes the new one only after the rise.
+//!    own version byte. A build reads both formats, and writes the new one only after the cluster version has risen.
 //! 5. A new kind of row in the catalog is a new [`Table`]; a new cluster-wide setting is an entry in `settings.rs`.
 //!
-//! # Released data always opens
+//! # Data from every release stays readable
 //! - A directory or `DUMP` payload of any release opens in every later one, without an intermediate upgrade.
-//! - Code that reads a released format is never removed. When a layout is no longer written, its reader moves to
+//! - Code that reads a released format is never removed. When a format is no longer written, its reader moves to
 //!   [`crate::base::legacy`].
 //! - Replaying a log entry gives its original result, even if that was a bug or an error. So a handler keeps its old
 //!   branch (rule 3), and a new option of an existing command needs a version check too.
@@ -35,7 +37,7 @@
 //! - No released command, setting, HTTP route or embedding API is removed.
 //! - Each release adds its fixtures to `tests/releases/`. They are never edited.
 //!
-//! The `node` module decides when to propose a change.
+//! The `node` module decides when to propose a catalog change.
 
 mod change;
 pub mod directory;
@@ -71,7 +73,7 @@ pub use settings::{ScriptLimits, UndeclaredKeys, version_of_setting};
 pub use source::{Source, SourcePhase, SourcePosition};
 
 use libraries::LibraryByFunction;
-use owned_slots::Partition;
+use owned_slots::OwnedSlots;
 use settings::Settings;
 
 /// A table of name-value rows. The discriminants are stored in the log and in checkpoints, so they are never changed or
@@ -79,7 +81,7 @@ use settings::Settings;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Table {
-    /// The cluster `version`, in decimal.
+    /// One row, `version`: the cluster version in decimal.
     Cluster = 1,
     /// Cluster-wide settings, in the format of `CONFIG GET`.
     Settings = 2,
@@ -89,9 +91,9 @@ pub enum Table {
     Libraries = 4,
     /// The nodes' memory limits, see `memory.rs`.
     Memory = 5,
-    /// Users, see `users.rs`.
+    /// ACL users, see `users.rs`.
     Users = 6,
-    /// The slots of this group, see `owned_slots.rs`. From cluster version 2 on.
+    /// The hash slots that this Raft group serves, see `owned_slots.rs`. From cluster version 2 on.
     Partition = 7,
     /// The `REPLICAOF` source, see `source.rs`.
     Source = 46,
@@ -114,11 +116,13 @@ pub struct Catalog {
     /// The configured script limits. From cluster version 3 on, unless `script-max-memory` is set, the memory limit is
     /// capped at the lowest script memory limit of any node.
     script_limits: ScriptLimits,
+    /// See [`Catalog::script_data_bytes_max`].
     script_data_bytes_max: Option<u64>,
     function_libraries: LibraryByFunction,
     source: Option<Source>,
-    /// This group's share of the slots. `None` if the cluster is a single Raft group.
-    partition: Option<Partition>,
+    /// The hash slots that this Raft group serves. `None` if the cluster is a single Raft group.
+    partition: Option<OwnedSlots>,
+    /// See [`Catalog::generation`].
     generation: u32,
     /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
     users: OnceLock<Arc<Users>>,
@@ -178,7 +182,8 @@ impl Catalog {
     /// Applies an encoded change from the log. O(bytes of the change + rows of the catalog).
     ///
     /// # Errors
-    /// This build does not understand the change. The message has advice, and the catalog is unchanged.
+    /// This build does not understand the change. The message tells the operator what to do, and the catalog is
+    /// unchanged.
     pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
         self.apply_change(Change::from_bytes(change)?)
     }
@@ -226,7 +231,7 @@ impl Catalog {
         self.version
     }
 
-    /// The size limits of compact encodings.
+    /// The size limits of compact value encodings, such as `hash-max-listpack-entries`.
     #[inline]
     pub fn encodings(&self) -> &EncodingLimits {
         &self.settings.encodings
@@ -264,7 +269,7 @@ impl Catalog {
         }
     }
 
-    /// The work and memory limits of scripts, from cluster version 2 on.
+    /// The limits on a script's computation (`script-max-work`) and memory, from cluster version 2 on.
     pub fn script_limits(&self) -> ScriptLimits {
         self.script_limits
     }
@@ -380,7 +385,7 @@ impl Catalog {
         self.partition = self.read_partition()?;
         self.generation = self.partition_value(handover::GENERATION_ROW) as u32;
         if self.is_partitioned() {
-            // A cluster sharded over several Raft groups supports neither `REPLICAOF` nor eventually consistent
+            // A cluster partitioned into several Raft groups supports neither `REPLICAOF` nor eventually consistent
             // databases. Ignore them if they were logged just before the group was split.
             (self.source, settings.eventually_consistent_db_mask) = (None, 0);
         }

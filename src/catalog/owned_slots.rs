@@ -1,16 +1,17 @@
 //! The hash slots that this Raft group serves, as decided solely by its own log.
 //!
 //! A cluster is *partitioned* if its slots are divided among several groups. A *split* moves the upper part of a
-//! group's slot range to a new group. Keys that remain in a group after their slots have moved are *unowned*.
+//! group's slot range to a new group. Keys that remain in a group after their slots have moved are *unowned*. This
+//! state is kept in the following rows of the catalog (the replicated state other than keys):
 //!
 //! | row | value (decimal) |
 //! |---|---|
 //! | `start`, `end` | The slot range that the group serves. Absent unless the cluster is partitioned. |
 //! | `released` | The end of the slot range that the group last gave away. Present until those keys are deleted. |
-//! | `unowned` | 1 while the group holds unowned keys; 2 once replicas may delete them (from cluster version 3 on). |
+//! | `unowned` | 1 while the group has unowned keys; 2 once replicas may delete them (from cluster version 3 on). |
 //! | `planned` | During bootstrap: the number of groups into which this group's slots must still be divided. |
-//! | `revision`, `flushed` | See `shared.rs`. |
-//! | others | See `handover.rs`. |
+//! | `revision`, `flushed` | Version counters of the state that all groups share. See `shared.rs`. |
+//! | all other rows | The progress of a split or forced recovery. See `handover.rs`. |
 
 use crate::base::slot::{SlotRange, slot_of};
 
@@ -38,15 +39,15 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
         || super::handover::is_known_row(name)
 }
 
-/// The parsed rows that the request path needs.
+/// This group's slot range and the state of its unowned keys, parsed once because requests check them.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Partition {
+pub(super) struct OwnedSlots {
     slots: SlotRange,
     has_unowned_keys: bool,
     may_drop_unowned: bool,
 }
 
-/// The row write that stores `number` in decimal, or removes the row if `number` is 0.
+/// The row update that stores `number` in decimal, or removes the row if `number` is 0.
 pub(super) fn number_row(name: &[u8], number: u64) -> Row {
     match number {
         0 => Row::remove(Table::Partition, name),
@@ -58,7 +59,7 @@ pub(super) fn parse_number(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }
 
-fn change<const N: usize>(rows: [(&[u8], u16); N]) -> Change {
+fn change_from_numbers<const N: usize>(rows: [(&[u8], u16); N]) -> Change {
     Change {
         is_initial: false,
         rows: rows
@@ -81,7 +82,7 @@ impl Catalog {
             .map_or(SlotRange::ALL, |partition| partition.slots)
     }
 
-    /// Whether a split has left keys of another group here.
+    /// Whether this group still stores keys whose slots a split has moved to another group.
     #[inline]
     pub fn has_unowned_keys(&self) -> bool {
         self.partition
@@ -95,8 +96,8 @@ impl Catalog {
             .is_some_and(|partition| partition.may_drop_unowned)
     }
 
-    /// The slots that replica digests cover. Other groups' slots are excluded while replicas delete those keys at
-    /// different speeds.
+    /// The slots covered by the digests that replicas compare to detect divergence. Other groups' slots are excluded
+    /// while replicas delete those keys at different speeds.
     pub fn digest_slots(&self) -> SlotRange {
         match self.may_drop_unowned() {
             true => self.slots(),
@@ -104,7 +105,7 @@ impl Catalog {
         }
     }
 
-    /// Whether a key of the keyspace belongs to another group.
+    /// Whether a locally stored key belongs to a slot that has moved to another group.
     #[inline]
     pub fn is_unowned(&self, key: &[u8]) -> bool {
         self.has_unowned_keys() && !self.slots().contains(slot_of(key))
@@ -115,18 +116,19 @@ impl Catalog {
         (self.partition_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.slots().end)
     }
 
-    /// The number of groups that the bootstrap has yet to divide this one into; 1 once it is complete.
+    /// The number of groups into which cluster bootstrap must still divide this group; 1 once the bootstrap is
+    /// complete.
     pub fn planned_groups(&self) -> usize {
         self.partition_value(PLANNED_GROUPS_ROW).max(1) as usize
     }
 
-    /// The change that releases the slots from `start` on. `None` unless both the old and the new group would have
-    /// slots.
+    /// The catalog change by which this group gives up all slots from `start` upwards, for a new group. `None` unless
+    /// both the old and the new group would have slots.
     pub fn release_change(&self, start: u16) -> Option<Change> {
         let slots = self.slots();
         let planned = self.planned_groups() as u16 - 1;
         (slots.start < start && start < slots.end).then(|| {
-            change([
+            change_from_numbers([
                 (END_ROW, start),
                 (RELEASED_END_SLOT_ROW, slots.end),
                 (UNOWNED_KEYS_ROW, 1),
@@ -135,14 +137,14 @@ impl Catalog {
         })
     }
 
-    /// The change that makes this the catalog of the new group whose first slot is `start`. That group serves the slots
-    /// that were released to it, if any.
+    /// The change that turns this catalog into that of the new group whose first slot is `start`. The new group serves
+    /// the slots that its parent gave up for it, if any.
     pub fn acquire_change(&self, start: u16) -> Change {
         let end = match self.split_off_group() == Some(start) {
             true => self.partition_value(RELEASED_END_SLOT_ROW) as u16,
             false => start,
         };
-        change([
+        change_from_numbers([
             (START_ROW, start),
             (END_ROW, end),
             (RELEASED_END_SLOT_ROW, 0),
@@ -156,7 +158,7 @@ impl Catalog {
         value.and_then(parse_number).unwrap_or(0)
     }
 
-    pub(super) fn read_partition(&self) -> Result<Option<Partition>, String> {
+    pub(super) fn read_partition(&self) -> Result<Option<OwnedSlots>, String> {
         let mut rows = self.rows_of(Table::Partition);
         let (start, end) = (
             self.partition_value(START_ROW),
@@ -169,7 +171,7 @@ impl Catalog {
             let what = "the catalog has a slot range that this build cannot read";
             return Err(format!("{what}: {}", version::ADVICE));
         }
-        Ok((end > 0).then(|| Partition {
+        Ok((end > 0).then(|| OwnedSlots {
             slots: SlotRange {
                 start: start as u16,
                 end: end as u16,
@@ -181,19 +183,19 @@ impl Catalog {
 }
 
 impl Change {
-    /// Plans the split of a new cluster into `groups` groups.
+    /// Records that the bootstrap must divide a new cluster into `groups` groups.
     pub fn plan_groups(groups: u16) -> Change {
-        change([(END_ROW, SlotRange::ALL.end), (PLANNED_GROUPS_ROW, groups)])
+        change_from_numbers([(END_ROW, SlotRange::ALL.end), (PLANNED_GROUPS_ROW, groups)])
     }
 
     /// Lets the replicas drop the keys of other groups.
     pub fn allow_dropping_unowned() -> Change {
-        change([(UNOWNED_KEYS_ROW, 2)])
+        change_from_numbers([(UNOWNED_KEYS_ROW, 2)])
     }
 
     /// Records that the keys of other groups have been dropped.
     pub fn mark_unowned_dropped() -> Change {
-        change([(RELEASED_END_SLOT_ROW, 0), (UNOWNED_KEYS_ROW, 0)])
+        change_from_numbers([(RELEASED_END_SLOT_ROW, 0), (UNOWNED_KEYS_ROW, 0)])
     }
 }
 
@@ -201,7 +203,7 @@ impl Change {
 mod tests {
     use super::*;
 
-    fn with_change(catalog: &Catalog, change: Change) -> Catalog {
+    fn apply_and_check_round_trip(catalog: &Catalog, change: Change) -> Catalog {
         let mut next = catalog.clone();
         next.apply_change(change).unwrap();
         assert_eq!(Catalog::from_bytes(next.as_bytes()).unwrap(), next);
@@ -212,8 +214,8 @@ mod tests {
     fn a_split_divides_the_slots_between_parent_and_child() {
         let unsplit = Catalog::default();
         assert!(!unsplit.is_partitioned());
-        let parent = with_change(&unsplit, unsplit.release_change(5000).unwrap());
-        let child = with_change(&parent, parent.acquire_change(5000));
+        let parent = apply_and_check_round_trip(&unsplit, unsplit.release_change(5000).unwrap());
+        let child = apply_and_check_round_trip(&parent, parent.acquire_change(5000));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert_eq!(
@@ -221,12 +223,12 @@ mod tests {
             (Some(5000), None)
         );
         assert!(parent.is_unowned(b"foo") && !child.is_unowned(b"foo"));
-        assert!(!with_change(&parent, Change::mark_unowned_dropped()).has_unowned_keys());
+        assert!(!apply_and_check_round_trip(&parent, Change::mark_unowned_dropped()).has_unowned_keys());
         for start in [0, 4999, 5000, 16384] {
             assert!(child.release_change(start).is_none(), "{start}");
         }
         assert_eq!(
-            with_change(&parent, parent.acquire_change(6000))
+            apply_and_check_round_trip(&parent, parent.acquire_change(6000))
                 .slots()
                 .count(),
             0
@@ -235,11 +237,11 @@ mod tests {
 
     #[test]
     fn each_bootstrap_split_decrements_the_planned_groups() {
-        let three = with_change(&Catalog::default(), Change::plan_groups(3));
+        let three = apply_and_check_round_trip(&Catalog::default(), Change::plan_groups(3));
         assert!(three.is_partitioned() && three.slots() == SlotRange::ALL);
-        let two = with_change(&three, three.release_change(10922).unwrap());
-        let one = with_change(&two, two.release_change(5461).unwrap());
-        let child = with_change(&two, two.acquire_change(10922));
+        let two = apply_and_check_round_trip(&three, three.release_change(10922).unwrap());
+        let one = apply_and_check_round_trip(&two, two.release_change(5461).unwrap());
+        let child = apply_and_check_round_trip(&two, two.acquire_change(10922));
         let planned = [three, two, one, child].map(|one| one.planned_groups());
         assert_eq!(planned, [3, 2, 1, 1]);
     }

@@ -3,11 +3,12 @@
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | format version, currently 1 |
-//! | 8 | a log index: at and after it, the catalog has these users or newer ones |
-//! | varies | the users' catalog rows, encoded as a [`Change`] |
+//! | 8 | a log index; at that index and later, the replicated ACL users are these users or newer ones |
+//! | varies | one row per user, encoded as a catalog [`Change`] |
 //! | 4 | CRC-32 of all preceding bytes |
 //!
-//! Numbers are little-endian. The log has the same information, so the file may be missing.
+//! Numbers are little-endian. The Raft log and checkpoints hold the same information, so a node can start without the
+//! file.
 
 use std::fs;
 use std::io;
@@ -58,7 +59,8 @@ impl SavedUsers {
         if stored_version(directory) >= Some(version::THIRD) {
             return SavedUsers::read(directory);
         }
-        // Delete the file, or it would be trusted once the version rises. Best effort: it is rewritten after catch-up.
+        // Delete the file, or it would be trusted once the cluster version rises. Errors are ignored, because the node
+        // rewrites the file once it has caught up with the log.
         let _ = fs::remove_file(directory.join(FILE_NAME));
         None
     }
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
     use crate::data::acl::User;
 
-    fn saved() -> (Catalog, SavedUsers) {
+    fn sample_catalog_and_users() -> (Catalog, SavedUsers) {
         let (mut catalog, mut change) = (Catalog::default(), Change::default());
         change.put_user(&User::new(b"alice", 3, false));
         catalog.apply_change(change).unwrap();
@@ -127,7 +129,7 @@ mod tests {
 
     #[test]
     fn users_round_trip_and_any_damage_is_detected() {
-        let (catalog, saved) = saved();
+        let (catalog, saved) = sample_catalog_and_users();
         let bytes = saved.encode();
         assert_eq!(SavedUsers::decode(&bytes).as_ref(), Some(&saved));
         assert_eq!(saved.to_catalog(), Some(catalog));
@@ -140,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_trusted_only_from_cluster_version_3() {
-        let (directory, saved) = (tempfile::tempdir().unwrap(), saved().1);
+    fn the_users_file_is_trusted_only_from_cluster_version_3() {
+        let (directory, saved) = (tempfile::tempdir().unwrap(), sample_catalog_and_users().1);
         let directory = directory.path();
         let at_version = |version| {
             crate::catalog::directory::raise_version(directory, version).unwrap();
@@ -155,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_leaves_no_older_users() {
-        let (directory, saved) = (tempfile::tempdir().unwrap(), saved().1);
+    fn a_failed_write_deletes_the_previous_users_file() {
+        let (directory, saved) = (tempfile::tempdir().unwrap(), sample_catalog_and_users().1);
         let directory = directory.path();
         saved.write(directory).unwrap();
         assert_eq!(SavedUsers::read(directory).as_ref(), Some(&saved));

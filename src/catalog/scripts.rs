@@ -1,4 +1,4 @@
-//! Script bodies, keyed by SHA1.
+//! The replicated Lua script cache. Each script is one catalog row, whose name is its SHA1 and whose value is:
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -6,8 +6,8 @@
 //! | 8 | sequence number, increasing in insertion order |
 //! | rest | the script's body |
 //!
-//! Loaded scripts stay until `SCRIPT FLUSH`. Scripts cached by `EVAL` are evicted oldest first, since a client that
-//! embeds arguments in its scripts creates a new one with each call.
+//! Scripts added by `SCRIPT LOAD` stay until `SCRIPT FLUSH`. Scripts cached by `EVAL` are evicted oldest first, since a
+//! client that embeds arguments in its scripts creates a new script with each `EVAL`.
 
 use crate::base::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 
@@ -15,12 +15,12 @@ use super::{Catalog, Change, Row, Table};
 
 const HEADER_BYTES: usize = 9;
 
-/// One script.
+/// A cached script, borrowed from its catalog row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script<'c> {
     /// Added by `SCRIPT LOAD`, so never evicted.
     pub is_loaded: bool,
-    sequence: u64,
+    sequence_number: u64,
     pub body: &'c [u8],
 }
 
@@ -32,14 +32,14 @@ impl<'c> Script<'c> {
         };
         Some(Script {
             is_loaded: is_loaded == 1,
-            sequence: u64::from_le_bytes(number.try_into().ok()?),
+            sequence_number: u64::from_le_bytes(number.try_into().ok()?),
             body,
         })
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut value = vec![self.is_loaded.into()];
-        value.extend_from_slice(&self.sequence.to_le_bytes());
+        value.extend_from_slice(&self.sequence_number.to_le_bytes());
         value.extend_from_slice(self.body);
         value
     }
@@ -58,8 +58,8 @@ impl Catalog {
         (count, rows.map(|(_, value)| value.len()).sum())
     }
 
-    /// The change that stores a script, for `SCRIPT LOAD` if `is_loaded` and otherwise for `EVAL`. `None` if it is
-    /// already stored or exceeds the size limit. O(n).
+    /// The catalog change that stores a script, for `SCRIPT LOAD` if `is_loaded` and otherwise for `EVAL`. `None` if it
+    /// is already stored or exceeds the size limit. O(n).
     pub fn store_script_change(&self, sha: &[u8], body: &[u8], is_loaded: bool) -> Option<Change> {
         let known = self.script(sha);
         if known.is_some_and(|known| known.is_loaded || !is_loaded) {
@@ -69,10 +69,10 @@ impl Catalog {
         let all: Vec<(&[u8], Script<'_>)> = rows
             .filter_map(|(sha, value)| Some((sha, Script::decode(value)?)))
             .collect();
-        let numbers = all.iter().map(|(_, script)| script.sequence);
+        let numbers = all.iter().map(|(_, script)| script.sequence_number);
         let script = Script {
             is_loaded,
-            sequence: numbers.max().unwrap_or(0) + 1,
+            sequence_number: numbers.max().unwrap_or(0) + 1,
             body,
         };
         let mut change = Change::default();
@@ -87,7 +87,7 @@ impl Catalog {
             if body.len() > EVAL_SCRIPTS_BYTES_MAX {
                 return None;
             }
-            cached.sort_unstable_by_key(|(_, script)| script.sequence);
+            cached.sort_unstable_by_key(|(_, script)| script.sequence_number);
             let mut count = cached.len() + 1;
             let mut bytes = cached
                 .iter()
@@ -107,14 +107,14 @@ impl Catalog {
         Some(change)
     }
 
-    /// The change that removes all scripts.
+    /// The catalog change that removes all scripts.
     pub fn flush_scripts_change(&self) -> Change {
         let rows = self.rows_of(Table::Scripts);
         Change {
             is_initial: false,
             rows: rows
                 .map(|(sha, _)| Row::remove(Table::Scripts, sha))
-                .chain(self.flush_row())
+                .chain(self.script_flush_row())
                 .collect(),
         }
     }

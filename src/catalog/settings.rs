@@ -1,4 +1,4 @@
-//! Cluster-wide settings: their table, parsing and formatting.
+//! The settings that are replicated to all nodes, and how their values are parsed and formatted.
 
 use crate::base::config::{Durability, Eviction};
 use crate::base::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
@@ -18,7 +18,7 @@ pub(super) struct Settings {
     pub min_durability: MinDurability,
 }
 
-/// `min-durability`. A separate type, because its default differs from that of `durability`.
+/// The `min-durability` setting. It has its own type because its default differs from that of `durability`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MinDurability(pub Durability);
 
@@ -28,9 +28,10 @@ impl Default for MinDurability {
     }
 }
 
-/// `script-max-work` and `script-max-memory`.
+/// The resource limits of one script execution: the settings `script-max-work` and `script-max-memory`.
 #[derive(Debug, Clone, Copy)]
 pub struct ScriptLimits {
+    /// The limit on a script's computation, in deterministic work units.
     pub work: u64,
     pub memory_bytes: usize,
 }
@@ -47,11 +48,12 @@ impl Default for ScriptLimits {
 /// The `script-undeclared-keys` setting: which keys a script may access besides those in `KEYS`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum UndeclaredKeys {
-    /// Any key. The other shards pause while a script runs.
+    /// Any key. All other shards pause while a script runs, since it may access their keys.
     #[default]
     All,
     /// Keys in the slot of a declared key.
     Slot,
+    /// No other keys.
     None,
 }
 
@@ -67,15 +69,15 @@ struct Setting {
     /// The name in the configuration file and in `CONFIG`.
     name: &'static str,
     /// Parses and stores a value. Returns false if it is invalid.
-    read: fn(&mut Settings, &str) -> bool,
+    parse: fn(&mut Settings, &str) -> bool,
     format: fn(&Settings) -> String,
 }
 
-macro_rules! number {
+macro_rules! numeric_setting {
     ($name:literal, $($field:ident).+) => {
         Setting {
             name: $name,
-            read: |settings, text| {
+            parse: |settings, text| {
                 let value = text.parse::<i64>();
                 if let Ok(value) = value {
                     settings.$($field).+ = value.try_into().unwrap_or_default();
@@ -87,11 +89,12 @@ macro_rules! number {
     };
 }
 
-/// All cluster-wide settings. Each must also be marked `Cluster` in the table of configuration directives.
+/// All cluster-wide settings. Each must also be marked `Cluster` in the table of configuration directives in
+/// `base::config`.
 const SETTINGS: &[Setting] = &[
     Setting {
         name: "eventual-databases",
-        read: |settings, text| {
+        parse: |settings, text| {
             let numbers = text
                 .split_whitespace()
                 .map(|number| number.parse::<u32>().ok());
@@ -110,21 +113,21 @@ const SETTINGS: &[Setting] = &[
                 .join(" ")
         },
     },
-    number!("hash-max-listpack-entries", encodings.hash_fields),
-    number!("hash-max-listpack-value", encodings.hash_bytes),
-    number!("hll-sparse-max-bytes", encodings.hll_sparse_bytes),
-    number!("lfu-decay-time", eviction.lfu_decay_minutes),
-    number!("lfu-log-factor", eviction.lfu_log_factor),
-    number!("list-max-listpack-size", encodings.list_size),
+    numeric_setting!("hash-max-listpack-entries", encodings.hash_fields),
+    numeric_setting!("hash-max-listpack-value", encodings.hash_bytes),
+    numeric_setting!("hll-sparse-max-bytes", encodings.hll_sparse_bytes),
+    numeric_setting!("lfu-decay-time", eviction.lfu_decay_minutes),
+    numeric_setting!("lfu-log-factor", eviction.lfu_log_factor),
+    numeric_setting!("list-max-listpack-size", encodings.list_size),
     Setting {
         name: "maxmemory-policy",
-        read: |settings, text| settings.eviction.set_policy(text),
+        parse: |settings, text| settings.eviction.set_policy(text),
         format: |settings| settings.eviction.name().to_string(),
     },
-    number!("maxmemory-samples", eviction.samples),
+    numeric_setting!("maxmemory-samples", eviction.samples),
     Setting {
         name: "min-durability",
-        read: |settings, text| {
+        parse: |settings, text| {
             let level = Durability::parse(text).map(MinDurability);
             level
                 .inspect(|level| settings.min_durability = *level)
@@ -132,11 +135,11 @@ const SETTINGS: &[Setting] = &[
         },
         format: |settings| settings.min_durability.0.to_string(),
     },
-    number!("script-max-memory", scripts.memory_bytes),
-    number!("script-max-work", scripts.work),
+    numeric_setting!("script-max-memory", scripts.memory_bytes),
+    numeric_setting!("script-max-work", scripts.work),
     Setting {
         name: "script-undeclared-keys",
-        read: |settings, text| {
+        parse: |settings, text| {
             let found = UNDECLARED_KEYS_VALUES
                 .iter()
                 .find(|(name, _)| *name == text);
@@ -150,15 +153,15 @@ const SETTINGS: &[Setting] = &[
             found.map_or_else(String::new, |one| one.0.to_string())
         },
     },
-    number!("set-max-intset-entries", encodings.intset_entries),
-    number!("set-max-listpack-entries", encodings.set_members),
-    number!("set-max-listpack-value", encodings.set_bytes),
-    number!("stream-idmp-duration", encodings.stream_window.duration_s),
-    number!("stream-idmp-maxsize", encodings.stream_window.messages_max),
-    number!("stream-node-max-bytes", encodings.stream_bytes),
-    number!("stream-node-max-entries", encodings.stream_entries),
-    number!("zset-max-listpack-entries", encodings.zset_members),
-    number!("zset-max-listpack-value", encodings.zset_bytes),
+    numeric_setting!("set-max-intset-entries", encodings.intset_entries),
+    numeric_setting!("set-max-listpack-entries", encodings.set_members),
+    numeric_setting!("set-max-listpack-value", encodings.set_bytes),
+    numeric_setting!("stream-idmp-duration", encodings.stream_window.duration_s),
+    numeric_setting!("stream-idmp-maxsize", encodings.stream_window.messages_max),
+    numeric_setting!("stream-node-max-bytes", encodings.stream_bytes),
+    numeric_setting!("stream-node-max-entries", encodings.stream_entries),
+    numeric_setting!("zset-max-listpack-entries", encodings.zset_members),
+    numeric_setting!("zset-max-listpack-value", encodings.zset_bytes),
 ];
 
 /// Settings added in cluster version 2. An older node would stop if it found one of them in the catalog.
@@ -191,5 +194,5 @@ pub(super) fn format_all(settings: &Settings) -> impl Iterator<Item = (&'static 
 /// Parses a row into `settings`. Returns false for an unknown setting or an invalid value.
 pub(super) fn parse_into(name: &[u8], value: &str, settings: &mut Settings) -> bool {
     let setting = SETTINGS.iter().find(|one| one.name.as_bytes() == name);
-    setting.is_some_and(|setting| (setting.read)(settings, value))
+    setting.is_some_and(|setting| (setting.parse)(settings, value))
 }

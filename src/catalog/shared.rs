@@ -1,12 +1,13 @@
-//! The part of the catalog that all Raft groups of a cluster share: settings, users, libraries and loaded scripts.
+//! The *shared rows* of the catalog (the replicated state other than keys), which are the same in all Raft groups of a
+//! cluster: settings, ACL users, function libraries and scripts added by `SCRIPT LOAD`.
 //!
-//! Only the first group (the owner of slot 0) changes this part, and counts each change in the row `revision`. Every
-//! other group *mirrors* it: that group's leader sends hashes of its rows, gets the difference, and logs it. Scripts
-//! cached by `EVAL` are local to each group, but `SCRIPT FLUSH` removes them in all groups: the row `flushed` holds the
-//! revision of the last flush.
+//! Only the first group (the owner of slot 0) changes these rows, and it increments the row `revision` with each
+//! change. Every other group *mirrors* them: its leader sends hashes of its rows to the first group, gets back the rows
+//! that differ, and appends those to its own log. Scripts cached by `EVAL` are local to each group, but `SCRIPT FLUSH`
+//! removes them in all groups: the row `flushed` holds the revision of the last flush.
 //!
-//! A forced recovery can roll the first group back. Its revision then jumps above any value that it may have reached
-//! before.
+//! A forced recovery after quorum loss can roll the first group back. Its revision then jumps above any value that it
+//! may have reached before.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use super::owned_slots::{self, REVISION_ROW, SCRIPT_FLUSH_REVISION_ROW};
 use super::{Catalog, Change, Row, Script, Table};
 
 /// After a forced recovery, the revision jumps to the next multiple of this.
-const REVISION_JUMP: u64 = 1_000_000_000;
+const RECOVERY_REVISION_INTERVAL: u64 = 1_000_000_000;
 
 fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
     match table {
@@ -36,16 +37,16 @@ impl Change {
         !self.is_initial && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
     }
 
-    /// Advances the first group's revision past `revision`.
+    /// A change that sets the revision to the next multiple of `RECOVERY_REVISION_INTERVAL` above `revision`.
     pub fn jump_revision_past(revision: u64) -> Change {
-        let next = (revision / REVISION_JUMP + 1) * REVISION_JUMP;
+        let next = (revision / RECOVERY_REVISION_INTERVAL + 1) * RECOVERY_REVISION_INTERVAL;
         Change {
             is_initial: false,
             rows: vec![owned_slots::number_row(REVISION_ROW, next)],
         }
     }
 
-    /// The revision that a catalog has after applying this change, which is a [difference](Catalog::difference).
+    /// The revision that this change sets, or 0 if it sets none. Meant for the result of [`Catalog::difference`].
     pub fn revision(&self) -> u64 {
         let row = self
             .partition_row(REVISION_ROW)
@@ -60,12 +61,12 @@ impl Change {
 }
 
 impl Catalog {
-    /// The number of changes of the shared part since the first split.
+    /// The version number of the shared rows. It rises with each change to them once the cluster has several groups.
     pub fn revision(&self) -> u64 {
         self.partition_value(REVISION_ROW)
     }
 
-    /// In the first group, adds a revision increment to a change of the shared part.
+    /// If this is the first group and `change` touches a shared row, makes `change` also increment the revision.
     pub(super) fn bump_revision(&self, change: &mut Change) {
         if self.is_partitioned()
             && self.slots().start == 0
@@ -79,30 +80,30 @@ impl Catalog {
     }
 
     /// The row that propagates a `SCRIPT FLUSH` to the other groups.
-    pub(super) fn flush_row(&self) -> Option<Row> {
+    pub(super) fn script_flush_row(&self) -> Option<Row> {
         self.is_partitioned()
             .then(|| owned_slots::number_row(SCRIPT_FLUSH_REVISION_ROW, self.revision() + 1))
     }
 
     /// The shared rows, each with a hash in place of its value. O(bytes of the catalog).
     pub fn shared_row_hashes(&self) -> Change {
-        let row = |(table, name, value)| Row::put(table, name, hash(value));
+        let row = |(table, name, value)| Row::put(table, name, hash_row_value(value));
         Change {
             is_initial: false,
             rows: self.shared_rows().map(row).collect(),
         }
     }
 
-    /// The change that makes another catalog's shared rows equal to this one's. `inventory` holds that catalog's row
-    /// hashes.
-    pub fn difference(&self, inventory: &Change) -> Change {
-        let rows = inventory.rows.iter();
+    /// The change that makes another catalog's shared rows equal to this one's. `remote_hashes` holds that catalog's
+    /// row hashes.
+    pub fn difference(&self, remote_hashes: &Change) -> Change {
+        let rows = remote_hashes.rows.iter();
         let mut remote_rows: BTreeMap<(Table, &[u8]), Option<&[u8]>> = rows
             .map(|row| ((row.table, &row.name[..]), row.value.as_deref()))
             .collect();
         let mut change = Change::default();
         for (table, name, value) in self.shared_rows() {
-            if remote_rows.remove(&(table, name)).flatten() != Some(&hash(value)) {
+            if remote_rows.remove(&(table, name)).flatten() != Some(&hash_row_value(value)) {
                 change.rows.push(Row::put(table, name, value.to_vec()));
             }
         }
@@ -143,7 +144,7 @@ impl Catalog {
         self.difference(&Change::default())
     }
 
-    /// The change that replaces the shared part with another group's [copy](Catalog::shared_copy). `None` if the copy
+    /// The change that replaces the shared rows with another group's [copy](Catalog::shared_copy). `None` if the copy
     /// is older.
     pub fn adopt_change(&self, copy: Change) -> Option<Change> {
         let local = self.shared_rows();
@@ -159,7 +160,7 @@ impl Catalog {
         })
     }
 
-    /// A hash of the shared part, for comparing groups. O(bytes of the catalog).
+    /// A hash of the shared rows, for comparing groups. O(bytes of the catalog).
     pub fn shared_digest(&self) -> u64 {
         xxh3_64(&self.shared_row_hashes().to_bytes())
     }
@@ -170,7 +171,7 @@ impl Catalog {
     }
 }
 
-fn hash(value: &[u8]) -> Vec<u8> {
+fn hash_row_value(value: &[u8]) -> Vec<u8> {
     xxh3_64(value).to_le_bytes().to_vec()
 }
 
@@ -183,7 +184,7 @@ mod tests {
         catalog.apply_change(change.unwrap()).unwrap();
     }
 
-    fn mirror(first: &Catalog, other: &mut Catalog) {
+    fn mirror_and_check(first: &Catalog, other: &mut Catalog) {
         let difference = first.difference(&other.shared_row_hashes());
         let change = other.mirror_change(other.revision(), difference.clone());
         other.apply_change(change.unwrap()).unwrap();
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn another_group_mirrors_the_first_and_keeps_its_own_rows() {
+    fn mirroring_copies_the_first_groups_shared_rows_and_keeps_local_rows() {
         let mut first = Catalog::default();
         store_script(&mut first, "old", true);
         first
@@ -209,7 +210,7 @@ mod tests {
         let setting = [("maxmemory-samples".to_string(), "9".to_string())];
         first.apply_change(Change::from_settings(&setting)).unwrap();
         assert_eq!(first.difference(&other.shared_row_hashes()).rows.len(), 3);
-        mirror(&first, &mut other);
+        mirror_and_check(&first, &mut other);
         assert_eq!((other.script_stats().0, other.eviction().samples), (3, 9));
         assert_eq!(other.slots().start, 100);
 
@@ -217,12 +218,12 @@ mod tests {
         store_script(&mut first, "newer", true);
         let stale = first.difference(&other.shared_row_hashes());
         assert!(other.mirror_change(0, stale).is_none());
-        mirror(&first, &mut other);
+        mirror_and_check(&first, &mut other);
         assert_eq!(other.script_stats().0, 1);
     }
 
     #[test]
-    fn a_recovered_first_group_adopts_a_newer_copy_or_jumps_its_revision() {
+    fn a_rolled_back_first_group_converges_by_adopting_newer_rows_or_raising_its_revision() {
         let mut first = Catalog::default();
         first
             .apply_change(first.release_change(100).unwrap())
@@ -233,7 +234,7 @@ mod tests {
         let mut recovered = first.clone();
         first.apply_change(first.flush_scripts_change()).unwrap();
         store_script(&mut first, "kept", true);
-        mirror(&first, &mut other);
+        mirror_and_check(&first, &mut other);
         assert!(other.adopt_change(recovered.shared_copy()).is_none());
 
         let mut without_copy = recovered.clone();
@@ -246,6 +247,6 @@ mod tests {
         without_copy
             .apply_change(Change::jump_revision_past(without_copy.revision()))
             .unwrap();
-        mirror(&without_copy, &mut other);
+        mirror_and_check(&without_copy, &mut other);
     }
 }

@@ -1,14 +1,15 @@
 //! The source: the Redis server that the cluster replicates from, for a migration or as a durable copy.
 //!
-//! Its address and replication position are ordinary rows. The logged command that applies the source's writes also
-//! advances the position, so no write is lost or repeated when the leader changes.
+//! Its address and replication position are rows in the catalog (the replicated state other than keys). The command in
+//! the Raft log that applies the source's writes also advances the position, so no write is lost or repeated when the
+//! leader changes.
 //!
 //! | row | value |
 //! |---|---|
 //! | `place` | the source's host and port, and the replication session id, separated by spaces |
 //! | `at` | the replication position: phase, replication id, offset and database, separated by spaces |
-//! | `asked` | a `REPLICAOF` awaiting confirmation because it would delete keys: host, port, Unix time in ms |
-//! | `dropped` | see `dropped_writes.rs`; created by the first full sync at cluster version 2 or later |
+//! | `asked` | the host, port and Unix time in ms of a `REPLICAOF` that would delete keys, and so must be repeated |
+//! | `dropped` | write failure counts (`dropped_writes.rs`), created by a full sync at cluster version 2 or later |
 
 use std::fmt;
 
@@ -16,8 +17,8 @@ use super::{Catalog, Change, DroppedWrites, Row, Table};
 
 const ADDRESS_ROW: &[u8] = b"place";
 const POSITION_ROW: &[u8] = b"at";
-const UNCONFIRMED_ROW: &[u8] = b"asked";
-const DROPPED_ROW: &[u8] = b"dropped";
+const UNCONFIRMED_SOURCE_ROW: &[u8] = b"asked";
+const DROPPED_WRITES_ROW: &[u8] = b"dropped";
 
 /// The phase of replication from a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub enum SourcePhase {
     Connecting,
     /// The local keys are deleted, and the source's snapshot is loading.
     Loading,
-    /// The command stream is applied up to an offset.
+    /// The source's command stream is being applied, and has reached the recorded offset.
     Streaming,
     /// Replication has stopped at the recorded offset.
     Detached,
@@ -144,7 +145,7 @@ impl Catalog {
 
     /// The host, port and time of a `REPLICAOF` that was rejected once because it would delete keys.
     pub fn unconfirmed_source(&self) -> Option<(&str, u16, u64)> {
-        let text = std::str::from_utf8(self.row(Table::Source, UNCONFIRMED_ROW)?).ok()?;
+        let text = std::str::from_utf8(self.row(Table::Source, UNCONFIRMED_SOURCE_ROW)?).ok()?;
         let mut words = text.split(' ');
         Some((
             words.next()?,
@@ -160,7 +161,7 @@ impl Catalog {
             self.row(Table::Source, POSITION_ROW),
         ) {
             (Some(address), Some(position)) => {
-                let dropped = self.row(Table::Source, DROPPED_ROW);
+                let dropped = self.row(Table::Source, DROPPED_WRITES_ROW);
                 Source::parse(address, position, dropped)
                     .map(Some)
                     .ok_or(())
@@ -171,9 +172,9 @@ impl Catalog {
     }
 }
 
-/// Whether this build knows the row name.
+/// Whether `name` is one of the rows that this build knows.
 pub(super) fn is_known_row(name: &[u8]) -> bool {
-    [ADDRESS_ROW, POSITION_ROW, UNCONFIRMED_ROW, DROPPED_ROW].contains(&name)
+    [ADDRESS_ROW, POSITION_ROW, UNCONFIRMED_SOURCE_ROW, DROPPED_WRITES_ROW].contains(&name)
 }
 
 impl Change {
@@ -186,8 +187,8 @@ impl Change {
             rows: vec![
                 Row::put(Table::Source, ADDRESS_ROW, address),
                 Row::put(Table::Source, POSITION_ROW, position),
-                Row::remove(Table::Source, UNCONFIRMED_ROW),
-                Row::remove(Table::Source, DROPPED_ROW),
+                Row::remove(Table::Source, UNCONFIRMED_SOURCE_ROW),
+                Row::remove(Table::Source, DROPPED_WRITES_ROW),
             ],
         }
     }
@@ -204,16 +205,16 @@ impl Change {
     /// Adds the row that counts the source's writes that could not be applied. Needs cluster version 2.
     pub fn with_dropped_writes(mut self, dropped: &DroppedWrites) -> Change {
         let row = dropped.to_string().into_bytes();
-        self.rows.push(Row::put(Table::Source, DROPPED_ROW, row));
+        self.rows.push(Row::put(Table::Source, DROPPED_WRITES_ROW, row));
         self
     }
 
-    /// Records a `REPLICAOF` that must be repeated to take effect.
+    /// Records a `REPLICAOF` that would delete keys, and which the client must therefore repeat as confirmation.
     pub fn set_unconfirmed_source(host: &str, port: u16, now_ms: u64) -> Change {
         let request = format!("{host} {port} {now_ms}").into_bytes();
         Change {
             is_initial: false,
-            rows: vec![Row::put(Table::Source, UNCONFIRMED_ROW, request)],
+            rows: vec![Row::put(Table::Source, UNCONFIRMED_SOURCE_ROW, request)],
         }
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
 
-fn settings(pairs: &[(&str, &str)]) -> Change {
+fn settings_change(pairs: &[(&str, &str)]) -> Change {
     let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
     Change::from_settings(&pairs.iter().map(to_owned).collect::<Vec<_>>())
 }
@@ -10,12 +10,12 @@ fn apply(catalog: &mut Catalog, change: &Change) -> Result<(), String> {
 }
 
 #[test]
-fn a_change_takes_effect_and_survives_encoding() {
+fn a_settings_change_takes_effect_and_survives_serialization() {
     let mut catalog = Catalog::default();
     let fresh = catalog.clone();
     assert!(!catalog.is_initialized());
-    apply(&mut catalog, &settings(&[]).with_version(1)).unwrap();
-    let change = settings(&[
+    apply(&mut catalog, &settings_change(&[]).with_version(1)).unwrap();
+    let change = settings_change(&[
         ("hash-max-listpack-entries", "4"),
         ("list-max-listpack-size", "-5"),
     ]);
@@ -27,10 +27,10 @@ fn a_change_takes_effect_and_survives_encoding() {
     assert!(values.contains(&("hash-max-listpack-entries", "4".to_string())));
     assert_eq!(Catalog::from_bytes(catalog.as_bytes()).unwrap(), catalog);
     assert_ne!(catalog.digest(), fresh.digest());
-    // A second initial change, from a leader that has not applied the entire log, is ignored.
+    // A leader that has not applied the entire log may try to initialize the catalog again. That change is ignored.
     let late = Change {
         is_initial: true,
-        ..settings(&[("hash-max-listpack-entries", "9")])
+        ..settings_change(&[("hash-max-listpack-entries", "9")])
     };
     apply(&mut catalog, &late).unwrap();
     assert_eq!(catalog.encodings().hash_fields, 4);
@@ -42,7 +42,7 @@ fn a_change_takes_effect_and_survives_encoding() {
 }
 
 #[test]
-fn an_unsupported_version_is_rejected_with_advice() {
+fn an_unsupported_cluster_version_is_rejected_with_upgrade_advice() {
     let mut catalog = Catalog::default();
     let newest = version::supported();
     apply(&mut catalog, &Change::default().with_version(newest)).unwrap();
@@ -56,15 +56,15 @@ fn an_unsupported_version_is_rejected_with_advice() {
 #[test]
 fn an_unknown_or_malformed_change_is_rejected_without_effect() {
     let mut catalog = Catalog::default();
-    let good = settings(&[("set-max-intset-entries", "7")]);
+    let good = settings_change(&[("set-max-intset-entries", "7")]);
     let bytes = good.to_bytes();
     let with_byte = |offset: usize, byte: u8| {
         let mut bytes = bytes.clone();
         bytes[offset] = byte;
         bytes
     };
-    let unknown = settings(&[("no-such-setting", "7")]).to_bytes();
-    let no_number = settings(&[("set-max-intset-entries", "x")]).to_bytes();
+    let unknown = settings_change(&[("no-such-setting", "7")]).to_bytes();
+    let no_number = settings_change(&[("set-max-intset-entries", "x")]).to_bytes();
     for bad in [
         with_byte(0, 2),
         with_byte(2, 200),
@@ -76,7 +76,7 @@ fn an_unknown_or_malformed_change_is_rejected_without_effect() {
         assert!(error.contains(version::ADVICE), "{error}");
     }
     for cut in (0..bytes.len()).filter(|cut| *cut != 2) {
-        assert!(catalog.apply(&bytes[..cut]).is_err(), "cut at {cut}");
+        assert!(catalog.apply(&bytes[..cut]).is_err(), "truncated to {cut} bytes");
     }
     assert_eq!(catalog, Catalog::default());
     catalog.apply(&bytes).unwrap();
@@ -84,7 +84,7 @@ fn an_unknown_or_malformed_change_is_rejected_without_effect() {
 }
 
 #[test]
-fn a_directory_of_a_newer_version_is_rejected() {
+fn a_data_directory_of_a_newer_cluster_version_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     directory::check_or_init(folder).unwrap();
@@ -92,7 +92,8 @@ fn a_directory_of_a_newer_version_is_rejected() {
     directory::raise_version(folder, version::supported() + 1).unwrap();
     let error = directory::check_or_init(folder).unwrap_err().to_string();
     assert!(error.contains(version::ADVICE), "{error}");
-    // The legacy release wrote no version file. The check must not create one: the migration decides when to add it.
+    // The oldest release (`1d47c92`) wrote no version file. The check must not create one: the migration decides when
+    // to add it.
     std::fs::remove_file(folder.join(directory::VERSION_FILE)).unwrap();
     std::fs::create_dir(folder.join("log")).unwrap();
     directory::check_or_init(folder).unwrap();
@@ -123,7 +124,7 @@ fn script_memory_is_capped_by_the_lowest_node_limit_from_version_3_unless_config
     let text = default.to_string();
     assert!(!catalog.setting_equals(SCRIPT_MEMORY_SETTING, &text));
     assert_eq!(
-        after(catalog, settings(&[(SCRIPT_MEMORY_SETTING, &text)])),
+        after(catalog, settings_change(&[(SCRIPT_MEMORY_SETTING, &text)])),
         default
     );
     assert!(catalog.setting_equals(SCRIPT_MEMORY_SETTING, &text));

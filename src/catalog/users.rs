@@ -1,4 +1,5 @@
-//! ACL users, keyed by name. [`User::row`] defines the row format.
+//! The ACL users in the catalog (the replicated state other than keys): one row per user name. [`User::row`] defines
+//! the row format.
 
 use std::sync::Arc;
 
@@ -7,8 +8,8 @@ use crate::data::acl::{RuleOptions, User, Users};
 use super::{Catalog, Change, Row, Table};
 
 impl Catalog {
-    /// Returns the users, parsed with `options`, which must be the same in every call. O(users) after a user has
-    /// changed, otherwise O(1).
+    /// Returns the users, parsed with `options`, which must be the same every time. O(users) after a user has changed,
+    /// otherwise O(1).
     pub fn users(&self, options: &RuleOptions) -> &Arc<Users> {
         self.users.get_or_init(|| {
             let rows = self.rows.get(&Table::Users).into_iter().flatten();
@@ -25,7 +26,7 @@ impl Change {
         self.rows.push(row);
     }
 
-    /// Removes a user. The default user reverts to its initial state.
+    /// Removes a user. Removing the default user resets it to its initial state instead.
     pub fn remove_user(&mut self, name: &[u8]) {
         self.rows.push(Row::remove(Table::Users, name));
     }

@@ -1,16 +1,18 @@
-//! Cluster versions, and which of them this build supports.
+//! Cluster versions, and which of them this build supports. The cluster version is the level of features and formats
+//! that all members support.
 
 use std::sync::LazyLock;
 
 /// The initial cluster version.
 pub const FIRST: u16 = 1;
 
-/// Adds `PUBLISH` in scripts, configurable script limits, the commands of Redis 8.8 and Valkey 9.1, the count of writes
-/// dropped from a `REPLICAOF` source, and partitioning into several Raft groups.
+/// Adds `PUBLISH` in scripts, configurable script limits, the commands of Redis 8.8 and Valkey 9.1, a count of the
+/// writes replicated by `REPLICAOF` that could not be applied, and partitioning into several Raft groups.
 pub const SECOND: u16 = 2;
 
-/// Adds `min-durability`, a default `script-max-memory` that is capped by the lowest limit of any node, the epochs and
-/// generations that distinguish a Raft group's histories, and group splits that can be aborted.
+/// Adds `min-durability`, a default `script-max-memory` that is capped by the lowest limit of any node, the counters
+/// (epochs and generations) that tell a Raft group's logs apart after a retried split or a forced recovery, and group
+/// splits that can be aborted.
 pub const THIRD: u16 = 3;
 
 /// The newest version that this build supports. All earlier ones are supported too.
@@ -20,12 +22,12 @@ pub const NEWEST: u16 = THIRD;
 pub const ADVICE: &str = "start this node with the build that the cluster's other nodes run, or a \
                           later one";
 
-/// In debug builds, this variable overrides the supported version, so that tests can upgrade a cluster with a single
-/// build.
-const OVERRIDE_VAR: &str = "QUORATE_SPEAKS";
+/// In debug builds, this environment variable overrides the supported version, so that tests can upgrade a cluster with
+/// a single build.
+const SUPPORTED_VERSION_ENV_VAR: &str = "QUORATE_SPEAKS";
 
-static SUPPORTED: LazyLock<u16> = LazyLock::new(|| {
-    let overridden = std::env::var(OVERRIDE_VAR).ok();
+static SUPPORTED_VERSION: LazyLock<u16> = LazyLock::new(|| {
+    let overridden = std::env::var(SUPPORTED_VERSION_ENV_VAR).ok();
     let overridden = overridden.filter(|_| cfg!(debug_assertions));
     overridden
         .and_then(|text| text.parse().ok())
@@ -34,7 +36,7 @@ static SUPPORTED: LazyLock<u16> = LazyLock::new(|| {
 
 /// The newest version that this node supports.
 pub fn supported() -> u16 {
-    *SUPPORTED
+    *SUPPORTED_VERSION
 }
 
 /// # Errors

@@ -1,8 +1,9 @@
-//! The state of a connection's blocking command. No further request is read until it has a reply.
+//! The state of a connection's blocking command, such as `BLPOP`. No further request is read from the connection until
+//! that command has a reply.
 
 use crate::shard::WaiterId;
 
-/// Identifies a blocked client's wait: the shard that manages it, and its id there.
+/// Identifies a blocked client's entry in the wait queues: the shard that holds the entry, and its id on that shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WaitHandle {
     pub shard: usize,
@@ -11,14 +12,15 @@ pub struct WaitHandle {
     pub may_end_now: bool,
 }
 
-/// The state of a blocking command, with the sequence number of its reply.
+/// The progress of a blocking command. Each `u32` is the sequence number of its reply in the client's reply queue.
 #[derive(Debug, Clone, Copy, Default)]
-enum Stage {
+enum BlockingPhase {
     /// No blocking command is pending.
     #[default]
     None,
-    /// The first attempt is in flight.
+    /// The command was submitted, and it is not known yet whether it finds data or blocks.
     Submitted(u32),
+    /// The command found no data, and waits on a shard.
     Blocked(u32, WaitHandle),
     /// The client is disconnecting, and the shard was asked to cancel the wait.
     Cancelling(u32),
@@ -27,7 +29,7 @@ enum Stage {
 /// One connection's blocking state.
 #[derive(Debug, Default)]
 pub struct BlockingState {
-    stage: Stage,
+    phase: BlockingPhase,
     /// The hash of the last blocking request, and whether it actually blocked.
     last_request: (u64, bool),
 }
@@ -36,12 +38,12 @@ impl BlockingState {
     /// Whether a blocking command awaits its reply.
     #[inline]
     pub fn is_in_flight(&self) -> bool {
-        !matches!(self.stage, Stage::None)
+        !matches!(self.phase, BlockingPhase::None)
     }
 
     /// Records a submitted blocking request, with its reply's sequence number and its hash.
     pub fn start(&mut self, seq: u32, hash: u64) {
-        self.stage = Stage::Submitted(seq);
+        self.phase = BlockingPhase::Submitted(seq);
         self.last_request = (hash, false);
     }
 
@@ -52,18 +54,18 @@ impl BlockingState {
 
     /// Marks the command as blocked, and returns its reply's sequence number.
     pub fn set_blocked(&mut self, wait: WaitHandle) -> Option<u32> {
-        let Stage::Submitted(seq) = self.stage else {
+        let BlockingPhase::Submitted(seq) = self.phase else {
             return None;
         };
-        self.stage = Stage::Blocked(seq, wait);
+        self.phase = BlockingPhase::Blocked(seq, wait);
         self.last_request.1 = !wait.may_end_now;
         Some(seq)
     }
 
-    /// The current wait, if the command is blocked.
+    /// The client's entry in the wait queues, if the command is blocked.
     pub fn wait(&self) -> Option<WaitHandle> {
-        match self.stage {
-            Stage::Blocked(_, wait) => Some(wait),
+        match self.phase {
+            BlockingPhase::Blocked(_, wait) => Some(wait),
             _ => None,
         }
     }
@@ -71,20 +73,20 @@ impl BlockingState {
     /// Starts cancelling the wait of a disconnecting client. Only the first call returns the handle. The caller then
     /// notifies the shard, which sends an empty reply unless a result is already in flight.
     pub fn cancel(&mut self) -> Option<WaitHandle> {
-        let Stage::Blocked(seq, wait) = self.stage else {
+        let BlockingPhase::Blocked(seq, wait) = self.phase else {
             return None;
         };
-        self.stage = Stage::Cancelling(seq);
+        self.phase = BlockingPhase::Cancelling(seq);
         Some(wait)
     }
 
-    /// Clears the state if `replied_seq` is the blocking command's reply.
+    /// Clears the state if `replied_seq` is the sequence number of the blocking command's reply.
     #[cold]
     pub fn on_reply(&mut self, replied_seq: u32) {
-        if let Stage::Submitted(seq) | Stage::Blocked(seq, _) | Stage::Cancelling(seq) = self.stage
+        if let BlockingPhase::Submitted(seq) | BlockingPhase::Blocked(seq, _) | BlockingPhase::Cancelling(seq) = self.phase
             && seq == replied_seq
         {
-            self.stage = Stage::None;
+            self.phase = BlockingPhase::None;
         }
     }
 }

@@ -1,7 +1,9 @@
 //! A client's session and its reply queue, which sends replies in request order.
 //!
-//! A request whose reply is not available yet reserves a *slot* in that queue. A request is *ordered* if it runs in log
-//! order: a write, or a read that must follow one. Each core collects its ordered requests into *batches*.
+//! A request whose reply is not available yet reserves a *reply slot* in that queue (unrelated to hash slots). A
+//! request is *ordered* if it runs in Raft log order: a write, or a read that must follow one. Each core collects its
+//! ordered requests into *batches*. A request is *remote* if it bypasses the log and its reply arrives later, usually
+//! from another core.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -39,11 +41,11 @@ pub trait Clients {
     /// Closes a connection after its pending output is sent.
     fn kill(&mut self, id: u64);
 
-    /// Takes the waits of blocked clients that are closing or have closed.
+    /// Takes the wait-queue handles of blocked clients that are closing or have closed, so that they can be cancelled.
     fn take_cancelled_waits(&mut self) -> Vec<WaitHandle>;
 
-    /// The connection with this id, for pushing a message of the given size. `None` if it accepts no more messages. A
-    /// connection over its output buffer limit is closed.
+    /// The connection with this id, to which the caller will write a push message of the given size. `None` if it
+    /// accepts no more messages. A connection over its output buffer limit is closed.
     fn push_target(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
         self.client(id)
     }
@@ -53,7 +55,8 @@ pub trait Clients {
         Vec::new()
     }
 
-    /// Sets the user that new connections start as. `None` until the node has loaded its users.
+    /// Sets the ACL user as which new connections are initially authenticated. `None` until the node has loaded its
+    /// users.
     fn set_default_user(&mut self, _user: Option<&User>) {}
 
     /// The status of the `REPLICAOF` link and of scheduled backups. Both are `None` on a core that does not track them.
@@ -79,21 +82,24 @@ pub struct Client {
     pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
     pub awaits_replicas: bool,
-    /// The next request waits for a `CLIENT PAUSE` to end.
+    /// The next request waits for a `CLIENT PAUSE` to end, or for a starting node to load its ACL users.
     pub is_postponed: bool,
     /// Log index of the last write that unblocked this client.
     pub unblocking_write_index: u64,
     pub blocking: BlockingState,
     pub forwarding: ForwardingState,
-    /// `REPLICAOF` has ended the client's blocking command. As in Redis, the connection closes after that reply.
+    /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the
+    /// connection closes after that reply.
     pub is_demoted: bool,
     /// The core holds state for this client, such as subscriptions, and must be notified when it closes.
     pub needs_cleanup: bool,
-    /// A snapshot that is sent instead of further replies. Unless the client is a replica, it is closed afterwards.
+    /// The RDB snapshot for `SYNC` or `PSYNC`, which is sent instead of further replies. Unless the client is a
+    /// replica, the connection is closed afterwards.
     pub snapshot: Option<psync::Pipe>,
-    /// Set if the client is a replica of this node.
+    /// Set if the client is a Redis replica that replicates from this node.
     pub replica: Option<psync::Replica>,
-    /// Pub/sub subscriber counts that are collected before the next request, a script, is logged.
+    /// If the next request is a script that may publish: the Pub/Sub subscriber counts that are collected for it, and
+    /// appended to the Raft log with it.
     pub subscriber_counts: Option<Box<PendingCounts>>,
     /// When a subscribe command of this client first had to wait for the log replay at startup, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
@@ -103,23 +109,24 @@ pub struct Client {
     scratch: Vec<u8>,
     /// Reply slots in request order.
     reply_slots: VecDeque<ReplySlot>,
-    /// The sequence number of the first slot.
+    /// The sequence number of the first reply slot.
     oldest_seq: u32,
     /// Writes in flight, and reads ordered after them.
     ordered_in_flight: u32,
     /// Whether an ordered request was put in a batch since `ordered_in_flight` was last 0.
-    is_batched: bool,
-    /// Reads in flight on other cores.
+    has_batched_request: bool,
+    /// Remote requests in flight, such as reads on other cores.
     remote_in_flight: u32,
     /// Limits the reads in flight, ordered or remote.
     pub read_window: ReadWindow,
-    /// `WATCH` version queries in flight.
-    versions_in_flight: u32,
+    /// Queries in flight for the versions of keys named in `WATCH`.
+    watch_queries_in_flight: u32,
     /// Bytes of replies that wait for an older reply, or for [`Client::release`].
     held_bytes: usize,
 }
 
-/// Subscriber counts that were requested for a script.
+/// Pub/Sub subscriber counts that were requested for a script, so that its `PUBLISH` gets the same reply on every
+/// replica.
 pub struct PendingCounts {
     pub query_id: u64,
     /// The counts in their log encoding, once all responses have arrived.
@@ -131,23 +138,23 @@ const INLINE_REPLY_BYTES_MAX: usize = 46;
 
 enum ReplySlot {
     /// The reply has not arrived yet.
-    Awaited,
-    /// Awaited, and not to be sent (`CLIENT REPLY`).
+    Pending,
+    /// The reply has not arrived yet, and will be discarded (`CLIENT REPLY`).
     Muted,
     /// Not sent before [`Client::release`] is called. Holds the reply if it has already arrived.
     HeldUntilRelease(Option<Box<[u8]>>),
-    /// Awaited. The reply is stored for the running `EXEC` instead of being sent.
-    ForExec,
-    /// Awaited, and to be replaced by this error.
+    /// The reply has not arrived yet, and will be stored for the running `EXEC` instead of being sent.
+    PendingForExec,
+    /// The reply has not arrived yet, and this encoded error will be sent in its place.
     Failed(Box<[u8]>),
-    /// Arrived, and waiting for an older reply.
+    /// The reply has arrived, and waits for an older one.
     Ready(Box<[u8]>),
     /// Like `Ready`, but stored inline with its length.
     Inline(u8, [u8; INLINE_REPLY_BYTES_MAX]),
     /// Like `Ready`, for a bulk string held by reference.
-    Shared(Bytes),
-    /// The version of a key to watch. The slot with `last` set produces the reply to `WATCH`.
-    Version { watched: WatchedKey, last: bool },
+    ZeroCopy(Bytes),
+    /// Waits for the current version of a key named in `WATCH`. The slot with `last` set produces the reply to `WATCH`.
+    WatchVersion { watched: WatchedKey, last: bool },
 }
 
 impl Client {
@@ -161,14 +168,14 @@ impl Client {
             encode(reply, self.session.protocol, &mut self.out);
         } else {
             encode(reply, self.session.protocol, &mut self.scratch);
-            let ready = self.scratch_into_slot();
+            let ready = self.take_scratch_as_reply_slot();
             self.reply_slots.push_back(ready);
         }
     }
 
     /// Moves the reply in `scratch` into a slot, where it waits for older replies.
     #[inline]
-    fn scratch_into_slot(&mut self) -> ReplySlot {
+    fn take_scratch_as_reply_slot(&mut self) -> ReplySlot {
         let length = self.scratch.len();
         self.held_bytes += length;
         if length > INLINE_REPLY_BYTES_MAX {
@@ -194,8 +201,8 @@ impl Client {
                 if self.supports_splices && self.session.reply_mode == ReplyMode::On =>
             {
                 self.held_bytes += value.len();
-                self.reply_slots.push_back(ReplySlot::Shared(value.clone()));
-                self.flush_ready();
+                self.reply_slots.push_back(ReplySlot::ZeroCopy(value.clone()));
+                self.flush_ready_replies();
             }
             Ok(reply) => self.reply(&reply),
             Err(error) => self.reply_error(error),
@@ -223,15 +230,15 @@ impl Client {
         }
     }
 
-    /// Writes a push message after all outstanding replies, since they may contain the value that it invalidates. With
-    /// `at_once`, a copy is also written immediately. If an outstanding reply may block indefinitely, the message is
-    /// always written immediately.
-    pub fn push_after_replies(&mut self, message: &[u8], at_once: bool) {
+    /// Writes a client tracking invalidation after all outstanding replies, since they may contain the old value. With
+    /// `send_copy_now`, a copy is also written immediately. If an outstanding reply may block indefinitely, the message
+    /// is always written immediately.
+    pub fn push_after_replies(&mut self, message: &[u8], send_copy_now: bool) {
         let is_only_wait = self.awaits_replicas && self.reply_slots.len() == 1;
         let waits_for_key = self.blocking.wait().is_some();
         let is_unordered =
             self.is_idle() || self.session.is_executing() || is_only_wait || waits_for_key;
-        if is_unordered || at_once || self.awaits_replicas || self.blocking.is_in_flight() {
+        if is_unordered || send_copy_now || self.awaits_replicas || self.blocking.is_in_flight() {
             self.push(message);
         }
         if !is_unordered {
@@ -261,8 +268,8 @@ impl Client {
     #[inline]
     pub fn reserve_ordered(&mut self) -> u32 {
         self.ordered_in_flight += 1;
-        self.is_batched = true;
-        self.reserve()
+        self.has_batched_request = true;
+        self.reserve_reply_slot()
     }
 
     /// Like [`Client::reserve_ordered`], for a command that the node sends on the client's behalf. The reply is
@@ -274,24 +281,25 @@ impl Client {
             .wrapping_add(self.reply_slots.len() as u32 - 1)
     }
 
-    /// Orders the next reads after the current batch, as long as an ordered request is in flight.
+    /// Makes the client's next reads run after the core's current write batch, for as long as the client has an ordered
+    /// request in flight.
     pub fn mark_batched(&mut self) {
-        self.is_batched = true;
+        self.has_batched_request = true;
     }
 
-    /// Reserves a slot for a read that runs at the current log position.
+    /// Reserves a slot for an ordered read that runs at the last applied log position, without waiting for a batch.
     #[inline]
     pub fn reserve_immediate_read(&mut self) -> u32 {
-        self.is_batched &= self.ordered_in_flight > 0;
+        self.has_batched_request &= self.ordered_in_flight > 0;
         self.ordered_in_flight += 1;
-        self.reserve()
+        self.reserve_reply_slot()
     }
 
     /// Like [`Client::reserve_ordered`], for a write that all voters must persist. The reply is held back until
     /// [`Client::release`].
     pub fn reserve_held_for_all_voters(&mut self) -> u32 {
         let seq = self.reserve_ordered();
-        if let Some(last @ ReplySlot::Awaited) = self.reply_slots.back_mut() {
+        if let Some(last @ ReplySlot::Pending) = self.reply_slots.back_mut() {
             *last = ReplySlot::HeldUntilRelease(None);
         }
         seq
@@ -317,46 +325,47 @@ impl Client {
                 self.session.set_keys_reply(error.unwrap_or(reply).into());
                 ReplySlot::Ready(Box::default())
             }
-            (None, None) if is_for_exec => ReplySlot::ForExec,
+            (None, None) if is_for_exec => ReplySlot::PendingForExec,
             (Some(reply), None) => ReplySlot::Ready(reply),
             (Some(reply), Some(error)) => {
                 self.held_bytes = self.held_bytes - reply.len() + error.len();
                 ReplySlot::Ready(error)
             }
-            (None, None) => ReplySlot::Awaited,
+            (None, None) => ReplySlot::Pending,
             (None, Some(error)) => ReplySlot::Failed(error),
         };
-        self.flush_ready();
+        self.flush_ready_replies();
     }
 
-    /// Stores the last awaited reply for the running `EXEC` instead of sending it. That transaction is in
-    /// [`ExecPhase::KeysInFlight`].
+    /// Makes the reply of the newest slot, once it arrives, be stored for the running `EXEC` instead of being sent.
+    /// That transaction is in [`ExecPhase::KeysInFlight`].
     ///
     /// [`ExecPhase::KeysInFlight`]: crate::command::session::ExecPhase::KeysInFlight
     pub fn divert_last_to_exec(&mut self) {
-        if let Some(last @ (ReplySlot::Awaited | ReplySlot::Muted)) = self.reply_slots.back_mut() {
-            *last = ReplySlot::ForExec;
+        if let Some(last @ (ReplySlot::Pending | ReplySlot::Muted)) = self.reply_slots.back_mut() {
+            *last = ReplySlot::PendingForExec;
         }
     }
 
-    /// Reserves a slot for a reply from another core.
+    /// Reserves a slot for the reply to a remote request, and returns its sequence number.
     pub fn reserve_remote(&mut self) -> u32 {
         self.remote_in_flight += 1;
-        self.reserve()
+        self.reserve_reply_slot()
     }
 
     #[inline]
-    fn reserve(&mut self) -> u32 {
+    fn reserve_reply_slot(&mut self) -> u32 {
         let seq = self.oldest_seq.wrapping_add(self.reply_slots.len() as u32);
         let awaited = match self.is_muted() {
             true => ReplySlot::Muted,
-            false => ReplySlot::Awaited,
+            false => ReplySlot::Pending,
         };
         self.reply_slots.push_back(awaited);
         seq
     }
 
-    /// Completes a request that was sent in a batch or to another core. Returns the reply's length.
+    /// Fills the reply slot of an ordered or remote request with the reply that `write` appends. Returns the reply's
+    /// length.
     #[inline]
     pub fn complete_request(
         &mut self,
@@ -379,21 +388,21 @@ impl Client {
     pub fn complete_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
         let index = caller.seq.wrapping_sub(self.oldest_seq) as usize;
         let is_plain = self.supports_splices && caller.is_read && !self.blocking.is_in_flight();
-        let Some(awaited @ ReplySlot::Awaited) =
+        let Some(awaited @ ReplySlot::Pending) =
             self.reply_slots.get_mut(index).filter(|_| is_plain)
         else {
             return self.complete_request(caller, &mut |out| encode_bulk(value, out));
         };
-        *awaited = ReplySlot::Shared(value.clone());
+        *awaited = ReplySlot::ZeroCopy(value.clone());
         self.held_bytes += value.len();
-        self.count_completed(caller.is_ordered);
+        self.decrement_in_flight(caller.is_ordered);
         self.read_window.on_reply(value.len());
-        self.flush_ready();
+        self.flush_ready_replies();
         value.len()
     }
 
     #[inline]
-    fn count_completed(&mut self, ordered: bool) {
+    fn decrement_in_flight(&mut self, ordered: bool) {
         if ordered {
             self.ordered_in_flight -= 1;
         } else {
@@ -405,7 +414,7 @@ impl Client {
     /// Fills slot `seq` with the reply that `write` appends.
     #[inline]
     pub fn complete(&mut self, seq: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        self.count_completed(ordered);
+        self.decrement_in_flight(ordered);
         match self.blocking.is_in_flight() {
             true => self.fill_slot_while_blocked(seq, write),
             false => self.fill_slot(seq, write),
@@ -437,14 +446,14 @@ impl Client {
                 *ready = Some(bytes.into());
             } else if let Some(awaited) = self.reply_slots.get_mut(index) {
                 let awaited = std::mem::replace(awaited, ReplySlot::Muted);
-                self.versions_in_flight -= matches!(awaited, ReplySlot::Version { .. }) as u32;
-                resolve_slot(&mut self.session, awaited, write, &mut self.scratch);
-                self.reply_slots[index] = self.scratch_into_slot();
+                self.watch_queries_in_flight -= matches!(awaited, ReplySlot::WatchVersion { .. }) as u32;
+                process_arrived_reply(&mut self.session, awaited, write, &mut self.scratch);
+                self.reply_slots[index] = self.take_scratch_as_reply_slot();
             }
             return;
         }
         match self.reply_slots.pop_front() {
-            Some(ReplySlot::Awaited) => write(&mut self.out),
+            Some(ReplySlot::Pending) => write(&mut self.out),
             Some(ReplySlot::HeldUntilRelease(_)) => {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
@@ -453,18 +462,18 @@ impl Client {
                 return self.reply_slots.push_front(ready);
             }
             Some(rare) => {
-                self.versions_in_flight -= matches!(rare, ReplySlot::Version { .. }) as u32;
-                resolve_slot(&mut self.session, rare, write, &mut self.out);
+                self.watch_queries_in_flight -= matches!(rare, ReplySlot::WatchVersion { .. }) as u32;
+                process_arrived_reply(&mut self.session, rare, write, &mut self.out);
             }
             None => {}
         }
         self.oldest_seq = self.oldest_seq.wrapping_add(1);
-        self.flush_ready();
+        self.flush_ready_replies();
     }
 
     /// Moves the ready replies at the front of the queue to the output.
     #[inline]
-    fn flush_ready(&mut self) {
+    fn flush_ready_replies(&mut self) {
         loop {
             self.held_bytes -= match self.reply_slots.front_mut() {
                 Some(ReplySlot::Ready(bytes)) => {
@@ -475,7 +484,7 @@ impl Client {
                     self.out.extend_from_slice(&bytes[..usize::from(*length)]);
                     usize::from(*length)
                 }
-                Some(ReplySlot::Shared(value)) => {
+                Some(ReplySlot::ZeroCopy(value)) => {
                     let length = value.len();
                     self.splices.push(std::mem::take(value), &mut self.out);
                     length
@@ -500,15 +509,15 @@ impl Client {
         (self.snapshot, self.replica) = (started.snapshot, started.replica);
     }
 
-    /// Reserves a slot for the version of a key to watch. The `last` one produces the reply to `WATCH`.
+    /// Reserves a slot for the version of a key named in `WATCH`. The slot of the `last` key produces the reply.
     pub fn reserve_watch_version(&mut self, watched: WatchedKey, last: bool) -> u32 {
         let last = last && !self.is_muted();
         self.ordered_in_flight += 1;
-        self.is_batched = true;
-        self.versions_in_flight += 1;
+        self.has_batched_request = true;
+        self.watch_queries_in_flight += 1;
         let seq = self.oldest_seq.wrapping_add(self.reply_slots.len() as u32);
         self.reply_slots
-            .push_back(ReplySlot::Version { watched, last });
+            .push_back(ReplySlot::WatchVersion { watched, last });
         seq
     }
 
@@ -519,7 +528,7 @@ impl Client {
 
     /// Whether a `WATCH` still waits for key versions.
     pub fn awaits_version(&self) -> bool {
-        self.versions_in_flight > 0
+        self.watch_queries_in_flight > 0
     }
 
     /// Whether a write, or a read ordered after one, is in flight.
@@ -528,13 +537,14 @@ impl Client {
         self.ordered_in_flight > 0
     }
 
-    /// Whether an ordered request may still be in a batch, so that a read at the current position would overtake it.
+    /// Whether an ordered request may still be in a batch, so that a read at the last applied log position would
+    /// overtake it.
     #[inline]
     pub fn has_batched_in_flight(&self) -> bool {
-        self.is_batched && self.has_ordered_in_flight()
+        self.has_batched_request && self.has_ordered_in_flight()
     }
 
-    /// Whether a read is in flight on another core.
+    /// Whether a remote request, such as a read on another core, is in flight.
     #[inline]
     pub fn has_remote_in_flight(&self) -> bool {
         self.remote_in_flight > 0
@@ -545,12 +555,13 @@ impl Client {
         self.awaits_replicas || self.is_postponed || self.blocking.wait().is_some()
     }
 
-    /// Marks the last request as a blocking command. `hash` is the hash of that request.
+    /// Marks the last request as a blocking command. `hash` is a hash of that request, used to recognize a repetition
+    /// of it.
     pub fn block(&mut self, hash: u64) {
         // Skip a request that was rejected immediately.
         if !matches!(
             self.reply_slots.back(),
-            None | Some(ReplySlot::Ready(_) | ReplySlot::Inline(..) | ReplySlot::Shared(_))
+            None | Some(ReplySlot::Ready(_) | ReplySlot::Inline(..) | ReplySlot::ZeroCopy(_))
         ) {
             let last = self.reply_slots.len() as u32 - 1;
             self.blocking
@@ -564,12 +575,12 @@ impl Client {
             return;
         };
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
-        // Stop holding the reply back here. From now on the shard delays it, until every voter has persisted the write
-        // that produces it.
+        // Stop holding the reply back in this queue. From now on the shard delays the reply until every voter has
+        // persisted the write that unblocks the client.
         if let Some(slot @ (ReplySlot::HeldUntilRelease(None) | ReplySlot::Failed(_))) =
             self.reply_slots.get_mut(index)
         {
-            *slot = ReplySlot::Awaited;
+            *slot = ReplySlot::Pending;
         }
     }
 
@@ -617,11 +628,12 @@ impl Client {
             + self.deferred_pushes.capacity()
     }
 
-    /// Whether `replies` more slots can be reserved without exceeding the limit.
+    /// Whether `replies` more slots can be reserved without exceeding `REPLIES_OUTSTANDING_MAX`.
     pub fn has_capacity_for(&self, replies: usize) -> bool {
         self.reply_slots.len() + replies <= REPLIES_OUTSTANDING_MAX
     }
 
+    /// Whether `CLIENT REPLY` suppresses the next reply. Consumes a pending `CLIENT REPLY SKIP`.
     #[inline]
     fn is_muted(&mut self) -> bool {
         match self.session.reply_mode {
@@ -635,16 +647,16 @@ impl Client {
     }
 }
 
-/// Processes an arrived reply according to its slot's kind, and appends any output to `out`.
-fn resolve_slot(
+/// Processes an arrived reply according to the [`ReplySlot`] that was reserved for it, and appends any output to `out`.
+fn process_arrived_reply(
     session: &mut Session,
     awaited: ReplySlot,
     write: &mut dyn FnMut(&mut Vec<u8>),
     out: &mut Vec<u8>,
 ) {
     match awaited {
-        ReplySlot::Awaited => write(out),
-        ReplySlot::ForExec => {
+        ReplySlot::Pending => write(out),
+        ReplySlot::PendingForExec => {
             let mut reply = Vec::new();
             write(&mut reply);
             session.set_keys_reply(reply);
@@ -656,9 +668,9 @@ fn resolve_slot(
         ReplySlot::Muted
         | ReplySlot::Ready(_)
         | ReplySlot::Inline(..)
-        | ReplySlot::Shared(_)
+        | ReplySlot::ZeroCopy(_)
         | ReplySlot::HeldUntilRelease(_) => {}
-        ReplySlot::Version { mut watched, last } => {
+        ReplySlot::WatchVersion { mut watched, last } => {
             let mut version = Vec::new();
             write(&mut version);
             let text = version

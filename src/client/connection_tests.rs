@@ -43,7 +43,7 @@ fn a_push_waits_for_older_replies_unless_they_may_block_forever() {
 }
 
 #[test]
-fn a_muted_watch_gets_no_reply() {
+fn watch_after_client_reply_skip_gets_no_reply() {
     let watched = |key: &[u8]| WatchedKey {
         db: 0,
         version: 0,
@@ -64,7 +64,7 @@ fn a_muted_watch_gets_no_reply() {
 }
 
 #[test]
-fn a_held_reply_is_sent_only_after_both_arrival_and_release() {
+fn a_reply_held_for_all_voters_is_sent_only_once_it_has_arrived_and_is_released() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let error = Error::fixed("ERR no");
     // All combinations of: the reply arrives before its release, an older reply is pending, an error replaces it.
@@ -72,17 +72,17 @@ fn a_held_reply_is_sent_only_after_both_arrival_and_release() {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();
         let before = has_older.then(|| client.reserve_ordered());
-        let guarded = client.reserve_held_for_all_voters();
+        let held = client.reserve_held_for_all_voters();
         client.reply(&Reply::Int(9));
         let failure = failed.then_some(&error);
         if first {
-            client.complete(guarded, true, &mut int(1));
+            client.complete(held, true, &mut int(1));
             assert!(client.out.is_empty());
-            client.release(guarded, failure);
+            client.release(held, failure);
         } else {
-            client.release(guarded, failure);
+            client.release(held, failure);
             assert!(client.out.is_empty());
-            client.complete(guarded, true, &mut int(1));
+            client.complete(held, true, &mut int(1));
         }
         let mut expected = String::new();
         if let Some(before) = before {
@@ -93,6 +93,6 @@ fn a_held_reply_is_sent_only_after_both_arrival_and_release() {
         expected += if failed { "-ERR no\r\n" } else { ":1\r\n" };
         assert_eq!(String::from_utf8_lossy(&client.out), expected + ":9\r\n");
         assert!(client.is_idle() && !client.has_ordered_in_flight());
-        client.release(guarded, Some(&error));
+        client.release(held, Some(&error));
     }
 }

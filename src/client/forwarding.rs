@@ -1,4 +1,5 @@
-//! A connection's state for forwarding commands to other Raft groups, when the slots are divided among several.
+//! A connection's state for forwarding commands to other Raft groups, when the hash slots are divided among several
+//! groups.
 
 #[derive(Debug, Default)]
 pub struct ForwardingState {
@@ -6,7 +7,8 @@ pub struct ForwardingState {
     pub routed_slots_version: u32,
     /// Bytes forwarded since the client last had no command in flight.
     pub bytes: usize,
-    /// For `WAIT`: the other groups that the client has written to, each with a log index at or after the last write.
+    /// For `WAIT`: the id of each other group that the client has written to, with an index in that group's log at or
+    /// after the client's last write.
     pub write_positions: Vec<(u16, u64)>,
 }
 

@@ -1,11 +1,11 @@
-//! The transport-independent state of a client, whether it is a connection or an in-process call: its session, and its
-//! replies in request order.
+//! The transport-independent state of a client, whether it is connected by a socket or uses the in-process API: its
+//! session, and its replies in request order.
 //!
 //! Invariants
 //! - Replies leave in the order of the requests, whichever core or node produces them.
 //! - A client's outstanding replies are bounded. At the limit, no more of its requests are read.
 //!
-//! Not done here: sockets (`server`), in-process calls (`server/inprocess/`), running commands (`node`).
+//! Sockets are handled in `server`, the in-process API in `server/inprocess/`, and commands run in `node`.
 
 mod blocking;
 mod connection;

@@ -3,18 +3,18 @@
 
 use crate::base::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
 
-/// Limits a connection's reads that run on other cores or in a batch.
+/// Limits how many of a connection's reads may be in flight, either on other cores or queued in Raft log order.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadWindow {
     in_flight: usize,
-    max: usize,
+    in_flight_max: usize,
 }
 
 impl Default for ReadWindow {
     fn default() -> Self {
         ReadWindow {
             in_flight: 0,
-            max: READ_WINDOW_INITIAL,
+            in_flight_max: READ_WINDOW_INITIAL,
         }
     }
 }
@@ -23,7 +23,7 @@ impl ReadWindow {
     /// Whether another read may start.
     #[inline]
     pub fn has_capacity(&self) -> bool {
-        self.in_flight < self.max
+        self.in_flight < self.in_flight_max
     }
 
     #[inline]
@@ -31,15 +31,16 @@ impl ReadWindow {
         self.in_flight += 1;
     }
 
-    /// Records a reply of `bytes` bytes, and resizes the window for replies of that size. The window doubles if twice
-    /// as many would fit the output buffer limit. It shrinks to fit if a full window would exceed that limit.
+    /// Records a reply of `bytes` bytes, and resizes the window for replies of that size. The window doubles if the
+    /// replies of a doubled window would fit in `OUTPUT_BYTES_PAUSE`. It shrinks to fit if the replies of the current
+    /// window would not.
     #[inline]
     pub fn on_reply(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        if bytes.saturating_mul(2 * self.max) <= OUTPUT_BYTES_PAUSE {
-            self.max = (2 * self.max).min(REPLIES_OUTSTANDING_MAX);
-        } else if bytes * self.max > OUTPUT_BYTES_PAUSE {
-            self.max = (OUTPUT_BYTES_PAUSE / bytes).max(1);
+        if bytes.saturating_mul(2 * self.in_flight_max) <= OUTPUT_BYTES_PAUSE {
+            self.in_flight_max = (2 * self.in_flight_max).min(REPLIES_OUTSTANDING_MAX);
+        } else if bytes * self.in_flight_max > OUTPUT_BYTES_PAUSE {
+            self.in_flight_max = (OUTPUT_BYTES_PAUSE / bytes).max(1);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::Client;
 
 pub use crate::shard::INTERNAL_CLIENT;
 
-/// A request, with the spec of its command. `id` is its client's id in [`Clients`](super::Clients).
+/// A request, with its command's entry in the command table. `id` is its client's id in [`Clients`](super::Clients).
 #[derive(Clone, Copy)]
 pub struct Request<'r> {
     pub id: u64,
@@ -32,13 +32,15 @@ pub enum Flow {
 /// Commands that are sent directly to another core, bypassing the log.
 #[derive(Default)]
 pub struct Commands {
+    /// Where to send each command's reply.
     pub callers: Vec<Caller>,
     /// One command for each caller, in the log's encoding (see [`mutation`]).
     pub commands: Vec<u8>,
 }
 
 impl Client {
-    /// The return address for reply slot `seq` of a read that bypasses the log. The client is `id` on `core`.
+    /// The address to which the reply of a read that bypasses the log is sent: position `seq` in the reply queue of
+    /// client `id` on `core`.
     #[inline]
     pub fn caller(&self, core: usize, id: u64, seq: u32) -> Caller {
         Caller {
@@ -52,14 +54,14 @@ impl Client {
     }
 }
 
-/// Replies at once.
+/// Queues a reply that is already available, and continues with the next request.
 pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
     client.reply(&reply.unwrap_or_else(Reply::Error));
     Flow::Continue
 }
 
-/// Appends a client's command in the log's encoding (see [`mutation`]). A script command also carries the client's
-/// user, unless that user is unrestricted.
+/// Appends a client's command in the log's encoding (see [`mutation`]). A script command also carries the name of the
+/// client's ACL user, unless that user is unrestricted.
 #[inline]
 pub fn write_command(
     client: &Client,

@@ -1,4 +1,5 @@
-//! The state of the link to the `REPLICAOF` source, as `INFO replication` and `ROLE` report it.
+//! The state of the link to the source (the Redis server named in `REPLICAOF`), as `INFO replication` and `ROLE` report
+//! it.
 //!
 //! While the cluster replicates from a source, its leader presents itself as a replica of that source. The other nodes
 //! stay replicas of the leader, as in a chain of Redis servers.
@@ -113,7 +114,7 @@ pub fn replica_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms
     fields.map(|(name, value)| (name.into(), value)).into()
 }
 
-/// `ROLE` on a leader that replicates from a source.
+/// The reply to `ROLE` on a leader that replicates from a source.
 pub fn replica_role(source: &Source, status: Option<&SourceLinkStatus>) -> Reply<'static> {
     let (state, offset) = match source.position.phase {
         _ if is_link_up(source, status) => ("connected", source.position.offset as i64),

@@ -1,10 +1,11 @@
-//! Zero-copy output: large values are sent straight from the keyspace, spliced between the bytes of the output buffer.
+//! Zero-copy output: large values are not copied into the output buffer. A vectored write sends them straight from the
+//! keyspace, interleaved with slices of that buffer.
 
 use bytes::Bytes;
 
 use crate::net::resp::encode_bulk_header;
 
-/// Values, each with the position in the output buffer at which it belongs.
+/// Values to send by reference, each with the offset in the output buffer at which it belongs.
 #[derive(Default)]
 pub struct Splices {
     values: Vec<(usize, Bytes)>,
@@ -44,11 +45,11 @@ impl Splices {
         mut skipped: usize,
     ) -> impl Iterator<Item = &'s [u8]> {
         let mut start = 0;
-        let spliced = self.values.iter().flat_map(move |(offset, value)| {
+        let interleaved = self.values.iter().flat_map(move |(offset, value)| {
             [&out[std::mem::replace(&mut start, *offset)..*offset], value]
         });
         let last = &out[self.values.last().map_or(0, |(offset, _)| *offset)..];
-        spliced.chain([last]).filter_map(move |slice| {
+        interleaved.chain([last]).filter_map(move |slice| {
             let dropped = skipped.min(slice.len());
             skipped -= dropped;
             Some(&slice[dropped..]).filter(|rest| !rest.is_empty())

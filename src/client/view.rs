@@ -1,4 +1,4 @@
-//! A connection as `CLIENT LIST` and `INFO` see it.
+//! A read-only view of a connection, for `CLIENT LIST` and `INFO`.
 
 use crate::base::clock;
 use crate::base::escape;

@@ -1,7 +1,7 @@
 //! How a command uses its keys, in the terms of `COMMAND INFO`'s key specifications.
 //!
-//! The default follows from the flags and route (a read: `RO access`; a write: `RW access update`); this file lists the
-//! exceptions. Introspection and ACL checks use it.
+//! By default, a read command has the flags `RO access`, and a write command `RW access update`. This file lists the
+//! exceptions. `COMMAND` and the ACL checks use these flags.
 
 use crate::catalog::version;
 use crate::data::acl::Permission;
@@ -24,15 +24,15 @@ const fn access(mode: &'static str, effects: &'static [&'static str]) -> Access 
 /// Reads the value.
 const READ: Access = access("RO", &["access"]);
 /// Reads the key's metadata without returning its data.
-const INSPECT: Access = access("RO", &[]);
+const READ_METADATA: Access = access("RO", &[]);
 /// Returns data from the old value and changes it.
-const MODIFY: Access = access("RW", &["access", "update"]);
+const READ_AND_UPDATE: Access = access("RW", &["access", "update"]);
 /// Changes the value without returning its data.
 const UPDATE: Access = access("RW", &["update"]);
 /// Returns data from the value, and may re-encode it.
 const REENCODE: Access = access("RW", &["access"]);
 /// Reads the old value and adds to it.
-const GROW: Access = access("RW", &["access", "insert"]);
+const READ_AND_INSERT: Access = access("RW", &["access", "insert"]);
 /// Adds to the value.
 const INSERT: Access = access("RW", &["insert"]);
 /// Removes part of the value.
@@ -47,15 +47,16 @@ const OVERWRITE: Access = access("OW", &["update"]);
 const CREATE: Access = access("OW", &["insert"]);
 /// Removes the key.
 const REMOVE: Access = access("RM", &["delete"]);
-/// A channel in a key's position.
-const NO_KEY: Access = access("not_key", &[]);
+/// The argument is in a key's position, but names a shard channel.
+const NOT_A_KEY: Access = access("not_key", &[]);
 /// Reads or overwrites the value, depending on the request's options.
-const VARIABLE: Access = access("RW", &["access", "update", "variable_flags"]);
+const OPTION_DEPENDENT: Access = access("RW", &["access", "update", "variable_flags"]);
 /// Removes the key, after comparing its value if the options say so.
-const VARIABLE_DELETE: Access = access("RW", &["delete", "variable_flags"]);
+const OPTION_DEPENDENT_DELETE: Access = access("RW", &["delete", "variable_flags"]);
 
-/// (command names, access to the first key, access to the other keys if it differs)
-const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
+/// The commands that differ from the default. Each entry has the command names, their access to the first key, and
+/// their access to the other keys if that differs.
+const ACCESS_OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
     (
         &[
             "exists",
@@ -78,7 +79,7 @@ const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
             "xlen",
             "zcard",
         ],
-        INSPECT,
+        READ_METADATA,
         None,
     ),
     (
@@ -201,16 +202,16 @@ const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
     (&["xackdel"], UPDATE_DELETE, None),
     (&["xreadgroup"], READ, None),
     (&["pfcount", "pfdebug"], REENCODE, None),
-    (&["pfmerge"], GROW, Some(READ)),
-    (&["bitfield", "set"], VARIABLE, None),
-    (&["delex"], VARIABLE_DELETE, None),
-    (&["spublish", "ssubscribe", "sunsubscribe"], NO_KEY, None),
+    (&["pfmerge"], READ_AND_INSERT, Some(READ)),
+    (&["bitfield", "set"], OPTION_DEPENDENT, None),
+    (&["delex"], OPTION_DEPENDENT_DELETE, None),
+    (&["spublish", "ssubscribe", "sunsubscribe"], NOT_A_KEY, None),
 ];
 
 impl Access {
     /// How the command uses its first key, and how it uses its other keys.
     pub fn for_command(spec: &Spec) -> (Access, Access) {
-        let (first, rest) = OVERRIDES
+        let (first, rest) = ACCESS_OVERRIDES
             .iter()
             .find(|(names, _, _)| names.contains(&spec.name))
             .map_or_else(
@@ -228,11 +229,11 @@ impl Access {
         }
         let has = |word: &str| (2..args.len()).any(|index| args.is(index, word));
         let resolved = match spec.name {
-            "bitfield" if has("set") || has("incrby") => MODIFY,
+            "bitfield" if has("set") || has("incrby") => READ_AND_UPDATE,
             "bitfield" => READ,
             "delex" if args.len() > 2 => DELETE,
             "delex" => REMOVE,
-            _ if has("get") => MODIFY,
+            _ if has("get") => READ_AND_UPDATE,
             _ => OVERWRITE,
         };
         (resolved, resolved)
@@ -256,7 +257,7 @@ impl Access {
     }
 
     fn from_flags(spec: &Spec) -> Access {
-        if spec.writes() { MODIFY } else { READ }
+        if spec.writes() { READ_AND_UPDATE } else { READ }
     }
 
     /// Whether the value is read.
@@ -276,12 +277,12 @@ impl Access {
 
     /// Whether the argument is a key rather than a channel.
     pub fn is_key(self) -> bool {
-        self != NO_KEY
+        self != NOT_A_KEY
     }
 
     /// Whether the access depends on the request's options.
     pub fn depends_on_options(self) -> bool {
-        self == VARIABLE || self == VARIABLE_DELETE
+        self == OPTION_DEPENDENT || self == OPTION_DEPENDENT_DELETE
     }
 
     /// The flags' names, in Redis' order.
@@ -296,7 +297,7 @@ mod tests {
 
     #[test]
     fn overrides_list_each_command_once() {
-        let mut names: Vec<&str> = OVERRIDES
+        let mut names: Vec<&str> = ACCESS_OVERRIDES
             .iter()
             .flat_map(|(names, _, _)| *names)
             .copied()

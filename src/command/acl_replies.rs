@@ -12,7 +12,7 @@ use super::table::by_name;
 use super::user_names::commands_in_category;
 
 /// The default and maximum length, in bits, of an `ACL GENPASS` password.
-const PASSWORD_BITS: i64 = 256;
+const PASSWORD_BITS_DEFAULT: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 
 /// A user's line in an ACL file.
@@ -93,7 +93,7 @@ pub fn categories(args: Args<'_>) -> Result<Reply<'static>, Error> {
 /// The number of bits is out of range.
 pub fn genpass(args: Args<'_>) -> Result<Reply<'static>, Error> {
     let bits = match args.try_get(2) {
-        None => PASSWORD_BITS,
+        None => PASSWORD_BITS_DEFAULT,
         Some(bits) => parse_int(bits).ok_or(Error::NOT_INTEGER)?,
     };
     if !(1..=PASSWORD_BITS_MAX).contains(&bits) {

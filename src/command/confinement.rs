@@ -1,9 +1,10 @@
-//! Whether a script is confined to the slot of its keys, so that it needs only that shard.
+//! Decides whether a script is *confined*: whether it accesses only the hash slot of its declared keys. A confined
+//! script runs on the shard that owns that slot, without pausing the other shards.
 //!
 //! With `script-undeclared-keys slot` or `no`, every script is confined. With `yes`, a script is confined only if
-//! static analysis ([`lua::find_call_sites`]) proves that each call names a fixed command and takes its keys from
-//! `KEYS`. Such a script gives the same result on one shard as on all, so each node runs the analysis itself, and the
-//! result is not logged.
+//! static analysis ([`lua::find_call_sites`]) proves that each `redis.call` names a constant command and takes its keys
+//! from `KEYS`. Such a script gives the same result on one shard as on all, so each node runs the analysis itself, and
+//! the result is not stored in the Raft log.
 
 use std::sync::Arc;
 
@@ -95,7 +96,7 @@ fn uses_declared_keys(call: &CallSite) -> bool {
     let Some(spec) = by_name(&call.command).filter(|spec| spec.subcommands.is_empty()) else {
         return false;
     };
-    // These keyless commands can run on any shard. `PUBLISH` is not among them, because the messages from one
+    // These commands have no keys, and can run on any shard. `PUBLISH` is not among them, because the messages from one
     // connection's scripts must stay in order.
     if matches!(spec.name, "time" | "ping" | "echo") {
         return true;

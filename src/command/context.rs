@@ -49,7 +49,7 @@ pub struct Context<'c> {
     pub changed_catalog: &'c mut Option<Arc<Catalog>>,
     /// The user whose ACL rules restrict a script's calls; `None` means unrestricted.
     pub user: Option<Arc<User>>,
-    /// Collects the command's changes.
+    /// Collects the key changes that the command makes, for notifications, client tracking and replication.
     pub sink: &'c mut ChangeSink,
     /// The selected database.
     pub db: usize,
@@ -58,7 +58,7 @@ pub struct Context<'c> {
     /// Keys that expire by this time count as missing. It is `now_ms`, or 0 for a command from the replication source
     /// (the Redis named in `REPLICAOF`), which decides expiry itself.
     pub expiry_cutoff_ms: u64,
-    /// The mutation's log position, which becomes the version of every key that it changes.
+    /// The command's log position, which becomes the version of every key that it changes.
     pub version: u64,
     pub rng: &'c mut Rng,
     /// This keyspace's shard index. `SCAN` cursors encode it together with `shard_count`.
@@ -66,19 +66,20 @@ pub struct Context<'c> {
     pub shard_count: usize,
     /// Whether the client uses RESP3, in which some replies have a different structure.
     pub resp3: bool,
-    /// Whether `maxmemory` was reached when the command was admitted. If so, a script may not call `DENYOOM` commands.
+    /// Whether `maxmemory` was reached when the node accepted the command. If so, a script may not call `DENYOOM`
+    /// commands.
     pub is_memory_full: bool,
-    /// Whether the legacy release (commit `1d47c92`) logged the command. It must then replay to its old result
-    /// ([`crate::base::legacy`]).
+    /// Whether the legacy release (commit `1d47c92`) wrote the command to the log. Replaying it must then give the
+    /// result that it had in that release ([`crate::base::legacy`]).
     pub is_legacy: bool,
     /// Whether the command's client is connected to this node. Only that node sends the command's Pub/Sub messages to
     /// other nodes.
     pub is_origin: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
-    /// The largest reply that the calling script may get.
+    /// The size limit on a reply to the calling script's `redis.call`.
     pub reply_bytes_max: Option<u64>,
-    /// The subscriber counts that were logged with the command ([`super::subscriber_counts`]).
+    /// The Pub/Sub subscriber counts that were stored with the command in the log ([`super::subscriber_counts`]).
     pub subscriber_counts: Option<&'c [u8]>,
 }
 
@@ -114,13 +115,13 @@ impl Context<'_> {
         }
     }
 
-    /// The write handle of the selected database.
+    /// A handle for modifying the selected database, which records each modification in `sink`.
     #[inline]
     pub fn write_handle(&mut self) -> WriteHandle<'_> {
         self.write_handle_of(self.db)
     }
 
-    /// The write handle of database `db`.
+    /// Like [`Context::write_handle`], for database `db`.
     #[inline]
     pub fn write_handle_of(&mut self, db: usize) -> WriteHandle<'_> {
         let database = self.keyspace.db_mut(db);
@@ -128,7 +129,7 @@ impl Context<'_> {
             .with_legacy_versions(self.is_legacy)
     }
 
-    /// Whether the command came from the replication source.
+    /// Whether the command was replicated from the Redis server named in `REPLICAOF`.
     pub fn is_from_source(&self) -> bool {
         self.expiry_cutoff_ms == 0
     }
@@ -145,7 +146,8 @@ impl Context<'_> {
     }
 
     /// Changes the catalog for all later commands. Allowed only in a command that runs on every shard, or that has
-    /// borrowed the keyspaces of all shards. In the second case, the other shards are notified of the change.
+    /// exclusive access to all shards through `other_keyspaces`. In the second case, the other shards are notified of
+    /// the change.
     ///
     /// # Errors
     /// This build does not recognize the change's catalog rows. The catalog is left unchanged.
@@ -157,7 +159,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// A separate generator for this command, usable while the keyspace is borrowed.
+    /// A separate random generator for this command, usable while the keyspace is borrowed.
     pub fn fork_rng(&mut self) -> Rng {
         match self.is_legacy {
             true => self.rng.clone(),
@@ -213,8 +215,8 @@ impl Context<'_> {
         as_string(self.peek_entry(key))
     }
 
-    /// The structure at `key`, marked as changed, or `None` if the key is missing. Check with [`Context::peek`] first
-    /// if the command may be a no-op.
+    /// Mutable access to the data structure at `key`, or `None` if the key is missing. Marks the key as modified. Check
+    /// with [`Context::peek`] first if the command may be a no-op.
     ///
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.
@@ -235,7 +237,7 @@ impl Context<'_> {
         }
     }
 
-    /// The string at `key`, marked as changed. A missing key is created empty.
+    /// Mutable access to the string at `key`. Marks the key as modified. A missing key is created empty.
     ///
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.
@@ -244,7 +246,8 @@ impl Context<'_> {
         changed.ok_or(Error::WRONG_TYPE)
     }
 
-    /// The structure at `key`, marked as changed. A missing key is created with `create`.
+    /// Mutable access to the data structure at `key`. Marks the key as modified. A missing key is created with
+    /// `create`.
     ///
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.
@@ -310,7 +313,7 @@ impl Context<'_> {
         keyspace.db(db.into()).peek(key, 0)
     }
 
-    /// Runs `action` on the shard that owns `key`, to change or create the key.
+    /// Runs `action` with the keyspace of the shard that owns `key`, so that it can modify or create the key.
     pub fn on_shard_of<R>(&mut self, key: &[u8], action: impl FnOnce(&mut Context<'_>) -> R) -> R {
         self.on_shard(self.shard_of(key), action)
     }

@@ -1,8 +1,9 @@
 //! Custom commands, registered by an embedding application.
 //!
-//! Custom commands get process-local ids in the command table. Nodes agree only on their names, so the log wraps each
-//! in one of two placeholder commands ([`encode_command`]), with the name as the first argument. Like scripts, custom
-//! commands run on every replica when their entry is applied.
+//! Custom commands get process-local ids in the command table. Nodes agree only on their names, so a custom command is
+//! stored in the Raft log as one of two placeholder commands, one for writes and one for reads ([`encode_command`]),
+//! with its name as the first argument. Like scripts, custom commands run on every replica when their log entry is
+//! applied.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -23,18 +24,19 @@ use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::{self, FAMILIES};
 
 /// Ids of the placeholders that carry a custom write and a custom read in the log.
-const WRITE_ID: u16 = 760;
-const READ_ID: u16 = 761;
+const WRITE_PLACEHOLDER_ID: u16 = 760;
+const READ_PLACEHOLDER_ID: u16 = 761;
 
 /// The id of the first custom command.
 pub(super) const FIRST_ID: u16 = 800;
 
 /// The maximum number of custom commands, since ACL permissions cover only ids below `IDS_MAX`.
-const COUNT_MAX: usize = IDS_MAX - FIRST_ID as usize;
+const CUSTOM_COMMANDS_MAX: usize = IDS_MAX - FIRST_ID as usize;
 
 /// The interface through which a custom command reads and writes data.
 pub trait CommandContext {
-    /// Runs a command at this log position. A failure is returned as [`Reply::Error`].
+    /// Runs a built-in command as part of this one, like `redis.call` in a script. A failure is returned as
+    /// [`Reply::Error`].
     fn call(&mut self, args: Args<'_>) -> Reply<'static>;
 
     /// Calls `visit` with the custom value at `key`, or with `None` if the key is missing.
@@ -92,7 +94,7 @@ static COMMANDS: LazyLock<Vec<CustomCommand>> = LazyLock::new(|| {
     custom.collect()
 });
 
-/// The registered commands. Calling this closes registration.
+/// The specs of the registered commands. After the first call, no more commands can be registered.
 pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
     COMMANDS.iter().map(|custom| custom.spec)
 }
@@ -111,17 +113,18 @@ pub fn register(spec: Spec, callback: CustomHandler) -> Result<(), String> {
     if all.iter().any(|(other, _)| other.name == spec.name) {
         return Err(format!("duplicate command '{}'", spec.name));
     }
-    if all.len() == COUNT_MAX {
+    if all.len() == CUSTOM_COMMANDS_MAX {
         return Err(format!(
-            "an application can register at most {COUNT_MAX} commands"
+            "an application can register at most {CUSTOM_COMMANDS_MAX} commands"
         ));
     }
     all.push((spec, callback));
     Ok(())
 }
 
-/// Whether this lower-case name is reserved. Built-in commands added after cluster version 1 do not reserve their
-/// names, so that no existing application breaks: its custom command shadows the built-in one.
+/// Whether this lower-case name is unavailable to custom commands. Built-in commands added after cluster version 1 do
+/// not reserve their names, so that no existing application breaks: a custom command of the same name shadows the
+/// built-in one.
 pub fn is_reserved(name: &str) -> bool {
     let mut built_in = FAMILIES.iter().flat_map(|family| family.iter());
     built_in.any(|spec| spec.name == name && spec.version == version::FIRST)
@@ -133,12 +136,12 @@ fn by_name(name: &[u8]) -> Option<&'static CustomCommand> {
     index.ok().map(|index| &COMMANDS[index])
 }
 
-/// Encodes a custom command, as [`mutation::write`] does a built-in one.
+/// Encodes a custom command for the log. The counterpart for built-in commands is [`mutation::write`].
 #[cold]
-fn write_custom(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) {
+fn encode_custom_command(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) {
     let name = std::iter::once(spec.name.as_bytes());
     let named: Vec<&[u8]> = name.chain(args.iter_from(1)).collect();
-    let id = if spec.writes() { WRITE_ID } else { READ_ID };
+    let id = if spec.writes() { WRITE_PLACEHOLDER_ID } else { READ_PLACEHOLDER_ID };
     mutation::write_slices(out, id, slot, db, &named);
 }
 
@@ -148,7 +151,7 @@ pub fn encode_command(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<
     match id.checked_sub(FIRST_ID) {
         None if RESTORE_IDS.contains(&id) => write_restore(out, id, slot, db, args),
         None => mutation::write(out, id, slot, db, args),
-        Some(index) => write_custom(out, COMMANDS[usize::from(index)].spec, slot, db, args),
+        Some(index) => encode_custom_command(out, COMMANDS[usize::from(index)].spec, slot, db, args),
     }
 }
 
@@ -156,7 +159,7 @@ pub fn encode_command(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<
 #[inline]
 pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec, Args<'a>) {
     match spec.id {
-        WRITE_ID | READ_ID => match by_name(args.get(1)) {
+        WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID => match by_name(args.get(1)) {
             Some(custom) => (custom.spec, args.skip(1)),
             None => (spec, args),
         },
@@ -166,13 +169,14 @@ pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec,
 
 /// The name of the custom command encoded at the start of `bytes`, if this process has not registered it.
 pub fn unregistered_name(spec: &Spec, bytes: &[u8]) -> Option<String> {
-    let name = mutation::first_argument(bytes).filter(|_| matches!(spec.id, WRITE_ID | READ_ID))?;
+    let name = mutation::first_argument(bytes).filter(|_| matches!(spec.id, WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID))?;
     by_name(name)
         .is_none()
         .then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// A custom command's key scope: its declared keys, or all keys if it declares none. `None` for a built-in command.
+/// The keys that a custom command may access: its declared keys, or all keys if it declares none. `None` for a built-in
+/// command.
 pub(super) fn key_scope(spec: &Spec, args: Args<'_>) -> Option<KeyScope> {
     let (custom, _) = resolve_placeholder(spec, args);
     (custom.id >= FIRST_ID).then_some(match custom.keys {
@@ -203,16 +207,16 @@ pub(super) fn run(
         command: (spec, args),
         now_ms,
         rng,
-        in_engine: Cell::new(false),
+        is_in_server_code: Cell::new(false),
     };
     let result = catch_unwind(AssertUnwindSafe(|| {
         (custom.callback)(&mut invocation, args)
     }));
     Some(match result {
         Ok(outcome) => outcome,
-        // A panic in the engine may have left a change half done, so it stops the node.
-        Err(panic) if invocation.in_engine.get() => resume_unwind(panic),
-        // A panic in the application leaves only completed changes, the same on every replica.
+        // A panic in the server's code may have left a modification half done, so it stops the node.
+        Err(panic) if invocation.is_in_server_code.get() => resume_unwind(panic),
+        // A panic in the application's code leaves only completed modifications, the same on every replica.
         Err(_) => Err(Error::new(format!(
             "ERR the command '{}' panicked: see the node's messages",
             spec.name
@@ -220,13 +224,14 @@ pub(super) fn run(
     })
 }
 
+/// The state of one execution of a custom command.
 struct Invocation<'s, 'c> {
     calls: ScriptCalls<'s, 'c>,
     command: (&'s Spec, Args<'s>),
     now_ms: u64,
     rng: Rng,
-    /// Whether engine code is running, rather than the application's.
-    in_engine: Cell<bool>,
+    /// Whether the server's code is running, rather than the application's.
+    is_in_server_code: Cell<bool>,
 }
 
 impl CommandContext for Invocation<'_, '_> {
@@ -237,9 +242,9 @@ impl CommandContext for Invocation<'_, '_> {
             let message = "ERR a command of the application cannot call another one";
             return Reply::Error(Error::fixed(message));
         }
-        self.in_engine.set(true);
+        self.is_in_server_code.set(true);
         let reply = self.calls.call(args, Protocol::Resp3);
-        self.in_engine.set(false);
+        self.is_in_server_code.set(false);
         reply
     }
 
@@ -248,18 +253,18 @@ impl CommandContext for Invocation<'_, '_> {
         key: &[u8],
         visit: &mut dyn FnMut(Option<&Custom>),
     ) -> Result<(), Error> {
-        let in_engine = &self.in_engine;
-        in_engine.set(true);
+        let is_in_server_code = &self.is_in_server_code;
+        is_in_server_code.set(true);
         let result = self
             .calls
             .with_key_access(self.command, key, false, |context| {
                 let custom = context.read::<Custom>(key)?;
-                in_engine.set(false);
+                is_in_server_code.set(false);
                 visit(custom);
-                in_engine.set(true);
+                is_in_server_code.set(true);
                 Ok(())
             });
-        in_engine.set(false);
+        is_in_server_code.set(false);
         result?
     }
 
@@ -270,8 +275,8 @@ impl CommandContext for Invocation<'_, '_> {
         create: &dyn Fn() -> Custom,
         change: &mut dyn FnMut(&mut Custom),
     ) -> Result<(), Error> {
-        let in_engine = &self.in_engine;
-        in_engine.set(true);
+        let is_in_server_code = &self.is_in_server_code;
+        is_in_server_code.set(true);
         let changed = self
             .calls
             .with_key_access(self.command, key, true, |context| {
@@ -281,17 +286,17 @@ impl CommandContext for Invocation<'_, '_> {
                     return Err(Error::WRONG_TYPE);
                 }
                 // `create` is application code and may panic, so it runs before any change.
-                in_engine.set(false);
+                is_in_server_code.set(false);
                 let created = found.is_none().then(create);
-                in_engine.set(true);
+                is_in_server_code.set(true);
                 let mut custom =
                     context.change_or_create(key, || created.unwrap_or_else(create))?;
-                in_engine.set(false);
+                is_in_server_code.set(false);
                 change(&mut custom);
-                in_engine.set(true);
+                is_in_server_code.set(true);
                 Ok(())
             });
-        in_engine.set(false);
+        is_in_server_code.set(false);
         changed?
     }
 
@@ -304,7 +309,7 @@ impl CommandContext for Invocation<'_, '_> {
     }
 }
 
-fn find_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
+fn find_placeholder_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     if let Some(custom) = by_name(args.get(1)) {
         custom
             .spec
@@ -313,17 +318,17 @@ fn find_keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     KeyScope::Named
 }
 
-const fn placeholder(id: u16, name: &'static str, flags: Flags) -> Spec {
+const fn placeholder_spec(id: u16, name: &'static str, flags: Flags) -> Spec {
     Spec {
-        keys: Keys::Custom(find_keys),
+        keys: Keys::Custom(find_placeholder_keys),
         summary: "Carries a custom command in the log. Internal.",
         ..Spec::on_key(Group::Scripting, id, name, -2, flags)
     }
 }
 
 pub(super) const SPECS: &[Spec] = &[
-    placeholder(WRITE_ID, "__own", Flags::WRITE),
-    placeholder(READ_ID, "__own_ro", Flags::READONLY),
+    placeholder_spec(WRITE_PLACEHOLDER_ID, "__own", Flags::WRITE),
+    placeholder_spec(READ_PLACEHOLDER_ID, "__own_ro", Flags::READONLY),
 ];
 
 /// The spec of a custom command. `arity`, `flags` and `keys` follow Redis' conventions.
@@ -337,7 +342,7 @@ pub fn spec(
     Spec {
         keys,
         summary,
-        // Logged scripts can read this text, so it must not change.
+        // Scripts can read this text through `COMMAND DOCS` and must replay identically, so it must not change.
         complexity: "As the application says.",
         route: match flags.has(Flags::WRITE) {
             true => Route::Write,

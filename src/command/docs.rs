@@ -1,8 +1,9 @@
 //! A command's summary and complexity at a cluster version.
 //!
-//! Scripts can read these texts through `COMMAND DOCS` and `COMMAND HELP`, so a logged script must replay with the
-//! texts of its version. `docs_v2.txt` has the texts of versions 1 and 2, most of which come from Redis' command
-//! reference. It must never change. A line holds a name, a summary and a complexity, separated by tabs.
+//! Scripts can read these texts through `COMMAND DOCS` and `COMMAND HELP`, so replaying a script from the Raft log must
+//! show it the texts of the cluster version at which it first ran. `docs_v2.txt` has the texts of versions 1 and 2,
+//! most of which come from Redis' command reference. That file must never change. A line holds a name, a summary and a
+//! complexity, separated by tabs.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -57,7 +58,7 @@ mod tests {
     use crate::net::resp::{Protocol, encode};
 
     #[test]
-    fn released_versions_keep_their_texts() {
+    fn command_docs_and_help_of_released_cluster_versions_are_unchanged() {
         let mut names: Vec<&str> = VERSION_2_DOCS.keys().copied().collect();
         names.sort_unstable();
         let docs = format!("command docs {}", names.join(" "));

@@ -1,7 +1,7 @@
 //! `EVAL`, `EVALSHA`, `FCALL` and their read-only forms.
 //!
-//! A script runs on every replica when its entry is applied, in the engine of `lua/`. Its result depends only on the
-//! entry and the state. The script cache is replicated too, so `EVALSHA` finds a script on any node.
+//! A script runs on every replica when its log entry is applied, in the interpreter in `lua/`. Its result depends only
+//! on that entry and the replicated state. The script cache is replicated too, so `EVALSHA` finds a script on any node.
 //!
 //! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`UndeclaredKeys`]). All other
 //! shards therefore pause at its log position ([`key_scope`]), unless static analysis shows that it stays in one slot
@@ -26,11 +26,11 @@ use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
 
 const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
 
-/// Index of the log entry whose scripts do not run; 0 for none.
+/// The index of the log entry whose scripts are skipped (`skip-scripts-of-entry`); 0 for none.
 static SKIPPED_ENTRY_INDEX: AtomicU64 = AtomicU64::new(0);
 
-/// Makes the scripts in the entry at `index` return an error instead of running. This recovers from a script that
-/// crashes the process on every replay. All nodes must use the same index.
+/// Makes the scripts in the entry at `index` return an error instead of running. This lets an operator recover from a
+/// script that crashes the process on every replay. All nodes must use the same index.
 pub fn skip_scripts_of(index: u64) {
     SKIPPED_ENTRY_INDEX.store(index, Ordering::Relaxed);
 }
@@ -93,7 +93,8 @@ pub(super) fn run(
         protocol: protocol(context),
         limits: limits(context.catalog),
     };
-    // Keep the catalog that holds the script alive: the script's calls may replace it.
+    // The script's body is borrowed from the catalog. Hold a reference to that catalog, because a command that the
+    // script calls may replace it.
     let changed_catalog = context.changed_catalog.clone();
     let catalog = changed_catalog.as_deref().unwrap_or(context.catalog);
     let allowed = AllowedKeys::for_script(catalog, context, keys);
@@ -117,7 +118,7 @@ pub(super) fn run(
         }
         let allows_full_memory = flags.allow_oom || flags.no_writes;
         if context.is_memory_full && !allows_full_memory {
-            return Err(MEMORY_FULL);
+            return Err(OOM_ERROR);
         }
         let no_writes = flags.no_writes;
         let mut calls =
@@ -145,20 +146,20 @@ pub(super) fn run(
             args.get(1)
         }
     };
-    let no_writes = is_read_only || has_flag(body, b"no-writes");
+    let no_writes = is_read_only || has_shebang_flag(body, b"no-writes");
     if !no_writes && body.starts_with(b"#!") {
         check_writes_allowed(context, is_read_only)?;
     }
-    let allows_full_memory = no_writes || has_flag(body, b"allow-oom");
+    let allows_full_memory = no_writes || has_shebang_flag(body, b"allow-oom");
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
-        return Err(MEMORY_FULL);
+        return Err(OOM_ERROR);
     }
     let mut calls = ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
     calls.limit_data(catalog);
     into_outcome(lua::run(sha.as_str(), body, &input, &mut calls))
 }
 
-/// Adds a script to the catalog, which may evict others.
+/// Adds a script to the replicated script cache in the catalog, which may evict other scripts.
 fn cache_script(
     context: &mut Context<'_>,
     catalog: &Catalog,
@@ -174,7 +175,7 @@ fn cache_script(
     Ok(())
 }
 
-/// Checks a script that declares flags, but not `no-writes`, before it runs.
+/// Checks that writes are allowed, before running a function or `#!` script that lacks the `no-writes` flag.
 ///
 /// # Errors
 /// The command is an `_RO` variant, or the cluster is replicating from Redis.
@@ -208,12 +209,13 @@ fn into_outcome(reply: Reply<'static>) -> Outcome<'static> {
     }
 }
 
-const MEMORY_FULL: Error = Error::fixed(
+const OOM_ERROR: Error = Error::fixed(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
 );
 
-/// Whether the first line of a script has this flag: `#!lua flags=no-writes`. The engine checks the line.
-fn has_flag(body: &[u8], name: &[u8]) -> bool {
+/// Whether a script's shebang line, such as `#!lua flags=no-writes`, lists the flag `name`. The `lua` module validates
+/// the line's syntax.
+fn has_shebang_flag(body: &[u8], name: &[u8]) -> bool {
     let mut lines = body.split(|byte| *byte == b'\n');
     let first = lines.next().filter(|line| line.starts_with(b"#!"));
     let mut words = first.unwrap_or_default().split(|byte| *byte == b' ');

@@ -65,15 +65,15 @@ const ALLOWED_COMMANDS: &[&str] = &[
 ];
 
 /// Whether the command is in `ALLOWED_COMMANDS`. Checks the id too, because a custom command may shadow a listed name.
-fn is_listed(spec: &Spec) -> bool {
+fn is_in_allowlist(spec: &Spec) -> bool {
     spec.id < super::custom::FIRST_ID && ALLOWED_COMMANDS.contains(&spec.name)
 }
 
 /// Whether a command is allowed, indexed by command id.
-static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
+static IS_ALLOWED_BY_ID: LazyLock<Vec<bool>> = LazyLock::new(|| {
     let mut allowed = vec![false; usize::from(ERROR_REPLY_ID) + 1];
     allowed[usize::from(ERROR_REPLY_ID)] = true;
-    for spec in table().iter().filter(|spec| is_listed(spec)) {
+    for spec in table().iter().filter(|spec| is_in_allowlist(spec)) {
         let id = usize::from(spec.id);
         allowed.resize(allowed.len().max(id + 1), false);
         allowed[id] = true;
@@ -88,10 +88,10 @@ const INCREX_OPTION_UNSUPPORTED: Error = Error::fixed(
      may increment at the same moment. Use a database with a log",
 );
 
-/// The error for a command that an eventual database does not allow, or `None`.
+/// The error for a command that an eventually consistent database does not allow; `None` if it is allowed.
 #[inline]
 pub fn eventual_db_error(spec: &Spec, args: Args<'_>) -> Option<Error> {
-    let is_allowed = IS_ALLOWED.get(usize::from(spec.id)).copied();
+    let is_allowed = IS_ALLOWED_BY_ID.get(usize::from(spec.id)).copied();
     match is_allowed.unwrap_or(false) && args.wire_len() <= EVENTUAL_REQUEST_BYTES_MAX {
         true if spec.name == "increx" && unbounded_increment(args) == Ok(None) => {
             Some(INCREX_OPTION_UNSUPPORTED)
@@ -104,7 +104,7 @@ pub fn eventual_db_error(spec: &Spec, args: Args<'_>) -> Option<Error> {
 #[cold]
 fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
     let name = spec.name.to_uppercase().replace('|', " ");
-    if is_listed(spec) {
+    if is_in_allowlist(spec) {
         return Error::new(format!(
             "ERR a request to an eventual database has {} MB at most, and this {name} has {}: use a database \
              with a log",
@@ -118,13 +118,13 @@ fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
     ))
 }
 
-/// Whether a command is independent of the selected database, and so is routed as usual even if an eventual database is
-/// selected.
+/// Whether a command is independent of the selected database, and so is routed as usual even if an eventually
+/// consistent database is selected.
 pub fn is_db_independent(spec: &Spec) -> bool {
     matches!(spec.keys, Keys::None) && !ALLOWED_COMMANDS.contains(&spec.name)
 }
 
-/// The increment of a command that only adds to a counter.
+/// The amount by which a command such as `INCRBY` changes a counter. `None` unless that is all the command does.
 pub fn counter_increment(spec: &Spec, args: Args<'_>) -> Option<i64> {
     match spec.name {
         "incr" => Some(1),

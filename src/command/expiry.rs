@@ -9,16 +9,16 @@ use super::context::Context;
 /// The unit and reference point of a time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
-    /// Relative to now.
+    /// Seconds from now.
     Seconds,
     Milliseconds,
-    /// Since the Unix epoch.
+    /// Seconds since the Unix epoch.
     UnixSeconds,
     UnixMilliseconds,
 }
 
 impl Unit {
-    /// The unit of an option of `SET` and `GETEX`.
+    /// Parses the option `EX`, `PX`, `EXAT` or `PXAT`, as in `SET` and `GETEX`.
     pub fn from_option(option: &[u8]) -> Option<Unit> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"ex") {
@@ -50,15 +50,18 @@ impl Unit {
 /// The condition for replacing an expiry: `NX`, `XX`, `GT` or `LT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
+    /// `NX`: the key or field has no expiry.
     Absent,
+    /// `XX`: the key or field has an expiry.
     Present,
-    /// The new expiry is later. No expiry counts as infinitely late.
+    /// `GT`: the new expiry is later. Having no expiry counts as an infinite TTL.
     Later,
+    /// `LT`: the new expiry is earlier.
     Earlier,
 }
 
 impl Condition {
-    /// `NX`, `XX`, `GT` or `LT`.
+    /// Parses the option `NX`, `XX`, `GT` or `LT`.
     pub fn from_option(option: &[u8]) -> Option<Condition> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"nx") {
@@ -104,8 +107,8 @@ pub(super) fn parse_expiry_ms(
         .ok_or_else(|| invalid_time_error(command))
 }
 
-/// A stored expiry as commands report and compare it. At cluster version 1, `RESTORE` could store one
-/// above [`EXPIRY_MS_MAX`], which then read as negative.
+/// A stored expiry as commands report and compare it: clamped to [`EXPIRY_MS_MAX`] from cluster version 2 on. At
+/// cluster version 1, `RESTORE` could store a larger expiry, which commands then treated as negative.
 pub(super) fn reported_expiry_ms(context: &Context<'_>, at_ms: u64) -> u64 {
     match context.version_at_least(version::SECOND) {
         true => at_ms.min(EXPIRY_MS_MAX),
@@ -113,7 +116,7 @@ pub(super) fn reported_expiry_ms(context: &Context<'_>, at_ms: u64) -> u64 {
     }
 }
 
-/// The timeout of `WAIT`, `WAITAOF` or `CLIENT PAUSE`, in ms.
+/// Parses the timeout of `WAIT`, `WAITAOF` or `CLIENT PAUSE`, in ms.
 ///
 /// # Errors
 /// Redis' errors if the timeout is not an integer, is negative, or its deadline overflows.

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram as Counts;
 
 /// Longer durations are clamped to this (137 s), which bounds a histogram at 32 KiB. With no duration above 1 ms, it
 /// takes 14 KiB.
-const NS_MAX: u64 = (1 << 37) - 1;
+const DURATION_NS_MAX: u64 = (1 << 37) - 1;
 
 /// A histogram of durations in nanoseconds.
 #[derive(Clone, PartialEq)]
@@ -28,16 +28,16 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts one duration.
+    /// Records one duration.
     #[inline]
     pub fn record(&mut self, ns: u64) {
         self.record_many(ns, 1);
     }
 
-    /// Counts `count` durations of the same length.
+    /// Records the duration `ns`, `count` times.
     #[inline]
     pub fn record_many(&mut self, ns: u64, count: u64) {
-        let counted = self.counts.record_n(ns.min(NS_MAX), count);
+        let counted = self.counts.record_n(ns.min(DURATION_NS_MAX), count);
         debug_assert!(counted.is_ok(), "the histogram resizes automatically");
         self.sum_ns = self.sum_ns.saturating_add(ns.saturating_mul(count));
         self.max_ns = self.max_ns.max(ns);
@@ -79,8 +79,8 @@ impl Histogram {
         self.counts.value_at_quantile(quantile).min(self.max_ns)
     }
 
-    /// Cumulative `(bound, count)` pairs for the bounds 1024, 2048, 4096 .. ns. Bounds at which the count does not rise
-    /// are omitted. O(buckets).
+    /// Cumulative buckets as `(upper bound in ns, count)` pairs, for the bounds 1024, 2048, 4096 and so on. Bounds at
+    /// which the count does not rise are omitted. O(buckets).
     pub fn cumulative_counts(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;

@@ -12,7 +12,7 @@ use super::sections::{
 };
 use super::snapshot::Snapshot;
 
-/// A section's argument name, its heading, whether it is a default section, and its renderer.
+/// A section's name as an argument of `INFO`, its heading, whether `INFO default` includes it, and its renderer.
 type Section = (
     &'static str,
     &'static str,
@@ -95,7 +95,7 @@ impl InfoWriter {
         self
     }
 
-    /// Adds a byte count and its `_human` variant.
+    /// Adds the field `name` with a byte count, and the field `<name>_human` with the same size in readable units.
     pub fn add_bytes(&mut self, name: &str, bytes: u64) -> &mut Self {
         self.add(name, bytes);
         self.add(&format!("{name}_human"), format_human_bytes(bytes))

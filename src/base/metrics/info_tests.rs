@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::metrics::{CommandStats, KeyspaceInfo, Stage};
 
-fn snapshot() -> Snapshot {
+fn sample_snapshot() -> Snapshot {
     let mut snapshot = Snapshot::default();
     snapshot.server.port = 7000;
     snapshot.server.now_us = 1_000_000_000;
@@ -33,8 +33,8 @@ fn snapshot() -> Snapshot {
     snapshot
 }
 
-fn headings(sections: &[&str]) -> Vec<String> {
-    render_info(sections, &snapshot())
+fn rendered_headings(sections: &[&str]) -> Vec<String> {
+    render_info(sections, &sample_snapshot())
         .lines()
         .filter_map(|line| line.strip_prefix("# ").map(String::from))
         .collect()
@@ -56,17 +56,17 @@ fn info_selects_sections_by_name() {
         "Cluster",
         "Keyspace",
     ];
-    assert_eq!(headings(&[]), default);
-    assert_eq!(headings(&["DEFAULT"]), default);
-    assert_eq!(headings(&["everything"]).len(), SECTIONS.len());
-    assert_eq!(headings(&["all"]).len(), SECTIONS.len() - 1);
-    assert_eq!(headings(&["keyspace", "Server"]), ["Server", "Keyspace"]);
-    assert_eq!(render_info(&["nosuch"], &snapshot()), "");
+    assert_eq!(rendered_headings(&[]), default);
+    assert_eq!(rendered_headings(&["DEFAULT"]), default);
+    assert_eq!(rendered_headings(&["everything"]).len(), SECTIONS.len());
+    assert_eq!(rendered_headings(&["all"]).len(), SECTIONS.len() - 1);
+    assert_eq!(rendered_headings(&["keyspace", "Server"]), ["Server", "Keyspace"]);
+    assert_eq!(render_info(&["nosuch"], &sample_snapshot()), "");
 }
 
 #[test]
-fn every_line_is_a_heading_a_field_or_empty() {
-    let text = render_info(&["everything"], &snapshot());
+fn info_has_well_formed_unique_fields_including_those_that_tools_read() {
+    let text = render_info(&["everything"], &sample_snapshot());
     assert!(text.ends_with("\r\n") && !text.contains("\r\n\r\n\r\n"));
     let mut names = std::collections::HashSet::new();
     for line in text
@@ -74,7 +74,7 @@ fn every_line_is_a_heading_a_field_or_empty() {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
         let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line}"));
-        assert!(names.insert(name.to_string()), "{name} twice");
+        assert!(names.insert(name.to_string()), "duplicate field {name}");
     }
     // The fields that redis-benchmark, redis-py, exporters and `redis-cli --stat` read.
     for name in [
@@ -110,7 +110,7 @@ fn every_line_is_a_heading_a_field_or_empty() {
 
 #[test]
 fn info_formats_the_snapshot_values() {
-    let text = render_info(&["everything"], &snapshot());
+    let text = render_info(&["everything"], &sample_snapshot());
     for line in [
         "tcp_port:7000",
         "uptime_in_seconds:1000",

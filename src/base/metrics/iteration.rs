@@ -1,8 +1,8 @@
 //! The time budget of one event-loop iteration.
 //!
-//! Commands may use [`ITERATION_BUDGET_NS`] per iteration, so that no client waits long for another's work. The
-//! remaining commands, from connections, other cores or the log, run in order in the next iteration. A single long
-//! command is not interrupted.
+//! Commands may run for a total of [`ITERATION_BUDGET_NS`] per iteration, so that no client waits long for another's
+//! work. The remaining commands, whether from connections, other cores or the Raft log, run in order in the next
+//! iteration. A single long command is not interrupted.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::base::limits::{ITERATION_BUDGET_NS, REPLY_BYTES_PER_US};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IterationBudget {
     spent_ns: u64,
-    /// When the oldest entry with unsent replies was applied.
+    /// When the oldest log entry with unsent replies was applied.
     first_applied_at: Option<Instant>,
 }
 
@@ -23,7 +23,8 @@ impl IterationBudget {
         self.spent_ns = 0;
     }
 
-    /// Charges measured command time. The simulator charges a constant, so that runs are deterministic.
+    /// Charges a command's measured duration to the budget. The simulator charges a constant instead, so that
+    /// simulations are deterministic.
     #[inline]
     pub fn charge_measured(&mut self, ns: u64) {
         let ns = match cfg!(feature = "sim") {
@@ -33,25 +34,26 @@ impl IterationBudget {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// Charges the estimated time of untimed work.
+    /// Charges an estimated duration to the budget, for work that was not timed.
     #[inline]
     pub fn charge_estimated(&mut self, ns: u64) {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// Charges the estimated time for writing a reply.
+    /// Charges the estimated time for writing a reply of `bytes` bytes to the budget.
     #[inline]
     pub fn charge_reply(&mut self, bytes: usize) {
         let ns = bytes as u64 * 1000 / REPLY_BYTES_PER_US;
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// Records that an entry was applied.
+    /// Records that a log entry was applied, to measure how long its replies wait before they are sent.
     pub fn record_applied(&mut self) {
         self.first_applied_at.get_or_insert_with(Instant::now);
     }
 
-    /// Called when replies are sent. Returns the time at which the first entry since the previous call was applied.
+    /// Called when replies are sent. Returns when the oldest log entry with unsent replies was applied, and clears that
+    /// time.
     pub fn take_first_applied_at(&mut self) -> Option<Instant> {
         self.first_applied_at.take()
     }

@@ -6,8 +6,8 @@
 //! - Memory is bounded: one histogram per command that was called, and a limited number of error codes.
 //! - `INFO` reports only accurate values, and omits Redis fields that do not apply.
 //!
-//! Not done here: reading clocks, `/proc` or the Raft state (`node/` fills the [`Snapshot`]); `LATENCY`'s replies
-//! (`command/families/latency.rs`).
+//! This module does not read `/proc` or the Raft state: `node/` does, and fills in the [`Snapshot`]. The replies of
+//! `LATENCY` are built in `command/families/latency.rs`.
 
 mod acl_log;
 mod commands;

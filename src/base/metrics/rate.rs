@@ -1,13 +1,14 @@
 //! Rates such as `instantaneous_ops_per_sec`, computed over the recent samples of a counter.
 
 /// The number of samples over which the rate is computed, as in Redis (`STATS_METRIC_SAMPLES`).
-const SAMPLES: usize = 16;
+const WINDOW_SAMPLES: usize = 16;
 
 /// A rate per second, from samples of a counter taken every 100 ms or so.
 #[derive(Debug, Clone, Default)]
 pub struct Rate {
     /// A ring buffer of samples: the time in ms, and the counter's total at that time.
-    samples: [(u64, u64); SAMPLES],
+    samples: [(u64, u64); WINDOW_SAMPLES],
+    /// The number of samples ever recorded, including overwritten ones.
     count: usize,
 }
 
@@ -17,7 +18,7 @@ impl Rate {
         if self.count > 0 && now_ms <= self.sample_at(self.count - 1).0 {
             return;
         }
-        self.samples[self.count % SAMPLES] = (now_ms, total);
+        self.samples[self.count % WINDOW_SAMPLES] = (now_ms, total);
         self.count += 1;
     }
 
@@ -27,13 +28,13 @@ impl Rate {
         if self.count < 2 {
             return 0.0;
         }
-        let (from_ms, from) = self.sample_at(self.count.saturating_sub(SAMPLES));
+        let (from_ms, from) = self.sample_at(self.count.saturating_sub(WINDOW_SAMPLES));
         let (to_ms, to) = self.sample_at(self.count - 1);
         to.saturating_sub(from) as f64 * 1000.0 / (to_ms - from_ms).max(1) as f64
     }
 
     fn sample_at(&self, sample: usize) -> (u64, u64) {
-        self.samples[sample % SAMPLES]
+        self.samples[sample % WINDOW_SAMPLES]
     }
 }
 

@@ -1,11 +1,11 @@
-//! The lines of `INFO`'s sections.
+//! Renders the fields of each `INFO` section.
 //!
 //! Redis' fields have their true values, or 0 for features that this server lacks. Fields that would be inaccurate are
 //! omitted:
 //! - details of Redis' build, and statistics of its event loop, allocator and reply buffers;
 //! - copy-on-write size and progress of the forked child: this server never forks;
 //! - estimates of the expiry cycle, and the LRU clock;
-//! - traffic between nodes, which is not counted in bytes.
+//! - the bytes of traffic between nodes, which this server does not count.
 
 use crate::base::build_info::{COMMIT, VERSION};
 use crate::base::compat::REDIS_VERSION;
@@ -74,8 +74,8 @@ pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
     let used = memory.used_bytes.max(memory.dataset_bytes);
     let overhead = used - memory.dataset_bytes;
     let peak = memory.used_bytes_peak.max(used);
-    let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
-    let percent = |part, whole| format!("{:.2}%", 100.0 * share(part, whole));
+    let fraction = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let percent = |part, whole| format!("{:.2}%", 100.0 * fraction(part, whole));
     let startup = memory.startup_bytes.min(overhead);
     lines
         .add_bytes("used_memory", used)
@@ -101,7 +101,7 @@ pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add("script_max_memory", memory.script_limit_bytes)
         .add(
             "mem_fragmentation_ratio",
-            format!("{:.2}", share(memory.rss_bytes, used)),
+            format!("{:.2}", fraction(memory.rss_bytes, used)),
         )
         .add(
             "mem_fragmentation_bytes",
@@ -166,7 +166,7 @@ pub(super) fn write_persistence(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add_flag("aof_enabled", true)
         .add_flag("aof_rewrite_in_progress", persistence.rewriting)
         .add_flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
-        // A checkpoint also corresponds to an AOF rewrite.
+        // A checkpoint is reported both as an RDB save and as an AOF rewrite.
         .add("aof_last_rewrite_time_sec", duration_s)
         .add("aof_current_rewrite_time_sec", running_s)
         .add(
@@ -302,6 +302,7 @@ pub(super) fn write_raft(snapshot: &Snapshot, lines: &mut InfoWriter) {
     }
 }
 
+/// The section on eventually consistent databases.
 pub(super) fn write_eventual(snapshot: &Snapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.eventual {
         lines.add(name, value);
@@ -348,9 +349,9 @@ pub(super) fn write_latencystats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     }
 }
 
-/// Percentiles in microseconds, as Redis' `latencystats`.
+/// Formats percentiles in microseconds, as in Redis' `INFO latencystats`.
 fn format_percentiles(histogram: &Histogram) -> String {
-    let us = |share: f64| histogram.quantile_ns(share) as f64 / 1000.0;
+    let us = |fraction: f64| histogram.quantile_ns(fraction) as f64 / 1000.0;
     let (p50, p99, p999) = (us(0.5), us(0.99), us(0.999));
     format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}")
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlowEntry {
     pub id: u64,
-    /// Unix time in s.
+    /// When the command ran, as a Unix time in seconds.
     pub time_s: u64,
     pub duration_us: u64,
     /// The command name and arguments, shortened by [`SlowEntry::truncate_args`].
@@ -16,21 +16,21 @@ pub struct SlowEntry {
 }
 
 impl SlowEntry {
-    /// Copies a command's `count` arguments, which `word` returns by index. As in Redis, too many or too long arguments
-    /// are truncated. Only the retained bytes are copied.
+    /// Copies a command's `count` arguments, which `argument_at` returns by index. As in Redis, too many or too long
+    /// arguments are truncated. Only the retained bytes are copied.
     pub fn truncate_args<'w>(
         count: usize,
         (arguments_max, bytes_max): (usize, usize),
-        word: impl Fn(usize) -> &'w [u8],
+        argument_at: impl Fn(usize) -> &'w [u8],
     ) -> Vec<Vec<u8>> {
         let retained = match count > arguments_max {
             true => arguments_max - 1,
             false => count,
         };
         let truncate = |index| {
-            let word = word(index);
-            let Some((head, more)) = word.split_at_checked(bytes_max) else {
-                return word.to_vec();
+            let argument = argument_at(index);
+            let Some((head, more)) = argument.split_at_checked(bytes_max) else {
+                return argument.to_vec();
             };
             match more.len() {
                 0 => head.to_vec(),
@@ -43,14 +43,14 @@ impl SlowEntry {
     }
 }
 
-/// One core's slow log, bounded.
+/// One core's slow log, of limited length.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SlowLog {
     entries: VecDeque<SlowEntry>,
 }
 
 impl SlowLog {
-    /// Adds an entry, and keeps the newest `len_max`.
+    /// Adds an entry, and keeps only the newest `len_max` entries.
     pub fn push(&mut self, entry: SlowEntry, len_max: usize) {
         self.entries.push_front(entry);
         self.entries.truncate(len_max);

@@ -11,7 +11,7 @@ use super::stages::StageLatencies;
 /// The field names and values of an `INFO` section.
 pub type Fields = Vec<(String, String)>;
 
-/// A snapshot of a node's state. Timestamps are Unix times.
+/// A node's metrics and status at one moment. Timestamps are Unix times.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     pub server: ServerInfo,
@@ -19,13 +19,14 @@ pub struct Snapshot {
     pub memory: MemoryInfo,
     pub persistence: PersistenceInfo,
     pub stats: StatsInfo,
-    /// Sections that the node has already formatted.
+    /// The `replication` section. The node formats the fields of this and the next three sections itself.
     pub replication: Fields,
     pub raft: Fields,
     pub cluster: Fields,
+    /// The section on eventually consistent databases.
     pub eventual: Fields,
     pub cpu: CpuInfo,
-    /// All cores' counters together.
+    /// The sum of all cores' counters.
     pub counters: Counters,
     pub errors: ErrorCounts,
     /// Statistics by command name. A subcommand is named like `config|get`.
@@ -36,7 +37,7 @@ pub struct Snapshot {
     /// Whether writes can be acknowledged.
     pub has_quorum: bool,
     pub latency_events: LatencyEvents,
-    /// Databases by number; empty ones are not shown.
+    /// Key statistics for each database. `INFO` omits empty databases.
     pub keyspace: Vec<KeyspaceInfo>,
 }
 
@@ -50,6 +51,7 @@ pub struct ServerInfo {
     pub bind: String,
     /// Followers redirect clients to the leader, so clients must be cluster-aware.
     pub redirects: bool,
+    /// The hash slots are divided among several Raft groups.
     pub is_multi_group: bool,
     pub now_us: u64,
     pub started_ms: u64,
@@ -63,8 +65,9 @@ pub struct ServerInfo {
     /// The I/O backend in use, as the `io-backend` setting names it: `uring` or `epoll`.
     pub io_backend: &'static str,
     pub multiplexing_api: &'static str,
-    /// The number of executors with a shard, and whether Raft has a dedicated one.
+    /// The number of event-loop threads, including any that is dedicated to Raft.
     pub cores: usize,
+    /// Whether Raft runs on an event-loop thread of its own.
     pub raft_core_dedicated: bool,
     pub durability: String,
     pub consistency: String,
@@ -90,8 +93,9 @@ pub struct ClientsInfo {
     /// The number of keys that clients are blocked on.
     pub blocking_keys: usize,
     pub blocked_with_timeout: usize,
-    /// Clients that `WATCH`, and the distinct keys that they watch.
+    /// The number of clients with watched keys (`WATCH`).
     pub watching: usize,
+    /// The number of distinct watched keys.
     pub watched_keys: usize,
     /// Clients with pub/sub subscriptions.
     pub subscribed: usize,
@@ -122,8 +126,9 @@ pub struct MemoryInfo {
     pub limit_bytes: u64,
     /// The lowest `maxmemory` among the voters, and that node's id.
     pub effective_limit: (u64, u64),
+    /// The `maxmemory-policy` setting.
     pub policy: &'static str,
-    /// The effective memory limit of a script.
+    /// The memory limit that currently applies to each Lua script.
     pub script_limit_bytes: usize,
     /// The number and total size of cached scripts.
     pub scripts: usize,
@@ -156,11 +161,11 @@ pub struct PersistenceInfo {
     pub log_bytes: u64,
     /// Bytes of the log's tail that are cached in memory.
     pub log_recent_bytes: u64,
-    /// `segment` or `fjall`.
+    /// The storage backend of the Raft log: `segment` or `fjall`.
     pub log_backend: &'static str,
     /// The reason why the log cannot be written; `None` if it is writable.
     pub log_failure: Option<String>,
-    /// No pending write of the log has completed for some seconds.
+    /// Log writes are pending, but none has completed for several seconds.
     pub is_disk_stalled: bool,
     /// Present if scheduled backups are configured.
     pub backup: Option<BackupInfo>,
@@ -174,9 +179,9 @@ pub struct BackupInfo {
     /// The Unix time of the newest backup in `backup-dir`, from any node; 0 if none is known.
     pub last_ms: u64,
     pub last_bytes: u64,
-    /// Backups in `backup-dir` that are dated in the future.
+    /// The number of backups in `backup-dir` whose timestamp is in the future.
     pub future_files: u64,
-    /// `backup-every`.
+    /// The time between scheduled backups (the `backup-every` setting).
     pub interval_s: u64,
     /// The error that prevents writing a backup or pruning old ones.
     pub error: Option<String>,
@@ -190,11 +195,11 @@ pub struct StatsInfo {
     pub output_bytes_per_second: f64,
     /// The numbers of channels, patterns and shard channels with subscribers.
     pub pubsub_counts: [usize; 3],
-    /// The numbers of tracked keys, of their readers, and of tracked prefixes.
+    /// For `CLIENT TRACKING`: the numbers of tracked keys, of (key, client) pairs, and of tracked prefixes.
     pub tracking_counts: [usize; 3],
 }
 
-/// Processor time in seconds.
+/// CPU time in seconds.
 #[derive(Debug, Clone, Default)]
 pub struct CpuInfo {
     pub system_s: f64,
@@ -205,6 +210,7 @@ pub struct CpuInfo {
 pub struct KeyspaceInfo {
     pub database: usize,
     pub keys: u64,
+    /// The number of keys with an expiry.
     pub expires: u64,
     /// The mean TTL of keys with an expiry; 0 if unknown.
     pub ttl_ms_mean: u64,

@@ -11,7 +11,7 @@ pub enum Stage {
     Queue,
     /// Submitting the entry to the log.
     Append,
-    /// Waiting for the entry to reach the requested durability locally.
+    /// Waiting for the entry to be written to the local disk, and fsynced if its durability level requires that.
     Sync,
     /// Waiting for a quorum to have the entry.
     Commit,
@@ -43,7 +43,7 @@ impl Stage {
     }
 }
 
-/// How long each stage took, per batch.
+/// A latency histogram for each stage, with one sample per batch of writes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StageLatencies {
     histograms: [Histogram; 6],

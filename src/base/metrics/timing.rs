@@ -5,28 +5,29 @@ use std::time::Instant;
 /// One in this many short commands is timed.
 const SAMPLE_INTERVAL: u32 = 16;
 
-/// The worst-case model of a short command: a fixed time, plus a microsecond for every `BYTES_PER_US` of request. For
-/// example, `ZADD` of 100,000 members of 10 bytes takes 50 to 100 ms.
-const BASE_US: u64 = 100;
-const BYTES_PER_US: u64 = 10;
+/// The worst-case duration of a short command is estimated as `WORST_CASE_BASE_US`, plus one microsecond for every
+/// `REQUEST_BYTES_PER_US` bytes of its request. For example, `ZADD` of 100,000 members of 10 bytes takes 50 to 100 ms.
+const WORST_CASE_BASE_US: u64 = 100;
+const REQUEST_BYTES_PER_US: u64 = 10;
 
-/// The largest request for which a command with little work per byte is certain to finish within `slow_us`.
+/// The largest request, in bytes, whose estimated worst-case duration is within `slow_us`. Valid only for commands
+/// whose cost is proportional to their request size.
 #[inline]
 pub fn short_request_bytes_max(slow_us: u64) -> usize {
-    slow_us.saturating_sub(BASE_US).saturating_mul(BYTES_PER_US) as usize
+    slow_us.saturating_sub(WORST_CASE_BASE_US).saturating_mul(REQUEST_BYTES_PER_US) as usize
 }
 
 /// A command's start time if it is timed, and the number of commands that the sample represents.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
-    since: Option<Instant>,
+    started_at: Option<Instant>,
     weight: u64,
 }
 
 impl Timing {
     /// An untimed command.
     pub const NONE: Timing = Timing {
-        since: None,
+        started_at: None,
         weight: 0,
     };
 
@@ -36,7 +37,8 @@ impl Timing {
         Timing::start(false, &mut 0)
     }
 
-    /// Starts timing a command. Short commands are sampled by means of `counter`; all others are always timed.
+    /// Starts timing a command. If it is expected to be `short`, it increments `counter` and only every
+    /// `SAMPLE_INTERVAL`th one is timed. All other commands are always timed.
     #[inline]
     pub fn start(short: bool, counter: &mut u32) -> Timing {
         if short {
@@ -47,7 +49,7 @@ impl Timing {
         }
         let weight = if short { u64::from(SAMPLE_INTERVAL) } else { 1 };
         Timing {
-            since: Some(Instant::now()),
+            started_at: Some(Instant::now()),
             weight,
         }
     }
@@ -55,9 +57,9 @@ impl Timing {
     /// Starts timing now if the command was not sampled but turns out to be long.
     #[inline]
     pub fn or_start_if(self, takes_long: bool) -> Timing {
-        match self.since {
+        match self.started_at {
             None if takes_long => Timing {
-                since: Some(Instant::now()),
+                started_at: Some(Instant::now()),
                 weight: 1,
             },
             _ => self,
@@ -67,7 +69,7 @@ impl Timing {
     /// Returns the elapsed nanoseconds and the sampling weight, if the command was timed.
     #[inline]
     pub fn end(self) -> Option<(u64, u64)> {
-        self.since
-            .map(|since| (since.elapsed().as_nanos() as u64, self.weight))
+        self.started_at
+            .map(|started_at| (started_at.elapsed().as_nanos() as u64, self.weight))
     }
 }

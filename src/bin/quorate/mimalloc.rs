@@ -6,8 +6,8 @@ use std::ptr::null_mut;
 
 use quorate::rt::AllocatorHooks;
 
-/// A page is sparse if its utilization is below this.
-const SPARSE_PERCENT: usize = 80;
+/// A mimalloc page is sparse, and so worth defragmenting, if its utilization is below this percentage.
+const SPARSE_PAGE_UTILIZATION_PERCENT: usize = 80;
 
 #[link(name = "quorate_mimalloc", kind = "static")]
 unsafe extern "C" {
@@ -33,7 +33,7 @@ pub const HOOKS: AllocatorHooks = AllocatorHooks {
     // SAFETY: the call only reads mimalloc's page metadata. A concurrent free merely makes the result slightly
     // inaccurate.
     is_sparse: |block| unsafe {
-        mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE_PERCENT)
+        mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE_PAGE_UTILIZATION_PERCENT)
     },
 };
 

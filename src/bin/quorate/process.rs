@@ -28,7 +28,7 @@ pub fn main() -> ExitCode {
     let args = std::env::args_os().skip(1).map(|arg| arg.into_string());
     let args: Vec<String> = match args.collect() {
         Ok(args) => args,
-        Err(_) => return fail(&Fatal::Setup("an argument is not valid UTF-8".into())),
+        Err(_) => return report_fatal_error(&Fatal::Setup("an argument is not valid UTF-8".into())),
     };
     if let Some(code) = tools::run(&args) {
         return code;
@@ -40,7 +40,7 @@ pub fn main() -> ExitCode {
             let _ = write!(io::stdout(), "{text}");
             return ExitCode::SUCCESS;
         }
-        Err(error) => return fail(&error),
+        Err(error) => return report_fatal_error(&error),
     };
     let has_log_file = config.log_file().is_some();
     match run(config) {
@@ -50,7 +50,7 @@ pub fn main() -> ExitCode {
             if has_log_file {
                 tracing::error!("{error}");
             }
-            fail(&error)
+            report_fatal_error(&error)
         }
     }
 }
@@ -67,11 +67,11 @@ fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
             let _ = writeln!(io::stdout(), "{text}");
             ExitCode::SUCCESS
         }
-        Err(error) => fail(&error),
+        Err(error) => report_fatal_error(&error),
     }
 }
 
-fn fail(error: &Fatal) -> ExitCode {
+fn report_fatal_error(error: &Fatal) -> ExitCode {
     let _ = writeln!(io::stderr(), "quorate: {error}");
     ExitCode::FAILURE
 }
@@ -104,7 +104,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     }
     service.write_pid_file();
     service.step();
-    let signalled = move || {
+    let handle_signals = move || {
         while wait_for_signal(&signals) == libc::SIGHUP {
             // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
             handshakes.iter().for_each(Handshakes::reload);
@@ -113,7 +113,7 @@ fn run(config: Config) -> Result<(), Fatal> {
         node.stop();
     };
     let waiting = std::thread::Builder::new().name("signals".into());
-    let waiting = waiting.spawn(signalled);
+    let waiting = waiting.spawn(handle_signals);
     waiting.map_err(|error| {
         Fatal::Setup(format!("cannot start the signal handler thread: {error}"))
     })?;
@@ -122,7 +122,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     Ok(())
 }
 
-/// Logs the startup summary.
+/// Logs the version, listen addresses, core layout, durability and consistency levels, and configuration warnings.
 fn log_startup_summary(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
     tracing::info!("quorate {VERSION} on {listening}");
     let raft = if layout.dedicated {

@@ -1,10 +1,10 @@
-//! The specs of `ACL`. A change to a user reaches the catalog (the replicated state other than keys) and takes effect
-//! in these steps:
+//! The command table entries of `ACL`. A change to a user reaches the catalog (the replicated state other than keys)
+//! and takes effect in these steps:
 //!
 //! ```text
-//! ACL SETUSER   parsed on the connection's core (`node/request/acl.rs`), which writes `__setuser`
-//! __setuser     run by every shard in log order (`user_change.rs`); updates the catalog
-//! a request     `permission.rs` checks it against its user's rules
+//! ACL SETUSER   is parsed on the connection's core (`node/request/acl.rs`), which proposes `__setuser` to Raft
+//! __setuser     is an internal command that every shard runs in log order (`user_change.rs`) to update the catalog
+//! each request  is then checked against its user's new rules (`permission.rs`)
 //! ```
 //!
 //! The rules are implemented in `crate::data::acl`.
@@ -30,7 +30,7 @@ const fn subcommand(
 pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     since: "6.0.0",
     complexity: SEE_SUBCOMMANDS,
-    subcommands: ACL,
+    subcommands: ACL_SUBCOMMANDS,
     ..spec(
         700,
         "acl",
@@ -40,9 +40,9 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-const PER_USER: &str = "O(N) for N users";
+const COMPLEXITY_LINEAR_IN_USERS: &str = "O(N) for N users";
 
-const ACL: &[Spec] = &[
+const ACL_SUBCOMMANDS: &[Spec] = &[
     Spec {
         complexity: "O(N) for N commands",
         ..subcommand(
@@ -96,7 +96,7 @@ const ACL: &[Spec] = &[
         ..help_spec(706, "acl|help")
     },
     Spec {
-        complexity: PER_USER,
+        complexity: COMPLEXITY_LINEAR_IN_USERS,
         ..subcommand(
             707,
             "acl|list",
@@ -106,7 +106,7 @@ const ACL: &[Spec] = &[
         )
     },
     Spec {
-        complexity: PER_USER,
+        complexity: COMPLEXITY_LINEAR_IN_USERS,
         ..subcommand(
             708,
             "acl|load",
@@ -126,7 +126,7 @@ const ACL: &[Spec] = &[
         )
     },
     Spec {
-        complexity: PER_USER,
+        complexity: COMPLEXITY_LINEAR_IN_USERS,
         ..subcommand(
             710,
             "acl|save",
@@ -146,7 +146,7 @@ const ACL: &[Spec] = &[
         )
     },
     Spec {
-        complexity: PER_USER,
+        complexity: COMPLEXITY_LINEAR_IN_USERS,
         ..subcommand(712, "acl|users", 2, ADMIN, "Returns every user name.")
     },
     subcommand(

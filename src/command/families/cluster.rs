@@ -1,4 +1,5 @@
-//! Specs of Redis' read-only cluster commands, and of `RAFT`, which also changes the cluster. The node runs them.
+//! The command table entries of Redis' read-only cluster commands, and of `RAFT`, which can also reconfigure the
+//! cluster. Their handlers are in the `node` module.
 
 use crate::catalog::version;
 use crate::command::spec::{Category, Flags, Group, Spec};
@@ -6,7 +7,7 @@ use crate::command::spec::{Category, Flags, Group, Spec};
 use super::connection::{ADMIN, HELP_FLAGS, SEE_SUBCOMMANDS, session};
 use super::server::help_spec;
 
-/// A base spec in the cluster group.
+/// A base spec for a command in Redis' `cluster` command group.
 const fn spec(
     id: u16,
     name: &'static str,
@@ -32,7 +33,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "3.0.0",
         complexity: SEE_SUBCOMMANDS,
-        subcommands: CLUSTER,
+        subcommands: CLUSTER_SUBCOMMANDS,
         ..spec(
             501,
             "cluster",
@@ -43,7 +44,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         complexity: SEE_SUBCOMMANDS,
-        subcommands: RAFT,
+        subcommands: RAFT_SUBCOMMANDS,
         ..spec(
             520,
             "raft",
@@ -88,7 +89,7 @@ const fn admin_spec(id: u16, name: &'static str, arity: i32, summary: &'static s
     }
 }
 
-const RAFT: &[Spec] = &[
+const RAFT_SUBCOMMANDS: &[Spec] = &[
     query_spec(521, "raft|leader", 2, LEADER_SUMMARY),
     query_spec(522, "raft|state", 2, STATE_SUMMARY),
     query_spec(523, "raft|stats", 2, STATS_SUMMARY),
@@ -158,7 +159,7 @@ const fn replicas_spec(id: u16, name: &'static str, since: &'static str) -> Spec
     }
 }
 
-const CLUSTER: &[Spec] = &[
+const CLUSTER_SUBCOMMANDS: &[Spec] = &[
     cluster_spec(
         502,
         "cluster|info",

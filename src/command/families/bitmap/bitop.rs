@@ -94,12 +94,12 @@ fn fold(sources: &[Cow<'_, [u8]>], length: usize, combine: impl Fn(u8, u8) -> u8
     let mut result = sources[0].to_vec();
     result.resize(length, 0);
     for source in &sources[1..] {
-        merge(&mut result, source, &combine);
+        combine_in_place(&mut result, source, &combine);
     }
     result
 }
 
-/// Combines the union of the other sources with the first.
+/// Combines the bitwise OR of `others` with `first`.
 fn combine_with_union(
     first: &[u8],
     others: &[Cow<'_, [u8]>],
@@ -107,11 +107,11 @@ fn combine_with_union(
     combine: impl Fn(u8, u8) -> u8,
 ) -> Vec<u8> {
     let mut result = fold(others, length, |a, b| a | b);
-    merge(&mut result, first, combine);
+    combine_in_place(&mut result, first, combine);
     result
 }
 
-fn merge(result: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
+fn combine_in_place(result: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
     let (common, beyond) = result.split_at_mut(source.len());
     with_simd(
         #[inline(always)]

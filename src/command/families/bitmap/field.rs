@@ -4,7 +4,7 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::{bits, bytes_of, grow, parse_bit_offset};
+use super::{bits, bytes_of, zero_extend, parse_bit_offset};
 
 /// The `OVERFLOW` mode: how a result outside the field's range is handled.
 #[derive(Clone, Copy)]
@@ -14,7 +14,7 @@ enum Overflow {
     Fail,
 }
 
-/// `i1` to `i64`, `u1` to `u63`.
+/// A field's signedness and width: `i1` to `i64`, or `u1` to `u63`.
 #[derive(Clone, Copy)]
 struct FieldType {
     signed: bool,
@@ -74,15 +74,15 @@ enum Action {
 
 struct Operation {
     action: Action,
-    width: FieldType,
+    field_type: FieldType,
     offset: usize,
     overflow: Overflow,
 }
 
 impl Operation {
-    /// Bytes that the string needs to hold the field.
+    /// The string length, in bytes, that is needed to hold the field.
     fn required_len(&self) -> usize {
-        (self.offset + self.width.bits as usize).div_ceil(8)
+        (self.offset + self.field_type.bits as usize).div_ceil(8)
     }
 
     fn is_write(&self) -> bool {
@@ -96,15 +96,15 @@ impl Operation {
             Action::Get => Some((before, before)),
             Action::Set(number) => {
                 // An unsigned field reinterprets a negative argument as a `u64`.
-                let number = match self.width.signed {
+                let number = match self.field_type.signed {
                     true => number as i128,
                     false => number as u64 as i128,
                 };
-                Some((self.width.apply_overflow(number, self.overflow)?, before))
+                Some((self.field_type.apply_overflow(number, self.overflow)?, before))
             }
             Action::IncrBy(increment) => {
                 let after = before as i128 + increment as i128;
-                let after = self.width.apply_overflow(after, self.overflow)?;
+                let after = self.field_type.apply_overflow(after, self.overflow)?;
                 Some((after, after))
             }
         }
@@ -133,11 +133,11 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
             b"incrby" if remaining >= 3 => Action::IncrBy,
             _ => return Err(Error::SYNTAX),
         };
-        let width = FieldType::parse(args.get(arg_index + 1)).ok_or(Error::fixed(
+        let field_type = FieldType::parse(args.get(arg_index + 1)).ok_or(Error::fixed(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
              but i64 is.",
         ))?;
-        let offset = parse_bit_offset(args.get(arg_index + 2), Some(width.bits))?;
+        let offset = parse_bit_offset(args.get(arg_index + 2), Some(field_type.bits))?;
         let is_get = args.is(arg_index, "get");
         let number = match is_get {
             true => 0,
@@ -145,7 +145,7 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
         };
         operations.push(Operation {
             action: action(number),
-            width,
+            field_type,
             offset,
             overflow,
         });
@@ -172,16 +172,16 @@ pub(super) fn bitfield_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
 fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> Outcome<'k> {
     let writes = operations.iter().filter(|operation| operation.is_write());
     match writes.map(Operation::required_len).max() {
-        Some(length) => grow(context, key, length)?,
+        Some(length) => zero_extend(context, key, length)?,
         None => {
             context.read_string(key)?;
         }
     }
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
-        let Operation { width, offset, .. } = *operation;
-        let field = bits::get_field(&bytes_of(context.peek_string(key)?), offset, width.bits);
-        let before = width.decode(field);
+        let Operation { field_type, offset, .. } = *operation;
+        let field = bits::get_field(&bytes_of(context.peek_string(key)?), offset, field_type.bits);
+        let before = field_type.decode(field);
         let Some((after, result)) = operation.apply(before) else {
             replies.push(Reply::Null);
             continue;
@@ -189,7 +189,7 @@ fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> O
         if after != before
             && let Some(mut text) = context.change_string(key)?
         {
-            bits::set_field(text.make_mut(), offset, width.bits, after as u64);
+            bits::set_field(text.make_mut(), offset, field_type.bits, after as u64);
         }
         replies.push(Reply::Int(result));
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Reads past the end of a string see zeros; writes past the end extend it.
-//! - A write that changes neither a bit nor the length keeps the key's version.
+//! - A write that changes neither a bit nor the length does not count as a modification, for example for `WATCH`.
 
 mod bitop;
 mod bits;
@@ -42,7 +42,7 @@ fn parse_bit_offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> 
 }
 
 /// Zero-pads the string at `key` to at least `length` bytes, creating it if it is missing.
-fn grow(context: &mut Context<'_>, key: &[u8], length: usize) -> Result<(), Error> {
+fn zero_extend(context: &mut Context<'_>, key: &[u8], length: usize) -> Result<(), Error> {
     let before = context.peek_string(key)?.map(StringRef::len);
     if before.is_none_or(|before| before < length) {
         let mut string = context.change_or_create_string(key)?;
@@ -61,7 +61,7 @@ fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
             return Err(Error::fixed("ERR bit is not an integer or out of range"));
         }
     };
-    grow(context, key, offset / 8 + 1)?;
+    zero_extend(context, key, offset / 8 + 1)?;
     let before = bits::get(&bytes_of(context.peek_string(key)?), offset);
     if before != bit
         && let Some(mut string) = context.change_string(key)?
@@ -77,7 +77,7 @@ fn getbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::flag(bits::get(&bytes, offset)))
 }
 
-/// An unresolved range in bytes or bits. Negative indexes count from the end.
+/// A range argument of `BITCOUNT` or `BITPOS`, in bytes or bits. Negative indexes count from the end.
 struct BitmapRange {
     first: i64,
     last: Option<i64>,

@@ -23,11 +23,11 @@ fn count_ones_portable(bytes: &[u8]) -> usize {
 }
 
 /// The number of leading bytes that equal `byte`.
-pub fn run_length(bytes: &[u8], byte: u8) -> usize {
+pub fn count_leading_equal(bytes: &[u8], byte: u8) -> usize {
     with_simd(
         #[inline(always)]
         || {
-            // No early exit within a block, so that it is vectorized.
+            // The loop over a block has no early exit, so that the compiler can vectorize it.
             let is_equal = |block: &&[u8; 128]| {
                 block
                     .iter()
@@ -65,7 +65,7 @@ mod avx2 {
     }
 
     /// The Harley-Seal method, after Muła, Kurz and Lemire, "Faster Population Counts Using AVX2 Instructions" (2018):
-    /// carry-save adders reduce eight vectors to one whose bits count eightfold.
+    /// carry-save adders reduce eight vectors to one in which each set bit stands for eight.
     #[target_feature(enable = "avx2,popcnt")]
     pub fn count_ones(bytes: &[u8]) -> usize {
         let (blocks, rest) = bytes.as_chunks::<256>();
@@ -84,10 +84,10 @@ mod avx2 {
                 carry_save_add(&mut ones, g, h),
             );
             let high = carry_save_add(&mut twos, first, second);
-            total = _mm256_add_epi64(total, count_lanes(carry_save_add(&mut fours, low, high)));
+            total = _mm256_add_epi64(total, count_ones_per_lane(carry_save_add(&mut fours, low, high)));
         }
         for lower in [fours, twos, ones] {
-            total = _mm256_add_epi64(_mm256_slli_epi64::<1>(total), count_lanes(lower));
+            total = _mm256_add_epi64(_mm256_slli_epi64::<1>(total), count_ones_per_lane(lower));
         }
         // SAFETY: `__m256i` and `[u64; 4]` are both 32 bytes of plain data.
         let lanes = unsafe { std::mem::transmute::<__m256i, [u64; 4]>(total) };
@@ -107,7 +107,7 @@ mod avx2 {
     /// Counts the set bits of each 64-bit lane, with a nibble lookup table.
     #[inline]
     #[target_feature(enable = "avx2")]
-    fn count_lanes(vector: __m256i) -> __m256i {
+    fn count_ones_per_lane(vector: __m256i) -> __m256i {
         let table = _mm256_broadcastsi128_si256(_mm_setr_epi8(
             0, 1, 1, 2, 1, 2, 2, 3, 1, 2, 2, 3, 2, 3, 3, 4,
         ));
@@ -139,9 +139,9 @@ mod tests {
         }
         for at in 0..600 {
             let mut bytes = [0xFF; 600];
-            assert_eq!(run_length(&bytes[..at], 0xFF), at);
+            assert_eq!(count_leading_equal(&bytes[..at], 0xFF), at);
             bytes[at] = 0xFE;
-            assert_eq!(run_length(&bytes, 0xFF), at);
+            assert_eq!(count_leading_equal(&bytes, 0xFF), at);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Specs of the bitmap commands.
+//! The command table entries of the bitmap commands.
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
