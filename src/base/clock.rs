@@ -1,5 +1,5 @@
-//! Wall-clock and monotonic time. No other module in the layers below `rt/` reads a clock. Code that applies a log
-//! entry uses the entry's `now_ms` instead.
+//! Wall-clock and monotonic time. No other module in `base` reads the wall clock. Code that applies a Raft log entry
+//! must use the timestamp in that entry (its `now_ms`) instead, so that every node computes the same result.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,7 +22,8 @@ pub fn format_utc(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// Describes a follower's clock skew. `skew_ms` is positive if its clock is ahead.
+/// The warning text for a follower whose clock differs from the leader's. `skew_ms` is positive if the follower's clock
+/// is ahead.
 pub fn describe_skew(skew_ms: i64) -> String {
     let side = if skew_ms > 0 { "ahead of" } else { "behind" };
     let seconds = skew_ms.unsigned_abs() as f64 / 1000.0;
@@ -38,7 +39,7 @@ pub fn monotonic_ms() -> u64 {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: clock_gettime(2) fills the plain structure that it is given.
+    // SAFETY: clock_gettime(2) only writes to `time`, which is a valid `timespec`.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
     time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }

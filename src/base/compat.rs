@@ -1,4 +1,4 @@
-//! The Redis release that this server announces.
+//! The Redis version that this server reports as its own.
 
 /// The version that `HELLO`, `INFO`, RDB files and scripts report. Clients use it to detect features.
 pub const REDIS_VERSION: &str = "7.4.0";

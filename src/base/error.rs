@@ -1,5 +1,5 @@
 //! The three kinds of failure other than command errors: unavailable (safe to retry), uncertain (may or may not have
-//! been applied) and fatal (the node stops acknowledging).
+//! been applied) and fatal (the node cannot start, or stops acknowledging writes).
 //!
 //! A command error (`WRONGTYPE ..`) is none of these: it is the deterministic result of applying the command, and is
 //! returned as a reply.
@@ -28,15 +28,16 @@ pub enum Unavailable {
         /// The leader's address in the membership.
         address: String,
     },
-    /// Too much is in flight; nothing was done.
+    /// The node cannot serve the request right now, for the given reason, such as too many proposals in flight. Nothing
+    /// was done.
     Busy(&'static str),
     /// Durability `all` was requested, but a voter is unreachable. Nothing was done.
     NoReplicas,
     /// The node is stopping; nothing was done.
     Stopping,
-    /// The entry may or may not be committed eventually. This is the only outcome that must not be retried blindly.
+    /// The write may or may not be committed eventually. This is the only outcome that must not be retried blindly.
     Uncertain,
-    /// The log can no longer be written, for the given reason. Nothing more is acknowledged.
+    /// The Raft log can no longer be written, for the given reason. No further write is acknowledged.
     Poisoned(String),
     /// The disk is full, and the log is waiting for free space. Holds the I/O error. Nothing was done.
     DiskFull(String),
@@ -90,7 +91,7 @@ impl fmt::Display for Unavailable {
     }
 }
 
-/// An error that prevents a node from starting or stops it. Its message says how to fix it.
+/// An error that prevents a node from starting or stops it. Its message says how to fix the problem.
 #[derive(Debug)]
 pub enum Fatal {
     /// An operating system call on `path` failed. `doing` describes the operation, such as "reading".

@@ -1,7 +1,7 @@
 //! Escapes user-supplied text, so that it cannot break out of its line or field in a text output.
 //!
-//! Readers disagree about what ends a line or a field: Python's `splitlines` also splits at `\x1c` and U+2028, and its
-//! `split` at U+00A0. Every control character and Unicode separator is therefore escaped.
+//! Parsers disagree about which characters end a line or a field: Python's `splitlines` also splits at `\x1c` and
+//! U+2028, and its `split` at U+00A0. Every control character and Unicode separator is therefore escaped.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ pub fn line(text: &str) -> Cow<'_, str> {
     escape_where(text, is_control)
 }
 
-/// As [`line()`], for a field of a space-separated line: whitespace is escaped too.
+/// Like [`line()`], but also escapes whitespace, for use as a field of a space-separated line.
 pub fn field(text: &str) -> Cow<'_, str> {
     escape_where(text, |c| is_control(c) || c.is_whitespace())
 }

@@ -1,14 +1,14 @@
 //! Redis' glob patterns (`KEYS`, `SCAN MATCH`, `CONFIG GET`): `*`, `?`, `[abc]`, `[^a-z]`, `\x`.
 //!
 //! A pattern is compiled once and then matched against many texts. Its length and the amount of backtracking are both
-//! limited. Redis 7.2 reports no match when it reaches its own limit on `*`. Here the command fails instead, because a
-//! key that is missing from a reply looks as if it did not exist.
+//! limited. Redis 7.2 reports no match when it reaches its own recursion limit for `*`. Here the command fails instead,
+//! because a key that is missing from a reply looks as if it did not exist.
 
 /// Maximum pattern length. The compiled form takes 8 to 40 times as much memory.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of rescanned bytes per byte of text. Reaching it takes a repetitive text, and more than this many
-/// elements between two `*`.
+/// The backtracking limit: the maximum number of bytes that a match may rescan, per byte of text. It can be reached
+/// only with a repetitive text and a pattern that has more than this many elements between two `*`.
 const BACKTRACK_FACTOR_MAX: usize = 64;
 
 /// A pattern exceeds a limit. Holds the error reply, including its code.
@@ -21,7 +21,7 @@ pub struct Pattern {
     elements: Vec<Element>,
     /// One 256-bit byte set per character class.
     classes: Vec<[u64; 4]>,
-    /// Ignore ASCII case. Elements and classes are then stored in lower case.
+    /// Whether matching ignores ASCII case. Elements and character classes are then stored in lower case.
     fold_case: bool,
 }
 
@@ -32,12 +32,12 @@ enum Element {
     /// `?`
     AnyByte,
     Byte(u8),
-    /// An index into `classes`.
+    /// A character class such as `[a-z]`, as an index into the pattern's `classes`.
     Class(u32),
 }
 
 impl Pattern {
-    /// Compiles a pattern; `fold_case` ignores ASCII case. O(bytes).
+    /// Compiles a pattern; `fold_case` ignores ASCII case. Takes linear time.
     ///
     /// # Errors
     /// [`PatternError`] if the pattern is longer than 1 MiB.
@@ -60,8 +60,8 @@ impl Pattern {
                     compiled.classes.push(set);
                     (Element::Class(compiled.classes.len() as u32 - 1), after)
                 }
-                (b'\\', [escaped, after @ ..]) => (Element::Byte(compiled.fold(*escaped)), after),
-                (literal, _) => (Element::Byte(compiled.fold(*literal)), after),
+                (b'\\', [escaped, after @ ..]) => (Element::Byte(compiled.fold_byte_case(*escaped)), after),
+                (literal, _) => (Element::Byte(compiled.fold_byte_case(*literal)), after),
             };
             // Collapse consecutive stars.
             if element != Element::Star || compiled.elements.last() != Some(&Element::Star) {
@@ -82,7 +82,7 @@ impl Pattern {
     }
 
     #[inline]
-    fn fold(&self, byte: u8) -> u8 {
+    fn fold_byte_case(&self, byte: u8) -> u8 {
         if self.fold_case {
             byte.to_ascii_lowercase()
         } else {
@@ -104,15 +104,15 @@ impl Pattern {
                 [] => break rest,
                 [b']', after @ ..] => break after,
                 [b'\\', escaped, after @ ..] => {
-                    add(self.fold(*escaped), self.fold(*escaped));
+                    add(self.fold_byte_case(*escaped), self.fold_byte_case(*escaped));
                     after
                 }
                 [low, b'-', high, after @ ..] => {
-                    add(self.fold(*low.min(high)), self.fold(*low.max(high)));
+                    add(self.fold_byte_case(*low.min(high)), self.fold_byte_case(*low.max(high)));
                     after
                 }
                 [literal, after @ ..] => {
-                    add(self.fold(*literal), self.fold(*literal));
+                    add(self.fold_byte_case(*literal), self.fold_byte_case(*literal));
                     after
                 }
             };
@@ -125,7 +125,7 @@ impl Pattern {
 
     #[inline]
     fn matches_byte(&self, element: Element, byte: u8) -> bool {
-        let byte = self.fold(byte);
+        let byte = self.fold_byte_case(byte);
         match element {
             Element::Star => false,
             Element::AnyByte => true,
@@ -139,8 +139,8 @@ impl Pattern {
 
     /// Whether `text` matches, byte by byte.
     ///
-    /// O(text), with a factor of 64 at worst, and without recursion. A mismatch backtracks only to the last `*`,
-    /// because an earlier one could only repeat the same attempts.
+    /// Takes time linear in the text's length, with a factor of at most 64 for backtracking, and does not recurse. A
+    /// mismatch backtracks only to the last `*`, because an earlier one could only repeat the same attempts.
     ///
     /// # Errors
     /// [`PatternError`] if the backtracking limit is exceeded. That cannot happen with a text of up to 128 bytes, or
@@ -185,7 +185,8 @@ impl Pattern {
         }
     }
 
-    /// Like [`Pattern::matches`], for built-in names, which are too short to reach the limit.
+    /// Like [`Pattern::matches`], for the names of commands and settings, which are too short to reach the backtracking
+    /// limit.
     pub fn matches_name(&self, name: &str) -> bool {
         self.matches(name.as_bytes()) == Ok(true)
     }
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn excessive_backtracking_or_length_is_an_error() {
-        // A long class costs no more than a short one.
+        // A long character class costs no more to match than a short one.
         let class: Vec<u8> = (0..20_000).map(|n| b'b' + n as u8 % 20).collect();
         let pattern = [b"*[", &class[..], b"]"].concat();
         let text = vec![b'a'; 200_000];

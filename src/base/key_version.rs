@@ -1,10 +1,11 @@
-//! A key's version: the position in the log of the write that changed it last.
+//! A key's version: the position in the Raft log of the last write that changed the key.
 
-const WRITE_BITS: u32 = 24;
-const WRITE_MASK: u64 = (1 << WRITE_BITS) - 1;
+const WRITE_POSITION_BITS: u32 = 24;
+const WRITE_POSITION_MASK: u64 = (1 << WRITE_POSITION_BITS) - 1;
 
-/// The amount that each forced recovery (each new generation) adds to the versions that clients see. It is large and
-/// odd, so that a version from before a recovery can equal one from after it only if a log entry has many writes.
+/// The amount that is added to the versions that clients see for each *generation*. The generation increases with each
+/// forced recovery from quorum loss (`--cluster-recover`). The offset is large and odd, so that a version from before a
+/// recovery can equal one from after it only if a log entry has many writes.
 const GENERATION_OFFSET: u64 = (1 << 14) + 1;
 
 /// A key version, which sorts in log order. The upper 40 bits are the log index, and the lower 24 are the write's
@@ -16,13 +17,13 @@ impl Version {
     /// The version of write number `write` in log entry `index`. Only the lower 24 bits of `write` are used.
     #[inline]
     pub const fn new(index: u64, write: u64) -> Version {
-        Version(index << WRITE_BITS | write & WRITE_MASK)
+        Version(index << WRITE_POSITION_BITS | write & WRITE_POSITION_MASK)
     }
 
     /// The highest version that a write of log entry `index` can have.
     #[inline]
     pub const fn last_in_entry(index: u64) -> Version {
-        Version::new(index, WRITE_MASK)
+        Version::new(index, WRITE_POSITION_MASK)
     }
 
     /// The version that clients see and `WATCH` compares. A forced recovery reuses log indexes, so the result also
@@ -35,11 +36,11 @@ impl Version {
 
     #[inline]
     pub const fn index(self) -> u64 {
-        self.0 >> WRITE_BITS
+        self.0 >> WRITE_POSITION_BITS
     }
 
     #[inline]
     pub const fn write_position(self) -> u64 {
-        self.0 & WRITE_MASK
+        self.0 & WRITE_POSITION_MASK
     }
 }

@@ -1,8 +1,9 @@
-//! Merges the shards' output into log order, for the change feed and the replication stream.
+//! Merges the key changes that the shards (the partitions of the keyspace) produce independently into Raft log order,
+//! for the change feed and for the command stream to Redis replicas.
 //!
-//! Each shard sends batches sorted by key version, with the log index that it has applied. The output is complete up to
-//! the lowest index that any shard has applied. The rest is buffered, and bounded by how far one shard can run ahead of
-//! another.
+//! Each shard sends batches of items sorted by key version (the position of the write in the log), together with its
+//! applied log index. The merged output is complete up to the lowest applied index of all shards. Later items are
+//! buffered; their number is bounded by how far one shard can run ahead of another.
 
 use std::collections::VecDeque;
 
@@ -14,6 +15,7 @@ pub trait Batch {
     fn version_at(&self, position: usize) -> Option<Version>;
 }
 
+/// A k-way merge with one input queue per shard.
 pub struct ShardMerger<B>(Vec<ShardInput<B>>);
 
 struct ShardInput<B> {
@@ -33,7 +35,7 @@ impl<B: Batch> ShardMerger<B> {
         ShardMerger((0..shards).map(input).collect())
     }
 
-    /// Adds a shard's next batch, which completes its output up to log index `applied`.
+    /// Adds a shard's next batch. With this batch, the shard has sent all its items up to log index `applied`.
     pub fn add(&mut self, shard: usize, applied: u64, batch: B) {
         let Some(input) = self.0.get_mut(shard) else {
             return;
@@ -53,7 +55,7 @@ impl<B: Batch> ShardMerger<B> {
             .flatten()
     }
 
-    /// Drops the buffered items, and keeps each shard's progress.
+    /// Drops the buffered items, but keeps each shard's applied index.
     pub fn clear(&mut self) {
         for input in &mut self.0 {
             input.batches.clear();
@@ -61,9 +63,9 @@ impl<B: Batch> ShardMerger<B> {
         }
     }
 
-    /// Removes the items up to log index `upto` in version order, the lower shard first on a tie. `take` is called with
-    /// an item's version, batch and position, and returns the position of the first item that it did not consume.
-    /// O(shards) per item.
+    /// Removes the items up to log index `upto` in version order. Among equal versions, the lower-numbered shard comes
+    /// first. `take` is called with an item's version, batch and position, and returns the position of the first item
+    /// that it did not consume. O(shards) per item.
     pub fn drain(&mut self, upto: u64, mut take: impl FnMut(Version, &B, usize) -> usize) {
         loop {
             let inputs = self.0.iter_mut();

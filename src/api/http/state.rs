@@ -17,7 +17,8 @@ pub struct HttpState {
     pub budget: BodyBudget,
     /// Limits how many requests execute commands concurrently.
     pub command_permits: Semaphore,
-    /// A linearizable readiness probe has succeeded since the start.
+    /// Whether a readiness probe (`/readyz`) has completed a linearizable read since startup, which proves that the
+    /// node has caught up with the cluster.
     pub has_caught_up: Cell<bool>,
 }
 
@@ -33,7 +34,7 @@ impl HttpState {
     }
 }
 
-/// The node's host names, from the machine's hostname and the settings.
+/// The names that the `Host` header may have: `localhost`, the machine's hostname, and the announced and bound hosts.
 pub fn host_names(config: &Config) -> Vec<String> {
     let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut names = vec!["localhost".to_string(), machine.trim().to_lowercase()];
@@ -43,7 +44,8 @@ pub fn host_names(config: &Config) -> Vec<String> {
     names
 }
 
-/// The memory budget for request bodies and unsent response bodies.
+/// The memory budget that all requests share for request bodies and unsent response bodies. Holds the number of bytes
+/// currently reserved.
 #[derive(Clone, Default)]
 pub struct BodyBudget(Rc<Cell<usize>>);
 
@@ -62,7 +64,7 @@ impl BodyBudget {
     }
 }
 
-/// A part of the [`BodyBudget`], released on drop.
+/// Bytes reserved in the [`BodyBudget`], which are released on drop.
 pub struct BodyReservation {
     budget: BodyBudget,
     bytes: usize,

@@ -22,7 +22,7 @@ pub enum FollowerMode {
 }
 
 /// The minimum number of heartbeats per election timeout, so that one may be lost and another late without an election.
-const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
+const HEARTBEATS_PER_ELECTION_TIMEOUT_MIN: u32 = 3;
 
 /// The maximum length of a zone name.
 const ZONE_BYTES_MAX: usize = 64;
@@ -35,19 +35,20 @@ impl Config {
         }
     }
 
-    /// Whether a leader that recently heard from a quorum may issue a read index without another round trip. This is
-    /// safe if all clocks run at nearly the same rate and all nodes have the same election timeout.
+    /// Whether lease reads are enabled (`read-lease`): a leader that recently heard from a quorum may issue a read
+    /// index without another round trip. This is safe if all clocks run at nearly the same rate and all nodes have the
+    /// same election timeout.
     pub fn reads_by_lease(&self) -> bool {
         matches!(self.value(Name::ReadLease), Value::Flag(true))
     }
 
     /// The nodes that bootstrap a cluster together, including this one. Empty if not set.
     pub fn cluster_peers(&self) -> Vec<NodeAddress> {
-        self.addresses(Name::ClusterPeers)
+        self.address_list(Name::ClusterPeers)
     }
 
-    /// The number of initial voters: `expect`, or by default all of [`cluster_peers`](Config::cluster_peers). 0 if
-    /// neither is set.
+    /// The number of voters that a new cluster starts with: the `expect` setting, or by default the number of
+    /// [`cluster_peers`](Config::cluster_peers). 0 if neither is set.
     pub fn expected_peers(&self) -> usize {
         match self.show(Name::Expect).parse() {
             Ok(0) | Err(_) => self.cluster_peers().len(),
@@ -55,9 +56,10 @@ impl Config {
         }
     }
 
-    /// Members of the cluster to join, which are tried in order.
+    /// The `join` setting: addresses of members of an existing cluster, which this node contacts in order to join it.
+    /// They are tried in the given order.
     pub fn join(&self) -> Vec<NodeAddress> {
-        self.addresses(Name::Join)
+        self.address_list(Name::Join)
     }
 
     /// Whether a node that joins stays a learner.
@@ -70,7 +72,8 @@ impl Config {
         self.show(Name::Groups).parse().unwrap_or(1)
     }
 
-    /// The `discover` arguments, parsed by `discovery`. Empty if discovery is off.
+    /// The sources of peer discovery in the `discover` setting, which `net::discovery` parses. Empty if discovery is
+    /// off.
     pub fn discover(&self) -> &[String] {
         match self.value(Name::Discover) {
             Value::List(words) => words,
@@ -80,34 +83,34 @@ impl Config {
 
     /// The shared secret that authenticates peers. May be empty.
     pub fn cluster_secret(&self) -> &str {
-        self.secret(Name::ClusterSecret)
+        self.secret_value(Name::ClusterSecret)
     }
 
     /// The previous secret, which is also accepted during a rotation. May be empty.
     pub fn old_cluster_secret(&self) -> &str {
-        self.secret(Name::ClusterSecretOld)
+        self.secret_value(Name::ClusterSecretOld)
     }
 
-    fn secret(&self, name: Name) -> &str {
+    fn secret_value(&self, name: Name) -> &str {
         match self.value(name) {
             Value::Text(secret) => secret,
             _ => unreachable!("{name} is not text"),
         }
     }
 
-    /// Whether peers on other machines are accepted without authentication (`cluster-insecure`).
+    /// Whether `cluster-insecure` is set: peers on other machines are then accepted without authentication.
     pub fn takes_any_node(&self) -> bool {
         matches!(self.value(Name::ClusterInsecure), Value::Flag(true))
     }
 
     /// The leader's heartbeat interval.
     pub fn cluster_heartbeat(&self) -> Duration {
-        self.milliseconds(Name::ClusterHeartbeatMs)
+        self.duration_from_ms(Name::ClusterHeartbeatMs)
     }
 
-    /// The minimum election timeout.
+    /// The minimum election timeout (`cluster-election-ms`).
     pub fn cluster_election(&self) -> Duration {
-        self.milliseconds(Name::ClusterElectionMs)
+        self.duration_from_ms(Name::ClusterElectionMs)
     }
 
     /// The maximum election timeout: 1.5 times the minimum. It is also the length of the leader lease, so a dead leader
@@ -116,19 +119,20 @@ impl Config {
         self.cluster_election() * 3 / 2
     }
 
-    /// The log index of an entry whose scripts are skipped, or 0. An operator sets it if a script crashes the process
-    /// on every replay.
+    /// The index of a Raft log entry whose scripts are not executed when it is applied, or 0 for none. An operator sets
+    /// it if a script crashes the process on every replay.
     pub fn skip_scripts_of_entry(&self) -> u64 {
-        self.int(Name::SkipScriptsOfEntry) as u64
+        self.int_value(Name::SkipScriptsOfEntry) as u64
     }
 
-    /// Whether this node votes although it may have lost acknowledged entries. An operator sets it after all machines
-    /// crashed and no node is left to catch up from.
+    /// Whether this node votes in elections even if a machine crash may have destroyed unsynced log entries that it had
+    /// acknowledged (`cluster-vote-after-loss`). An operator sets it after all machines crashed and no node is left to
+    /// catch up from.
     pub fn votes_after_loss(&self) -> bool {
         matches!(self.value(Name::ClusterVoteAfterLoss), Value::Flag(true))
     }
 
-    /// The certificate, private key and CA files for TLS between nodes. `None` if it is off.
+    /// The certificate, private key and CA files for TLS between nodes. `None` if `tls-cluster` is off.
     pub fn cluster_certificates(&self) -> Option<[PathBuf; 3]> {
         let names = [Name::TlsCertFile, Name::TlsKeyFile, Name::TlsCaCertFile];
         let is_on = matches!(self.value(Name::TlsCluster), Value::Flag(true));
@@ -137,10 +141,10 @@ impl Config {
 
     /// The address that this node advertises, if configured.
     pub fn announce_address(&self) -> Option<NodeAddress> {
-        self.addresses(Name::AnnounceAddress).pop()
+        self.address_list(Name::AnnounceAddress).pop()
     }
 
-    /// Whether `bind` has the wildcards of both IPv4 and IPv6.
+    /// Whether `bind` lists both the IPv4 and the IPv6 wildcard address.
     pub fn binds_both_wildcards(&self) -> bool {
         let has = |wildcards: [&str; 2]| {
             let mut hosts = self.bind().iter();
@@ -159,8 +163,8 @@ impl Config {
         matches!(self.value(Name::Witness), Value::Flag(true))
     }
 
-    /// The port for peers. `None` if `peer-port` is unset and there is no default: the client port is disabled, or too
-    /// high to add the offset to.
+    /// The port for peers. `None` if `peer-port` is unset and there is no default: the client port is disabled, or so
+    /// high that adding [`PEER_PORT_OFFSET`] overflows.
     pub fn peer_port(&self) -> Option<u16> {
         match self.show(Name::PeerPort).parse() {
             Ok(0) | Err(_) if self.client_port() == 0 => None,
@@ -169,21 +173,21 @@ impl Config {
         }
     }
 
-    fn milliseconds(&self, name: Name) -> Duration {
+    fn duration_from_ms(&self, name: Name) -> Duration {
         match self.value(name) {
             Value::Int(ms) => Duration::from_millis(*ms as u64),
             other => unreachable!("{name} is {other:?}"),
         }
     }
 
-    fn addresses(&self, name: Name) -> Vec<NodeAddress> {
+    fn address_list(&self, name: Name) -> Vec<NodeAddress> {
         match self.value(name) {
             Value::List(words) => words.iter().filter_map(|word| word.parse().ok()).collect(),
             other => unreachable!("{name} is {other:?}"),
         }
     }
 
-    fn check_groups(&self) -> Result<(), String> {
+    fn check_raft_group_settings(&self) -> Result<(), String> {
         let (groups, expected) = (usize::from(self.initial_groups()), self.expected_peers());
         if self.joins_as_learner() && self.join().is_empty() {
             return Err("join-as learner requires join".into());
@@ -203,8 +207,8 @@ impl Config {
     /// Checks that the cluster settings are consistent.
     ///
     /// # Errors
-    /// A message that names the conflict and its fix.
-    pub(super) fn check_cluster(&self) -> Result<(), String> {
+    /// Returns a message that names the conflicting settings and says how to fix them.
+    pub(super) fn check_cluster_settings(&self) -> Result<(), String> {
         let peers = self.cluster_peers();
         let expected = self.expected_peers();
         let (heartbeat, election) = (self.cluster_heartbeat(), self.cluster_election());
@@ -231,11 +235,11 @@ impl Config {
                 peers.len()
             ));
         }
-        self.check_groups()?;
-        if election < heartbeat * HEARTBEATS_PER_ELECTION_MIN {
+        self.check_raft_group_settings()?;
+        if election < heartbeat * HEARTBEATS_PER_ELECTION_TIMEOUT_MIN {
             return Err(format!(
-                "cluster-election-ms {} is less than {HEARTBEATS_PER_ELECTION_MIN} times cluster-heartbeat-ms \
-                 {}: followers would start elections while the leader is healthy",
+                "cluster-election-ms {} is less than {HEARTBEATS_PER_ELECTION_TIMEOUT_MIN} times \
+                 cluster-heartbeat-ms {}: followers would start elections while the leader is healthy",
                 election.as_millis(),
                 heartbeat.as_millis()
             ));
@@ -283,10 +287,10 @@ impl Config {
     }
 }
 
-/// Parses words and comma-separated lists into normalized node addresses.
+/// Parses a directive's arguments into normalized node addresses. Each argument may be a comma-separated list.
 ///
 /// # Errors
-/// An invalid or duplicate address.
+/// Fails if an address is invalid or occurs twice.
 pub(super) fn parse_addresses(words: &[String]) -> Result<Vec<String>, String> {
     let is_address = |text: &str| text.is_empty() || text.parse::<NodeAddress>().is_ok();
     let is_valid = |word: &String| word.split(',').map(str::trim).all(is_address);
@@ -344,7 +348,7 @@ mod tests {
         );
         assert_eq!(config.cluster_heartbeat(), Duration::from_millis(50));
         assert_eq!(config.cluster_election(), Duration::from_millis(300));
-        assert_eq!(config.check_cluster(), Ok(()));
+        assert_eq!(config.check_cluster_settings(), Ok(()));
     }
 
     #[test]

@@ -19,11 +19,11 @@ pub(super) enum ValueKind {
     MemoryOrPercent,
     /// `yes` or `no`.
     Flag,
-    /// One of the listed words.
+    /// One of the listed keywords.
     Word(&'static [&'static str]),
-    /// Any one word.
+    /// A single argument with any content.
     Text,
-    /// Any words.
+    /// Any number of arguments with any content.
     List,
     /// Like `List`, but the directive may repeat and every line is kept.
     Lines,
@@ -35,7 +35,7 @@ pub(super) enum ValueKind {
     CoreList,
     /// Permissions of a file, in octal digits.
     Permissions,
-    /// Redis' `save`: validated, then ignored.
+    /// The `seconds changes` pairs of Redis' `save` directive, which are validated and then ignored.
     SavePoints,
     Durability,
     Consistency,
@@ -44,34 +44,38 @@ pub(super) enum ValueKind {
     KeyspaceEvents,
 }
 
-/// When a value takes effect, and which values are allowed.
+/// How setting a directive takes effect: at runtime, at startup, cluster-wide, or not at all.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Effect {
-    /// `CONFIG SET` changes it in the running node.
-    Live,
-    /// Read when the node starts.
-    Start,
-    /// Cluster-wide: the catalog (the replicated state other than keys) holds the value, and `CONFIG SET` changes it
-    /// there. A node's file only proposes a value ([`Config::lines_for_all`](super::Config)).
-    Cluster,
-    /// Affects ACL users, which are cluster-wide: `CONFIG SET` changes the catalog, and the value is never shown.
-    Users,
+    /// `CONFIG SET` can change the value while the node runs.
+    Runtime,
+    /// The value is read only when the node starts.
+    Startup,
+    /// The value is the same on all nodes: the catalog (the replicated state other than keys) holds it, and
+    /// `CONFIG SET` changes it there. A value in a node's configuration file is only a proposal for the catalog: see
+    /// [`Config::lines_for_all`](super::Config).
+    ClusterWide,
+    /// The directive affects the ACL users, which are cluster-wide: `CONFIG SET` changes them in the catalog, and
+    /// `CONFIG GET` never shows the value.
+    AclUsers,
     /// Only the default is supported. Any other value is rejected with this reason.
-    Only(&'static str),
-    /// The default applies whatever a file sets; the string gives the reason. Used instead of `Only` where the other
-    /// values are weaker than the default, or are not worth failing the startup for.
+    DefaultOnly(&'static str),
+    /// The default applies even if a file sets another value; the string gives the reason. Used instead of
+    /// `DefaultOnly` where the other values give weaker guarantees than the default, or are not worth failing the
+    /// startup for.
     Fixed(&'static str),
     /// Accepted and shown for compatibility with Redis, but has no effect; the string gives the reason.
     Ignored(&'static str),
 }
 
-/// One directive.
+/// The definition of one configuration directive.
 #[derive(Debug)]
 pub(super) struct Directive {
-    /// The identifier used in code. `None` for Redis directives that are never read.
+    /// The identifier by which code refers to the directive. `None` for Redis directives whose value this server never
+    /// uses.
     pub id: Option<Name>,
     pub name: &'static str,
-    /// In configuration file syntax.
+    /// The default value, in configuration file syntax.
     pub default: &'static str,
     pub kind: ValueKind,
     pub effect: Effect,

@@ -5,7 +5,7 @@
 pub struct Eviction {
     /// `None` is `noeviction`: writes that need memory are rejected.
     pub policy: Option<Policy>,
-    /// Keys sampled per eviction.
+    /// The number of keys sampled to choose one key to evict.
     pub samples: u32,
     /// The higher this is, the more accesses it takes to increment a key's LFU counter.
     pub lfu_log_factor: u32,
@@ -16,7 +16,7 @@ pub struct Eviction {
 /// An eviction policy, as set by `maxmemory-policy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// Only keys with an expiry are evicted.
+    /// Whether only keys with an expiry may be evicted, as in the `volatile-*` policies.
     pub volatile: bool,
     pub order: EvictionOrder,
 }
@@ -82,7 +82,7 @@ impl Default for Eviction {
 }
 
 impl Eviction {
-    /// The policy's name.
+    /// The name of the policy, as `maxmemory-policy` spells it.
     pub fn name(&self) -> &'static str {
         let found = POLICIES_BY_NAME
             .iter()

@@ -14,25 +14,25 @@ use super::table::{DirectiveIndex, Name};
 use super::value::Value;
 use super::{ignored, modules, words};
 
-/// The callback for `rename-command`, since this module does not know the command table. Its error is the reason for
-/// rejecting the line.
-pub type Rename = fn(&str, &str) -> Result<(), String>;
+/// The callback that applies a `rename-command` line, given the command's old and new name. It is a callback because
+/// this module does not know the command table. It returns an error text to reject the line.
+pub type RenameCommandHook = fn(&str, &str) -> Result<(), String>;
 
-/// Applies lines to a `Config`, and collects all errors.
+/// Applies configuration lines to a `Config`, and collects all errors.
 pub(super) struct ConfigReader {
     pub config: Config,
-    rename: Rename,
+    rename: RenameCommandHook,
     /// The location and reason of each rejected line.
     errors: Vec<String>,
-    /// An include cycle was found, so reading stops.
-    is_circular: bool,
+    /// Whether the `include` nesting limit was reached, which indicates a cycle. Reading then stops.
+    has_include_cycle: bool,
     users: Vec<UserLine>,
 }
 
-/// A `user` line.
+/// A `user` directive, which defines an ACL user.
 struct UserLine {
-    /// The line's precedence, where the lowest wins: 0 for the command line, 1 for the main file, and more for included
-    /// files.
+    /// Where the line came from: 0 for the command line, 1 for the main file, and more for included files. If several
+    /// lines define the same user, the lowest rank wins.
     rank: usize,
     /// The user name, then the ACL rules.
     words: Vec<Vec<u8>>,
@@ -42,12 +42,12 @@ struct UserLine {
 pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 impl ConfigReader {
-    pub fn new(rename: Rename) -> ConfigReader {
+    pub fn new(rename: RenameCommandHook) -> ConfigReader {
         ConfigReader {
             config: Config::default(),
             rename,
             errors: Vec::new(),
-            is_circular: false,
+            has_include_cycle: false,
             users: Vec::new(),
         }
     }
@@ -55,9 +55,9 @@ impl ConfigReader {
     /// Returns the settings if every line was valid.
     ///
     /// # Errors
-    /// The rejected lines, one per line of the message.
+    /// Fails with a message that lists the rejected lines, each with its location and reason.
     pub fn finish(mut self) -> Result<Config, Fatal> {
-        self.resolve_users();
+        self.merge_user_lines();
         match self.errors.as_slice() {
             [] => Ok(self.config),
             [one] => Err(Fatal::Setup(one.clone())),
@@ -87,7 +87,7 @@ impl ConfigReader {
         let text = text.strip_prefix(BOM).unwrap_or(text);
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
-            if self.is_circular {
+            if self.has_include_cycle {
                 return;
             }
             if !line.starts_with(b"#") {
@@ -100,7 +100,7 @@ impl ConfigReader {
         let Some(words) = words::split_bytes(line) else {
             // Do not quote the whole line: it may hold a secret.
             let line = words::to_text(line);
-            let reason = format!("unbalanced quotes after '{}'", name_prefix(&line));
+            let reason = format!("unbalanced quotes after '{}'", directive_name_prefix(&line));
             return self.reject(location, &reason);
         };
         let Some((name, values)) = words.split_first() else {
@@ -131,7 +131,7 @@ impl ConfigReader {
         }
     }
 
-    /// Sets one directive. `location` is used in errors.
+    /// Sets one directive that does not come from a file. `location` names its origin in error messages.
     pub fn apply(&mut self, name: &str, values: &[String], location: &str) {
         match name.eq_ignore_ascii_case(Name::User.as_str()) {
             true => self.add_user(values.iter().cloned().map(Vec::from).collect(), location, 0),
@@ -155,7 +155,7 @@ impl ConfigReader {
     /// For each user, keeps only the lines with the highest precedence (the lowest rank). A user may be defined twice,
     /// because `CONFIG REWRITE` writes every user into the main file, including those from included files and the
     /// command line.
-    fn resolve_users(&mut self) {
+    fn merge_user_lines(&mut self) {
         let mut lowest: HashMap<&[u8], usize> = HashMap::new();
         for user in &self.users {
             let rank = lowest.entry(&user.words[0]).or_insert(user.rank);
@@ -183,10 +183,10 @@ impl ConfigReader {
             return self.reject_if_error(renamed, name, values, location);
         }
         if name.eq_ignore_ascii_case("loadmodule") {
-            return self.skip_module(values, location);
+            return self.handle_loadmodule(values, location);
         }
         let Some(found) = DirectiveIndex::find(name) else {
-            return self.apply_unknown(name, location);
+            return self.handle_unknown_directive(name, location);
         };
         let directive = found.directive();
         // As in Redis, one quoted argument may hold several words: `--save "900 1"`.
@@ -202,14 +202,15 @@ impl ConfigReader {
             }
             _ => None,
         };
-        let substitute = self.substitute(directive.id, values);
+        let substitute = self.substitute_unsupported_value(directive.id, values);
         let values = split.as_deref().or(substitute.as_deref()).unwrap_or(values);
         let assigned = self.config.assign(found, values);
         self.reject_if_error(assigned, directive.name, values, location);
     }
 
-    /// Replaces a value that only Redis supports with the nearest supported one, and records a notice.
-    fn substitute(&mut self, name: Option<Name>, values: &[String]) -> Option<Vec<String>> {
+    /// If only Redis supports the given value, returns the nearest supported value and records a notice for the startup
+    /// log.
+    fn substitute_unsupported_value(&mut self, name: Option<Name>, values: &[String]) -> Option<Vec<String>> {
         let (Some(name), [value]) = (name, values) else {
             return None;
         };
@@ -219,7 +220,7 @@ impl ConfigReader {
         Some(vec![nearest])
     }
 
-    fn skip_module(&mut self, values: &[String], location: &str) {
+    fn handle_loadmodule(&mut self, values: &[String], location: &str) {
         match values.first().filter(|path| modules::is_bundled(path)) {
             Some(path) => self.config.add_notice(format!(
                 "loadmodule {path} has no effect: the module's commands are not supported"
@@ -228,7 +229,7 @@ impl ConfigReader {
         }
     }
 
-    fn apply_unknown(&mut self, name: &str, location: &str) {
+    fn handle_unknown_directive(&mut self, name: &str, location: &str) {
         if ignored::is_obsolete(name) {
             let name = name.to_ascii_lowercase();
             let notice = format!("{name} has no effect: only older versions of Redis have it");
@@ -241,11 +242,11 @@ impl ConfigReader {
         let reason = if let Some((name, _)) = name.split_once('=') {
             format!(
                 "write '{0} value' in place of '{0}=value'",
-                name_prefix(name)
+                directive_name_prefix(name)
             )
         } else {
-            let redacted = name_prefix(name);
-            format!("unknown directive '{redacted}'{}", suggestion(name))
+            let redacted = directive_name_prefix(name);
+            format!("unknown directive '{redacted}'{}", did_you_mean_hint(name))
         };
         self.reject(location, &reason);
     }
@@ -275,7 +276,7 @@ impl ConfigReader {
                 }
             }
             [_] => {
-                self.is_circular = true;
+                self.has_include_cycle = true;
                 let reason = format!("includes are nested more than {INCLUDE_DEPTH_MAX} deep");
                 self.reject(location, &reason);
             }
@@ -284,8 +285,9 @@ impl ConfigReader {
     }
 }
 
-/// The leading characters of `word` that can be a directive name. The rest may be a secret.
-fn name_prefix(word: &str) -> &str {
+/// The leading characters of `word` that can be a directive name. Error messages quote only these, because the rest may
+/// be a secret.
+fn directive_name_prefix(word: &str) -> &str {
     let in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     word.split(|c| !in_name(c)).next().unwrap_or_default()
 }
@@ -320,7 +322,7 @@ fn expand_glob(path: &str) -> Vec<PathBuf> {
 }
 
 /// The hint for an unknown directive: the closest known name, if it is close enough.
-fn suggestion(name: &str) -> String {
+fn did_you_mean_hint(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     DirectiveIndex::all()
         .map(|entry| entry.directive().name)
@@ -351,7 +353,7 @@ fn edit_distance(a: &str, b: &str) -> usize {
 
 #[cfg(test)]
 impl Config {
-    /// Applies `text` as if it were a file.
+    /// Applies `text` as if it were the content of a configuration file named `f`.
     pub(super) fn read_text(&mut self, text: &str) -> Result<(), Fatal> {
         let mut reader = ConfigReader::new(|_, _| Ok(()));
         reader.config = self.clone();
@@ -367,15 +369,15 @@ mod tests {
     use crate::base::config::Name;
 
     #[test]
-    fn the_closest_name_is_suggested() {
+    fn an_unknown_directive_gets_the_closest_known_name_as_a_hint() {
         assert_eq!(edit_distance("kitten", "sitting"), 3);
-        assert_eq!(suggestion("durabilty"), "; did you mean 'durability'?");
-        assert_eq!(suggestion("prot"), "; did you mean 'port'?");
-        assert_eq!(suggestion("zzzzzzzz"), "; see --help");
+        assert_eq!(did_you_mean_hint("durabilty"), "; did you mean 'durability'?");
+        assert_eq!(did_you_mean_hint("prot"), "; did you mean 'port'?");
+        assert_eq!(did_you_mean_hint("zzzzzzzz"), "; see --help");
     }
 
     #[test]
-    fn errors_name_the_line() {
+    fn parse_errors_give_the_file_line_number_and_reason() {
         for (text, expected) in [
             (
                 "\n# c\nprot 1",

@@ -4,7 +4,7 @@ use crate::base::build_info::{self, COMMIT, VERSION};
 
 use super::directive::{Directive, Effect, ValueKind};
 use super::level::{Consistency, Durability};
-use super::table::{DIRECTIVES, SECTIONS};
+use super::table::{DIRECTIVES, HELP_SECTIONS};
 
 pub use super::startup::InfoFlag;
 
@@ -20,7 +20,7 @@ The file has one `directive value ..` per line, like redis.conf; - reads more fr
 * marks directives that CONFIG SET can change at runtime.
 Put secrets in the file or on standard input: `ps` shows the command line to all users.";
 
-/// Options that are not directives: short name, name and help.
+/// Command-line options that are not configuration directives: the short name, the long name and the help text of each.
 pub const FLAGS: [(Option<char>, &str, &str); 6] = [
     (Some('h'), "--help", "Print this help"),
     (Some('v'), "--version", "Print the version"),
@@ -46,8 +46,9 @@ pub const FLAGS: [(Option<char>, &str, &str); 6] = [
     ),
 ];
 
-/// Directives that the configuration parser handles outside the table: name, accepted values and help.
-const PARSER_DIRECTIVES: [(&str, &str, &str); 2] = [
+/// Directives that are not in the table of directives, because the parser handles them itself: the name, the accepted
+/// values and the help text of each.
+const PARSER_ONLY_DIRECTIVES: [(&str, &str, &str); 2] = [
     (
         "include",
         "path",
@@ -64,12 +65,12 @@ const PARSER_DIRECTIVES: [(&str, &str, &str); 2] = [
 pub struct DirectiveHelp {
     pub name: &'static str,
     pub section: &'static str,
-    /// The accepted values.
+    /// A description of the accepted values, such as `0..65535` or `yes|no`.
     pub range: String,
     /// The values to offer in shell completions. Empty unless they form a small fixed set.
     pub choices: Vec<&'static str>,
     pub is_path: bool,
-    /// Whether `CONFIG SET` can change the directive.
+    /// Whether `CONFIG SET` can change the directive at runtime.
     pub is_live: bool,
     pub summary: &'static str,
     /// The summary, followed by the default or by the reason why the directive has no effect.
@@ -107,18 +108,18 @@ pub fn help_text(tools: &str) -> String {
     out + "\nOther Redis directives are accepted and have no effect.\n"
 }
 
-/// Every directive, by section.
+/// The documentation of every directive, in the order of the `--help` sections.
 pub fn entries() -> Vec<DirectiveHelp> {
     let (mut entries, mut section) = (Vec::new(), "");
     for directive in DIRECTIVES {
-        let new_section = SECTIONS
+        let new_section = HELP_SECTIONS
             .iter()
             .find(|(_, first)| Some(*first) == directive.id);
         section = new_section.map_or(section, |(heading, _)| heading);
         entries.push(directive_help(directive, section));
     }
     entries.extend(
-        PARSER_DIRECTIVES.map(|(name, range, summary)| DirectiveHelp {
+        PARSER_ONLY_DIRECTIVES.map(|(name, range, summary)| DirectiveHelp {
             name,
             section,
             range: range.into(),
@@ -135,8 +136,8 @@ pub fn entries() -> Vec<DirectiveHelp> {
 fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp {
     let (name, default, help) = (directive.name, directive.default, directive.help);
     let choices = match (directive.effect, directive.kind) {
-        (Effect::Only(_) | Effect::Fixed(_), _) if default == "\"\"" => Vec::new(),
-        (Effect::Only(_) | Effect::Fixed(_), _) => vec![default],
+        (Effect::DefaultOnly(_) | Effect::Fixed(_), _) if default == "\"\"" => Vec::new(),
+        (Effect::DefaultOnly(_) | Effect::Fixed(_), _) => vec![default],
         (_, ValueKind::Flag) => vec!["yes", "no"],
         (_, ValueKind::Word(choices)) => choices.to_vec(),
         (_, ValueKind::Durability) => Durability::NAMES.to_vec(),
@@ -144,7 +145,7 @@ fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp
         _ => Vec::new(),
     };
     let (range, description) = match directive.effect {
-        Effect::Only(reason) | Effect::Fixed(reason) => {
+        Effect::DefaultOnly(reason) | Effect::Fixed(reason) => {
             (default.into(), format!("{help} Fixed: {reason}."))
         }
         Effect::Ignored(reason) => (
@@ -160,7 +161,7 @@ fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp
         name,
         section,
         range,
-        // `bounded <ms>` completes to its first word.
+        // Shell completion offers only the first word of a choice such as `bounded <ms>`.
         choices: choices
             .iter()
             .filter_map(|choice| choice.split(' ').next())
@@ -170,7 +171,7 @@ fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp
             .any(|end| name.ends_with(end)),
         is_live: matches!(
             directive.effect,
-            Effect::Live | Effect::Cluster | Effect::Users
+            Effect::Runtime | Effect::ClusterWide | Effect::AclUsers
         ),
         summary: help,
         description,

@@ -1,9 +1,10 @@
-//! `notify-keyspace-events`: the enabled event classes, by Redis' letters.
+//! The `notify-keyspace-events` setting: the enabled classes of keyspace notifications, each written as one letter as
+//! in Redis.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A class of events, by its letter.
+/// A class of keyspace notifications. Each variant's comment gives its letter in the setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub enum EventClass {
@@ -38,7 +39,7 @@ pub enum EventClass {
 }
 
 /// Each class with its letter, in the order in which Redis prints them.
-const LETTERS: [(char, EventClass); 14] = [
+const CLASS_LETTERS: [(char, EventClass); 14] = [
     ('g', EventClass::Generic),
     ('$', EventClass::String),
     ('l', EventClass::List),
@@ -57,18 +58,18 @@ const LETTERS: [(char, EventClass); 14] = [
 
 impl EventClass {
     pub fn letter(self) -> char {
-        let found = LETTERS.iter().find(|(_, class)| *class == self);
+        let found = CLASS_LETTERS.iter().find(|(_, class)| *class == self);
         found.map_or('?', |(letter, _)| *letter)
     }
 }
 
-/// Letters of Redis 8 for events that are not sent here.
+/// The letters of the event classes that Redis 8 has and this server does not send.
 pub(super) const UNSUPPORTED_CLASSES: [char; 6] = ['o', 'c', 'S', 'T', 'I', 'V'];
 
-/// The alias `A`: the first ten classes.
-const ALL: u16 = EventClass::New as u16 - 1;
+/// The classes that the letter `A` stands for: the first ten, from `Generic` to `Module`.
+const ALIAS_A_CLASSES: u16 = EventClass::New as u16 - 1;
 
-/// A set of classes.
+/// A bit set of [`EventClass`]es.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyspaceEvents(u16);
 
@@ -85,9 +86,9 @@ impl FromStr for KeyspaceEvents {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut bits = 0;
         for letter in text.chars() {
-            bits |= match LETTERS.iter().find(|(known, _)| *known == letter) {
+            bits |= match CLASS_LETTERS.iter().find(|(known, _)| *known == letter) {
                 Some((_, class)) => *class as u16,
-                None if letter == 'A' => ALL,
+                None if letter == 'A' => ALIAS_A_CLASSES,
                 // Redis' array events are accepted and ignored: that data type does not exist here.
                 None if letter == 'a' => 0,
                 None => {
@@ -101,13 +102,13 @@ impl FromStr for KeyspaceEvents {
 
 impl fmt::Display for KeyspaceEvents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_all = self.0 & ALL == ALL;
+        let is_all = self.0 & ALIAS_A_CLASSES == ALIAS_A_CLASSES;
         if is_all {
             f.write_str("A")?;
         }
-        let letters = LETTERS
+        let letters = CLASS_LETTERS
             .iter()
-            .filter(|(_, class)| self.has(*class) && !(is_all && *class as u16 & ALL != 0));
+            .filter(|(_, class)| self.has(*class) && !(is_all && *class as u16 & ALIAS_A_CLASSES != 0));
         letters
             .into_iter()
             .try_for_each(|(letter, _)| write!(f, "{letter}"))
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_format_as_in_redis() {
+    fn event_classes_are_formatted_as_in_redis_and_round_trip() {
         for (text, expected) in [
             ("", ""),
             ("KEA", "AKE"),

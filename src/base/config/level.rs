@@ -5,7 +5,7 @@ use std::fmt;
 /// How durable a write must be before it is acknowledged. The levels are ordered from weak to strong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Durability {
-    /// A quorum has written it to the page cache; no fsync is promised.
+    /// A quorum has the write in its page cache; no fsync is promised.
     Low,
     /// Like `Low`, but the log is synced at least once a second.
     Medium,
@@ -50,22 +50,22 @@ impl fmt::Display for Durability {
 /// How fresh the data that a read returns must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Consistency {
-    /// This node's state, without waiting.
+    /// Reads this node's data at once, however old it is.
     Stale,
-    /// This node's state, if it is at most this many milliseconds old.
+    /// Reads this node's data, provided that it is at most this many milliseconds out of date.
     Bounded(u32),
-    /// The leader's state, without confirming that it is still the leader.
+    /// Reads data as current as the leader's, without confirming with a quorum that it is still the leader.
     Leader,
-    /// Every write acknowledged before the read began is seen.
+    /// The read sees every write that was acknowledged before it began.
     #[default]
     Linearizable,
 }
 
 impl Consistency {
-    /// The forms that `parse` accepts, for messages.
+    /// The syntax of each level as `parse` accepts it, for help texts and error messages.
     pub const NAMES: [&'static str; 4] = ["stale", "bounded <ms>", "leader", "linearizable"];
 
-    /// Parses a level, ignoring case: one word, or `bounded` and milliseconds.
+    /// Parses a level, ignoring case: either one word, or `bounded` followed by a number of milliseconds.
     ///
     /// Aliases: `eventual` and `low` = stale, `medium` = leader, `strong` and `high` =
     /// linearizable.

@@ -1,8 +1,9 @@
 //! Sets up logging through `tracing`, to standard error or to `logfile`.
 //!
-//! Redis' four levels map to tracing's trace, debug, info and warn. Other crates log only warnings and errors, and
-//! openraft is silenced; `loglevel debug` enables the debug level for those too. The variable `QUORATE_LOG`, in the
-//! syntax of `tracing-subscriber`'s `Targets`, overrides all of this.
+//! Redis' log levels `debug`, `verbose`, `notice` and `warning` map to tracing's trace, debug, info and warn. Other
+//! crates log only warnings and errors, and openraft is silenced; `loglevel debug` enables the debug level for those
+//! too. The environment variable `QUORATE_LOG`, in the syntax of `tracing-subscriber`'s `Targets`, overrides all of
+//! this.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -26,7 +27,7 @@ use super::typed::LogLevel;
 const FILTER_ENV_VAR: &str = "QUORATE_LOG";
 
 /// The handle of the process-wide `tracing` subscriber.
-static GLOBAL: OnceLock<Logging> = OnceLock::new();
+static GLOBAL_LOGGING: OnceLock<Logging> = OnceLock::new();
 
 /// A handle to the installed logger, for changing its level.
 pub struct Logging {
@@ -43,7 +44,7 @@ impl Logging {
         let variable = std::env::var(FILTER_ENV_VAR).ok();
         let directives = variable
             .clone()
-            .unwrap_or_else(|| filter_of(config.log_level()).into());
+            .unwrap_or_else(|| tracing_filter_for_level(config.log_level()).into());
         let filter = directives
             .parse::<Targets>()
             .map_err(|error| Fatal::Setup(format!("{FILTER_ENV_VAR}={directives}: {error}")))?;
@@ -82,13 +83,13 @@ impl Logging {
 
     /// Stores the handle for [`Logging::set_global_level`].
     pub fn make_global(self) {
-        // If a handle is already stored, it stays.
-        let _ = GLOBAL.set(self);
+        // If a handle is already stored, keep that one.
+        let _ = GLOBAL_LOGGING.set(self);
     }
 
     /// Changes the level of the global logger, if there is one.
     pub fn set_global_level(level: LogLevel) {
-        if let Some(logging) = GLOBAL.get() {
+        if let Some(logging) = GLOBAL_LOGGING.get() {
             logging.set_level(level);
         }
     }
@@ -97,7 +98,7 @@ impl Logging {
     pub fn set_level(&self, level: LogLevel) {
         if !self.has_env_override {
             // Fails only if the subscriber was dropped, and then nothing is logged anyway.
-            let _ = filter_of(level)
+            let _ = tracing_filter_for_level(level)
                 .parse()
                 .map(|filter: Targets| self.filter.reload(filter));
         }
@@ -105,7 +106,7 @@ impl Logging {
 }
 
 /// Escapes control characters, so that a log event stays on one line even if it quotes text from clients or peers. Each
-/// write must be one event.
+/// call of `write` must pass exactly one log event.
 struct SingleLineWriter<W>(W);
 
 impl<W: Write> Write for SingleLineWriter<W> {
@@ -127,7 +128,7 @@ impl<W: Write> Write for SingleLineWriter<W> {
 struct LogFile {
     path: PathBuf,
     file: File,
-    /// Device and inode.
+    /// The device and inode numbers of `file`, for detecting that `path` now names another file.
     id: (u64, u64),
 }
 
@@ -141,7 +142,8 @@ impl LogFile {
 }
 
 impl Write for LogFile {
-    /// Called once per line. The `stat` costs less than the write.
+    /// Called once per log line. Checking for rotation each time is affordable, because the `stat` costs less than the
+    /// write.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let is_current = fs::metadata(&self.path).is_ok_and(|found| file_id(&found) == self.id);
         // If reopening fails, keep writing to the old file.
@@ -160,7 +162,7 @@ fn file_id(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
-fn filter_of(level: LogLevel) -> &'static str {
+fn tracing_filter_for_level(level: LogLevel) -> &'static str {
     match level {
         // The HTTP client would log the S3 endpoint with its credentials.
         LogLevel::Debug => "debug,quorate=trace,hyper_util=warn,reqwest=warn",
@@ -186,7 +188,7 @@ mod tests {
             LogLevel::Warning,
             LogLevel::Nothing,
         ] {
-            assert!(filter_of(level).parse::<Targets>().is_ok());
+            assert!(tracing_filter_for_level(level).parse::<Targets>().is_ok());
         }
     }
 

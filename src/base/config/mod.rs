@@ -3,15 +3,16 @@
 //! Invariants
 //! - The table of directives (`table.rs`) is the single source of truth: defaults, ranges, `--help`,
 //!   `CONFIG GET|SET|REWRITE` and the typed accessors of [`Config`] read it.
-//! - No setting is silently ignored: an unsupported value is rejected with a reason, and one without effect is logged
-//!   at startup. Ignored Redis directives still show their configured value.
-//! - No message and no reply holds a secret (`redact.rs`).
+//! - No setting is silently ignored: an unsupported value is rejected with a reason, and a setting that has no effect
+//!   is reported in the startup log. `CONFIG GET` still shows the configured value of an ignored Redis directive.
+//! - Error messages, log lines and replies never contain a secret (`redact.rs`).
 //! - `Config` is plain data, independent of the node: the caller that changes it must propagate the change.
 //!
 //! Values are applied in this order, and the last wins: the default, the file with its includes, standard input, the
 //! command line.
 //!
-//! Not done here: resolving `cores` against the machine (`server/assembly/`), acting on a change (`node/`).
+//! Not done here: choosing the number of cores from `cores` and the machine's CPUs (`server/assembly/`), and applying a
+//! changed setting to the running node (`node/`).
 
 mod cluster;
 mod directive;
@@ -40,7 +41,7 @@ pub mod words;
 pub use crate::base::build_info::VERSION;
 pub use cluster::FollowerMode;
 pub use eviction::{Eviction, EvictionOrder, Policy};
-pub use file::Rename;
+pub use file::RenameCommandHook;
 pub use keyspace_events::{EventClass, KeyspaceEvents};
 pub use level::{Consistency, Durability};
 pub use logging::Logging;

@@ -1,13 +1,13 @@
 //! Modules that come with Redis 8 and Valkey 9, and their settings.
 //!
-//! No module can be loaded. The bundled ones only add commands, which fail with an error here, so their configuration
-//! lines do not prevent startup. Any other module may restrict access, for example by authenticating clients, and is
-//! refused.
+//! This server cannot load modules. The bundled ones only add commands, and using those commands fails with a visible
+//! error, so their configuration lines are ignored and do not prevent startup. Any other module may restrict access,
+//! for example by authenticating clients, so a `loadmodule` line for it is rejected.
 
 use std::path::Path;
 
 /// The bundled modules' file names, without the `lib` prefix and the `.so` suffix.
-const BUNDLED: &[&str] = &[
+const BUNDLED_MODULES: &[&str] = &[
     "redisbloom",
     "redisearch",
     "redistimeseries",
@@ -19,7 +19,8 @@ const BUNDLED: &[&str] = &[
     "valkeylua",
 ];
 
-/// Prefixes of the bundled modules' settings. `ts-` alone would also match a mistyped `tls-`.
+/// Prefixes of the bundled modules' settings. The `ts-` prefixes are listed one by one, because `ts-` alone would also
+/// match a mistyped `tls-`.
 const SETTING_PREFIXES: &[&str] = &[
     "bf-",
     "cf-",
@@ -41,7 +42,7 @@ const SETTING_PREFIXES: &[&str] = &[
 /// Whether `path` names a bundled module.
 pub(super) fn is_bundled(path: &str) -> bool {
     let stem = Path::new(path).file_stem().and_then(|stem| stem.to_str());
-    stem.is_some_and(|stem| BUNDLED.contains(&stem.strip_prefix("lib").unwrap_or(stem)))
+    stem.is_some_and(|stem| BUNDLED_MODULES.contains(&stem.strip_prefix("lib").unwrap_or(stem)))
 }
 
 /// Whether `name`, in lower case, is a setting of a bundled module.

@@ -4,25 +4,25 @@ use std::fmt;
 
 use super::value::{format_memory, parse_memory};
 
-/// Limit of one class of clients. 0 is no limit.
+/// The output buffer limits of one client class. A size of 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputLimit {
-    /// Bytes at which the client is closed at once.
+    /// The buffer size above which the client is disconnected at once.
     pub hard_bytes: u64,
-    /// Bytes above which the client is closed after `soft_seconds`.
+    /// The client is disconnected once its buffer has stayed above this size for `soft_seconds`.
     pub soft_bytes: u64,
     pub soft_seconds: u64,
 }
 
 impl OutputLimit {
-    /// Whether this many unread bytes exceed the hard limit.
+    /// Whether `bytes` of buffered output exceed the hard limit.
     #[inline]
     pub fn is_exceeded(&self, bytes: usize) -> bool {
         self.hard_bytes > 0 && bytes as u64 > self.hard_bytes
     }
 }
 
-/// Limits of the three classes that Redis knows.
+/// The output buffer limits of Redis' three client classes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputLimits {
     pub normal: OutputLimit,
@@ -37,10 +37,11 @@ const INVALID_NUMBER_ERROR: &str =
     "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
 
 impl OutputLimits {
-    /// Returns these limits updated from `words`, which are groups of class, hard, soft and seconds.
+    /// Returns these limits updated from `words`, which come in groups of four: client class, hard limit, soft limit
+    /// and soft seconds.
     ///
     /// # Errors
-    /// Invalid arguments, with Redis' message. Nothing is changed then.
+    /// Returns Redis' error message if the arguments are invalid.
     pub fn with(mut self, words: &[String]) -> Result<OutputLimits, String> {
         if words.is_empty() || !words.len().is_multiple_of(4) {
             return Err(ARGUMENT_COUNT_ERROR.into());
@@ -72,8 +73,8 @@ impl OutputLimits {
         ]
     }
 
-    /// The arguments of one line per class, for the configuration file.
-    pub fn lines(&self) -> Vec<String> {
+    /// Formats the limits for the configuration file: one line per client class, without the directive's name.
+    pub fn config_file_lines(&self) -> Vec<String> {
         self.classes()
             .map(|(class, limit)| {
                 format!(
@@ -120,7 +121,7 @@ mod tests {
             limits.to_string(),
             "normal 1048576 524288 10 slave 0 0 0 pubsub 1 2 3"
         );
-        assert_eq!(limits.lines()[0], "normal 1mb 512kb 10");
+        assert_eq!(limits.config_file_lines()[0], "normal 1mb 512kb 10");
         assert_eq!(
             parse_limits("normal 1 2").unwrap_err(),
             ARGUMENT_COUNT_ERROR

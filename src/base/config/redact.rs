@@ -1,4 +1,4 @@
-//! Which settings hold secrets, and how values appear in messages and replies without them.
+//! Which settings hold secrets, and how those secrets are redacted from error messages and replies.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,8 @@ pub fn is_secret(name: &[u8]) -> bool {
     contains_name(SECRET_DIRECTIVES, name) || contains_name(URL_DIRECTIVES, name)
 }
 
-/// A URL without its credentials and query, or an `exec:` source without arguments. Other text is unchanged.
+/// Redacts the credentials and the query of a URL, or the arguments of an `exec:` peer discovery command. Other text is
+/// returned unchanged.
 ///
 /// The URL may be malformed, and a password may hold any character, so everything before the last `@` is removed.
 pub fn redact(text: &str) -> Cow<'_, str> {
@@ -56,27 +57,27 @@ pub fn redact(text: &str) -> Cow<'_, str> {
         // `host:port@peerport` and `dns:name@server` have no credentials.
         return match text.rsplit_once('@') {
             Some((login, host))
-                if login.contains(':') && host.parse::<u16>().is_err() && !is_dns(text) =>
+                if login.contains(':') && host.parse::<u16>().is_err() && !is_dns_discovery_source(text) =>
             {
-                format!("{REDACTED}@{}", without_query(host)).into()
+                format!("{REDACTED}@{}", redact_query(host)).into()
             }
-            _ if text.contains("://") => without_query(text),
+            _ if text.contains("://") => redact_query(text),
             _ => text.into(),
         };
     };
     match rest.rsplit_once('@') {
-        // The `@` may be part of the query.
+        // The `@` may be part of the query, so what follows it may be secret too.
         Some((login, _)) if login.contains('?') => format!("{scheme}://{REDACTED}").into(),
-        Some((_, host)) => format!("{scheme}://{REDACTED}@{}", without_query(host)).into(),
-        None => without_query(text),
+        Some((_, host)) => format!("{scheme}://{REDACTED}@{}", redact_query(host)).into(),
+        None => redact_query(text),
     }
 }
 
-fn is_dns(text: &str) -> bool {
+fn is_dns_discovery_source(text: &str) -> bool {
     text.starts_with("dns:") && !text.contains('/')
 }
 
-fn without_query(text: &str) -> Cow<'_, str> {
+fn redact_query(text: &str) -> Cow<'_, str> {
     match text.split_once('?') {
         Some((path, _)) => format!("{path}?{REDACTED}").into(),
         None => text.into(),
@@ -97,8 +98,8 @@ pub(super) fn redacted_line(name: &str, values: &[String]) -> String {
     line
 }
 
-/// Whether a word is a URL or the name of a secret directive. A missing newline or dash can make such a directive and
-/// its secret look like values of the previous directive.
+/// Whether a secret may start at this argument, because it is a URL or the name of a secret directive. A missing
+/// newline or dash can make such a directive and its secret look like values of the previous directive.
 pub(super) fn may_start_secret(word: &str) -> bool {
     let mut names = word.split([' ', '=']);
     word.contains("://")
@@ -106,8 +107,8 @@ pub(super) fn may_start_secret(word: &str) -> bool {
         || names.any(|name| is_secret(name.trim_start_matches('-').as_bytes()))
 }
 
-/// Redacts the passwords from `args` that the error `message` quotes: those in URLs, and those of an option that was
-/// mistaken for another option's value.
+/// Redacts the error `message`, which may quote passwords from the command-line arguments `args`: passwords in URLs,
+/// and the value of a password option that was itself mistaken for another option's value.
 pub fn redact_arguments(message: &str, args: &[String]) -> String {
     let mut message = message.to_string();
     // Match a password together with the text around it: a very short password would also match unrelated text.

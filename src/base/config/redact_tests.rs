@@ -7,7 +7,7 @@ use crate::base::config::table::DirectiveIndex;
 const SECRET: &str = "s3cret";
 
 /// Ways to write a secret into a URL, valid or not.
-const URLS: &[&str] = &[
+const URLS_WITH_SECRET: &[&str] = &[
     "nats://me:s3cret@host/nodes",
     "nats://s3cret@host/nodes",
     "nats://me:%40s3cret%2F@[::1]:4222/nodes",
@@ -22,7 +22,8 @@ const URLS: &[&str] = &[
     "me:s3cret://s3cret@host:6379",
 ];
 
-/// Free-text directives that are known to hold no secret. Add a new one here or to a list in `redact.rs`.
+/// Free-text directives that are known to hold no secret. A new free-text directive must be added either here or to one
+/// of the lists in `redact.rs`.
 const NON_SECRET_DIRECTIVES: &str = "\
     bind unixsocket unixsocketgroup tls-cert-file tls-key-file tls-ca-cert-file tls-ca-cert-dir tls-protocols \
     tls-ciphers tls-ciphersuites http-bind aclfile dir sentinel-master-name zone logfile pidfile replicaof \
@@ -41,7 +42,7 @@ fn directive_names() -> impl Iterator<Item = &'static str> {
         .chain(aliases)
 }
 
-/// All user-visible output of parsing a directive and of setting it at runtime.
+/// All the text that a user can see after a directive is parsed from a file or set by `CONFIG SET`.
 fn visible_output(name: &str, value: &str) -> String {
     let mut config = Config::default();
     let set = config.clone().set(&[(name, value)]).err();
@@ -74,7 +75,7 @@ fn every_text_setting_is_classified_as_secret_or_public() {
 }
 
 #[test]
-fn no_setting_shows_a_secret() {
+fn secrets_never_appear_in_errors_notices_or_config_get() {
     for name in directive_names() {
         let mut values = vec![
             format!("1 requirepass {SECRET}"),
@@ -88,8 +89,8 @@ fn no_setting_shows_a_secret() {
         }
         let is_free = |kind| matches!(kind, ValueKind::Addresses(_)) || is_secret(name.as_bytes());
         let urls = match is_free(DirectiveIndex::find(name).unwrap().directive().kind) {
-            true => URLS,
-            false => &URLS[..1],
+            true => URLS_WITH_SECRET,
+            false => &URLS_WITH_SECRET[..1],
         };
         values.extend(urls.iter().map(ToString::to_string));
         for value in values {
@@ -100,9 +101,9 @@ fn no_setting_shows_a_secret() {
 }
 
 #[test]
-fn errors_for_directives_outside_the_table_show_no_secret() {
+fn errors_for_unknown_and_parser_only_directives_show_no_secret() {
     for name in ["include", "loadmodule", "discovr", ""] {
-        for url in URLS {
+        for url in URLS_WITH_SECRET {
             let error = Config::default().read_text(&format!("{name} {url}"));
             assert!(!format!("{error:?}").contains(SECRET), "{error:?}");
         }
@@ -116,7 +117,7 @@ fn errors_for_directives_outside_the_table_show_no_secret() {
 }
 
 #[test]
-fn redaction_keeps_the_public_parts() {
+fn redact_removes_credentials_and_keeps_the_rest_of_a_url() {
     for (text, expected) in [
         ("nats://me:pw@host:1/a", "nats://(redacted)@host:1/a"),
         ("tls://host/a?key-pass=pw", "tls://host/a?(redacted)"),
@@ -138,7 +139,7 @@ fn redaction_keeps_the_public_parts() {
 }
 
 #[test]
-fn a_redacted_value_can_be_written_back_and_is_rewritten_in_full() {
+fn setting_the_redacted_value_changes_nothing_and_config_rewrite_keeps_the_secret() {
     let line = "discover nats://me:s3cret@host/nodes dns:name@::1\n";
     let mut config = Config::default();
     config.read_text(line).unwrap();
@@ -151,11 +152,11 @@ fn a_redacted_value_can_be_written_back_and_is_rewritten_in_full() {
             .local
             .is_empty()
     );
-    assert_eq!(config.rewritten(line), line);
+    assert_eq!(config.rewrite_text(line), line);
 }
 
 #[test]
-fn only_passwords_are_redacted() {
+fn redact_arguments_hides_only_passwords() {
     for (line, expected) in [
         ("redis://me:e@h:1", "redis://me:***@h:1"),
         ("redis://p@ss@h", "redis://***@h"),

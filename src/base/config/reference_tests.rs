@@ -1,8 +1,8 @@
-//! Renders `docs/configuration.md` from the table of directives.
+//! Renders `docs/configuration.md` from the table of directives, and checks that the committed file is up to date.
 
 use super::directive::{Directive, Effect, ValueKind};
-use super::ignored::{ALIASES, IGNORED};
-use super::table::{DIRECTIVES, SECTIONS};
+use super::ignored::{ALIASES, IGNORED_DIRECTIVES};
+use super::table::{DIRECTIVES, HELP_SECTIONS};
 use super::value::format_memory;
 
 const PREAMBLE: &str = "\
@@ -26,7 +26,7 @@ nodes. Its line in a file applies at bootstrap and at every start of a single no
 only logs that its file differs. The same holds for the users that `aclfile` and `user` define.
 ";
 
-const REDIS_FILES: &str = "
+const REDIS_COMPATIBILITY_SECTION: &str = "
 ## Files from Redis and Valkey
 
 Configuration and ACL files of Redis up to 8.8 and Valkey up to 9.1 work, with these exceptions:
@@ -46,7 +46,8 @@ These directives are accepted and shown by `CONFIG GET`, but change nothing:
 |---|---|
 ";
 
-/// Compares a committed page with its rendering, or rewrites it if `GOLDEN_UPDATE` is set.
+/// Asserts that the file `name` in `docs/` has the content `rendered`. If the environment variable `GOLDEN_UPDATE` is
+/// set, overwrites the file first.
 pub(crate) fn assert_page_is_current(name: &str, rendered: &str) {
     let path = format!("{}/docs/{name}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("GOLDEN_UPDATE").is_some() {
@@ -77,10 +78,10 @@ fn format_accepted_values(directive: &Directive) -> String {
     }
 }
 
-/// The reason why a directive has no effect; `None` if it has one.
+/// The reason why setting a directive has no effect; `None` if it does take effect.
 fn no_effect_reason(directive: &Directive) -> Option<String> {
     match directive.effect {
-        Effect::Only(explanation) => Some(format!("Other values are refused: {explanation}.")),
+        Effect::DefaultOnly(explanation) => Some(format!("Other values are refused: {explanation}.")),
         Effect::Fixed(explanation) => Some(format!("Fixed: {explanation}.")),
         Effect::Ignored(explanation) => Some(format!("Ignored: {explanation}.")),
         _ => None,
@@ -93,8 +94,8 @@ fn table_row(directive: &Directive) -> String {
         return format!("| `{name}` | `{default}` | | | | {help} {reason} |\n");
     }
     let (when, scope) = match directive.effect {
-        Effect::Start => ("startup", "node"),
-        Effect::Live => ("runtime", "node"),
+        Effect::Startup => ("startup", "node"),
+        Effect::Runtime => ("runtime", "node"),
         _ => ("runtime", "cluster"),
     };
     let values = format_accepted_values(directive);
@@ -102,19 +103,19 @@ fn table_row(directive: &Directive) -> String {
 }
 
 #[test]
-fn golden_page_is_current() {
+fn golden_configuration_page_matches_the_directive_table() {
     let mut page = PREAMBLE.to_string();
     for directive in DIRECTIVES {
-        if let Some((heading, _)) = SECTIONS.iter().find(|one| Some(one.1) == directive.id) {
+        if let Some((heading, _)) = HELP_SECTIONS.iter().find(|one| Some(one.1) == directive.id) {
             page += &format!("\n## {heading}\n\n");
             page += "| Directive | Default | Values | Set at | Scope | Meaning |\n";
             page += "|---|---|---|---|---|---|\n";
         }
         page += &table_row(directive);
     }
-    page += REDIS_FILES;
+    page += REDIS_COMPATIBILITY_SECTION;
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
-    for directive in IGNORED {
+    for directive in IGNORED_DIRECTIVES {
         let explanation = no_effect_reason(directive).unwrap();
         match groups.iter_mut().find(|group| group.0 == explanation) {
             Some(group) => group.1.push(directive.name),

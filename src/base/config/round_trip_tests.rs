@@ -29,7 +29,7 @@ fn random_bytes(rng: &mut StdRng) -> Vec<u8> {
 }
 
 #[test]
-fn any_bytes_are_quoted_into_one_word() {
+fn quoting_then_splitting_returns_any_bytes_as_one_word() {
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..20_000 {
         let word = random_bytes(&mut rng);
@@ -43,7 +43,7 @@ fn any_bytes_are_quoted_into_one_word() {
 }
 
 #[test]
-fn arbitrary_accepted_values_round_trip() {
+fn random_values_round_trip_through_config_rewrite() {
     for seed in 0..100 {
         let mut rng = StdRng::seed_from_u64(seed);
         let password = words::quote(random_bytes(&mut rng));
@@ -63,7 +63,7 @@ fn arbitrary_accepted_values_round_trip() {
             }
         }
         assert!(names.len() > 20);
-        let written = config.rewritten_bytes(&old);
+        let written = config.rewrite_file_content(&old);
         let reparsed =
             parse_config(&written).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
         for name in names {
@@ -73,12 +73,12 @@ fn arbitrary_accepted_values_round_trip() {
                 "seed {seed}: {name}"
             );
         }
-        assert_eq!(reparsed.rewritten_bytes(&written), written, "seed {seed}");
+        assert_eq!(reparsed.rewrite_file_content(&written), written, "seed {seed}");
     }
 }
 
 #[test]
-fn hex_escapes_are_bytes() {
+fn hex_escapes_are_parsed_as_raw_bytes() {
     let config = parse_config(br#"requirepass "gr\xc3\xbcn""#).unwrap();
     assert_eq!(config.password(), Some("grün".as_bytes()));
     let config = parse_config(br#"requirepass "\xff""#).unwrap();
@@ -92,7 +92,7 @@ fn hex_escapes_are_bytes() {
 }
 
 #[test]
-fn rewritten_users_replace_included_ones_and_yield_to_the_command_line() {
+fn user_lines_take_precedence_from_command_line_then_main_file_then_includes() {
     let folder = tempfile::tempdir().unwrap();
     let (main, part) = (folder.path().join("main"), folder.path().join("part"));
     std::fs::write(&part, "user a off\nuser c off\n").unwrap();
@@ -100,7 +100,7 @@ fn rewritten_users_replace_included_ones_and_yield_to_the_command_line() {
     std::fs::write(&main, text).unwrap();
     let args = [main.to_str().unwrap(), "--user", "b off"].map(String::from);
     let Ok(Startup::Run(config)) = Config::from_args(&args) else {
-        panic!("refused");
+        panic!("the configuration was rejected");
     };
     assert_eq!(config.user_lines(), ["a on", "c off", "b off"]);
 }
@@ -149,7 +149,7 @@ fn harmless_unsupported_directives_produce_a_notice() {
 }
 
 #[test]
-fn unenforced_access_restrictions_are_rejected() {
+fn directives_with_unenforceable_access_restrictions_are_rejected() {
     for (line, reason) in [
         ("tls-auth-clients-user CN", "only 'off' is supported"),
         ("tls-auth-clients-user URI", "only 'off' is supported"),
@@ -167,7 +167,7 @@ fn unenforced_access_restrictions_are_rejected() {
 }
 
 #[test]
-fn an_address_with_a_separator_character_is_rejected() {
+fn an_address_with_a_control_character_is_rejected() {
     let error = parse_config(br#"announce-address "a\x1cb:1""#).unwrap_err();
     assert!(error.contains("cannot contain whitespace"), "{error}");
 }

@@ -13,17 +13,18 @@ use super::table::{DIRECTIVES, DirectiveIndex, Name, defaults};
 use super::value::Value;
 use super::words;
 
-/// All settings of a node. Each core keeps a copy, and the node broadcasts changes.
+/// All settings of a node. Each core (event-loop thread) keeps a copy, and changes are broadcast to all cores.
 #[derive(Clone, PartialEq)]
 pub struct Config {
-    /// Indexed by [`DirectiveIndex`].
+    /// The value of every directive, indexed by [`DirectiveIndex`].
     values: Vec<Value>,
     /// Absolute path of the configuration file, which `CONFIG REWRITE` writes.
     file: Option<PathBuf>,
-    /// See [`Config::notices`].
+    /// Messages for the startup log about ignored or reinterpreted settings: see [`Config::notices`].
     notices: Vec<String>,
-    /// See [`Config::lines_for_all`].
-    cluster_lines: Vec<(String, String)>,
+    /// The names and values of the cluster-wide settings in this node's own configuration: see
+    /// [`Config::lines_for_all`].
+    proposed_cluster_settings: Vec<(String, String)>,
 }
 
 /// The effects of a `CONFIG SET`.
@@ -34,7 +35,7 @@ pub struct Changes {
     /// The requested cluster-wide settings and their values, to be written to the catalog (the replicated state other
     /// than keys).
     pub cluster_wide: Vec<(String, String)>,
-    /// The default user's new password; empty means that none is required.
+    /// The default user's new password; an empty string means that no password is required.
     pub password: Option<String>,
 }
 
@@ -63,7 +64,7 @@ impl fmt::Display for SetError {
 impl std::error::Error for SetError {}
 
 /// Setting one of these reloads the TLS files, even if the value is unchanged.
-const RELOAD_ON_SET: [Name; 5] = [
+const TLS_RELOAD_DIRECTIVES: [Name; 5] = [
     Name::TlsCertFile,
     Name::TlsKeyFile,
     Name::TlsKeyFilePass,
@@ -84,22 +85,22 @@ impl Default for Config {
             values: defaults(),
             file: None,
             notices: Vec::new(),
-            cluster_lines: Vec::new(),
+            proposed_cluster_settings: Vec::new(),
         }
     }
 }
 
 impl Config {
-    /// Sets one directive from the words after its name, as a line of a file does.
+    /// Sets one directive from its arguments, as a line of a configuration file does.
     ///
     /// # Errors
-    /// Describes the invalid value. Nothing is changed then.
+    /// Returns why the value is invalid. The settings are then unchanged.
     pub(super) fn assign(&mut self, index: DirectiveIndex, words: &[String]) -> Result<(), String> {
         let directive = index.directive();
         let current = &self.values[index.as_usize()];
         let value = directive.parse(words, current)?;
         match directive.effect {
-            Effect::Only(reason) if value != *current => {
+            Effect::DefaultOnly(reason) if value != *current => {
                 return Err(format!(
                     "only '{}' is supported: {reason}",
                     current.format()
@@ -113,11 +114,11 @@ impl Config {
             Effect::Ignored(reason) if value != *current => {
                 self.add_notice(format!("{} has no effect: {reason}", directive.name));
             }
-            Effect::Cluster => {
-                self.cluster_lines
+            Effect::ClusterWide => {
+                self.proposed_cluster_settings
                     .retain(|(name, _)| name != directive.name);
                 let line = (directive.name.to_string(), value.format());
-                self.cluster_lines.push(line);
+                self.proposed_cluster_settings.push(line);
                 return Ok(());
             }
             _ if directive.id == Some(Name::Appendfsync) => {
@@ -137,13 +138,14 @@ impl Config {
         }
     }
 
-    /// The cluster-wide settings given in the file and on the command line, formatted as by `CONFIG GET`. They take
-    /// effect only through the catalog: see [`Config::follow`].
+    /// The names and values of the cluster-wide settings in this node's file and command line, formatted as by
+    /// `CONFIG GET`. They do not take effect directly: the values in force come from the catalog (the replicated state
+    /// other than keys), through [`Config::follow`].
     pub fn lines_for_all(&self) -> &[(String, String)] {
-        &self.cluster_lines
+        &self.proposed_cluster_settings
     }
 
-    /// Applies the catalog's values of the cluster-wide settings.
+    /// Updates the cluster-wide settings to the given names and values, which come from the replicated catalog.
     pub fn follow<'s>(&mut self, settings: impl Iterator<Item = (&'s str, String)>) {
         for (name, text) in settings {
             if let Some(index) = DirectiveIndex::find(name)
@@ -160,7 +162,7 @@ impl Config {
     fn set_appendfsync(&mut self, value: &Value) {
         let current = self.durability();
         let level = match value.format().as_str() {
-            // `all` already satisfies `always`.
+            // `appendfsync always` must not lower durability `all` to `high`.
             "always" => current.max(Durability::High),
             "everysec" => Durability::Medium,
             _ => Durability::Low,
@@ -230,10 +232,10 @@ impl Config {
     }
 
     /// Changes the running node's settings atomically (`CONFIG SET`). Immutable and ignored directives accept their
-    /// current value, because tools write back what they read.
+    /// current value, because tools pass the output of `CONFIG GET` back to `CONFIG SET`.
     ///
     /// # Errors
-    /// Reports the first setting that is rejected. Nothing is changed then.
+    /// Reports the first setting that is rejected. All settings are then unchanged.
     pub fn set(&mut self, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
         let mut next = self.clone();
         let mut seen: Vec<DirectiveIndex> = Vec::new();
@@ -252,7 +254,7 @@ impl Config {
             seen.push(index);
             let directive = index.directive();
             let is_redacted = is_secret(directive.name.as_bytes());
-            let is_password = matches!(directive.effect, Effect::Users);
+            let is_password = matches!(directive.effect, Effect::AclUsers);
             if is_redacted && !is_password && text == self.format_redacted(index) {
                 // The client wrote back the redacted value from `CONFIG GET`.
                 continue;
@@ -266,13 +268,13 @@ impl Config {
             let value = directive.parse(&words, current).map_err(refused)?;
             let is_new = value != *current;
             match directive.effect {
-                Effect::Cluster => cluster_wide.push((directive.name.to_string(), value.format())),
-                Effect::Users => {
+                Effect::ClusterWide => cluster_wide.push((directive.name.to_string(), value.format())),
+                Effect::AclUsers => {
                     password = Some(value.format());
                     // `CONFIG REWRITE` must not write the previous password.
                     next.values[index.as_usize()] = value;
                 }
-                Effect::Start if is_new => {
+                Effect::Startup if is_new => {
                     return Err(refused("can't set immutable config".into()));
                 }
                 Effect::Fixed(reason) if is_new => {
@@ -298,11 +300,11 @@ impl Config {
         }
         let changed = DIRECTIVES
             .iter()
-            .filter(|directive| !matches!(directive.effect, Effect::Users))
+            .filter(|directive| !matches!(directive.effect, Effect::AclUsers))
             .filter_map(|directive| directive.id)
             .filter(|&name| {
                 let text = next.show(name);
-                let needs_reload = RELOAD_ON_SET.contains(&name) && seen.contains(&name.into());
+                let needs_reload = TLS_RELOAD_DIRECTIVES.contains(&name) && seen.contains(&name.into());
                 (needs_reload && !text.is_empty()) || self.show(name) != text
             })
             .collect();

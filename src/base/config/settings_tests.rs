@@ -13,7 +13,7 @@ fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<Vec<String>, Strin
 }
 
 #[test]
-fn every_accessor_reads_its_default() {
+fn typed_accessors_return_the_defaults_of_a_new_config() {
     let config = Config::default();
     assert_eq!(config.port(), 6379);
     assert_eq!(config.bind(), ["127.0.0.1"]);
@@ -71,7 +71,7 @@ fn redis_persistence_settings_reflect_the_durability_level() {
         set(&mut config, &[("durability", level)]).unwrap();
         assert_eq!(config.show(Name::Appendfsync), appendfsync);
     }
-    // `always` does not weaken `all`.
+    // `appendfsync always` does not lower durability `all` to `high`.
     assert_eq!(set(&mut config, &[("appendfsync", "always")]), Ok(vec![]));
     assert_eq!(config.durability(), Durability::All);
     assert_eq!(
@@ -230,7 +230,7 @@ fn ignored_settings_produce_one_notice_each() {
 }
 
 #[test]
-fn cluster_wide_settings_change_only_through_the_catalog() {
+fn cluster_wide_settings_change_only_when_the_replicated_value_is_applied() {
     let mut config = Config::default();
     let reported = |config: &Config| config.get("hash-max-ziplist-entries")[0].1.clone();
     let text = "hash-max-ziplist-entries 7\nhash-max-listpack-entries 8";
@@ -243,8 +243,8 @@ fn cluster_wide_settings_change_only_through_the_catalog() {
     assert_eq!(reported(&config), "512");
     config.follow([("hash-max-listpack-entries", "8".to_string())].into_iter());
     assert_eq!(reported(&config), "8");
-    // The rewrite includes the value, so that a single node restarts with it.
-    let rewritten = config.rewritten("hash-max-ziplist-entries 7\n");
+    // `CONFIG REWRITE` writes the cluster-wide value to the file, so that a standalone node restarts with it.
+    let rewritten = config.rewrite_text("hash-max-ziplist-entries 7\n");
     assert_eq!(rewritten, "hash-max-listpack-entries 8\n");
     let mixed = [("timeout", "1"), ("set-max-intset-entries", "1")];
     let changes = config.set(&mixed).unwrap();

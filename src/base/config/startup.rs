@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::base::error::Fatal;
 use crate::base::slot::SlotRange;
 
-use super::file::{ConfigReader, Rename};
+use super::file::{ConfigReader, RenameCommandHook};
 use super::help;
 use super::redact::redact_arguments;
 use super::settings::Config;
@@ -30,7 +30,8 @@ pub struct Recovery {
     pub is_confirmed: bool,
     /// `--as-group`: the lost Raft group that this node replaces.
     pub as_group: Option<u16>,
-    /// `--assume-down`: the Raft groups whose responses the recovery does not wait for.
+    /// `--assume-down`: the ids of the Raft groups that are assumed to be down, so that the recovery does not wait for
+    /// their responses.
     pub down: Vec<u16>,
 }
 
@@ -85,11 +86,11 @@ impl Config {
     /// it looks like an option, further values extend to the next `--`, and `-` means standard input only as the first
     /// or last argument.
     ///
-    /// `rename` implements `rename-command`.
+    /// `rename` is called for each `rename-command` line.
     ///
     /// # Errors
     /// Returns a [`Fatal`] that lists every error with its location: file and line, or the command line.
-    pub fn from_args_and_rename(args: &[String], rename: Rename) -> Result<Startup, Fatal> {
+    pub fn from_args_and_rename(args: &[String], rename: RenameCommandHook) -> Result<Startup, Fatal> {
         let startup = Self::from_args_and_stdin(args, rename, || {
             let mut text = String::new();
             std::io::stdin()
@@ -123,13 +124,13 @@ impl Config {
             reader.apply(name, std::slice::from_ref(text), LOCATION);
         }
         let config = reader.finish()?;
-        config.check_cluster().map_err(Fatal::Setup)?;
+        config.check_cluster_settings().map_err(Fatal::Setup)?;
         Ok(config)
     }
 
     fn from_args_and_stdin(
         args: &[String],
-        rename: Rename,
+        rename: RenameCommandHook,
         stdin: impl FnOnce() -> Result<String, Fatal>,
     ) -> Result<Startup, Fatal> {
         let line = CommandLine::parse(args)?;
@@ -140,7 +141,7 @@ impl Config {
         }
         let mut reader = ConfigReader::new(rename);
         if let Some(file) = &line.file {
-            let path = absolute(file)?;
+            let path = absolute_config_path(file)?;
             reader.read_file(&path, 0);
             reader.config.set_file(path);
         }
@@ -151,7 +152,7 @@ impl Config {
             reader.apply(name, values, "command line");
         }
         let config = reader.finish()?;
-        config.check_cluster().map_err(Fatal::Setup)?;
+        config.check_cluster_settings().map_err(Fatal::Setup)?;
         Ok(match line.is_recovery {
             false => Startup::Run(config),
             true => Startup::Recover {
@@ -178,7 +179,7 @@ impl CommandLine {
                 "-" if index == 0 || last => line.reads_stdin = true,
                 "-h" | "--help" if !expects_value => line.info_flag = Some(InfoFlag::Help),
                 "-v" | "--version" if !expects_value => line.info_flag = Some(InfoFlag::Version),
-                // A one-time action, so it is a flag and not a directive.
+                // Recovery is a one-time action, so it is a command-line flag and not a configuration directive.
                 "--cluster-recover" if !expects_value => line.is_recovery = true,
                 "--yes" if !expects_value && line.is_recovery => line.recovery.is_confirmed = true,
                 "--as-group" | "--assume-down" if !expects_value && line.is_recovery => {
@@ -218,7 +219,8 @@ impl CommandLine {
         Ok(line)
     }
 
-    /// Parses `name` or `name value ..`. Returns whether a value is still expected.
+    /// Adds an option from the text after its `--`, which is `name` or `name value ..`. Returns whether the option
+    /// still needs a value.
     fn push_option(&mut self, text: &str) -> Result<bool, Fatal> {
         let words = words::split(text).filter(|words| !words.is_empty());
         let Some(words) = words else {
@@ -241,12 +243,12 @@ impl CommandLine {
     }
 }
 
-/// The [`Rename`] hook for callers other than the server binary.
+/// The [`RenameCommandHook`] for callers other than the server binary.
 fn reject_rename(_: &str, _: &str) -> Result<(), String> {
     Err("rename-command is supported only by the server binary".into())
 }
 
-fn absolute(path: &Path) -> Result<PathBuf, Fatal> {
+fn absolute_config_path(path: &Path) -> Result<PathBuf, Fatal> {
     std::path::absolute(path)
         .map_err(|error| Fatal::io("finding the configuration file", path, error))
 }
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_as_redis_reads_them() {
+    fn command_line_options_are_parsed_as_in_redis() {
         let read = |line: &str| CommandLine::parse(&args(line)).unwrap();
         let option = |name: &str, values: &[&str]| {
             (
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_read_as_config_set_reads_them() {
+    fn from_pairs_parses_values_in_config_set_syntax() {
         let read = |pairs: &[(&str, &str)]| {
             let to_owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
             let pairs: Vec<(String, String)> = pairs.iter().map(to_owned).collect();

@@ -1,4 +1,5 @@
-//! Typed access to the settings.
+//! Typed access to the settings. A *core* here is one of the node's event-loop threads, and a *shard* is the partition
+//! of the keys that one core owns.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::value::{Value, parse_core_list};
 pub enum RaftCore {
     /// On a dedicated core if there are three or more cores.
     Auto,
-    /// On the executor of shard 0.
+    /// On the same core as shard 0.
     Shared,
     /// On a dedicated core.
     Dedicated,
@@ -26,7 +27,9 @@ pub enum RaftCore {
 /// The storage backend of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogBackend {
+    /// Append-only segment files.
     Segment,
+    /// The fjall LSM-tree store.
     Fjall,
 }
 
@@ -50,14 +53,14 @@ pub struct BackupPlan {
     pub keep: usize,
 }
 
-/// The unparsed TLS settings for clients. An empty string means unset.
+/// The TLS settings for client connections, as configured and not yet validated. An empty string means unset.
 pub struct ClientTls<'c> {
     pub certificate: &'c str,
     pub key: &'c str,
     pub key_password: Option<&'c str>,
     pub ca_file: &'c str,
     pub ca_dir: &'c str,
-    /// `yes`, `no` or `optional`.
+    /// Whether clients must present a certificate: `yes`, `no` or `optional`.
     pub auth_clients: &'c str,
     pub protocols: &'c str,
     pub ciphers: &'c str,
@@ -66,14 +69,14 @@ pub struct ClientTls<'c> {
 }
 
 impl Config {
-    pub(super) fn int(&self, name: Name) -> i64 {
+    pub(super) fn int_value(&self, name: Name) -> i64 {
         match self.value(name) {
             Value::Int(value) => *value,
             other => unreachable!("{name} is {other:?}"),
         }
     }
 
-    fn text(&self, name: Name) -> &str {
+    fn text_value(&self, name: Name) -> &str {
         match self.value(name) {
             Value::Text(text) => text,
             Value::Word(word) => word,
@@ -81,13 +84,13 @@ impl Config {
         }
     }
 
-    fn seconds(&self, name: Name) -> Option<Duration> {
-        let seconds = self.int(name) as u64;
+    fn nonzero_seconds(&self, name: Name) -> Option<Duration> {
+        let seconds = self.int_value(name) as u64;
         (seconds != 0).then(|| Duration::from_secs(seconds))
     }
 
     pub fn port(&self) -> u16 {
-        self.int(Name::Port) as u16
+        self.int_value(Name::Port) as u16
     }
 
     /// The addresses to listen on. `*` is the wildcard, and a leading `-` makes an address optional.
@@ -100,12 +103,12 @@ impl Config {
 
     /// The TLS port for clients; 0 if disabled.
     pub fn tls_port(&self) -> u16 {
-        self.int(Name::TlsPort) as u16
+        self.int_value(Name::TlsPort) as u16
     }
 
     /// The HTTP port; 0 if disabled.
     pub fn http_port(&self) -> u16 {
-        self.int(Name::HttpPort) as u16
+        self.int_value(Name::HttpPort) as u16
     }
 
     /// Addresses of the HTTP listener, in the syntax of [`Config::bind`].
@@ -131,68 +134,70 @@ impl Config {
 
     /// The passphrase of `tls-key-file`.
     pub fn key_password(&self) -> Option<&str> {
-        Some(self.text(Name::TlsKeyFilePass)).filter(|text| !text.is_empty())
+        Some(self.text_value(Name::TlsKeyFilePass)).filter(|text| !text.is_empty())
     }
 
-    /// Size of the change feed; 0 if disabled. A witness (a voter without data) has no feed.
+    /// The maximum size of the change feed (the stored record of key changes); 0 if it is disabled. A witness (a voter
+    /// without data) has no feed.
     pub fn change_feed_bytes(&self) -> u64 {
         match self.is_witness() {
             true => 0,
-            false => self.int(Name::ChangeFeedSize) as u64,
+            false => self.int_value(Name::ChangeFeedSize) as u64,
         }
     }
 
     /// The backup schedule; `None` if backups are disabled.
     pub fn backup_plan(&self) -> Option<BackupPlan> {
-        let destination = self.text(Name::BackupDir);
+        let destination = self.text_value(Name::BackupDir);
         (!destination.is_empty()).then(|| BackupPlan {
             destination: destination.into(),
-            interval_s: self.int(Name::BackupEvery) as u64,
-            keep: self.int(Name::BackupKeep) as usize,
+            interval_s: self.int_value(Name::BackupEvery) as u64,
+            keep: self.int_value(Name::BackupKeep) as usize,
         })
     }
 
-    /// The user and password for the `REPLICAOF` source.
+    /// The user and password for authenticating to the server that `REPLICAOF` replicates from (`masteruser` and
+    /// `masterauth`).
     pub fn source_login(&self) -> (Option<&str>, Option<&str>) {
-        let given = |name| Some(self.text(name)).filter(|text| !text.is_empty());
+        let given = |name| Some(self.text_value(name)).filter(|text| !text.is_empty());
         (given(Name::Masteruser), given(Name::Masterauth))
     }
 
-    /// Whether the connection to the `REPLICAOF` source uses TLS.
+    /// Whether the connection to the server that `REPLICAOF` replicates from uses TLS (`tls-replication`).
     pub fn source_encrypts(&self) -> bool {
         matches!(self.value(Name::TlsReplication), Value::Flag(true))
     }
 
     pub fn client_tls(&self) -> ClientTls<'_> {
         ClientTls {
-            certificate: self.text(Name::TlsCertFile),
-            key: self.text(Name::TlsKeyFile),
+            certificate: self.text_value(Name::TlsCertFile),
+            key: self.text_value(Name::TlsKeyFile),
             key_password: self.key_password(),
-            ca_file: self.text(Name::TlsCaCertFile),
-            ca_dir: self.text(Name::TlsCaCertDir),
-            auth_clients: self.text(Name::TlsAuthClients),
-            protocols: self.text(Name::TlsProtocols),
-            ciphers: self.text(Name::TlsCiphers),
-            cipher_suites: self.text(Name::TlsCiphersuites),
+            ca_file: self.text_value(Name::TlsCaCertFile),
+            ca_dir: self.text_value(Name::TlsCaCertDir),
+            auth_clients: self.text_value(Name::TlsAuthClients),
+            protocols: self.text_value(Name::TlsProtocols),
+            ciphers: self.text_value(Name::TlsCiphers),
+            cipher_suites: self.text_value(Name::TlsCiphersuites),
             session_caching: matches!(self.value(Name::TlsSessionCaching), Value::Flag(true)),
         }
     }
 
     /// The path and permissions of the Unix socket for clients, if configured.
     pub fn unix_socket(&self) -> Option<(&str, Option<u32>)> {
-        let permissions = u32::from_str_radix(self.text(Name::Unixsocketperm), 8);
+        let permissions = u32::from_str_radix(self.text_value(Name::Unixsocketperm), 8);
         let permissions = permissions.ok().filter(|permissions| *permissions != 0);
-        Some((self.text(Name::Unixsocket), permissions)).filter(|(path, _)| !path.is_empty())
+        Some((self.text_value(Name::Unixsocket), permissions)).filter(|(path, _)| !path.is_empty())
     }
 
-    /// The group that owns the Unix socket.
+    /// The Unix group that owns the socket file.
     pub fn unix_socket_group(&self) -> Option<&str> {
-        Some(self.text(Name::Unixsocketgroup)).filter(|group| !group.is_empty())
+        Some(self.text_value(Name::Unixsocketgroup)).filter(|group| !group.is_empty())
     }
 
     /// Whether a client may use `DEBUG`.
     pub fn allows_debug(&self, is_local: bool) -> bool {
-        match self.text(Name::EnableDebugCommand) {
+        match self.text_value(Name::EnableDebugCommand) {
             "local" => is_local,
             word => word == "yes",
         }
@@ -206,14 +211,14 @@ impl Config {
     pub fn password(&self) -> Option<&[u8]> {
         let password = match self.value(Name::Requirepass) {
             Value::Bytes(bytes) => bytes,
-            _ => self.text(Name::Requirepass).as_bytes(),
+            _ => self.text_value(Name::Requirepass).as_bytes(),
         };
         Some(password).filter(|bytes| !bytes.is_empty())
     }
 
     /// The path of the ACL file.
     pub fn acl_file(&self) -> Option<&str> {
-        Some(self.text(Name::Aclfile)).filter(|path| !path.is_empty())
+        Some(self.text_value(Name::Aclfile)).filter(|path| !path.is_empty())
     }
 
     /// The arguments of each `user` directive, quoted and joined into one line.
@@ -224,14 +229,14 @@ impl Config {
         }
     }
 
-    /// Whether a new user may use every channel.
+    /// Whether a new ACL user may use every pub/sub channel (`acl-pubsub-default allchannels`).
     pub fn all_channels(&self) -> bool {
-        self.text(Name::AclPubsubDefault) == "allchannels"
+        self.text_value(Name::AclPubsubDefault) == "allchannels"
     }
 
     /// Maximum number of `ACL LOG` entries per core.
     pub fn acl_log_len_max(&self) -> usize {
-        self.int(Name::AcllogMaxLen) as usize
+        self.int_value(Name::AcllogMaxLen) as usize
     }
 
     pub fn resets_default_user(&self) -> bool {
@@ -239,24 +244,25 @@ impl Config {
     }
 
     pub fn tcp_backlog(&self) -> u32 {
-        self.int(Name::TcpBacklog) as u32
+        self.int_value(Name::TcpBacklog) as u32
     }
 
     /// The TCP keepalive interval.
     pub fn tcp_keepalive(&self) -> Option<Duration> {
-        self.seconds(Name::TcpKeepalive)
+        self.nonzero_seconds(Name::TcpKeepalive)
     }
 
     /// Idle time after which a client is closed.
     pub fn timeout(&self) -> Option<Duration> {
-        self.seconds(Name::Timeout)
+        self.nonzero_seconds(Name::Timeout)
     }
 
     pub fn clients_max(&self) -> usize {
-        self.int(Name::Maxclients) as usize
+        self.int_value(Name::Maxclients) as usize
     }
 
-    /// The largest `maxclients` that `budget` allows on `cores` cores. `None` without a listener for clients.
+    /// The largest `maxclients` that fits in the file descriptor `budget` of a node with `cores` cores. `None` if the
+    /// node has no listener for clients.
     pub fn clients_fitting(&self, budget: DescriptorBudget, cores: usize) -> Option<usize> {
         let listens = self.port() != 0 || self.tls_port() != 0 || self.unix_socket().is_some();
         listens.then(|| budget.clients(cores, self.descriptor_shares(budget)))
@@ -270,12 +276,12 @@ impl Config {
 
     /// Size of the replication backlog for Redis replicas.
     pub fn backlog_bytes(&self) -> u64 {
-        (self.int(Name::ReplBacklogSize) as u64).max(BACKLOG_BLOCK_BYTES as u64)
+        (self.int_value(Name::ReplBacklogSize) as u64).max(BACKLOG_BLOCK_BYTES as u64)
     }
 
     /// How long the backlog is kept after the last replica disconnects. `None` means forever.
     pub fn backlog_ttl_ms(&self) -> Option<u64> {
-        let seconds = self.int(Name::ReplBacklogTtl) as u64;
+        let seconds = self.int_value(Name::ReplBacklogTtl) as u64;
         (seconds > 0).then_some(seconds.min(i64::MAX as u64 / 1000) * 1000)
     }
 
@@ -294,8 +300,8 @@ impl Config {
         }
     }
 
-    /// Whether this node's own configuration lists `db` in `eventual-databases`. The cluster-wide value in the catalog
-    /// takes precedence.
+    /// Whether this node's own configuration lists `db` as an eventually consistent database (`eventual-databases`).
+    /// The replicated, cluster-wide value of that setting takes precedence.
     pub fn lists_eventual(&self, db: u8) -> bool {
         let lines = self.lines_for_all().iter();
         let lines = lines.filter(|(name, _)| name == "eventual-databases");
@@ -305,70 +311,73 @@ impl Config {
 
     /// The replication interval of eventually consistent databases.
     pub fn eventual_sync_ms(&self) -> u64 {
-        self.int(Name::EventualSyncMs) as u64
+        self.int_value(Name::EventualSyncMs) as u64
     }
 
     /// Maximum number of keys tracked for client-side caching; 0 means no limit.
     pub fn tracked_keys_max(&self) -> usize {
-        self.int(Name::TrackingTableMaxKeys) as usize
+        self.int_value(Name::TrackingTableMaxKeys) as usize
     }
 
     /// The master name under which Sentinel clients look up the leader.
     pub fn sentinel_master_name(&self) -> &str {
-        self.text(Name::SentinelMasterName)
+        self.text_value(Name::SentinelMasterName)
     }
 
+    /// The maximum size of a client's query buffer (`client-query-buffer-limit`).
     pub fn query_bytes_max(&self) -> usize {
-        self.int(Name::ClientQueryBufferLimit) as usize
+        self.int_value(Name::ClientQueryBufferLimit) as usize
     }
 
-    /// `maxmemory-clients` in bytes; a percentage refers to `memory_bytes`. 0 means no limit.
+    /// `maxmemory-clients` in bytes. If it is set as a percentage, that is a percentage of `memory_bytes`. 0 means no
+    /// limit.
     pub fn clients_bytes_max(&self, memory_bytes: u64) -> usize {
         match self.value(Name::MaxmemoryClients) {
             Value::Percent(share) => (memory_bytes / 100 * u64::from(*share)) as usize,
-            _ => self.int(Name::MaxmemoryClients) as usize,
+            _ => self.int_value(Name::MaxmemoryClients) as usize,
         }
     }
 
-    /// This node's `maxmemory` in bytes; a percentage refers to `memory_bytes`. 0 means no limit.
+    /// This node's `maxmemory` in bytes. If it is set as a percentage, that is a percentage of `memory_bytes`. 0 means
+    /// no limit.
     pub fn memory_bytes_max(&self, memory_bytes: u64) -> u64 {
         match self.value(Name::Maxmemory) {
             Value::Percent(share) => memory_bytes / 100 * u64::from(*share),
-            _ => self.int(Name::Maxmemory) as u64,
+            _ => self.int_value(Name::Maxmemory) as u64,
         }
     }
 
     /// The number of cores: `cores`, or else the length of `core-list`. `None` selects the default: one core per
     /// available CPU, except that a machine with two CPUs uses a single core.
     pub fn cores(&self) -> Option<usize> {
-        match (self.int(Name::Cores), self.core_list().len()) {
+        match (self.int_value(Name::Cores), self.core_list().len()) {
             (0, 0) => None,
             (0, listed) => Some(listed.min(crate::base::limits::CORES_MAX)),
             (cores, _) => Some(cores as usize),
         }
     }
 
-    /// The CPUs to pin the executors to, in order; empty if `core-list` is unset.
+    /// The CPUs to pin the cores' threads to, in order; empty if `core-list` is unset.
     pub fn core_list(&self) -> Vec<usize> {
-        parse_core_list(self.text(Name::CoreList)).unwrap_or_default()
+        parse_core_list(self.text_value(Name::CoreList)).unwrap_or_default()
     }
 
     pub fn raft_core(&self) -> RaftCore {
-        match self.text(Name::RaftCore) {
+        match self.text_value(Name::RaftCore) {
             "shared" => RaftCore::Shared,
             "dedicated" => RaftCore::Dedicated,
             _ => RaftCore::Auto,
         }
     }
 
-    /// `auto`, `uring` or `epoll`.
+    /// The configured I/O backend: `auto`, `uring` or `epoll`.
     pub fn io_backend(&self) -> &str {
-        self.text(Name::IoBackend)
+        self.text_value(Name::IoBackend)
     }
 
     /// How long a core under load busy-polls before it sleeps.
     pub fn spin(&self) -> Duration {
-        Duration::from_micros(self.int(Name::SpinUs) as u64)
+        Duration::from_micros(self.int_value(Name::SpinUs) as u64)
     }
 
     pub fn durability(&self) -> Durability {
@@ -387,43 +396,43 @@ impl Config {
 
     /// The threshold of the latency monitor; `None` if disabled.
     pub fn latency_ms_min(&self) -> Option<u64> {
-        let ms_min = self.int(Name::LatencyMonitorThreshold) as u64;
+        let ms_min = self.int_value(Name::LatencyMonitorThreshold) as u64;
         (ms_min > 0).then_some(ms_min)
     }
 
     /// The data directory as configured, which may be relative.
     pub fn dir(&self) -> &Path {
-        Path::new(self.text(Name::Dir))
+        Path::new(self.text_value(Name::Dir))
     }
 
     pub fn log_backend(&self) -> LogBackend {
-        match self.text(Name::LogBackend) {
+        match self.text_value(Name::LogBackend) {
             "fjall" => LogBackend::Fjall,
             _ => LogBackend::Segment,
         }
     }
 
     pub fn log_segment_bytes(&self) -> u64 {
-        self.int(Name::LogSegmentSize) as u64
+        self.int_value(Name::LogSegmentSize) as u64
     }
 
     /// The log size that triggers a checkpoint.
     pub fn checkpoint_log_bytes(&self) -> u64 {
-        self.int(Name::CheckpointLogSize) as u64
+        self.int_value(Name::CheckpointLogSize) as u64
     }
 
-    /// The longest pause of a shard for checkpoint work.
+    /// The longest time slice for which a shard stops serving requests in order to work on a checkpoint.
     pub fn checkpoint_slice(&self) -> Duration {
-        Duration::from_micros(self.int(Name::CheckpointSliceUs) as u64)
+        Duration::from_micros(self.int_value(Name::CheckpointSliceUs) as u64)
     }
 
     /// The rate limit for sending a checkpoint to a peer; 0 means no limit.
     pub fn checkpoint_send_bytes_per_second(&self) -> u64 {
-        self.int(Name::CheckpointSendRate) as u64
+        self.int_value(Name::CheckpointSendRate) as u64
     }
 
     pub fn log_level(&self) -> LogLevel {
-        match self.text(Name::Loglevel) {
+        match self.text_value(Name::Loglevel) {
             "debug" => LogLevel::Debug,
             "verbose" => LogLevel::Verbose,
             "warning" => LogLevel::Warning,
@@ -434,7 +443,7 @@ impl Config {
 
     /// The log file; `None` means standard error.
     pub fn log_file(&self) -> Option<&Path> {
-        Some(self.text(Name::Logfile))
+        Some(self.text_value(Name::Logfile))
             .filter(|path| !path.is_empty())
             .map(Path::new)
     }
@@ -446,14 +455,14 @@ impl Config {
 
     /// The path of the PID file, if configured.
     pub fn pid_file(&self) -> Option<&Path> {
-        Some(self.text(Name::Pidfile))
+        Some(self.text_value(Name::Pidfile))
             .filter(|path| !path.is_empty())
             .map(Path::new)
     }
 
     /// Whether to notify systemd of startup and shutdown.
     pub fn supervised(&self) -> bool {
-        match self.text(Name::Supervised) {
+        match self.text_value(Name::Supervised) {
             "systemd" => true,
             "auto" => std::env::var_os("NOTIFY_SOCKET").is_some(),
             _ => false,
@@ -462,21 +471,21 @@ impl Config {
 
     /// The slow log threshold; `None` if the slow log is disabled.
     pub fn slowlog_us_min(&self) -> Option<u64> {
-        u64::try_from(self.int(Name::SlowlogLogSlowerThan)).ok()
+        u64::try_from(self.int_value(Name::SlowlogLogSlowerThan)).ok()
     }
 
     /// The maximum number of arguments in a slow log entry, and the maximum size of each.
     pub fn slowlog_entry_max(&self) -> (usize, usize) {
-        let arguments = self.int(Name::SlowlogEntryMaxArgc) as usize;
-        (arguments, self.int(Name::SlowlogEntryMaxStringLen) as usize)
+        let arguments = self.int_value(Name::SlowlogEntryMaxArgc) as usize;
+        (arguments, self.int_value(Name::SlowlogEntryMaxStringLen) as usize)
     }
 
     /// The run time after which a script is logged as slow; 0 means never.
     pub fn slow_script_ms(&self) -> u64 {
-        self.int(Name::BusyReplyThreshold) as u64
+        self.int_value(Name::BusyReplyThreshold) as u64
     }
 
     pub fn slowlog_len_max(&self) -> usize {
-        self.int(Name::SlowlogMaxLen) as usize
+        self.int_value(Name::SlowlogMaxLen) as usize
     }
 }

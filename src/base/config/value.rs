@@ -46,8 +46,9 @@ impl Value {
         }
     }
 
-    /// The arguments of each line that sets this value in a file. Most values need one line.
-    pub fn lines(&self, kind: ValueKind) -> Vec<String> {
+    /// Formats the value for the configuration file: one string of arguments per line, without the directive's name.
+    /// Most values need one line.
+    pub fn config_file_lines(&self, kind: ValueKind) -> Vec<String> {
         match self {
             Value::Int(bytes)
                 if matches!(kind, ValueKind::Memory { .. } | ValueKind::MemoryOrPercent) =>
@@ -65,7 +66,7 @@ impl Value {
                 let quoted: Vec<String> = items.iter().map(words::quote).collect();
                 vec![quoted.join(" ")]
             }
-            Value::OutputLimits(limits) => limits.lines(),
+            Value::OutputLimits(limits) => limits.config_file_lines(),
             other => vec![other.format()],
         }
     }
@@ -76,10 +77,11 @@ fn yes_no(yes: bool) -> &'static str {
 }
 
 impl Directive {
-    /// Parses the words after the directive's name. Cumulative directives extend `current`.
+    /// Parses the directive's arguments. Directives whose lines accumulate (`user` and `client-output-buffer-limit`)
+    /// build on the `current` value.
     ///
     /// # Errors
-    /// Describes the invalid value, with Redis' message if there is one.
+    /// Returns why the value is invalid, in Redis' words if Redis has a message for it.
     pub(super) fn parse(&self, words: &[String], current: &Value) -> Result<Value, String> {
         match (self.kind, words) {
             (ValueKind::List, words) => Ok(Value::List(
@@ -116,7 +118,7 @@ impl Directive {
             (ValueKind::Consistency, words) => Consistency::parse(words)
                 .map(Value::Consistency)
                 .ok_or_else(|| choices_error(&Consistency::NAMES)),
-            (kind, [word]) => parse_word(kind, word),
+            (kind, [word]) => parse_single_argument(kind, word),
             _ => Err("wrong number of arguments".into()),
         }
     }
@@ -143,7 +145,7 @@ fn parse_databases(words: &[String]) -> Result<Value, String> {
     Ok(Value::List(numbers.collect()))
 }
 
-fn parse_word(kind: ValueKind, word: &str) -> Result<Value, String> {
+fn parse_single_argument(kind: ValueKind, word: &str) -> Result<Value, String> {
     match kind {
         ValueKind::Int { min, max } => {
             let value = word
@@ -158,7 +160,7 @@ fn parse_word(kind: ValueKind, word: &str) -> Result<Value, String> {
             check_range(bytes, min, max)
         }
         ValueKind::MemoryOrPercent => match word.strip_suffix('%') {
-            None => parse_word(
+            None => parse_single_argument(
                 ValueKind::Memory {
                     min: 0,
                     max: i64::MAX,

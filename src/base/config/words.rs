@@ -5,26 +5,26 @@ use std::fmt::Write;
 use crate::base::escape::is_control;
 
 /// Whether the byte is whitespace according to C's `isspace`.
-fn is_blank(byte: u8) -> bool {
+fn is_c_whitespace(byte: u8) -> bool {
     matches!(byte, 9..=13 | b' ')
 }
 
-/// Splits a line at whitespace. Double quotes support `\n \r \t \b \a \" \\ \xHH`; single quotes support
-/// `\'`. `None` when a quote is not closed or something other than a blank follows it.
+/// Splits a line at whitespace. Double quotes support `\n \r \t \b \a \" \\ \xHH`; single quotes support `\'`. `None`
+/// when a quote is not closed or the closing quote is followed by something other than whitespace.
 pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     loop {
-        let Some(start) = line.iter().position(|byte| !is_blank(*byte)) else {
+        let Some(start) = line.iter().position(|byte| !is_c_whitespace(*byte)) else {
             return Some(words);
         };
         line = &line[start..];
         let mut word = Vec::new();
-        while let Some((&byte, rest)) = line.split_first().filter(|(byte, _)| !is_blank(**byte)) {
+        while let Some((&byte, rest)) = line.split_first().filter(|(byte, _)| !is_c_whitespace(**byte)) {
             line = rest;
             // A quote may open in the middle of a word (`a"b c"`), as in Redis.
             if matches!(byte, b'"' | b'\'') {
                 line = read_quoted(line, byte, &mut word)?;
-                if line.first().is_some_and(|next| !is_blank(*next)) {
+                if line.first().is_some_and(|next| !is_c_whitespace(*next)) {
                     return None;
                 }
             } else {
@@ -41,7 +41,8 @@ pub fn split(line: &str) -> Option<Vec<String>> {
     Some(words.iter().map(|word| to_text(word)).collect())
 }
 
-/// Decodes UTF-8. Invalid bytes are read as Latin-1, for compatibility with `\xHH` in files of earlier releases.
+/// Decodes UTF-8. Invalid bytes are read as Latin-1, because earlier releases treated a `\xHH` escape in a
+/// configuration file as a Latin-1 character.
 pub(super) fn to_text(word: &[u8]) -> String {
     let mut text = String::new();
     for chunk in word.utf8_chunks() {
@@ -51,7 +52,8 @@ pub(super) fn to_text(word: &[u8]) -> String {
     text
 }
 
-/// Reads up to the closing `quote` and returns what follows it.
+/// Appends the unescaped bytes up to the closing `quote` to `word`, and returns the rest of the line. `None` if the
+/// quote is not closed.
 fn read_quoted<'l>(mut line: &'l [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'l [u8]> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     loop {

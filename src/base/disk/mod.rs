@@ -2,11 +2,11 @@
 //! from the page cache.
 //!
 //! Invariants
-//! - A lack of space or descriptors is a *shortage*: storage code waits for the shortage to end, and fails only on
-//!   other errors.
+//! - Running out of disk space or file descriptors is a transient error, called a *shortage*: storage code waits for it
+//!   to end, and fails only on other errors.
 //! - Recovery reads no file before [`drop_cache`] has run on it.
 //!
-//! Not done here: I/O on a core (`rt`), and handling a nearly full disk (`storage/log`, `node`).
+//! Not done here: file I/O on the event-loop threads (`rt`), and handling a nearly full disk (`storage/log`, `node`).
 
 mod page_cache;
 
@@ -49,8 +49,8 @@ pub fn capacity(path: &Path) -> io::Result<Capacity> {
     })
 }
 
-/// Free bytes on the file system that holds `path`. Returns `u64::MAX` on error, or if no size is reported, as by ramfs
-/// and some FUSE file systems: the next write then shows whether there is space.
+/// Free bytes on the file system that holds `path`. Returns `u64::MAX` on error, or if the file system reports no size,
+/// like ramfs and some FUSE file systems. Callers then assume that there is space until a write fails.
 pub fn free_bytes(path: &Path) -> u64 {
     match capacity(path) {
         Ok(Capacity { available, total }) if total > 0 => available,
@@ -87,7 +87,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
     is_full(error) || lacks_descriptors(error)
 }
 
-/// Retries `open` while it fails for lack of descriptors. Blocks, so it must not run on a core's executor thread.
+/// Retries `open` while it fails for lack of descriptors. Blocks, so it must not run on an event-loop thread.
 ///
 /// # Errors
 /// Any other error of `open`.
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lack_of_descriptors_is_retried() {
+    fn retry_open_retries_only_when_out_of_file_descriptors() {
         let mut errors = [libc::EMFILE, libc::ENFILE, libc::EIO, libc::EMFILE].into_iter();
         let open = || Err::<(), _>(io::Error::from_raw_os_error(errors.next().unwrap()));
         let error = retry_open(Path::new("file"), open).unwrap_err();

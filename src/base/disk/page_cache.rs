@@ -10,10 +10,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The smallest block of ext4.
+/// The smallest block size of ext4.
 const BLOCK_BYTES: u64 = 1024;
 
-/// Writes back the file `path`, or all files under it, and evicts them from the page cache. Blocks.
+/// Syncs the file `path`, or all files under the directory `path`, and evicts them from the page cache. Blocks the
+/// calling thread.
 ///
 /// `on_lost_write` is called when a failed writeback is detected, before this function destroys the evidence of it.
 /// Some failures go undetected, because the kernel reports a writeback error to one process only.
@@ -67,7 +68,8 @@ pub fn drop_cache(
     file.sync_data()
 }
 
-/// The blocks of an evicted file that were never allocated on disk and cannot be read.
+/// The byte ranges of the blocks that were never allocated on disk and cannot be read. `file` must have been evicted
+/// from the page cache.
 ///
 /// After a failed writeback to new blocks, ext4 can keep them marked for delayed allocation. Reading them fails with
 /// `EIO` until they are written again, or until a remount, after which they are zeros. The result never includes a
@@ -77,7 +79,7 @@ fn unreadable_blocks(file: &File, file_bytes: u64) -> Vec<Range<u64>> {
         let read = file.read_at(&mut [0], *offset);
         read.is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
     };
-    let extents = delayed_extents(file).into_iter();
+    let extents = delayed_allocation_extents(file).into_iter();
     extents
         .flat_map(|extent| {
             (extent.start..extent.end.min(file_bytes))
@@ -89,7 +91,7 @@ fn unreadable_blocks(file: &File, file_bytes: u64) -> Vec<Range<u64>> {
         .collect()
 }
 
-/// `struct fiemap` of the kernel, with room for some extents.
+/// `struct fiemap` of the kernel, with room for 32 extents.
 #[repr(C)]
 #[derive(Default)]
 struct ExtentMap {
@@ -115,7 +117,7 @@ struct Extent {
 }
 
 /// The ranges of `file` that await delayed allocation. Empty if the file system has no `FIEMAP`.
-fn delayed_extents(file: &File) -> Vec<Range<u64>> {
+fn delayed_allocation_extents(file: &File) -> Vec<Range<u64>> {
     const FS_IOC_FIEMAP: u32 = 0xC020_660B;
     const FIEMAP_EXTENT_DELALLOC: u32 = 0x4;
     let (mut delayed, mut start) = (Vec::new(), 0);
@@ -142,7 +144,8 @@ fn delayed_extents(file: &File) -> Vec<Range<u64>> {
     }
 }
 
-/// Whether recovery could not read the file either: it does not exist, or is another user's, like `lost+found`.
+/// Whether the error means that the file does not exist or belongs to another user, like `lost+found`. Recovery cannot
+/// read such a file either, so it need not be evicted.
 fn is_inaccessible(error: &io::Error) -> bool {
     matches!(
         error.kind(),

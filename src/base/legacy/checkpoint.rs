@@ -1,17 +1,19 @@
-//! Checkpoints of the legacy release (see the parent module): a manifest, and one layer of key-value rows that hold
-//! records in the current chunk format. A row's *form* is its type tag: 0 for a key's entry, 1 for a part of a record
-//! that spans several rows, and 2 for a metadata record.
+//! Reads the checkpoints of the legacy release `1d47c92` (see the parent module). Such a checkpoint consists of a
+//! manifest and one set of key-value rows, without incremental layers. The rows hold *records* (serialized keys or
+//! metadata), which are encoded as in the chunks of current checkpoints. Each row has a type tag: 0 for a Redis key
+//! with its value, 1 for one part of a record that spans several rows, and 2 for a metadata record.
 //!
 //! ```text
 //! manifest    version u8 (1 or 2) | chunk version u8 (1) | generation, term, leader, index, seed (u64 each)
 //!             | digest (24 bytes) | total row bytes u64 | received from a peer u8 (only in version 2)
 //!             | membership length u32 | stored membership | XXH3-64
-//! row key     slot u16 | database u8 | form u8, followed by
-//!             form 0: the key; form 1: record number u64, part number u32; form 2: record number u64
-//! row value   XXH3-64 of the rest, seeded with the row key's hash | a record, or in form 1 a part of a record
+//! row key     slot u16 | database u8 | type tag u8, followed by
+//!             tag 0: the Redis key; tag 1: record number u64, part number u32; tag 2: record number u64
+//! row value   XXH3-64 of the rest, seeded with the row key's hash | a record, or with tag 1 a part of a record
 //! ```
 //!
-//! Row keys are big-endian, everything else little-endian. Part 0 starts with the record's length, u64.
+//! Row keys are big-endian, everything else little-endian. Part 0 of a multi-row record starts with the record's total
+//! length as a u64.
 
 use bytes::Buf;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -22,12 +24,14 @@ const MULTIPART_ROW_TAG: u8 = 1;
 
 /// A legacy manifest.
 pub struct Manifest {
+    /// The checkpoint's sequence number within its data directory.
     pub generation: u64,
     pub term: u64,
     pub leader: u64,
     pub index: u64,
+    /// The seed of the keyspace's hash tables.
     pub seed: u64,
-    /// Digest and count of all entries.
+    /// The checksum of all keys and values, and the number of keys.
     pub digest: [u8; 24],
     /// Whether the checkpoint came from another node.
     pub is_from_peer: bool,
@@ -66,7 +70,7 @@ impl Manifest {
 /// Reassembles records from a checkpoint's rows, which must be given in key order.
 #[derive(Default)]
 pub struct RowReader {
-    /// Bytes that the current record still lacks.
+    /// The number of bytes of the current multi-row record that have not been read yet.
     missing_bytes: u64,
     next_part: u32,
 }
@@ -75,7 +79,7 @@ impl RowReader {
     /// Appends a row's content to `records`.
     ///
     /// # Errors
-    /// If the row is damaged, or a part before it is missing.
+    /// Fails if the row is corrupt, or if an earlier part of its record is missing.
     pub fn append_row(
         &mut self,
         key: &[u8],

@@ -5,30 +5,30 @@
 //!
 //! | stored data | how the legacy format differs | when it is converted |
 //! |---|---|---|
-//! | log records (file frames and fjall rows), mutations, command ids, serialized values | no difference | never |
+//! | log records (segment files and fjall), logged commands and their ids, serialized values | no difference | never |
 //! | vote | its version byte is 1 | at startup (`node/raft_core/migration.rs`) |
-//! | checkpoint | one layer; other rows for long keys and values | at startup (`storage/checkpoint/migration.rs`) |
-//! | membership | no zones or witnesses | in the log: on read; in a checkpoint: when that is migrated |
-//! | log entry | some commands behave differently (see Replay) | tagged on read ([`raft::ENTRY_VERSION`]) |
+//! | checkpoint | not incremental; different rows for large records | at startup (`storage/checkpoint/migration.rs`) |
+//! | membership | no zones or witnesses | when read from the log, or when its checkpoint is converted |
+//! | log entry | some commands behave differently (see Replay) | marked when read ([`raft::ENTRY_VERSION`]) |
 //! | `DUMP` payload | checkpoint encoding, not RDB | before `RESTORE` is logged (`command/families/keys/dump.rs`) |
 //!
 //! # Replay
-//! The legacy tag is replicated with the entry, so every node runs its commands with `Context::is_legacy`. The flag
-//! restores the following behaviour, bugs included, because another node's checkpoint may already hold the results of
-//! that behaviour:
+//! The version byte that marks a log entry as legacy is replicated with the entry, so every node runs the entry's
+//! commands with `Context::is_legacy` set. That flag restores the following behaviour, bugs included, because another
+//! node's checkpoint may already hold the results of that behaviour:
 //!
 //! | command | in a legacy entry |
 //! |---|---|
 //! | `SPOP` | uses the command's random seed directly to pick members |
 //! | `EXEC` | a queued connection command ([`FIXED_REPLY_COMMAND_ID`]) consumes a random number |
 //! | `BITOP XOR` | with a single source key, the result is all zeros |
-//! | `SET .. IFEQ`, `SORT .. STORE` with patterns, `RESTORE` of RDB | fail |
+//! | `SET .. IFEQ`, `SORT .. STORE` with patterns, `RESTORE` of an RDB payload | return an error |
 //! | `SADD`, `LSET`, `LMOVE` within a list | update the encoding after each element that they add or remove |
 //! | `ZREMRANGEBYLEX`, `ZRANGESTORE .. BYLEX` | take a different binary search path if the scores differ ([`zset`]) |
 //! | `SWAPDB`, `LTRIM` that keeps everything | do not abort a `WATCH` |
 //! | `GETEX PERSIST` without a TTL, removal of an expired key | abort a `WATCH` |
 //!
-//! This module does no I/O; the files in the first table do.
+//! This module does no I/O; that is done by the source files that the first table names.
 
 pub mod checkpoint;
 pub mod dump;

@@ -1,4 +1,5 @@
-//! Legacy votes, memberships and log entries, converted to version 2 of `raft/codec.rs`.
+//! Converts the Raft votes, memberships and log entries of the legacy release `1d47c92` to format version 2, which
+//! `raft/codec.rs` decodes. The legacy formats are:
 //!
 //! ```text
 //! vote                version u8 (1) | term u64 | node u64 | committed u8
@@ -7,7 +8,7 @@
 //! stored membership   version u8 (1) | has log id u8 | term u64 | leader u64 | index u64 | membership
 //! ```
 
-/// Key of the vote in the meta store.
+/// The key of the Raft vote in the meta store (the node's small durable key-value store).
 pub const VOTE_KEY: &str = "vote";
 
 /// The meta store key that records where this node's legacy entries end: the first log index that the legacy release
@@ -21,10 +22,10 @@ pub const ENTRY_VERSION: u8 = 1;
 const LEGACY_VERSION: u8 = 1;
 const CONVERTED_VERSION: u8 = 2;
 
-const KIND_NORMAL: u8 = 1;
-const KIND_MEMBERSHIP: u8 = 2;
+const RECORD_KIND_NORMAL: u8 = 1;
+const RECORD_KIND_MEMBERSHIP: u8 = 2;
 
-/// Whether an entry's commands replay with their legacy results.
+/// Whether the legacy release wrote this log entry, so that its commands must behave as they did in that release.
 #[inline]
 pub fn is_legacy_entry(payload: &[u8]) -> bool {
     payload.first() == Some(&ENTRY_VERSION)
@@ -41,12 +42,12 @@ pub fn convert_vote(bytes: &[u8]) -> Option<Vec<u8>> {
     )
 }
 
-/// Converts the payload of a log record. `None` if it needs no change, or is malformed: the current
-/// decoder then rejects it.
+/// Converts the payload of a log record. Returns `None` if it needs no conversion, or if it is malformed, in which case
+/// the current decoder rejects it.
 pub fn convert_record(kind: u8, payload: &[u8]) -> Option<Vec<u8>> {
     match (kind, payload) {
-        (KIND_NORMAL, [2, rest @ ..]) => Some([&[ENTRY_VERSION], rest].concat()),
-        (KIND_MEMBERSHIP, _) => convert_membership(payload),
+        (RECORD_KIND_NORMAL, [2, rest @ ..]) => Some([&[ENTRY_VERSION], rest].concat()),
+        (RECORD_KIND_MEMBERSHIP, _) => convert_membership(payload),
         _ => None,
     }
 }
@@ -63,17 +64,17 @@ pub(super) fn convert_stored_membership(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn convert_membership(bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut copier = Copier {
+    let mut copier = FieldCopier {
         rest: bytes.strip_prefix(&[LEGACY_VERSION])?,
         out: vec![CONVERTED_VERSION],
     };
-    for _ in 0..copier.copy_count()? {
-        let voters = copier.copy_count()?;
+    for _ in 0..copier.copy_u16_count()? {
+        let voters = copier.copy_u16_count()?;
         copier.copy(8 * voters)?;
     }
-    for _ in 0..copier.copy_count()? {
+    for _ in 0..copier.copy_u16_count()? {
         copier.copy(8)?;
-        let address_bytes = copier.copy_count()?;
+        let address_bytes = copier.copy_u16_count()?;
         copier.copy(address_bytes)?;
         // An empty zone, and not a witness.
         copier.out.extend([0, 0, 0]);
@@ -81,20 +82,20 @@ fn convert_membership(bytes: &[u8]) -> Option<Vec<u8>> {
     copier.rest.is_empty().then_some(copier.out)
 }
 
-/// Copies the fields that both layouts share.
-struct Copier<'a> {
+/// Copies the fields that are the same in the legacy and the current format from `rest` to `out`.
+struct FieldCopier<'a> {
     rest: &'a [u8],
     out: Vec<u8>,
 }
 
-impl<'a> Copier<'a> {
+impl<'a> FieldCopier<'a> {
     fn copy(&mut self, bytes: usize) -> Option<&'a [u8]> {
         let field = self.rest.split_off(..bytes)?;
         self.out.extend_from_slice(field);
         Some(field)
     }
 
-    fn copy_count(&mut self) -> Option<usize> {
+    fn copy_u16_count(&mut self) -> Option<usize> {
         Some(u16::from_le_bytes(self.copy(2)?.try_into().ok()?).into())
     }
 }

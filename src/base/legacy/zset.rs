@@ -1,18 +1,19 @@
-//! The legacy search in a sorted set.
+//! Reproduces how the legacy release `1d47c92` searched a sorted set for a lexicographic range, so that its log entries
+//! replay with the same results.
 //!
-//! A lexicographic range over unequal scores is not contiguous, so its result depends on the path of
-//! the binary search, and with that on the shape of the B+ tree.
+//! If the members' scores differ, the members in a lexicographic range are not contiguous. The result then depends on
+//! the path that the binary search takes, and therefore on the shape of the B+ tree.
 
-const LEAF_MAX: usize = 64;
+const LEAF_MEMBERS_MAX: usize = 64;
 
 /// The member count up to which the tree has at most two levels.
-pub const MEMBERS_MAX: usize = LEAF_MAX * LEAF_MAX / 2;
+pub const MEMBERS_MAX: usize = LEAF_MEMBERS_MAX * LEAF_MEMBERS_MAX / 2;
 
 /// The B+ tree leaves that the legacy release built when it inserted or loaded a sorted set's members.
 pub struct Leaves<'a>(Vec<Vec<(f64, &'a [u8])>>);
 
 impl<'a> Leaves<'a> {
-    /// Takes at most [`MEMBERS_MAX`] members, in insertion order.
+    /// Builds the leaves by inserting `members` in the given order. There must be at most [`MEMBERS_MAX`] of them.
     pub fn new(members: impl Iterator<Item = (&'a [u8], f64)>) -> Self {
         let mut leaves: Vec<Vec<(f64, &[u8])>> = vec![Vec::new()];
         for (member, score) in members {
@@ -20,7 +21,7 @@ impl<'a> Leaves<'a> {
             let leaf_index = leaves[1..].partition_point(|leaf| leaf[0] <= item);
             let leaf = &mut leaves[leaf_index];
             leaf.insert(leaf.partition_point(|other| *other < item), item);
-            if leaf.len() > LEAF_MAX {
+            if leaf.len() > LEAF_MEMBERS_MAX {
                 let right = leaf.split_off(leaf.len() / 2);
                 leaves.insert(leaf_index + 1, right);
             }

@@ -1,4 +1,4 @@
-//! Limits of the backlog between the log and the shards.
+//! Limits of the apply backlog: the committed Raft log entries that the shards have not applied yet.
 
 use super::APPLY_READ_BYTES;
 
@@ -6,20 +6,21 @@ use super::APPLY_READ_BYTES;
 /// during the next read.
 pub const APPLY_BACKLOG_BYTES_MAX: usize = APPLY_READ_BYTES;
 
-/// The size charged to the backlog per entry besides its payload: the delivery that hands it to the shards, and a queue
-/// slot on each shard.
+/// The bytes that each entry adds to the backlog's size besides its payload. They account for the message that hands
+/// the entry to the shards, and for a queue slot on each shard.
 pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;
 
-/// The most that one entry is charged, so that a single huge command does not block other shards' commands.
+/// The most that one entry adds to the backlog's size, however large it is. Otherwise a single huge command would fill
+/// the backlog and block the commands for other shards.
 pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 
-/// The number of committed but unapplied entries at which a follower ignores the leader's commit index. Each advance of
-/// that index would queue another command for openraft's state machine.
+/// The number of committed but unapplied entries at which a follower temporarily stops adopting the leader's commit
+/// index. Each advance of the commit index would queue another apply request for openraft's state machine.
 pub const APPLY_LAG_ENTRIES_MAX: u64 = 2048;
 
 /// Estimated time that a shard spends routing one key of a cross-shard command and moving it to the executing shard.
 pub const CROSS_SHARD_KEY_NS: u64 = 250;
 
-/// The length of the change feed thread's queue at which shards postpone messages that carry no changes and only report
-/// their applied index.
+/// Once this many messages are queued for the change feed's thread, shards postpone their progress reports: messages
+/// that contain no key changes, only the shard's applied log index.
 pub const CHANGES_PROGRESS_QUEUED_MAX: usize = 4096;

@@ -3,27 +3,30 @@
 //! The highest descriptor numbers are a reserve for files and peer connections. The kernel always assigns the lowest
 //! free number, so a listener stays out of the reserve by closing any connection whose number lies in it. That needs no
 //! counting, and works even if other nodes or an embedding application open descriptors in the same process. Below the
-//! reserve, each listener has a quota (its *share*), so that one listener cannot starve another.
+//! reserve, each listener has a quota, so that one listener cannot starve another.
 
-/// The reserve is an eighth of the limit, within these bounds. The minimum covers the links of five nodes and the files
-/// of a checkpoint. The maximum covers fjall's file cache and the links of the largest partitioned cluster.
+/// The reserve is an eighth of the limit, within these bounds. The minimum covers the peer connections of a five-node
+/// cluster and the files of a checkpoint. The maximum covers fjall's file cache and the peer connections of the largest
+/// cluster with several Raft groups.
 pub const DESCRIPTORS_RESERVED_MIN: usize = 32;
 pub const DESCRIPTORS_RESERVED_MAX: usize = 4096;
 
-/// Descriptors that an idle node holds (standard streams, databases, log segments, peer links), and those that
-/// each core adds (rings, wake-ups, listeners).
+/// Descriptors that an idle node holds (standard streams, fjall files, log segments, peer connections), and those that
+/// each event-loop thread adds (io_uring instances, wakeup descriptors, listening sockets).
 const DESCRIPTORS_PER_NODE: usize = 40;
 const DESCRIPTORS_PER_CORE: usize = 8;
 
-/// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. A burst of connections can
-/// exceed its listener's share while they are queued for the handshake thread or for another core.
+/// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. They are needed because a burst
+/// of connections can exceed a RESP listener's quota while the connections are queued for the TLS handshake thread or
+/// for another event-loop thread.
 pub const DESCRIPTORS_FOR_PROBES: usize = 4;
 
-/// Concurrent HTTP connections. Each takes about 10 KB; a browser opens six. At the limit, a new connection evicts the
-/// one that has been idle longest.
+/// The maximum number of concurrent HTTP connections. Each takes about 10 KB; a browser opens six. At the limit, a new
+/// connection evicts the one that has been idle longest.
 pub const HTTP_CONNECTIONS_MAX: usize = 1024;
 
-/// Connections that one listener accepts per iteration: a reconnecting fleet is served within a few iterations.
+/// The maximum number of connections that one listener accepts per event-loop iteration: enough to accept many clients
+/// that reconnect at once within a few iterations.
 pub const ACCEPTS_PER_ITERATION_MAX: usize = 256;
 
 /// Divides the limit of open files among the node's listeners and files.
@@ -34,14 +37,14 @@ pub struct DescriptorBudget {
 
 impl DescriptorBudget {
     /// The size of the reserve, which client connections may not use.
-    pub fn reserved(self) -> usize {
+    pub fn reserve_size(self) -> usize {
         (self.limit / 8).clamp(DESCRIPTORS_RESERVED_MIN, DESCRIPTORS_RESERVED_MAX)
     }
 
     /// Whether a new connection's descriptor number lies below the reserve, with at least `spare` descriptors in
     /// between.
     pub fn leaves_reserve(self, descriptor: i32, spare: usize) -> bool {
-        descriptor as usize + spare + self.reserved() < self.limit
+        descriptor as usize + spare + self.reserve_size() < self.limit
     }
 
     /// Maximum number of concurrent HTTP connections.
@@ -49,8 +52,8 @@ impl DescriptorBudget {
         HTTP_CONNECTIONS_MAX.min(self.limit / 8)
     }
 
-    /// Descriptors that HTTP connections may use. A subscriber also has a socket pair, whose other end counts as a
-    /// client.
+    /// The number of descriptors that HTTP connections may use: two each, because an HTTP pub/sub subscriber also holds
+    /// one end of a socket pair. The other end counts as a RESP client.
     pub fn http_descriptors(self) -> usize {
         2 * self.http_connections()
     }
@@ -61,22 +64,23 @@ impl DescriptorBudget {
     }
 
     /// The maximum number of unauthenticated connections on the peer port. It applies separately to known member
-    /// addresses and to unknown ones. Members' connections start unauthenticated, so both kinds together may use a
-    /// quarter of the reserve.
+    /// addresses and to unknown ones. Even members' connections start unauthenticated, so these connections come out of
+    /// the reserve: both kinds together may use a quarter of it.
     pub fn unauthenticated_peers(self) -> usize {
-        super::PEER_UNAUTHENTICATED_MAX.min(self.reserved() / 8)
+        super::PEER_UNAUTHENTICATED_MAX.min(self.reserve_size() / 8)
     }
 
-    /// Table files of checkpoints that fjall keeps open: a quarter of the reserve, between fjall's minimum and its
-    /// default.
+    /// The number of checkpoint SST files that fjall keeps open: a quarter of the reserve, clamped between fjall's
+    /// minimum and its default.
     pub fn cached_files(self) -> usize {
-        (self.reserved() / 4).clamp(10, 900)
+        (self.reserve_size() / 4).clamp(10, 900)
     }
 
-    /// The largest `maxclients` of a node whose other listeners take `shares` descriptors. The result may be 0.
-    pub fn clients(self, cores: usize, shares: usize) -> usize {
+    /// The largest `maxclients` that fits on a node with `cores` event-loop threads, whose HTTP connections and TLS
+    /// handshakes may take `other_quotas` descriptors. The result may be 0.
+    pub fn clients(self, cores: usize, other_quotas: usize) -> usize {
         let fixed = DESCRIPTORS_PER_NODE + DESCRIPTORS_PER_CORE * cores;
-        self.limit.saturating_sub(self.reserved() + fixed + shares)
+        self.limit.saturating_sub(self.reserve_size() + fixed + other_quotas)
     }
 }
 
@@ -85,15 +89,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listener_shares_stay_out_of_the_descriptor_reserve() {
+    fn listener_quotas_stay_out_of_the_descriptor_reserve() {
         for limit in [256, 1024, 4096, 65_536, 1 << 30] {
             let budget = DescriptorBudget { limit };
-            let shares = budget.http_descriptors() + budget.tls_handshakes();
-            let clients = budget.clients(2, shares);
+            let other_quotas = budget.http_descriptors() + budget.tls_handshakes();
+            let clients = budget.clients(2, other_quotas);
             assert!(clients > 0, "{limit}");
-            assert!(budget.leaves_reserve((clients + DESCRIPTORS_PER_NODE) as i32, shares));
-            assert!(!budget.leaves_reserve((limit - budget.reserved()) as i32, 0));
-            assert!(budget.unauthenticated_peers() * 2 <= budget.reserved() / 4);
+            assert!(budget.leaves_reserve((clients + DESCRIPTORS_PER_NODE) as i32, other_quotas));
+            assert!(!budget.leaves_reserve((limit - budget.reserve_size()) as i32, 0));
+            assert!(budget.unauthenticated_peers() * 2 <= budget.reserve_size() / 4);
         }
         assert_eq!(DescriptorBudget { limit: 16 }.clients(1, 0), 0);
     }

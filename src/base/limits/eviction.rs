@@ -3,23 +3,25 @@
 /// The amount of fragmented memory below which defragmentation does not run.
 pub const DEFRAG_BYTES_MIN: u64 = 16 << 20;
 
-/// Keys that a shard samples per search for eviction victims: about 0.3 ms.
+/// The number of keys that a shard samples in one search for keys to evict: about 0.3 ms of work.
 pub const EVICTION_SCAN_KEYS: usize = 2048;
 
-/// The maximum number of sampled key reads per shard in a follower's report to the leader, which uses them for LRU and
-/// LFU. Reports are sent ten times a second. At a load where eviction order matters, the leader itself serves a hundred
-/// times as many reads.
+/// The maximum number of keys per shard in a *read report*: a sample of the keys that a follower has read, which the
+/// leader uses for LRU and LFU eviction. Reports are sent ten times a second. At a load where eviction order matters,
+/// the leader itself serves a hundred times as many reads.
 pub const READ_REPORT_KEYS_MAX: usize = 512;
 
-/// Read reports queued for the leader's event loop.
+/// The maximum number of followers' read reports that are queued for the leader's event loop.
 pub const READ_REPORTS_QUEUED_MAX: usize = 64;
 
-/// How long the keys chosen for eviction may wait for their log entry. Clients may access them meanwhile.
+/// How long keys that were chosen for eviction remain candidates while their removal is not yet proposed to the Raft
+/// log. The time is limited because clients may access the keys meanwhile.
 pub const VICTIMS_VALID_MS: u64 = 100;
 
 /// The retry delay after none of the leader's shards found an evictable key.
 pub const EVICTION_RETRY_MS: u64 = 10;
 
-/// After a node's `maxmemory` is raised, how long its writes wait before they get `-OOM`. In that time (a few ticks and
-/// commits), the other members' limits can be raised and the leader can report that memory is no longer full.
+/// After a node's `maxmemory` is raised, how long its writes wait instead of failing with `-OOM`. The lowest limit
+/// among the voters applies, so the wait (a few timer ticks and commits) gives time to raise the other members' limits
+/// too, and for the leader to report that memory is no longer full.
 pub const RAISED_LIMIT_WAIT_MS: u64 = 2000;

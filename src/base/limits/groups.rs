@@ -1,26 +1,28 @@
 //! Limits of a partitioned cluster, whose slots are divided among several Raft groups.
 //!
-//! A *split* moves part of a group's slots to a new group. A *claim* is a message by which a cluster tells a node that
-//! its address belongs to one of the cluster's groups.
+//! A *split* moves some of a group's slots to a new group. A node *forwards* a command to the group that owns its slot.
+//! A *claim* is a message that tells a node that its address already belongs to a group of an existing cluster, so that
+//! it does not bootstrap a second cluster after losing its disk. A *forced recovery* (`--cluster-recover`) rebuilds a
+//! group that has lost its quorum for good.
 
 use super::BATCH_TIMEOUT_MS;
 
-/// How often a node refreshes its map of the groups.
+/// The gossip interval: how often a node refreshes its map of the groups, their slots and their leaders.
 pub const GOSSIP_MS: u64 = 1000;
 
-/// How long a refresh waits for one node's response before it tries another.
+/// How long a gossip request waits for one node's response before another node is tried.
 pub const GOSSIP_TIMEOUT_MS: u64 = 500;
 
-/// A group counts as down after this long without contact. A follower learns of such contact only indirectly, so its
-/// map of the groups is up to two gossip intervals old.
+/// A group counts as down after this long without contact. The value allows for a follower's map of the groups being up
+/// to two gossip intervals old, because a follower hears of other groups only indirectly.
 pub const GROUP_DOWN_AFTER_MS: u64 = 4 * GOSSIP_MS;
 
 /// The maximum number of forwarding RPCs that one node has in flight to one group. Below the limit, a command is sent
 /// without waiting for other connections' commands. At the limit, further commands are batched into larger RPCs.
 pub const FORWARD_CALLS_MAX: usize = 8;
 
-/// Bytes that a connection may have forwarded before it waits for the replies. The bound is per connection, so a group
-/// that is down holds up only the connections that use it.
+/// The bytes of forwarded, unanswered commands above which a client connection is paused until replies arrive. The
+/// bound is per connection, so a group that is down holds up only the connections that use it.
 pub const FORWARD_CLIENT_BYTES: usize = 1024 * 1024;
 
 /// The first and the longest pause before a group without a known leader is tried again. A new group elects a leader
@@ -28,73 +30,75 @@ pub const FORWARD_CLIENT_BYTES: usize = 1024 * 1024;
 pub const FORWARD_BACKOFF_MS_MIN: u64 = 2;
 pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
 
-/// The timeout of a forwarding RPC, which grows by 1 ms per `FORWARD_BYTES_PER_MS`. The other group times out first,
-/// unless it runs a long script.
+/// The base timeout of a forwarding RPC. It is long enough that the receiving group's own request timeout expires
+/// first, unless that group is running a long script.
 pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_TIMEOUT_MS;
+/// The assumed throughput of forwarding: an RPC's timeout is extended by 1 ms for every this many bytes.
 pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
 
-/// The timeout of a forwarded or proxied request once its leader is deposed. A leader that transfers leadership
-/// responds within this time.
+/// How long a node still waits for the response to a request that it sent to a leader, once that leader has been
+/// deposed. A leader that transfers its leadership responds within this time.
 pub const DEPOSED_LEADER_TIMEOUT_MS: u64 = 1000;
 
-/// How long a change to the catalog state that all groups share waits for the other groups to apply it. A slower group
-/// catches up later.
+/// How long a command that changes the *shared catalog* (the settings, ACL users, functions and loaded scripts, which
+/// are equal in all groups) waits for the other groups to apply the change. A slower group catches up later.
 pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 
-/// The maximum number of keys that one step of a keyspace scan visits: about a millisecond.
+/// The maximum number of keys in one step of an incremental scan over the whole keyspace: about a millisecond of work.
 pub const WALK_STEP_KEYS_MAX: u64 = 2000;
 
-/// Keys visited per step when deleting the keys of slots that a split has moved away: about 50 us, for which a request
-/// may have to wait.
+/// After a split, each group deletes the keys of the slots that it does not own, in steps. One step visits this many
+/// keys. That takes about 50 us, during which requests wait.
 pub const DROP_STEP_KEYS: usize = 256;
 
-/// The estimated time per key visited while dropping the moved slots.
+/// The estimated time to visit one key while deleting the keys of unowned slots.
 pub const DROP_KEY_NS: u64 = 200;
 
-/// Dropping the moved slots may use a shard's time divided by this. All replicas drop them at the same time, and may
-/// share CPUs.
+/// Deleting the keys of unowned slots may use a shard's time divided by this. The fraction is small because all members
+/// delete them at the same time, and may share CPUs.
 pub const DROP_TIME_DIVISOR: u32 = 16;
 
-/// The longest that a shard drops keys without a pause when it has fallen behind the rate that [`DROP_TIME_DIVISOR`]
-/// allows.
+/// The longest that a shard deletes the keys of unowned slots without a pause, when it has fallen behind the rate that
+/// [`DROP_TIME_DIVISOR`] allows.
 pub const DROP_CATCH_UP_US_MAX: u64 = 500;
 
-/// How often a leader checks whether the replicas have finished dropping the moved slots.
+/// How often a leader checks whether the members of its group have finished deleting the keys of unowned slots.
 pub const DROP_POLL_MS: u64 = 10;
 
 /// How long `RAFT SPLIT` waits for one of its preconditions to hold, and for the new group's first leader.
 pub const SPLIT_WAIT_MS: u64 = 5000;
 
-/// How long the old group's leader waits for the new group's first commit before it aborts the split. The slots are
-/// down meanwhile. The timeout is long enough for a restart of the new nodes and an election.
+/// How long the old group's leader waits for the new group's first commit before it aborts the split. The slots being
+/// moved are unavailable meanwhile. The timeout is long enough for a restart of the new nodes and an election.
 pub const SPLIT_DECISION_MS: u64 = 10_000;
 
 /// How long a node listens before it bootstraps a cluster, in case an existing cluster claims its address for a group
-/// that is down. A claim takes up to a tick plus the longest reconnect backoff to arrive.
+/// that is down. A claim takes up to one timer tick of its sender plus the longest reconnect backoff to arrive.
 pub const CLAIM_LISTEN_MS: u64 = 500;
 
 /// How long a claim prevents the node from bootstrapping.
 pub const CLAIM_VALID_MS: u64 = 3000;
 
-/// For how long after startup a claim still stops a node that has bootstrapped a cluster. After that, the remains of an
-/// old cluster must not take down a new one at its addresses.
+/// For how long after startup a claim shuts down a node that has already bootstrapped a cluster. Later claims are
+/// ignored, so that leftover nodes of an old cluster cannot take down a new cluster that reuses its addresses.
 pub const RECENT_BOOTSTRAP_MS: u64 = 30_000;
 
-/// A forced recovery raises the group's epoch to a multiple of this, so that it exceeds the epoch of any split that is
-/// missing from the recovered log.
+/// A group's *epoch* is a number that increases with each attempted split and each forced recovery. A forced recovery
+/// raises it to a multiple of this, so that it exceeds the epoch of any split that is missing from the recovered log.
 pub const RECOVERY_EPOCH_STEP: u32 = 100;
 
-/// A forced recovery also adds a node-specific offset to the epoch. There are this many offsets for the group's former
-/// members, and as many for other nodes.
+/// A forced recovery also adds a node-specific offset to the epoch. There are this many possible offsets for the
+/// group's former members, and as many again for other nodes.
 pub const RECOVERY_OFFSETS: u32 = 32;
 const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCH_STEP);
 
-/// How long `--cluster-recover` listens for groups that it does not know of, and how long it tries to reach the groups
-/// that it knows.
+/// How long `--cluster-recover` at least listens for messages from groups that it does not know of.
 pub const RECOVERY_SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
+/// How long `--cluster-recover` keeps trying to reach the known groups that have not responded.
 pub const RECOVERY_SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
 
-/// How long `RAFT SPLIT` requires `FORCE` after a client used a command that is incompatible with partitioning.
+/// How long `RAFT SPLIT` requires `FORCE` after a client used a command that is incompatible with partitioning, such as
+/// one with keys in several slots.
 pub const INCOMPATIBLE_USE_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// The maximum number of command names that `INFO` shows for each kind of incompatibility with partitioning.

@@ -14,7 +14,18 @@
 //! - `descriptors.rs`: open files
 //! - `restart.rs`: crashes and clocks
 //!
-//! Names end in their unit, followed by `MAX` or `MIN` for a bound.
+//! Names end in their unit, followed by `MAX` or `MIN` for a bound. `SOFT` marks a limit that a single large item may
+//! exceed.
+//!
+//! Terms used below:
+//! - A *core* is one event-loop thread, and an *iteration* is one pass of its loop. The *Raft core* is the core that
+//!   runs Raft and the log.
+//! - A *shard* is the partition of the keys that one core owns.
+//! - A *batch* is the write commands that one core collects in one iteration. A Raft log *entry* holds one or more
+//!   batches.
+//! - A *checkpoint* is a Raft snapshot on disk: a full *base* plus incremental *layers*, stored as key-value *rows* in
+//!   fjall. Its serialized keys are passed around in buffers called *chunks*.
+//! - The *cluster version* is the level of features and formats that all members support.
 
 mod apply;
 mod descriptors;
@@ -46,33 +57,34 @@ pub const DATABASES: usize = 16;
 /// Largest bulk string in bytes, as Redis' `proto-max-bulk-len`.
 pub const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The size at which a large collection or a batch of keys from an RDB file is split into parts: small enough for one
-/// log entry, and large enough to amortize the commit latency.
+/// When an RDB file is loaded, the size at which a large collection or a run of small keys is divided into separate
+/// writes: small enough for one log entry, and large enough to amortize the commit latency.
 pub const RDB_PART_BYTES: usize = 1024 * 1024;
 
-/// How far ahead of this machine's clock a backup may be dated, in seconds. The clocks of nodes that share a backup
-/// location differ by far less; a later date comes from a wrong clock, and says nothing about the backup's age.
+/// How far ahead of this machine's clock a backup's timestamp may be, in seconds. The clocks of nodes that share a
+/// backup location differ by far less; a later timestamp comes from a wrong clock, and says nothing about the backup's
+/// age.
 pub const BACKUP_CLOCK_SKEW_S_MAX: u64 = 300;
 
 /// The maximum number of arguments in a request, as in Redis 7. The query buffer limit is reached long before.
 pub const ARGS_MAX: usize = i32::MAX as usize;
 
-/// The argument limit at cluster version 1, whose nodes cannot decode more. Also the largest capacity that a reused
-/// argument list retains.
+/// The argument limit at cluster version 1, whose nodes cannot decode more. Also the largest capacity that an argument
+/// list keeps when it is reused for the next request.
 pub const ARGS_MAX_VERSION_1: usize = 1024 * 1024;
 
 /// The maximum total size of a request's arguments. Offsets and lengths are 32 bits wide, and must leave room for the
 /// per-argument overhead of the log's encoding.
 pub const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
-/// Maximum number of ACL users, because each change scans them all on every shard. [`USER_BYTES_MAX`] limits one user's
-/// rules to about a thousand key patterns.
+/// The maximum number of ACL users. It is limited because every change to a user scans all users, on every shard.
 pub const USERS_MAX: usize = 10_000;
+/// The maximum size of one ACL user's rules: about a thousand key patterns.
 pub const USER_BYTES_MAX: usize = 64 * 1024;
 
-/// Delay of the reply to a failed `AUTH`: tolerable for a person, but limits a connection to two guesses a second. It
-/// is multiplied by the number of replies that are being delayed for the same host, up to a maximum that is shorter
-/// than client timeouts.
+/// Delay of the reply to a failed `AUTH`: tolerable for a person, but limits a connection to two guesses a second. The
+/// delay is multiplied by the number of replies that are being delayed for the same host, up to a maximum that is
+/// shorter than client timeouts.
 pub const AUTH_FAILURE_DELAY_MS: u64 = 500;
 pub const AUTH_FAILURE_DELAY_MS_MAX: u64 = 4000;
 
@@ -91,7 +103,7 @@ pub const TLS_HANDSHAKE_BYTES_MAX: usize = 128 * 1024;
 /// Size of the TLS 1.2 session cache, as in Redis. TLS 1.3 uses tickets, which the clients store.
 pub const TLS_SESSIONS_MAX: usize = 20_480;
 
-/// Reply bytes that are encrypted in one step: about 0.2 ms.
+/// The maximum number of reply bytes that are encrypted at a time: about 0.2 ms of work.
 pub const TLS_ENCRYPT_BYTES_MAX: usize = 512 * 1024;
 
 /// Longest inline command or protocol line in bytes, as Redis' `PROTO_INLINE_MAX_SIZE`.
@@ -105,23 +117,24 @@ pub const RANDOM_MEMBERS_MAX: u64 = 4 * 1024 * 1024;
 pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
 
 /// Maximum number of cores, and so of shards, in one node. A shard id must fit in a byte, with values to spare for
-/// markers.
+/// sentinels.
 pub const CORES_MAX: usize = 128;
 
-/// Entries that the Raft core keeps in flight. One more is allowed once the last local write has finished and its
-/// commit is not imminent (`node/order/group_commit.rs`). Commands that arrive during an fsync form the next entry, and
-/// a second concurrent write would only split that batch (with 50 unpipelined clients: 16 commands per entry instead of
-/// 25).
+/// The number of proposed but uncommitted entries that the Raft core normally allows. One more is allowed if the last
+/// entry is already written to the local log and its commit is not imminent (`node/order/group_commit.rs`). Commands
+/// that arrive during an fsync form the next entry, and a second concurrent log write would only spread them over more,
+/// smaller entries (with 50 unpipelined clients: 16 commands per entry instead of 25).
 pub const ENTRIES_IN_FLIGHT: usize = 1;
 
-/// If an entry commits more than this long after its local write, the quorum counts as distant, and up to
-/// `ENTRIES_PIPELINED_MAX` entries are pipelined. A command then waits 1/32 of a round trip on average before it is
-/// proposed. In the simulator the threshold is near the link latency, so that both modes occur.
+/// If an entry commits more than this long after it was written to the local log, the other voters are considered far
+/// away in the network, and up to `ENTRIES_PIPELINED_MAX` entries are pipelined. A command then waits 1/32 of a round
+/// trip on average before it is proposed. In the simulator the threshold is near the simulated network latency, so that
+/// both modes occur.
 pub const DISTANT_QUORUM_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
 pub const ENTRIES_PIPELINED_MAX: usize = 16;
 
-/// The entry size at which the Raft core starts a new entry, so that replication and apply work in small steps. A
-/// single larger command gets an entry to itself.
+/// The size at which the Raft core closes an entry and starts a new one, so that entries are replicated and applied in
+/// small units. A single larger command gets an entry to itself.
 pub const ENTRY_BYTES_SOFT: usize = 1024 * 1024;
 
 /// The size above which a proposal is split into several entries, because one huge RPC would delay all others,
@@ -139,46 +152,47 @@ pub const LARGE_VALUE_BYTES_PER_MS: u64 = 4096;
 /// disk stalls for seconds.
 pub const ENTRY_BATCHES_MAX: usize = 4096;
 
-/// How long a batch or read waits for a leader, a quorum or its outcome before its clients get an error: several
-/// elections.
+/// How long a batch or read waits for a leader, a quorum or its outcome before its clients get an error. It is long
+/// enough for several elections.
 pub const BATCH_TIMEOUT_MS: u64 = 5000;
 
-/// The shorter timeout on a degraded node, which is out of space or lags far behind. Long enough for a slightly lagging
-/// follower to still reply.
+/// The timeout that replaces [`BATCH_TIMEOUT_MS`] on a degraded node: one that is out of disk space or lags far behind.
+/// Long enough for a slightly lagging follower to still reply.
 pub const DEGRADED_TIMEOUT_MS: u64 = 1000;
 
-/// How long a write at `all` waits for the remaining voters before its outcome is reported as uncertain: longer than an
-/// election, shorter than client timeouts.
+/// How long a write at durability `all` waits for the remaining voters before its outcome is reported as uncertain:
+/// longer than an election, shorter than client timeouts.
 pub const ALL_VOTERS_TIMEOUT_MS: u64 = 3000;
 
-/// How long the Raft core holds a `WAIT` request before the client's core must renew it. This bounds the time spent
-/// waiting on behalf of a connection that has closed.
+/// How long the Raft core waits on behalf of a `WAIT` command before the client's core must send the request again.
+/// This bounds the time spent waiting for a connection that has closed.
 pub const WAIT_ROUND_MS: u64 = 1000;
 
 /// The pause before peers are asked again to fsync their logs, after too few of them did.
 pub const SYNC_RETRY_MS: u64 = 100;
 
-/// Recent batches per core whose log index is retained for `WAIT`. An older batch is assigned a later index, so `WAIT`
-/// waits for more than necessary.
+/// The number of recent batches for which a core remembers the log index, for `WAIT`. For an older batch a later index
+/// is used, so `WAIT` waits for more entries than necessary.
 pub const BATCH_INDEXES_MAX: usize = 1024;
 
-/// The maximum number of log indexes in one RPC that asks the leader which members have acknowledged them. The rest go
-/// into the next RPC.
+/// The maximum number of log indexes in one RPC by which a follower asks the leader which members have acknowledged
+/// them, as `WAIT` needs to know. The rest go into the next RPC.
 pub const ACK_REQUEST_ENTRIES_MAX: usize = 64;
 
-/// How long the leader delays its response to an RPC for acknowledgements while some are still missing. Log indexes
-/// that the follower wants to ask about meanwhile go into its next RPC.
+/// The long-poll timeout of a follower's RPC that asks which members have acknowledged a log index: how long the leader
+/// delays its response while acknowledgements are still missing. Log indexes that the follower wants to ask about
+/// meanwhile go into its next RPC.
 pub const ACK_LONG_POLL_MS: u64 = 50;
 
-/// The retry delay after a rejected RPC to the leader, or a failed read index round.
+/// The retry delay after a rejected RPC to the leader, or after a failed ReadIndex request.
 pub const FORWARD_RETRY_MS: u64 = 20;
 
 /// How far the node's freshness timestamp (the time as of which its data is known to be current) must advance before it
-/// is broadcast to the other cores. Otherwise every read index round would wake them, although only reads with bounded
-/// staleness need it.
+/// is broadcast to the other cores. Otherwise every ReadIndex response would wake those cores, although only reads with
+/// bounded staleness need the timestamp.
 pub const FRESHNESS_BROADCAST_MS: u64 = 10;
 
-/// Bytes of one log segment file.
+/// The default size of one log segment file.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The average size of a durable write above which new log segments are not zero-filled in advance. Writing the zeros
@@ -189,93 +203,95 @@ pub const LOG_ZERO_FILL_BYTES_PER_SYNC_MAX: u64 = 256 * 1024;
 /// by a second without reading the disk.
 pub const LOG_RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The cache size of a standalone node, which needs only the entries about to be applied. Also the lower bound when the
-/// cache is reduced to a sixteenth of `maxmemory`.
+/// The size of the cache of recent log payloads on a standalone node, which needs only the entries about to be applied.
+/// Also the lower bound when the cache is reduced to a sixteenth of `maxmemory`.
 pub const LOG_RECENT_BYTES_MIN: usize = 2 * 1024 * 1024;
 
 const _: () = assert!(LOG_RECENT_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
 
-/// The size above which queued records are split over several log writes: large enough for the disk's full throughput,
-/// small enough not to delay the first record.
+/// The soft limit on the size of a log *frame*, which is the set of records in one write to a segment file. It is large
+/// enough for the disk's full throughput, and small enough not to delay the frame's first record.
 pub const LOG_FRAME_BYTES_SOFT: usize = 4 * 1024 * 1024;
 
-/// A log frame (one write) up to this size suggests one or two clients on an idle machine; frames are larger under
-/// load. Such a frame is written and synced in one operation, which is faster on an idle CPU: see
-/// `rt::file::write_direct`.
+/// A log frame up to this size suggests one or two clients on an idle machine; frames are larger under load. Such a
+/// frame is written and synced in one operation, which is faster on an idle CPU: see `rt::file::write_direct`.
 pub const LOG_FRAME_BYTES_SMALL: usize = 512;
 
-/// The largest frame that a core may write and sync inline (see `rt::blocking`): a fraction of a millisecond on a fast
-/// disk.
+/// The largest log frame that a core may write and sync *inline*, by a blocking system call (see `rt::blocking`). That
+/// takes a fraction of a millisecond on a fast disk.
 pub const INLINE_SYNC_BYTES_MAX: usize = 256 * 1024;
 
-/// The highest typical latency of durable writes at which a core syncs inline. A request that arrives meanwhile waits
-/// no longer than it would for a busy client.
+/// A core syncs the log inline only while the typical latency of a durable write is at most this. A request that
+/// arrives during the sync is then delayed no more than it would be by another client's commands.
 pub const INLINE_SYNC_US_MAX: u64 = 500;
 
 /// How long a core avoids inline syncs after serving a request that did not depend on the log.
 pub const INLINE_SYNC_COOLDOWN_MS: u64 = 100;
 
-/// The frame size above which a log write moves to the helper thread, and its buffer is freed afterwards. Only single
-/// huge commands reach it.
+/// The size above which a log frame is written by a background thread, and its buffer is freed afterwards. Only a
+/// single huge command makes a frame this large.
 pub const LOG_FRAME_BYTES_LARGE: usize = 16 * 1024 * 1024;
 
-/// Disk space that the log leaves free for the vote and other small, essential writes.
+/// Disk space that the log leaves free for the Raft vote and other small, essential writes.
 pub const LOG_RESERVE_BYTES: u64 = 1024 * 1024;
 
 /// How often the log polls for free space while the disk is full.
 pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
 
-/// Purged segment files kept for reuse; further ones are deleted.
+/// The maximum number of purged segment files that are kept for reuse; further ones are deleted.
 pub const LOG_SPARE_SEGMENTS_MAX: usize = 4;
 
 /// Bytes read from a segment at once for records that are no longer in memory.
 pub const LOG_READ_BYTES: usize = 256 * 1024;
 
-/// Queue length of the meta store's thread. Callers await each request, so there are only a few per task.
+/// The capacity of the request queue of the meta store (the small durable store for the Raft vote and the node's
+/// identity). Callers await each request, so there are only a few per task.
 pub const META_REQUESTS_MAX: usize = 256;
 
 const _: () = assert!(ENTRY_BYTES_SOFT as u64 * 4 <= SEGMENT_BYTES);
 const _: () = assert!(ENTRY_BATCHES_MAX <= u16::MAX as usize);
 
-/// Outstanding replies at which a connection's input is paused: enough for any pipeline to fill a batch, and few enough
-/// to keep its bookkeeping under 2 MiB. `WATCH` counts once per key.
+/// The number of unanswered requests at which a connection's input is paused: enough for any pipeline to fill a batch,
+/// and few enough to keep the connection's bookkeeping under 2 MiB. `WATCH` counts once per key.
 pub const REPLIES_OUTSTANDING_MAX: usize = 64 * 1024;
 
-/// Bytes of a core's commands in flight to the log at which its connections are paused. A single larger command is
-/// still accepted.
+/// The total size of a core's submitted but unanswered write commands at which its connections are paused. A single
+/// larger command is still accepted.
 pub const SUBMITTED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Unsent reply bytes at which a connection's requests are paused, which bounds a client that never reads. The limit
-/// also applies to replies that are queued after an unfinished one.
+/// also applies to finished replies that are queued behind the reply to an unfinished request.
 pub const OUTPUT_BYTES_PAUSE: usize = 4 * 1024 * 1024;
 
-/// The initial window of a connection's reads in flight to other cores or the log, while its reply sizes are unknown.
-/// Each small reply doubles the window.
+/// How many reads a connection may initially have in flight to other cores or to the Raft core, while the size of its
+/// replies is unknown. Each small reply doubles this window.
 pub const READ_WINDOW_INITIAL: usize = 4;
 
-/// The estimated rate at which large replies are written.
+/// The estimated rate at which large replies are encoded, for counting them against an iteration's time budget.
 pub const REPLY_BYTES_PER_US: u64 = 4096;
 
 /// Buffered request bytes at which the node stops reading from a connection, as back-pressure. A connection that is
-/// paused on unread replies is still read, because its client may write everything before it reads.
+/// paused because of unsent replies is still read, because its client may send all its requests before it reads any
+/// reply.
 pub const INPUT_BYTES_PAUSE: usize = 1024 * 1024;
 
-/// The time budget for commands in one event-loop iteration. The rest is deferred, so that heartbeats, other
-/// connections and the log get to run. It exceeds what 50 clients with pipelines of 64 need.
+/// The time budget for commands in one event-loop iteration. Remaining commands are deferred, so that heartbeats, other
+/// connections and the log get to run. The budget exceeds what 50 clients with pipelines of 64 need.
 pub const ITERATION_BUDGET_NS: u64 = 2_000_000;
 
-/// Writes that a core accepts per iteration. They execute later, so the time budget does not cover them.
+/// The maximum number of write commands that a core accepts per iteration. They execute later, so the time budget does
+/// not cover them.
 pub const ITERATION_WRITES_MAX: usize = 16 * 1024;
 
 /// How long the node drains the input of a connection that it closes. Unread input would make the kernel reset the
 /// connection and discard the last reply.
 pub const LINGER_MS: u64 = 30_000;
 
-/// Draining ends early after this long without input.
+/// The node stops draining a closing connection early, after this long without input.
 pub const LINGER_IDLE_MS: u64 = 2000;
 
-/// Rejected connections per core that may linger, so that their clients can read the error. Further ones are closed at
-/// once.
+/// The maximum number of rejected connections per core that stay open for draining, so that their clients can read the
+/// error. Further ones are closed at once.
 pub const REJECTED_LINGERING_MAX: usize = 128;
 
 /// The smallest string that `GET` sends zero-copy from the keyspace. For a smaller string, a copy costs less than the
@@ -285,32 +301,34 @@ pub const ZERO_COPY_BYTES_MIN: usize = 8 * 1024;
 /// The idle time after which a connection's buffers are freed.
 pub const BUFFER_IDLE_MS: u64 = 2000;
 
-/// How far a core's client memory may change before it updates the shared total. This saves an atomic operation per
-/// iteration.
+/// By how much the memory used by a core's clients may change before the core updates the node-wide total. This saves
+/// an atomic operation per iteration.
 pub const CLIENT_MEMORY_SLACK_BYTES: usize = 1024 * 1024;
 
-/// The maximum number of in-process calls without a session that are in flight per core; the rest stay queued. It
-/// equals one connection's pipeline depth, which fills any batch.
+/// The maximum number of *calls* (requests through the in-process embedding API) without a session that are in flight
+/// per core; the rest stay queued. It equals the maximum pipeline depth of one connection, which is enough to fill any
+/// batch.
 pub const CALLS_IN_FLIGHT_MAX: usize = REPLIES_OUTSTANDING_MAX;
 
-/// In-process calls that a core dequeues per iteration, which keeps an iteration at 1 to 2 ms.
+/// The maximum number of in-process calls that a core dequeues per iteration, which keeps an iteration at 1 to 2 ms.
 pub const CALLS_PER_ITERATION_MAX: usize = 1024;
 
-/// In-process sessions per core. The application holds a handle for each, so a higher number indicates a leak.
+/// The maximum number of embedding API sessions per core. The application holds a handle for each, so a higher number
+/// indicates a leak.
 pub const SESSIONS_MAX: usize = 1 << 20;
 
 const _: () = assert!(CALLS_IN_FLIGHT_MAX + SESSIONS_MAX < 1 << 24);
 
-/// Calls of one session that may be dequeued but not yet dispatched: enough for an iteration, and few enough that
-/// dropping a future usually still cancels its call.
+/// The maximum number of one session's in-process calls that are dequeued but not yet dispatched: enough for an
+/// iteration, and few enough that dropping a future usually still cancels its call.
 pub const SESSION_CALLS_DEQUEUED_MAX: usize = 1024;
 
-/// Keys that a shard checks for expiry per iteration, and so the most that it proposes to remove. Checking and removing
-/// each take well under a millisecond.
+/// The number of keys that a shard checks for expiry per iteration, and so the most that it proposes to remove.
+/// Checking that many keys takes well under a millisecond, and so does removing them.
 pub const EXPIRE_SCAN_KEYS: usize = 512;
 
-/// The maximum number of keys in one expiry scan during an expiry backlog. The scan then grows beyond
-/// [`EXPIRE_SCAN_KEYS`] with the number of commands since the previous scan.
+/// The maximum number of keys in one expiry scan. While expired keys pile up, a scan checks more than
+/// [`EXPIRE_SCAN_KEYS`]; the extra number is proportional to the number of commands since the previous scan.
 pub const EXPIRE_SCAN_KEYS_MAX: usize = 8192;
 
 /// The delay before the removal of an expired key is proposed again. The first proposal may have been rejected, for
@@ -321,8 +339,8 @@ pub const EXPIRE_RETRY_MS: u64 = 1000;
 /// background thread ([`crate::rt::discard`]).
 pub const INLINE_FREE_ELEMENTS_MAX: usize = 1024;
 
-/// Hard limits of a stream block, regardless of `stream-node-max-bytes` and `-entries`, because finding an id scans its
-/// block. A larger entry gets a block to itself.
+/// Hard limits of a stream block (Redis' stream node), regardless of `stream-node-max-bytes` and
+/// `stream-node-max-entries`, because a lookup by id scans a whole block. A larger stream entry gets a block to itself.
 pub const STREAM_BLOCK_BYTES_MAX: usize = 64 * 1024;
 pub const STREAM_BLOCK_ENTRIES_MAX: usize = 1024;
 
@@ -330,18 +348,19 @@ pub const STREAM_BLOCK_ENTRIES_MAX: usize = 1024;
 pub const STREAM_IDMP_DURATION_S_MAX: u32 = 86_400;
 pub const STREAM_IDMP_MESSAGES_MAX: u32 = 10_000;
 
-/// Largest entry of a stream in bytes, all fields and values together, as Redis.
+/// The maximum total size of the fields and values of one stream entry, as in Redis.
 pub const STREAM_ENTRY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// The default `LIMIT` of an approximate trim, as in Redis: this many blocks, but at most this many entries.
+/// The default `LIMIT` of an approximate stream trim, as in Redis: the entries of `STREAM_TRIM_BLOCKS_MAX` blocks, but
+/// at most `STREAM_TRIM_ENTRIES_MAX` entries.
 pub const STREAM_TRIM_BLOCKS_MAX: usize = 100;
 pub const STREAM_TRIM_ENTRIES_MAX: usize = 1_000_000;
 
-/// The number of deliveries (batches of committed writes and ordered reads) queued for the shards at which the Raft
-/// core stops proposing and applying.
+/// The Raft core stops proposing and applying entries once this many *deliveries* are queued for the shards. A delivery
+/// is a message with committed writes and the reads that must run in order with them.
 pub const DELIVERIES_WAITING_MAX: usize = 64;
 
-/// One-second samples that the latency monitor keeps per event, as in Redis.
+/// The number of samples (one per second) that the latency monitor keeps for each event, as in Redis.
 pub const LATENCY_SAMPLES_MAX: usize = 160;
 
 /// The maximum size of a transaction's commands, and separately of its watched keys. One log entry must hold both.
@@ -357,37 +376,40 @@ pub const CLOCK_DRIFT_PERMILLE: u32 = 10;
 /// interval.
 pub const CORE_STALL_MS: u64 = 20;
 
-/// How long one operation may block a leader before its followers consider it failed: longer than commands over a large
-/// keyspace, shorter than the request timeout.
+/// How long one operation may block a leader before its followers consider it failed: longer than a command takes over
+/// a large keyspace, and shorter than [`BATCH_TIMEOUT_MS`].
 pub const LEADER_BUSY_MS_MAX: u64 = 4000;
 
 const _: () = assert!(LEADER_BUSY_MS_MAX < BATCH_TIMEOUT_MS);
 
-/// How long a stopping leader waits for its successor. A node that has just started needs an election timeout and then
-/// an election.
+/// How long a leader that is shutting down waits for its leadership transfer. If the successor has only just started,
+/// it needs an election timeout and then an election.
 pub const SHUTDOWN_TRANSFER_TIMEOUT_MS: u64 = 1500;
 
-/// Payload bytes of one AppendEntries request: a few entries at their soft limit, and small enough not to delay the
-/// next heartbeat for long.
+/// The maximum payload size of one AppendEntries request: a few entries of [`ENTRY_BYTES_SOFT`], and small enough not
+/// to delay the next heartbeat for long.
 pub const REPLICATE_BYTES_MAX: usize = 4 * ENTRY_BYTES_SOFT;
 
-/// Payload bytes per log read during apply. This bounds recovery's extra memory, and how long it runs without yielding.
+/// The payload bytes that are read from the log at a time in order to apply them. This bounds recovery's extra memory,
+/// and how long it runs without yielding.
 pub const APPLY_READ_BYTES: usize = 4 * ENTRY_BYTES_SOFT;
 
-/// Entries of one AppendEntries request. An entry is a batch of commands, so bytes bound it first.
+/// The maximum number of entries in one AppendEntries request. An entry holds many commands, so [`REPLICATE_BYTES_MAX`]
+/// is usually reached first.
 pub const REPLICATE_ENTRIES_MAX: u64 = 128;
 
-/// Length of the Raft core's request queue. The node has [`ENTRIES_IN_FLIGHT`] proposals in flight; the rest are peer
-/// requests, reads and administration.
+/// The capacity of the request queue of openraft's main task. The node has [`ENTRIES_IN_FLIGHT`] proposals in flight;
+/// the rest of the queue is for peer requests, reads and administrative commands.
 pub const PROPOSALS_QUEUED_MAX: u64 = 4096;
 
-/// The capacity of the Raft core's queue of ticks and completions (of disk writes, peer RPCs and applies). It is
-/// effectively unbounded, because the core also sends to this queue and would deadlock on a full one. Ticks stop while
-/// the core is stuck on its disk (`raft/group/watch.rs`).
+/// The capacity of openraft's notification queue, which carries timer ticks and the completions of disk writes, peer
+/// RPCs and applies. It is effectively unbounded, because openraft's main task both reads this queue and sends to it,
+/// and would deadlock on a full one. Ticks stop while that task is stuck on the disk (`raft/group/watch.rs`).
 pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
 
-/// Committed batches that wait to be applied, as index ranges without payloads. A full queue stops heartbeats and
-/// votes, so it must be long enough to absorb back-pressure from the shards.
+/// The capacity of openraft's queue of apply requests for the state machine. Each is a range of committed log indexes,
+/// without payloads. A full queue stops heartbeats and votes, so it must be long enough to absorb back-pressure from
+/// the shards.
 pub const STATE_MACHINE_QUEUED_MAX: u64 = 64 * 1024;
 
 const _: () = assert!(ENTRIES_PIPELINED_MAX as u64 * 16 <= PROPOSALS_QUEUED_MAX);
@@ -398,21 +420,22 @@ const _: () = assert!((REQUEST_BYTES_MAX / ENTRY_BYTES_SOFT) as u64 * 2 <= PROPO
 pub const WITNESS_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 pub const WITNESS_LOG_BYTES: u64 = 2 * WITNESS_SEGMENT_BYTES;
 
-/// Entries by which a learner may lag when it is promoted: the usual number in flight under load. With a larger lag,
-/// the first commit that needs the new voter would stall.
+/// The number of entries by which a learner may still lag when it is promoted to voter: the usual number in flight
+/// under load. With a larger lag, the first commit that needs the new voter would stall.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 32;
 
-/// How many checkpoints a reachable follower may lag before the log that it needs is purged. This lets a follower with
-/// a slow disk or link install one checkpoint while the next is written. Each checkpoint of lag costs the leader the
-/// disk space of the log between two checkpoints: `checkpoint-log-size`, or the last checkpoint's size if that is
-/// larger. For a large dataset, the total is several times its size.
+/// By how many checkpoints a reachable follower may lag before the leader purges the log entries that it still needs.
+/// This lets a follower with a slow disk or link install one checkpoint while the next is written. Each checkpoint of
+/// lag costs the leader the disk space of the log between two checkpoints: `checkpoint-log-size`, or the last
+/// checkpoint's size if that is larger. For a large dataset, the retained log can therefore be several times the
+/// dataset's size.
 pub const LAGGING_CHECKPOINTS_MAX: usize = 4;
 
-/// How long to wait for openraft to register a finished checkpoint, before purging the log is left to the next
-/// checkpoint.
+/// How long to wait for openraft to register a finished checkpoint, so that the log can be purged. After this time, the
+/// purge is left to the next checkpoint.
 pub const CHECKPOINT_REGISTER_TIMEOUT_MS: u64 = 5000;
 
-/// For how many lease periods an unresponsive follower still counts as reachable. It may be busy installing a
+/// For how many leader lease periods an unresponsive follower still counts as reachable. It may be busy installing a
 /// checkpoint.
 pub const FOLLOWER_REACHABLE_LEASES: u32 = 4;
 
@@ -431,23 +454,26 @@ pub const INCLUDE_DEPTH_MAX: usize = 16;
 /// every line is invalid.
 pub const CONFIG_ERRORS_MAX: usize = 100;
 
-/// Distinct error codes that are counted, as in Redis. The server has few, but a script can invent any.
+/// The maximum number of distinct error codes that `INFO errorstats` counts, as in Redis. The server has few, but a
+/// script can invent any.
 pub const ERROR_CODES_MAX: usize = 128;
 const _: () = assert!(ENTRY_BYTES_SOFT <= LOG_FRAME_BYTES_SOFT);
 const _: () = assert!(LOG_FRAME_BYTES_SOFT < LOG_FRAME_BYTES_LARGE);
 const _: () = assert!((LOG_FRAME_BYTES_LARGE as u64) < SEGMENT_BYTES);
 
-/// Bytes that a shard serializes in one checkpoint step: 0.1 to 0.2 ms of its time.
+/// The bytes that a shard serializes for a checkpoint before it returns to other work: 0.1 to 0.2 ms of its time.
 pub const SNAPSHOT_SLICE_BYTES: usize = 64 * 1024;
 
-/// Limit on buffered pre-images, which are keys serialized for a checkpoint just before they change. Above it, a shard
-/// stops applying until they are flushed.
+/// Limit on buffered pre-images, which are keys serialized for a checkpoint just before they change. Above the limit, a
+/// shard stops applying writes until the pre-images are flushed.
 pub const SNAPSHOT_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of chunks queued for the checkpoint thread, from all shards. This throttles serialization to the disk's speed.
+/// The total size of the chunks that all shards may queue for the thread that writes checkpoints. This throttles
+/// serialization to the disk's speed.
 pub const CHECKPOINT_QUEUE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Size of one checkpoint row. Larger entries are split, so that the storage engine never handles much more at once.
+/// The maximum size of one checkpoint row. A larger key and value is divided over several rows, so that the storage
+/// engine never handles much more at once.
 pub const CHECKPOINT_ROW_BYTES: usize = 1024 * 1024;
 
 /// Bounds of the checkpoint thread's sort buffer. The buffer counts as used memory, so its size is a fraction of the
@@ -458,24 +484,25 @@ pub const CHECKPOINT_SORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The sort buffer's size is the used memory divided by this.
 pub const CHECKPOINT_SORT_DIVISOR: u64 = 32;
 
-/// Maximum number of incremental layers on a checkpoint's base. Loading reads them all in parallel, and deleting them
-/// must use fewer fjall sequence numbers than the store skips for that (`storage/checkpoint/database.rs`).
+/// Maximum number of incremental layers on a checkpoint's base. It is limited because loading reads all layers in
+/// parallel, and because deleting layers consumes fjall sequence numbers, of which the checkpoint store sets aside only
+/// a fixed number (`storage/checkpoint/database.rs`).
 pub const CHECKPOINT_LAYERS_MAX: usize = 16;
 
-/// Once the layers exceed the base's size divided by this, the next checkpoint is a full one. This bounds the disk
-/// space of obsolete rows.
+/// Once the total size of the incremental layers exceeds the size of the checkpoint's base divided by this, the next
+/// checkpoint is a full one. This bounds the disk space of obsolete rows.
 pub const CHECKPOINT_LAYERS_DIVISOR: u64 = 2;
 
-/// Bytes of deleted keys that one database of a shard tracks for the next checkpoint: about 400,000 keys. Beyond that,
-/// the checkpoint is a full one.
+/// The maximum total size of the deleted keys that a shard tracks per database for the next incremental checkpoint:
+/// about 400,000 keys. Beyond that, the checkpoint is a full one.
 pub const DELETED_KEYS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Changed keys that one database of a shard tracks for the next checkpoint, at 8 bytes each. Beyond that, the
-/// checkpoint scans all keys.
+/// The maximum number of changed keys that a shard tracks per database for the next incremental checkpoint, at 8 bytes
+/// each. Beyond that, the checkpoint scans all keys.
 pub const CHANGED_KEYS_MAX: usize = 1 << 20;
 
-/// The largest record that is packed with others into one row, and the size of such a row. Above these, the per-row
-/// overhead no longer matters.
+/// The largest serialized key and value that is packed with others into one checkpoint row, and the target size of such
+/// a row. Above these sizes, the per-row overhead no longer matters.
 pub const CHECKPOINT_PACKED_RECORD_BYTES_MAX: usize = 2048;
 pub const CHECKPOINT_PACKED_ROW_BYTES: usize = 32 * 1024;
 
@@ -485,14 +512,17 @@ pub const CHECKPOINT_READ_BYTES: usize = 256 * 1024;
 /// Payload size of one message of a checkpoint transfer. It fits a complete chunk, unless the chunk has large values.
 pub const CHECKPOINT_MESSAGE_BYTES: usize = 512 * 1024;
 
-/// Chunks queued per shard while a running node installs a checkpoint, so that reading and loading overlap.
+/// The number of chunks queued per shard while a running node installs a checkpoint, so that reading from disk overlaps
+/// with loading into the shard.
 pub const CHECKPOINT_INSTALL_CHUNKS: usize = 4;
 
-/// Connection events buffered for an embedding application's `Watch`, which polls them ten times a second.
+/// The maximum number of client connect and disconnect events that are buffered for an embedding application's `Watch`,
+/// which polls them ten times a second.
 pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 
-/// Bytes of changes queued for the change feed's thread. If a slow disk or a single entry exceeds this, the feed
-/// restarts after that point and reports a gap.
+/// The maximum size of the key changes queued for the thread that writes the change feed (the stored record of key
+/// changes). If a slow disk or a single huge entry makes the queue exceed this, the feed restarts after that point and
+/// reports a gap to its consumers.
 pub const CHANGES_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Size of one change feed file: an eighth of `change-feed-size`, within these bounds. One file is read completely at
@@ -500,52 +530,57 @@ pub const CHANGES_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const CHANGES_FILE_BYTES_MIN: u64 = 64 * 1024;
 pub const CHANGES_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Bytes of the feed that a consumer holds at a time, unless a single entry has more changes.
+/// The bytes of the change feed that are read for a consumer at a time. The changes of a single log entry are always
+/// read together, even if they are larger.
 pub const CHANGES_READ_BYTES: usize = 64 * 1024;
 
-/// Bytes of an RDB file buffered for a client, above which the writing thread blocks.
+/// The maximum bytes of an RDB file that are buffered for a client that downloads it. Above this, the thread that
+/// produces the file blocks.
 pub const RDB_BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Block size of the replication backlog for Redis replicas, which is trimmed block by block.
 pub const BACKLOG_BLOCK_BYTES: usize = 16 * 1024;
 
-/// Backlog bytes sent to a replica at a time: enough to keep a socket busy.
+/// The bytes of the replication backlog that are sent to a Redis replica at a time: enough to keep a socket busy.
 pub const BACKLOG_SEND_BYTES: usize = 256 * 1024;
 
 /// The ping interval and the timeout for Redis replicas, as in Redis. A replica reports its offset every second.
 pub const REPLICA_PING_MS: u64 = 10_000;
 pub const REPLICA_TIMEOUT_MS: u64 = 60_000;
 
-/// Messages of a checkpoint transfer that are queued for a follower, so that reading and sending overlap.
+/// The number of messages of a checkpoint transfer that are queued for a follower, so that reading and sending overlap.
 pub const CHECKPOINT_EXPORT_MESSAGES: usize = 4;
 
 const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_MESSAGE_BYTES);
 const _: () = assert!(SNAPSHOT_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
-/// How long a follower waits for the leader to report which members are reachable: about an election.
+/// How long a follower waits for the leader to report which members are reachable: about as long as an election takes.
 pub const PRESENCE_TIMEOUT_MS: u64 = 300;
 
-/// Subscriptions of closed connections, or excess tracked keys, that a core removes per iteration: about 0.5 ms.
+/// The maximum number of closed connections' subscriptions, or of excess `CLIENT TRACKING` keys, that a core removes
+/// per iteration: about 0.5 ms of work.
 pub const CLEANUP_PER_ITERATION_MAX: usize = 1024;
 
-/// Memory limit of the `CLIENT TRACKING` table: several readers for each of a million keys, the default of
-/// `tracking-table-max-keys`. That setting counts neither readers nor key lengths.
+/// Memory limit of the `CLIENT TRACKING` table: enough for several tracking clients on each of a million keys, the
+/// default of `tracking-table-max-keys`. A separate limit is needed because that setting counts neither clients nor key
+/// lengths.
 pub const TRACKING_TABLE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// How often tracking clients get a full invalidation while their node has no contact with a leader, so that their
-/// caches are never much staler than the node's replies would be.
+/// How often clients with `CLIENT TRACKING` get a full invalidation while their node has no contact with a leader, so
+/// that their caches are never much staler than the node's replies would be.
 pub const TRACKING_LEADERLESS_FLUSH_MS: u64 = 1000;
 
 /// The maximum number of members in a cluster, including learners. The leader sends a copy of the log to each, and more
 /// than a handful of voters only make commits slower.
 pub const MEMBERS_MAX: usize = 31;
 
-/// The time budget for hashing one slice of the keyspace into a digest, by which replicas detect divergence. If it is
-/// exceeded, the next slice is halved. At ten slices a second, this is under 0.5 % of a shard's time.
+/// The time budget for hashing one slice (hash range) of the keyspace into a *digest*: a checksum that members compare
+/// to detect divergence. If the budget is exceeded, the next slice is half as large. At ten slices a second, this is
+/// under 0.5 % of a shard's time.
 pub const DIGEST_SLICE_US: u64 = 300;
 
-/// Collection elements and string bytes that one digest covers. Successive digests cover different parts of a larger
-/// value.
+/// The maximum number of elements of a collection, and of bytes of a string, that one digest covers. Successive digests
+/// cover different parts of a larger value.
 pub const DIGEST_SAMPLE_ELEMENTS: usize = 1024;
 pub const DIGEST_SAMPLE_BYTES: usize = 128 * 1024;
 
@@ -555,18 +590,20 @@ const _: () = assert!(DIGEST_SAMPLE_BYTES.is_multiple_of(DIGEST_SAMPLE_ELEMENTS)
 /// would otherwise be digested needlessly often.
 pub const DIGEST_SWEEP_MS_MIN: u64 = 1000;
 
-/// How long a leader waits for a digest entry before it proposes another.
+/// How long a leader waits for a log entry that requests a digest to be applied, before it proposes another.
 pub const DIGEST_ENTRY_TIMEOUT_MS: u64 = 5000;
 
 /// How often a leader polls the members' supported versions while the cluster version can still be raised. Also the
-/// timeout after which it considers a proposed catalog change lost.
+/// timeout after which it considers a proposed change to the catalog (the replicated state other than keys) to be lost.
 pub const VERSION_POLL_MS: u64 = 1000;
 
-/// Time in ms between two comparisons of digests.
+/// The interval at which members compare their digests.
 pub const DIGEST_COMPARE_MS: u64 = 1000;
 
-/// Digests that a node retains: about 90 seconds' worth, so that a follower lagging that far can still be compared.
+/// The number of recent digests that a node retains: about 90 seconds' worth, so that a follower lagging that far can
+/// still be compared.
 pub const DIGESTS_RETAINED: usize = 1024;
 
-/// Keys that a scan for one slot's keys visits per iteration: about 0.1 ms.
+/// The number of keys that a shard visits per iteration when it searches for the keys of one hash slot: about 0.1 ms of
+/// work.
 pub const SLOT_SCAN_KEYS: usize = 1000;

@@ -2,13 +2,14 @@
 
 use super::{CHECKPOINT_ROW_BYTES, REPLICATE_BYTES_MAX, REQUEST_BYTES_MAX};
 
-/// Maximum size of a request or response: an entry with the largest command, plus framing. Lengths on the wire have 32
-/// bits.
+/// Maximum size of a request or response: a Raft log entry with the largest command, plus framing. Lengths on the wire
+/// have 32 bits.
 pub const PEER_FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + 1024 * 1024 * 1024;
 
 const _: () = assert!(PEER_FRAME_BYTES_MAX < u32::MAX as usize);
 
-/// Bytes of client replies in one response to another node. A single larger reply is sent by itself.
+/// The maximum size of the client replies in one response to a node on whose behalf the commands were executed. A
+/// single larger reply is sent by itself.
 pub const PEER_RESPONSE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 const _: () = assert!(PEER_RESPONSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
@@ -16,38 +17,39 @@ const _: () = assert!(PEER_RESPONSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 /// Maximum size of a vote or heartbeat. They normally take a few dozen bytes.
 pub const PEER_VOTE_BYTES_MAX: usize = 64 * 1024;
 
-/// The maximum size of a checkpoint chunk sent between nodes. It is ample, because rows are split at
-/// [`CHECKPOINT_ROW_BYTES`].
+/// The maximum size of one message of a checkpoint transfer between nodes. It is ample, because a checkpoint stores
+/// large values in parts of at most [`CHECKPOINT_ROW_BYTES`].
 pub const PEER_CHUNK_BYTES_MAX: usize = 16 * CHECKPOINT_ROW_BYTES;
 
 /// Size of one peer connection's send queue; further requests are rejected. A single larger request is still accepted.
 pub const PEER_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Unacknowledged entry bytes in flight to one follower: a few requests at their soft limit, enough to fill a fast link
-/// during an fsync.
+/// The maximum size of the unacknowledged log entries in flight to one follower: a few full AppendEntries requests,
+/// enough to fill a fast link during an fsync.
 pub const PEER_APPEND_BYTES_IN_FLIGHT: usize = 4 * REPLICATE_BYTES_MAX;
 
-/// AppendEntries requests in flight to one follower. Matches openraft's limit.
+/// The maximum number of AppendEntries requests in flight to one follower. Matches openraft's limit.
 pub const PEER_APPENDS_IN_FLIGHT: usize = 64;
 
-/// How long a read index round waits for the nearest voters to confirm the leader before it queries all voters: this
-/// time, or this many typical round trips if that is longer.
+/// For a ReadIndex, the leader first asks only the nearest voters to confirm its leadership. It asks all voters after a
+/// timeout: `READ_ROUND_MS`, or `READ_ROUND_TRIPS` typical round trips if that is longer.
 pub const READ_ROUND_MS: u64 = 5;
 pub const READ_ROUND_TRIPS: u32 = 4;
 
-/// How long read index rounds skip a voter that failed to confirm the leader. Older releases close the connection when
-/// they receive that request.
+/// After a voter has failed to confirm the leadership for a ReadIndex, how long the leader stops choosing it as one of
+/// the nearest voters. The voter may run an older release, which closes the connection on such a request.
 pub const READ_ROUND_BACKOFF_MS: u64 = 10_000;
 
-/// How long a commit notification is delayed to piggyback on the next entry, if the follower is not waiting for it.
-/// Longer than a busy leader's gap between entries, and short enough to keep followers current.
+/// How long the leader delays sending a new commit index so that it can piggyback on the next AppendEntries request, if
+/// the follower is not waiting for it. Longer than a busy leader's gap between entries, and short enough to keep
+/// followers current.
 pub const PEER_COMMIT_DELAY_MS: u64 = 2;
 
 /// A peer that sent a request within this time is notified of commits without delay.
 pub const PEER_EAGER_COMMIT_WINDOW_MS: u64 = 100;
 
-/// Concurrent requests per connection, and their total size. At either limit, reading is paused. Both exceed what one
-/// sender keeps in flight.
+/// The maximum number and total size of the requests from one peer connection that are handled concurrently. At either
+/// limit, the node stops reading from the connection. Both limits exceed what one sender keeps in flight.
 pub const PEER_CONCURRENT_REQUESTS_MAX: usize = 1024;
 pub const PEER_CONCURRENT_REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -60,25 +62,26 @@ pub const PEER_CHECKPOINT_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// How long a partly received checkpoint is retained, so that its sender can resume.
 pub const PEER_CHECKPOINT_RESUME_MS: u64 = 10 * 60 * 1000;
 
-/// Concurrent connections from peers: a few per member, plus stale connections after a restart.
+/// The maximum number of concurrent connections from peers: a few per member, plus stale connections after a restart.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 
-/// Unauthenticated peer connections; further ones are dropped. Known member addresses have a separate quota of the same
-/// size.
+/// The maximum number of peer connections that have not authenticated yet; further ones are dropped. Connections from
+/// known member addresses have a separate quota of the same size.
 pub const PEER_UNAUTHENTICATED_MAX: usize = 64;
 
-/// Known member addresses that are retained: several for each possible member.
+/// The maximum number of IP addresses that are remembered as belonging to members: several for each possible member.
 pub const PEER_ADDRESSES_MAX: usize = 256;
 
 /// The listen backlog of the peer port. It should absorb a typical connection flood, because a member whose SYN is
 /// dropped retries only after a second.
 pub const PEER_BACKLOG: i32 = 4096;
 
-/// How often a node checks that it is connected to all other voters: far below the time between two failures.
+/// How often a node checks that it is connected to all other voters, so that an election need not wait for connections.
+/// The interval is far shorter than the time between two node failures.
 pub const PEER_PRECONNECT_MS: u64 = 1000;
 
-/// Concurrent DNS lookups per core, each on a thread. While DNS is unresponsive, every connection attempt would
-/// otherwise leave another blocked thread.
+/// The maximum number of concurrent DNS lookups per event-loop thread. Each lookup runs on its own thread. While DNS is
+/// unresponsive, every connection attempt would otherwise leave another blocked thread.
 pub const DNS_LOOKUPS_MAX: usize = 16;
 
 /// The timeouts for connecting to a peer, and for authenticating a new connection.
@@ -93,7 +96,8 @@ pub const PEER_TCP_TIMEOUT_MS: u64 = 2000;
 /// intervals.
 pub const PEER_VOTE_TIMEOUT_MS: u64 = 1000;
 
-/// The receive timeout for other requests: longer than a disk stall, or a request to a leader without a quorum.
+/// The receive timeout for requests other than votes and heartbeats. It is longer than a disk stall, and than the time
+/// that a leader without a quorum takes to fail a request.
 pub const PEER_CALL_TIMEOUT_MS: u64 = 30_000;
 
 /// The receive timeout for the traffic of eventually consistent databases, which send heartbeats twice a second.
@@ -111,13 +115,15 @@ pub const PEER_SWEEP_MS: u64 = 200;
 
 const _: () = assert!(PEER_SWEEP_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
-/// How long a reachable voter may lack an entry before it counts as out of sync, so that a witness can take its place
-/// in the quorum, or writes no longer need its zone. Longer than a disk stall. Writes wait meanwhile.
+/// How long a reachable voter may lack a log entry before it counts as out of sync. Until then, writes that need this
+/// voter wait. Afterwards, a witness (a voter that stores no data) can take its place in the quorum, and writes no
+/// longer need an acknowledgement from its zone (failure domain). The time is longer than a disk stall.
 pub const VOTER_OUT_OF_SYNC_MS: u64 = 3000;
 
 /// The lag below which an out-of-sync voter counts as in sync again. Writes then wait for it to catch up.
 pub const VOTER_IN_SYNC_LAG_MS: u64 = 100;
 
 /// The maximum number of a follower's AppendEntries responses that the leader holds back until a voter in another zone
-/// has the entry too. No leader sends this many requests during the longest wait for a voter.
+/// has the entry too. No leader sends this many requests within [`VOTER_OUT_OF_SYNC_MS`], the longest that it waits for
+/// such a voter.
 pub const PEER_HELD_RESPONSES_MAX: usize = 64 * 1024;

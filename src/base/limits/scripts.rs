@@ -1,7 +1,10 @@
-//! Bounds of scripts and functions.
+//! Limits of Lua scripts and functions.
+//!
+//! A script's CPU use is counted in deterministic units of *work*, of about one nanosecond each. A *shard* is the
+//! partition of the keys that one event-loop thread owns.
 
-/// The count and total size of scripts that `EVAL` caches for `EVALSHA`: more than applications use. Beyond either, the
-/// oldest are evicted. The count matches Redis 7.4.
+/// The count and total size of scripts that `EVAL` caches for `EVALSHA`: more than applications use. Beyond either
+/// limit, the oldest scripts are evicted. The count matches Redis 7.4.
 pub const EVAL_SCRIPTS_MAX: usize = 500;
 pub const EVAL_SCRIPTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -20,8 +23,9 @@ pub const SCRIPT_WORK_DEFAULT: u64 = 20_000_000_000;
 /// cluster version 3 on, it is lowered to fit every member's memory.
 pub const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 2 * 1024 * 1024 * 1024;
 
-/// Unless `script-max-memory` is set, a script gets the node's spare memory per shard divided by this. Its reply may
-/// take twice its heap, the node needs memory too, and scripts on different shards run concurrently.
+/// Unless `script-max-memory` is set, a script's memory limit is the node's spare memory per shard divided by this. The
+/// margin is needed because a script's reply may be twice as large as its heap, the node needs memory too, and scripts
+/// on different shards run concurrently.
 pub const SCRIPT_SPARE_MEMORY_DIVISOR: u64 = 4;
 
 /// The lower bound of the automatic script memory limit: far above what known applications' scripts need.
@@ -34,33 +38,35 @@ pub const SCRIPT_MEMORY_CAP_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// Largest `script-max-memory`: the allocator's offsets have 32 bits.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 4095 * 1024 * 1024;
 
-/// Work of compiling a script or loading a library: more than the half second that Redis gives `FUNCTION LOAD`.
+/// The work limit for compiling a script or loading a library: more than the half second that Redis gives
+/// `FUNCTION LOAD`.
 pub const SCRIPT_COMPILE_WORK_MAX: u64 = 1_000_000_000;
 
 /// The maximum size of a compiled script or a loaded library. This much of a Lua VM's memory is always mapped.
 pub const SCRIPT_COMPILED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Work between two preemption points of a script: about a millisecond.
+/// The work that a script does between two preemption points: about a millisecond.
 pub const SCRIPT_WORK_SLICE: u64 = 1_000_000;
 
-/// How long a script runs before it is preempted for Raft: one iteration's budget.
+/// How long a script runs before it is preempted so that the Raft tasks can run. It equals the time budget of one
+/// event-loop iteration.
 pub const SCRIPT_PREEMPT_MS: u64 = 2;
 
-/// The run time after which a script suspends request timeouts, and how long they stay suspended after the script was
-/// last seen running. The second exceeds the longest command that a script can call, and the interval at which a
-/// follower polls the leader.
+/// The run time after which a script counts as long-running. Request timeouts are suspended while such a script runs.
 pub const SCRIPT_LONG_MS: u64 = 100;
+/// How long request timeouts stay suspended after a long-running script was last seen running. It is longer than the
+/// slowest command that a script can call, and than the interval at which a follower polls the leader.
 pub const SCRIPT_BUSY_MS: u64 = 2000;
 
 /// How long a request waits on a follower before the follower checks whether the leader is running a long script.
 pub const SCRIPT_POLL_LEADER_MS: u64 = 1000;
 
-/// The maximum by which long scripts extend the timeout of an in-doubt batch (one that may or may not be in the log).
-/// Such a batch blocks its node's later writes.
+/// The maximum by which long-running scripts extend the timeout of an in-doubt batch of writes (one that may or may not
+/// be in the Raft log). The extension is limited because such a batch blocks its node's later writes.
 pub const SCRIPT_IN_DOUBT_GRACE_MS_MAX: u64 = 120_000;
 
 /// Before a script runs, its arguments up to this length are treated as possible channel names, and their subscribers
-/// are counted. Longer arguments are assumed to be payloads.
+/// are counted in case the script calls `PUBLISH`. Longer arguments are assumed not to be channel names.
 pub const SCRIPT_CHANNEL_BYTES_MAX: usize = 4096;
 
 /// Lua memory that is retained between scripts. The few scripts that need more allocate it again.
@@ -79,19 +85,20 @@ pub const SCRIPT_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const SCRIPT_REPLY_BYTES_MIN: usize = 128 * 1024 * 1024;
 pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// The overhead charged per key and per element for the data that a script adds.
+/// The assumed memory overhead per key and per collection element, for estimating how much data a script has added.
 pub const SCRIPT_KEY_BYTES: u64 = 64;
 pub const SCRIPT_ELEMENT_BYTES: u64 = 32;
 
-/// Bytes that a script may write while their effect on the dataset size is only estimated. After that, the effect of
-/// each write is measured, which costs two lookups. Few scripts write that much.
+/// Until a script has written this many bytes, the growth of the dataset is only estimated from its commands'
+/// arguments. After that, the growth from each write is measured, which costs two key lookups. Few scripts write that
+/// much.
 pub const SCRIPT_UNMEASURED_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Maximum nesting of a script's reply. A Lua table can contain itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;
 
-/// The maximum size of a script that is statically analysed to find the keys that it accesses. Every shard does that
-/// once per script.
+/// The maximum size of a script that is statically analysed to find the keys that it accesses. Every shard runs that
+/// analysis once per script.
 pub const SCRIPT_ANALYSED_BYTES_MAX: usize = 64 * 1024;
 
 /// The number of key analysis results that a shard caches: several times the number of scripts in an application.

@@ -11,16 +11,16 @@ const MERGE_SCAN_ENTRIES: usize = 10;
 /// Keys, channels and user names are truncated to this length.
 const OBJECT_BYTES_MAX: usize = 1024;
 
-/// One denial, with its repeat count.
+/// One failed authentication or ACL denial, with the number of times that it occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclLogEntry {
     pub id: u64,
     pub count: u64,
-    /// `command`, `key`, `channel` or `auth`.
+    /// What was denied: `command`, `key`, `channel` or `auth`.
     pub reason: &'static str,
-    /// `toplevel`, `multi` or `lua`.
+    /// Where the denied command was issued: `toplevel`, `multi` or `lua`.
     pub context: &'static str,
-    /// The command, key or channel.
+    /// The name of the denied command, key or channel.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
     /// The most recently denied client, formatted as in `CLIENT LIST`.
@@ -48,15 +48,16 @@ impl AclLogEntry {
     }
 }
 
-/// One core's bounded ACL log.
+/// The bounded ACL log of one core (event-loop thread).
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AclLog {
     entries: VecDeque<AclLogEntry>,
-    created_count: u64,
+    created_entry_count: u64,
 }
 
 impl AclLog {
-    /// Adds or merges an entry, and keeps the newest `len_max`. `core` and `cores` make its id unique across cores.
+    /// Adds an entry, or merges it into a matching one, and keeps the newest `len_max` entries. `core` is this core's
+    /// index and `cores` the number of cores; together they make a new entry's id unique across cores.
     pub fn push(&mut self, mut entry: AclLogEntry, core: usize, cores: usize, len_max: usize) {
         entry.object.truncate(OBJECT_BYTES_MAX);
         entry.user.truncate(OBJECT_BYTES_MAX);
@@ -68,8 +69,8 @@ impl AclLog {
                 existing
             }
             None => {
-                entry.id = self.created_count * cores as u64 + core as u64;
-                self.created_count += 1;
+                entry.id = self.created_entry_count * cores as u64 + core as u64;
+                self.created_entry_count += 1;
                 entry
             }
         };

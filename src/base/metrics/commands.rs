@@ -18,7 +18,7 @@ pub struct CommandStats {
 }
 
 impl CommandStats {
-    /// Adds another core's statistics for the same command.
+    /// Adds the statistics that another thread collected for the same command.
     pub fn merge(&mut self, other: &CommandStats) {
         self.calls += other.calls;
         self.total_ns = self.total_ns.saturating_add(other.total_ns);
@@ -41,7 +41,8 @@ pub struct CommandMetrics {
 }
 
 impl CommandMetrics {
-    /// Counts an execution. If it was timed, `time` holds its nanoseconds and sampling weight.
+    /// Counts an execution. If it was timed, `time` holds its duration in nanoseconds and its sampling weight: the
+    /// number of executions that this measurement stands for.
     #[inline]
     pub fn record_call(&mut self, id: u16, failed: bool, time: Option<(u64, u64)>) {
         let stats = self.stats_mut(id);
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_counted_by_id() {
+    fn command_stats_are_kept_per_id_and_merge_across_cores() {
         let mut core = CommandMetrics::default();
         core.record_call(7, false, Some((1_000, 1)));
         core.record_call(7, true, Some((3_000, 1)));

@@ -1,4 +1,4 @@
-//! Per-core counters.
+//! The counters and other metrics that each core (event-loop thread) keeps for itself.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::slowlog::SlowLog;
 use super::stages::StageLatencies;
 use super::timing::Timing;
 
-/// Plain counters, since the start or `CONFIG RESETSTAT`.
+/// Event counts since startup or the last `CONFIG RESETSTAT`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     pub connections_received: u64,
@@ -27,7 +27,7 @@ pub struct Counters {
     pub connections_evicted: u64,
     /// Subscribers that were closed because a message for them was dropped.
     pub subscribers_disconnected: u64,
-    /// Pub/sub messages that were dropped here: once for each node that they did not reach.
+    /// Pub/sub messages that this core dropped. A message counts once for each node that it did not reach.
     pub messages_dropped: u64,
     pub commands_processed: u64,
     pub input_bytes: u64,
@@ -35,7 +35,7 @@ pub struct Counters {
     /// Completed socket receives and sends.
     pub socket_reads: u64,
     pub socket_writes: u64,
-    /// Messages from other cores, each of which carries a batch.
+    /// Messages received from other cores. Each message carries a batch of work.
     pub core_messages: u64,
     /// Successful and failed key lookups by reads.
     pub keyspace_hits: u64,
@@ -52,10 +52,10 @@ pub struct Counters {
     pub refused_commands: u64,
     pub refused_keys: u64,
     pub refused_channels: u64,
-    /// Entries that the Raft core proposed, and the commands in them.
+    /// Raft log entries proposed, and the number of commands in them.
     pub entries_proposed: u64,
     pub commands_proposed: u64,
-    /// Messages to other cores, and the commands in them.
+    /// Messages sent to other cores, and the number of commands in them.
     pub messages_sent: u64,
     pub commands_sent: u64,
 }
@@ -129,17 +129,18 @@ impl Counters {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErrorCounts(BTreeMap<String, u64>);
 
-/// An error code must end within this many bytes, as in Redis.
-const CODE_BYTES_MAX: usize = 32;
+/// The first word of an error reply counts as its error code only if it ends within this many bytes, as in Redis.
+const ERROR_CODE_BYTES_MAX: usize = 32;
 
 impl ErrorCounts {
-    /// Counts an error reply, given without the leading `-`, under its first word, or under `ERR` if it has no code.
-    /// The code is sanitized, because a script can choose it and it becomes part of an `INFO` field name.
+    /// Counts an error reply under its error code (its first word), or under `ERR` if it has none. `text` is the reply
+    /// without the leading `-`. The code is sanitized, because a script can choose it and it becomes part of an `INFO`
+    /// field name.
     pub fn record(&mut self, text: &str) {
         // A line break ends the code too, because the client sees it as a space.
         let end = text
             .bytes()
-            .take(CODE_BYTES_MAX)
+            .take(ERROR_CODE_BYTES_MAX)
             .position(|byte| b" \r\n".contains(&byte));
         let code = end.filter(|end| *end > 0).map_or("ERR", |end| &text[..end]);
         let is_special = |c: char| matches!(c, '#' | ':') || escape::is_control(c);
@@ -180,12 +181,12 @@ pub struct CoreMetrics {
     pub acl_log: AclLog,
     pub iteration_budget: IterationBudget,
     pub latency_events: LatencyEvents,
-    /// Counts short commands, so that [`Timing`] can time every n-th one.
+    /// Counts the commands that are known to be fast, so that [`Timing`] can time only every n-th of them.
     short_command_count: u32,
 }
 
 impl CoreMetrics {
-    /// Starts timing a command, unless it is short and not sampled.
+    /// Starts timing a command. If it is known to be fast (`short`), it is timed only when it is picked as a sample.
     #[inline]
     pub fn start_timing(&mut self, short: bool) -> Timing {
         Timing::start(short, &mut self.short_command_count)
@@ -251,7 +252,7 @@ impl CoreMetrics {
 
     /// Resets the statistics (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
-        // Keep these three: as in Redis, each has its own reset command.
+        // Keep the slow log, the latency events and the ACL log: as in Redis, each has its own reset command.
         let (slow_log, latency_events, acl_log) = (
             std::mem::take(&mut self.slow_log),
             std::mem::take(&mut self.latency_events),
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn error_codes_are_bounded() {
+    fn the_number_of_distinct_error_codes_is_bounded() {
         let mut errors = ErrorCounts::default();
         for made_up in 0..1000 {
             errors.record(&format!("CODE{made_up} text"));

@@ -1,10 +1,11 @@
-//! `LATENCY DOCTOR`: a text report of write latency by stage.
+//! `LATENCY DOCTOR`: a text report of the latency in each stage of the write path, from queueing to the reply.
 
 use std::fmt::Write;
 
 use super::stages::{Stage, StageLatencies};
 
-/// Renders each stage's latency and share of the total, and the usual cause for the slowest stage.
+/// Renders each stage's latency and its percentage of the total, followed by the likely cause of the slowest stage's
+/// latency.
 pub fn doctor_report(stages: &StageLatencies) -> String {
     let sum_ns: u64 = stages.iter().map(|(_, stage)| stage.mean_ns()).sum();
     let Some((largest, _)) = stages

@@ -16,16 +16,17 @@ pub struct LatencyEvent {
     pub name: &'static str,
     /// Pairs of a Unix time in seconds and the highest latency in ms during that second, oldest first.
     pub samples: VecDeque<(u64, u64)>,
-    /// The all-time maximum.
+    /// The highest latency ever recorded for this event, in ms.
     pub ms_max: u64,
 }
 
-/// The latency monitor of one core, or of all cores merged. There are only a few event names, all built in.
+/// The latency histories of all events, either of one core (event-loop thread) or merged from all cores. There are only
+/// a few event names, all built in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LatencyEvents(Vec<LatencyEvent>);
 
 impl LatencyEvents {
-    /// Records that an event took `ms` during the second `time_s`.
+    /// Records that an event took `ms` milliseconds at Unix time `time_s`.
     pub fn record(&mut self, name: &'static str, time_s: u64, ms: u64) {
         let at = self.0.iter().position(|event| event.name == name);
         let at = at.unwrap_or_else(|| {
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_second_keeps_its_maximum_and_history_is_bounded() {
+    fn latency_history_keeps_the_maximum_per_second_and_is_bounded() {
         let mut events = LatencyEvents::default();
         for (second, ms) in [(5, 10), (5, 30), (5, 20), (7, 15)] {
             events.record(COMMAND_EVENT, second, ms);

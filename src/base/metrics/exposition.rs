@@ -9,7 +9,8 @@ use crate::base::slot::SLOTS;
 use super::histogram::Histogram;
 use super::snapshot::{Fields, Snapshot};
 
-/// Upper bounds of the histograms' buckets, as powers of two of nanoseconds: 1 us, 4 us, .. 17 s.
+/// The range of base-2 exponents for the upper bounds of the histogram buckets, in nanoseconds. Every second exponent
+/// is used, which gives 1 us, 4 us, .. 17 s.
 const BUCKET_EXPONENTS: std::ops::RangeInclusive<u32> = 10..=34;
 
 const GAUGE: &str = "gauge";
@@ -37,8 +38,8 @@ const REDIS_METRICS: &[ScalarMetric] = &[
     ("memory_used_peak_bytes", GAUGE, "Peak allocated memory in bytes.", |stats| stats.memory.used_bytes_peak as f64),
     ("memory_used_dataset_bytes", GAUGE, "Bytes of keys and values.", |stats| stats.memory.dataset_bytes as f64),
     ("memory_max_bytes", GAUGE, "maxmemory; 0: no limit.", |stats| stats.memory.limit_bytes as f64),
-    ("memory_fragmentation_ratio", GAUGE, "Ratio of resident set size to allocated memory.", fragmentation),
-    ("mem_fragmentation_ratio", GAUGE, "Alias of redis_memory_fragmentation_ratio.", fragmentation),
+    ("memory_fragmentation_ratio", GAUGE, "Ratio of resident set size to allocated memory.", fragmentation_ratio),
+    ("mem_fragmentation_ratio", GAUGE, "Alias of redis_memory_fragmentation_ratio.", fragmentation_ratio),
     ("total_system_memory_bytes", GAUGE, "Memory of the machine or container.", |stats| stats.memory.system_bytes as f64),
     ("connections_received_total", COUNTER, "Accepted connections.", |stats| stats.counters.connections_received as f64),
     ("rejected_connections_total", COUNTER, "Rejected connections.", |stats| stats.counters.connections_rejected as f64),
@@ -94,13 +95,13 @@ fn uptime_s(snapshot: &Snapshot) -> f64 {
     (now_ms.saturating_sub(snapshot.server.started_ms) / 1000) as f64
 }
 
-fn fragmentation(snapshot: &Snapshot) -> f64 {
+fn fragmentation_ratio(snapshot: &Snapshot) -> f64 {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes).max(1);
     memory.rss_bytes as f64 / used as f64
 }
 
-/// The value of a section's field; empty if it is missing.
+/// The value of a field in an `INFO` section; empty if it is missing.
 fn field_text<'f>(fields: &'f Fields, name: &str) -> &'f str {
     let found = fields.iter().find(|(other, _)| other == name);
     found.map_or("", |(_, value)| value)
@@ -111,19 +112,19 @@ fn field_number(fields: &Fields, name: &str) -> f64 {
 }
 
 /// Parses an `INFO` value such as `a=1,b=2` into fields.
-fn parse_pairs(line: &str) -> Fields {
+fn parse_key_value_pairs(line: &str) -> Fields {
     let pairs = line.split(',').filter_map(|pair| pair.split_once('='));
     Fields::from_iter(pairs.map(|(name, value)| (name.into(), value.into())))
 }
 
 /// Parses the `cluster_groupN` lines of `INFO cluster`, one per Raft group.
-fn group_lines(cluster: &Fields) -> impl Iterator<Item = Fields> {
+fn parse_raft_group_lines(cluster: &Fields) -> impl Iterator<Item = Fields> {
     let is_group = |name: &str| {
         let number = name.strip_prefix("cluster_group");
         number.is_some_and(|number| number.parse::<u16>().is_ok())
     };
     let lines = cluster.iter().filter(move |(name, _)| is_group(name));
-    lines.map(|(_, line)| parse_pairs(line))
+    lines.map(|(_, line)| parse_key_value_pairs(line))
 }
 
 fn slot_count(group: &Fields) -> f64 {
@@ -145,7 +146,7 @@ fn slots_served(snapshot: &Snapshot) -> f64 {
         return bool_to_f64(snapshot.has_quorum) * SLOTS as f64;
     }
     let served = |sum: f64, group: Fields| sum + has_leader(&group) * slot_count(&group);
-    group_lines(&snapshot.cluster).fold(0.0, served)
+    parse_raft_group_lines(&snapshot.cluster).fold(0.0, served)
 }
 
 /// Renders all metrics in Prometheus' text format.
@@ -154,25 +155,25 @@ pub fn render_prometheus(snapshot: &Snapshot) -> String {
     for (prefix, values) in [("redis_", REDIS_METRICS), ("quorate_raft_", RAFT_METRICS)] {
         for (name, kind, help, value) in values {
             let name = format!("{prefix}{name}");
-            page.write_family(&name, kind, help);
+            page.write_family_header(&name, kind, help);
             page.write_sample(&name, &[], value(snapshot));
         }
     }
-    write_instance(&mut page, snapshot);
-    write_source(&mut page, &snapshot.replication);
-    write_members(&mut page, &snapshot.raft);
-    write_groups(&mut page, &snapshot.cluster);
-    write_disk(&mut page, snapshot);
-    write_backups(&mut page, snapshot);
-    write_commands(&mut page, snapshot);
-    write_databases(&mut page, snapshot);
+    write_instance_metrics(&mut page, snapshot);
+    write_replicaof_metrics(&mut page, &snapshot.replication);
+    write_raft_member_metrics(&mut page, &snapshot.raft);
+    write_raft_group_metrics(&mut page, &snapshot.cluster);
+    write_disk_metrics(&mut page, snapshot);
+    write_backup_metrics(&mut page, snapshot);
+    write_command_metrics(&mut page, snapshot);
+    write_database_metrics(&mut page, snapshot);
     write_histograms(&mut page, snapshot);
     page.0
 }
 
-fn write_instance(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     let (server, replication) = (&snapshot.server, &snapshot.replication);
-    page.write_family(
+    page.write_family_header(
         "redis_instance_info",
         GAUGE,
         "Role, version and other properties of this node.",
@@ -197,7 +198,7 @@ fn write_instance(page: &mut MetricsWriter, snapshot: &Snapshot) {
             ("master_port", field_text(replication, "master_port")),
         ];
         let (last_io, link) = ("redis_master_last_io_seconds_ago", "redis_master_link_up");
-        page.write_family(
+        page.write_family_header(
             last_io,
             GAUGE,
             "Seconds since the last contact with the leader, or with the leader's source.",
@@ -207,7 +208,7 @@ fn write_instance(page: &mut MetricsWriter, snapshot: &Snapshot) {
             &leader,
             field_number(replication, "master_last_io_seconds_ago"),
         );
-        page.write_family(
+        page.write_family_header(
             link,
             GAUGE,
             "Whether the link to the leader, or from the leader to its source, is up.",
@@ -228,17 +229,18 @@ fn write_instance(page: &mut MetricsWriter, snapshot: &Snapshot) {
             ),
         ] {
             let name = format!("redis_{field}");
-            page.write_family(&name, GAUGE, help);
+            page.write_family_header(&name, GAUGE, help);
             page.write_sample(&name, &leader, field_number(replication, field));
         }
     }
 }
 
-/// Metrics of the `REPLICAOF` source. Only the leader knows the state of the link.
-fn write_source(page: &mut MetricsWriter, replication: &Fields) {
+/// Writes the metrics of replication from the server that `REPLICAOF` names (the *source*). Only the leader knows the
+/// state of that connection.
+fn write_replicaof_metrics(page: &mut MetricsWriter, replication: &Fields) {
     let mut gauge = |name: &str, help: &str, value: f64| {
         let name = format!("quorate_source_{name}");
-        page.write_family(&name, GAUGE, help);
+        page.write_family_header(&name, GAUGE, help);
         page.write_sample(&name, &[], value);
     };
     let has_source = !["", "left"].contains(&field_text(replication, "quorate_source_phase"));
@@ -271,19 +273,19 @@ fn write_source(page: &mut MetricsWriter, replication: &Fields) {
     }
 }
 
-/// The progress of the other members, which only the leader knows.
-fn write_members(page: &mut MetricsWriter, raft: &Fields) {
+/// Writes the replication progress of the other Raft members, which only the leader knows.
+fn write_raft_member_metrics(page: &mut MetricsWriter, raft: &Fields) {
     let is_leader = field_text(raft, "raft_role") == "leader";
     let lines = raft
         .iter()
         .filter(|(name, _)| name.starts_with("raft_member"));
     let others: Vec<Fields> = lines
-        .map(|(_, line)| parse_pairs(line))
+        .map(|(_, line)| parse_key_value_pairs(line))
         .filter(|member| is_leader && field_text(member, "id") != field_text(raft, "raft_node_id"))
         .collect();
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Fields) -> f64| {
         let name = format!("quorate_raft_member_{name}");
-        page.write_family(&name, GAUGE, help);
+        page.write_family_header(&name, GAUGE, help);
         for member in &others {
             let labels = [
                 ("id", field_text(member, "id")),
@@ -313,7 +315,7 @@ fn write_members(page: &mut MetricsWriter, raft: &Fields) {
 }
 
 /// Writes the last known state of all Raft groups, which every node reports.
-fn write_groups(page: &mut MetricsWriter, cluster: &Fields) {
+fn write_raft_group_metrics(page: &mut MetricsWriter, cluster: &Fields) {
     #[rustfmt::skip]
     let plain = [
         ("groups", GAUGE, "Raft groups that share the slots.", "cluster_groups"),
@@ -322,7 +324,7 @@ fn write_groups(page: &mut MetricsWriter, cluster: &Fields) {
     ];
     for (name, kind, help, field) in plain {
         let name = format!("quorate_cluster_{name}");
-        page.write_family(&name, kind, help);
+        page.write_family_header(&name, kind, help);
         page.write_sample(&name, &[], field_number(cluster, field));
     }
     type Value = fn(&Fields) -> f64;
@@ -334,20 +336,20 @@ fn write_groups(page: &mut MetricsWriter, cluster: &Fields) {
         ("keys", "Keys of a group, in all databases.", |group| field_number(group, "keys")),
         ("bytes", "Bytes of a group's keys and values.", |group| field_number(group, "bytes")),
     ];
-    let groups: Vec<Fields> = group_lines(cluster).collect();
+    let groups: Vec<Fields> = parse_raft_group_lines(cluster).collect();
     for (name, help, value) in gauges {
         let name = format!("quorate_group_{name}");
-        page.write_family(&name, GAUGE, help);
+        page.write_family_header(&name, GAUGE, help);
         for group in &groups {
             page.write_sample(&name, &[("group", field_text(group, "id"))], value(group));
         }
     }
 }
 
-fn write_disk(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_disk_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     let mut gauge = |name: &str, help: &str, value: u64| {
         let name = format!("quorate_disk_{name}");
-        page.write_family(&name, GAUGE, help);
+        page.write_family_header(&name, GAUGE, help);
         page.write_sample(&name, &[], value);
     };
     let persistence = &snapshot.persistence;
@@ -362,7 +364,8 @@ fn write_disk(page: &mut MetricsWriter, snapshot: &Snapshot) {
         "Whether writes to the log have stalled.",
         persistence.is_disk_stalled.into(),
     );
-    // The capacity is not in the snapshot, so that a plain `INFO` avoids the system call.
+    // The disk capacity is queried here and is not part of the statistics `snapshot`, so that a plain `INFO` avoids the
+    // system call.
     if let Ok(disk::Capacity { available, total }) = disk::capacity(&snapshot.server.dir) {
         gauge(
             "available_bytes",
@@ -379,7 +382,7 @@ fn write_disk(page: &mut MetricsWriter, snapshot: &Snapshot) {
 
 /// Writes the backup metrics if `backup-dir` is set. Without any backup the timestamp is 0, so the age is huge and an
 /// alert fires.
-fn write_backups(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     let Some(backup) = &snapshot.persistence.backup else {
         return;
     };
@@ -396,12 +399,12 @@ fn write_backups(page: &mut MetricsWriter, snapshot: &Snapshot) {
     ];
     for (name, help, value) in gauges {
         let name = format!("quorate_backup_{name}");
-        page.write_family(&name, GAUGE, help);
+        page.write_family_header(&name, GAUGE, help);
         page.write_sample(&name, &[], value);
     }
 }
 
-fn write_commands(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_command_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     type Count = fn(&crate::base::metrics::CommandStats) -> f64;
     let counts: [(&str, &str, Count); 4] = [
         ("redis_commands_total", "Calls per command.", |one| {
@@ -424,12 +427,12 @@ fn write_commands(page: &mut MetricsWriter, snapshot: &Snapshot) {
         ),
     ];
     for (name, help, count) in counts {
-        page.write_family(name, COUNTER, help);
+        page.write_family_header(name, COUNTER, help);
         for (command, stats) in &snapshot.commands {
             page.write_sample(name, &[("cmd", command)], count(stats));
         }
     }
-    page.write_family(
+    page.write_family_header(
         "redis_errors_total",
         COUNTER,
         "Error replies by error code.",
@@ -439,7 +442,7 @@ fn write_commands(page: &mut MetricsWriter, snapshot: &Snapshot) {
     }
 }
 
-fn write_databases(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_database_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     type Count = fn(&crate::base::metrics::KeyspaceInfo) -> u64;
     let counts: [(&str, &str, Count); 2] = [
         ("redis_db_keys", "Keys per database.", |stats| stats.keys),
@@ -448,7 +451,7 @@ fn write_databases(page: &mut MetricsWriter, snapshot: &Snapshot) {
         }),
     ];
     for (name, help, count) in counts {
-        page.write_family(name, GAUGE, help);
+        page.write_family_header(name, GAUGE, help);
         for database in &snapshot.keyspace {
             let label = format!("db{}", database.database);
             page.write_sample(name, &[("db", &label)], count(database));
@@ -461,7 +464,7 @@ fn write_histograms(page: &mut MetricsWriter, snapshot: &Snapshot) {
         "quorate_raft_log_fsync_duration_seconds",
         "quorate_write_stage_duration_seconds",
     );
-    page.write_family(
+    page.write_family_header(
         sync,
         "histogram",
         "Time until log entries reach the requested durability (fsync latency).",
@@ -471,12 +474,12 @@ fn write_histograms(page: &mut MetricsWriter, snapshot: &Snapshot) {
         &[],
         snapshot.stage_latencies.histogram(super::Stage::Sync),
     );
-    page.write_family(stages, "histogram", "Latency of each stage of a write.");
+    page.write_family_header(stages, "histogram", "Latency of each stage of a write.");
     for (stage, histogram) in snapshot.stage_latencies.iter() {
         page.write_histogram(stages, &[("stage", stage.name())], histogram);
     }
     let round_trips = "quorate_raft_peer_round_trip_time_seconds";
-    page.write_family(
+    page.write_family_header(
         round_trips,
         "histogram",
         "Round-trip time of heartbeats to a peer.",
@@ -485,7 +488,7 @@ fn write_histograms(page: &mut MetricsWriter, snapshot: &Snapshot) {
         page.write_histogram(round_trips, &[("to", &node.to_string())], histogram);
     }
     let commands = "quorate_command_duration_seconds";
-    page.write_family(commands, "histogram", "Command latency.");
+    page.write_family_header(commands, "histogram", "Command latency.");
     for (command, stats) in &snapshot.commands {
         if let Some(histogram) = &stats.latency {
             page.write_histogram(commands, &[("cmd", command)], histogram);
@@ -495,11 +498,11 @@ fn write_histograms(page: &mut MetricsWriter, snapshot: &Snapshot) {
 
 type Labels<'l> = &'l [(&'l str, &'l str)];
 
-/// The output buffer. Writing to a string cannot fail.
+/// Builds the Prometheus text. Write errors are ignored, because writing to a `String` cannot fail.
 struct MetricsWriter(String);
 
 impl MetricsWriter {
-    fn write_family(&mut self, name: &str, kind: &str, help: &str) {
+    fn write_family_header(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
