@@ -71,7 +71,7 @@
 //! # }
 //! ```
 //!
-//! ## Levels
+//! ## Consistency and durability levels
 //! Reads have a [`Consistency`] level and writes a [`Durability`] level, set per node, session or call. By default, a
 //! read is never stale, and a write is on a quorum's disks.
 //!
@@ -125,7 +125,7 @@
 //! # }
 //! ```
 //!
-//! ## More than commands
+//! ## Custom commands, maps and events
 //! The documentation of each type has an example:
 //! 1. [`Command`]: custom commands, applied atomically on every node.
 //! 2. [`State`]: custom value types for those commands.
@@ -137,10 +137,10 @@
 //! commands, pipelines and scripts work on it.
 //!
 //! # Internals
-//! Only what this page lists is API. The hidden modules serve the binary, the tests and the benchmarks;
-//! `ARCHITECTURE.md` describes them.
+//! Only the items that this page lists are public API. The hidden modules exist for the binary, the tests and the
+//! benchmarks; `ARCHITECTURE.md` describes them.
 
-// The simulator uses nothing above `node`, so its build omits those layers to save compile time.
+// The simulator does not use `api`, `server` or `tools`, so its build omits them to save compile time.
 #![cfg_attr(feature = "sim", allow(dead_code, unused_imports))]
 
 #[cfg(not(feature = "sim"))]

@@ -1,4 +1,4 @@
-//! Protocols and clients that know nothing of the keyspace: RESP, TLS, HTTP requests and peer discovery.
+//! Network protocols and clients that do not depend on the data store: RESP, TLS, HTTP requests and peer discovery.
 //!
 //! The transport between nodes is in `raft/network`, and client connections are in `server/socket`.
 

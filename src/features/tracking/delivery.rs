@@ -1,4 +1,4 @@
-//! Writes invalidations to one core's connections, once per iteration.
+//! Writes `CLIENT TRACKING` invalidations to one core's connections, once per event loop iteration.
 
 use crate::client::Clients;
 use crate::command::session::{Role, TrackingMode};
@@ -11,10 +11,10 @@ use super::prefixes::ChangedKeys;
 impl Tracking {
     /// Writes the pending invalidations to this core's connections. Returns whether there were any.
     pub fn deliver(&mut self, clients: &mut impl Clients) -> bool {
-        if !self.has_pending() {
+        if !self.has_pending_invalidations() {
             return false;
         }
-        let stale = std::mem::take(&mut self.stale_keys[self.core]);
+        let stale = std::mem::take(&mut self.pending_invalidations[self.core]);
         for (id, is_own_write, invalidation) in stale.for_readers {
             let should_send = clients.client(id).is_some_and(|client| {
                 let tracking = &client.session.tracking;
@@ -28,22 +28,22 @@ impl Tracking {
         for (key, writer) in stale.for_bcast {
             self.prefixes.record_change(&key, writer);
         }
-        for (client_ids, changed) in self.prefixes.take_changed() {
+        for (client_ids, changed) in self.prefixes.take_changed_keys() {
             self.send_bcast(&client_ids, &changed, clients);
         }
         if std::mem::take(&mut self.invalidate_all) {
             let ids: Vec<u64> = self.prefixes.clients().collect();
             for id in ids {
-                self.send_invalidation(id, &Invalidation::Everything, clients);
+                self.send_invalidation(id, &Invalidation::AllKeys, clients);
             }
         }
-        let redirected = std::mem::take(&mut self.redirected[self.core]);
+        let redirected = std::mem::take(&mut self.pending_redirects[self.core]);
         let broken = deliver_redirected(redirected, clients);
         notify_broken_redirects(&broken, clients);
         true
     }
 
-    /// Sends a prefix's changed keys to its `BCAST` clients.
+    /// Sends the changed keys that match one prefix to the `BCAST` clients `ids`, which have registered that prefix.
     fn send_bcast(&mut self, ids: &[u64], changed: &ChangedKeys, clients: &mut impl Clients) {
         let all = Invalidation::from_keys(changed.keys().map(|key| &**key));
         for id in ids {
@@ -78,7 +78,7 @@ impl Tracking {
             return;
         };
         if let Some(redirect) = client.session.tracking.redirect {
-            self.redirected[redirect.core].push(RedirectedInvalidation {
+            self.pending_redirects[redirect.core].push(RedirectedInvalidation {
                 target_client: redirect.client,
                 tracking_client: id,
                 invalidation: invalidation.clone(),
@@ -87,7 +87,7 @@ impl Tracking {
             let message = invalidation.encode(Protocol::Resp3);
             let bytes = message.len() + client.held_bytes();
             if let Some(client) = clients.push_target(id, bytes) {
-                client.push_after_replies(&message, *invalidation == Invalidation::Everything);
+                client.push_after_replies(&message, *invalidation == Invalidation::AllKeys);
             }
         }
     }
@@ -99,16 +99,16 @@ impl Tracking {
         clients: &mut impl Clients,
     ) -> Option<TrackingMessage> {
         match message {
-            TrackingMessage::Read(writer, keys) => {
+            TrackingMessage::KeysRead(writer, keys) => {
                 keys.iter().for_each(|key| self.track_key(key, writer))
             }
-            TrackingMessage::Changed(writer, keys) => {
+            TrackingMessage::KeysChanged(writer, keys) => {
                 keys.iter().for_each(|key| self.invalidate_key(key, writer))
             }
             TrackingMessage::Flushed => self.on_flush(),
             TrackingMessage::SnapshotInstalled => self.invalidate_all = true,
             TrackingMessage::Invalidate(mut stale) => {
-                let local = &mut self.stale_keys[self.core];
+                let local = &mut self.pending_invalidations[self.core];
                 local.for_readers.append(&mut stale.for_readers);
                 local.for_bcast.append(&mut stale.for_bcast);
             }
@@ -137,7 +137,7 @@ fn deliver_redirected(
         // In RESP2 only a subscriber can receive messages.
         if session.protocol == Protocol::Resp3 || session.role == Role::Subscriber {
             let message = redirect.invalidation.encode(session.protocol);
-            push(redirect.target_client, &message, clients);
+            push_to_client(redirect.target_client, &message, clients);
         }
     }
     broken
@@ -159,12 +159,12 @@ fn notify_broken_redirects(ids: &[u64], clients: &mut impl Clients) {
             encode_array_header(2, &mut message);
             encode_bulk(b"tracking-redir-broken", &mut message);
             encode_int(redirect.session_id as i64, &mut message);
-            push(*id, &message, clients);
+            push_to_client(*id, &message, clients);
         }
     }
 }
 
-fn push(id: u64, message: &[u8], clients: &mut impl Clients) {
+fn push_to_client(id: u64, message: &[u8], clients: &mut impl Clients) {
     if let Some(client) = clients.push_target(id, message.len()) {
         client.push(message);
     }

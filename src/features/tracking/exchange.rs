@@ -1,4 +1,5 @@
-//! One core's tracking state: the readers of its shard's keys, and the invalidations that wait to be sent.
+//! One core's `CLIENT TRACKING` state: which connections have read the keys of this core's shard (a key's *readers*),
+//! and the invalidations that have not been sent yet.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,9 +10,9 @@ use crate::base::slot::{shard_of, slot_of};
 use crate::rt::mesh::Outbox;
 
 use super::flags::TrackingFlags;
-use super::message::{ClientRef, Invalidation, RedirectedInvalidation, StaleKeys, TrackingMessage};
-use super::prefixes::Prefixes;
-use super::table::{Readers, TrackingTable};
+use super::message::{ClientRef, Invalidation, RedirectedInvalidation, PendingInvalidations, TrackingMessage};
+use super::prefixes::TrackingClients;
+use super::table::{KeyWithReaders, TrackingTable};
 
 /// One core's tracking state.
 pub struct Tracking {
@@ -19,19 +20,19 @@ pub struct Tracking {
     pub(super) layout: Layout,
     /// Whether any connection of the node had tracking on at the last [`Tracking::refresh`].
     pub(super) is_active: bool,
-    pub(super) prefixes: Prefixes,
+    pub(super) prefixes: TrackingClients,
     /// The readers of the keys in this core's shard.
     pub(super) table: TrackingTable,
-    /// See `tracking-table-max-keys`.
+    /// This shard's portion of `tracking-table-max-keys`; 0 for no limit.
     keys_max: usize,
     /// Pending invalidations for each core, including this one.
-    pub(super) stale_keys: Vec<StaleKeys>,
+    pub(super) pending_invalidations: Vec<PendingInvalidations>,
     /// Pending messages for `REDIRECT` targets on each core, including this one.
-    pub(super) redirected: Vec<Vec<RedirectedInvalidation>>,
+    pub(super) pending_redirects: Vec<Vec<RedirectedInvalidation>>,
     /// Every tracking connection of this core must drop its whole cache.
     pub(super) invalidate_all: bool,
-    /// When everything was last invalidated because the node had no leader, in Unix ms.
-    isolated_flush_ms: Option<u64>,
+    /// When all client caches were last invalidated because the node was cut off from a quorum, in Unix ms.
+    last_isolation_flush_ms: Option<u64>,
 }
 
 /// Tracking statistics of one core, or merged from several.
@@ -39,8 +40,9 @@ pub struct Tracking {
 pub struct TrackingStats {
     pub clients: usize,
     pub keys: usize,
+    /// The number of (key, reader) pairs, as in Redis' `tracking_total_items`.
     pub items: usize,
-    /// A set, since several cores may have the same prefix.
+    /// The distinct `BCAST` prefixes. Several cores may have the same prefix, so a count could not be merged.
     pub prefixes: HashSet<Arc<[u8]>>,
 }
 
@@ -60,13 +62,13 @@ impl Tracking {
             core,
             layout,
             is_active: false,
-            prefixes: Prefixes::new(core, flags),
+            prefixes: TrackingClients::new(core, flags),
             table: TrackingTable::default(),
             keys_max: 0,
-            stale_keys: (0..layout.cores).map(|_| StaleKeys::default()).collect(),
-            redirected: (0..layout.cores).map(|_| Vec::new()).collect(),
+            pending_invalidations: (0..layout.cores).map(|_| PendingInvalidations::default()).collect(),
+            pending_redirects: (0..layout.cores).map(|_| Vec::new()).collect(),
             invalidate_all: false,
-            isolated_flush_ms: None,
+            last_isolation_flush_ms: None,
         }
     }
 
@@ -75,15 +77,15 @@ impl Tracking {
         self.keys_max = keys_max.div_ceil(self.layout.shards);
     }
 
-    /// Reloads whether any connection of the node has tracking on. Call it before handling each message from another
-    /// core, because the message may contain a tracked read.
+    /// Updates the cached `is_active` flag from the node-wide one. Call it before handling each message from another
+    /// core, because the message may contain a read by a client that has just turned tracking on.
     #[inline]
     pub fn refresh(&mut self) {
         self.is_active = self.prefixes.flags().is_active();
     }
 
-    /// Whether any connection of the node has tracking on, so that reads and changes must be observed. As of the last
-    /// [`Tracking::refresh`].
+    /// Whether any connection of the node had tracking on at the last [`Tracking::refresh`]. If so, this core must
+    /// record key reads and changes.
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active
@@ -94,8 +96,8 @@ impl Tracking {
         self.prefixes.unregister(id);
     }
 
-    /// Does a bounded amount of cleanup: removes the prefixes of closed connections and evicts excess keys. Returns
-    /// whether more remains.
+    /// Does a bounded amount of cleanup: removes the `BCAST` prefixes of closed connections, and evicts keys from the
+    /// tracking table while it is over its limit. Returns whether more cleanup remains.
     pub fn clean_up(&mut self) -> bool {
         let more = self.prefixes.clean_up(CLEANUP_PER_ITERATION_MAX);
         if !self.prefixes.flags().is_active() {
@@ -105,7 +107,8 @@ impl Tracking {
         more | self.evict(CLEANUP_PER_ITERATION_MAX)
     }
 
-    /// Evicts and invalidates up to `keys_max` excess keys. Returns whether more may remain.
+    /// Evicts up to `keys_max` keys from the tracking table while it is over its limit, and invalidates them for their
+    /// readers. Returns whether the table may still be over its limit.
     fn evict(&mut self, keys_max: usize) -> bool {
         for _ in 0..keys_max {
             let Some(evicted) = self.table.evict(self.keys_max, self.layout.shards) else {
@@ -116,8 +119,8 @@ impl Tracking {
         true
     }
 
-    /// The core of a key's shard.
-    pub(super) fn owner_of(&self, key: &[u8]) -> usize {
+    /// The core that runs the shard to which `key` belongs.
+    pub(super) fn core_of_key(&self, key: &[u8]) -> usize {
         match self.layout.shards {
             1 => self.layout.core_of(0),
             shards => self.layout.core_of(shard_of(slot_of(key), shards)),
@@ -127,7 +130,7 @@ impl Tracking {
     /// Records a read of a key in this core's shard.
     pub(super) fn track_key(&mut self, key: &[u8], reader: ClientRef) {
         self.table.insert(key, reader);
-        // If the limit was lowered sharply, `clean_up` evicts the rest over later iterations.
+        // If `tracking-table-max-keys` was lowered sharply, `clean_up` evicts the other excess keys later.
         self.evict(2);
     }
 
@@ -138,10 +141,10 @@ impl Tracking {
         }
     }
 
-    fn notify_readers(&mut self, (key, readers): Readers, writer: Option<ClientRef>) {
+    fn notify_readers(&mut self, (key, readers): KeyWithReaders, writer: Option<ClientRef>) {
         let invalidation = Invalidation::from_keys([&*key].into_iter());
         for reader in readers {
-            let read = &mut self.stale_keys[reader.core()].for_readers;
+            let read = &mut self.pending_invalidations[reader.core()].for_readers;
             read.push((
                 reader.client(),
                 writer == Some(reader),
@@ -151,42 +154,43 @@ impl Tracking {
     }
 
     /// Queues a changed key for every core that has `BCAST` clients.
-    pub(super) fn broadcast_key(&mut self, key: &[u8], writer: Option<ClientRef>) {
+    pub(super) fn queue_for_bcast_clients(&mut self, key: &[u8], writer: Option<ClientRef>) {
         let mut shared: Option<Arc<[u8]>> = None;
         for core in 0..self.layout.cores {
             if self.prefixes.flags().has_prefixes(core) {
                 let key = shared.get_or_insert_with(|| Arc::from(key));
-                self.stale_keys[core].for_bcast.push((key.clone(), writer));
+                self.pending_invalidations[core].for_bcast.push((key.clone(), writer));
             }
         }
     }
 
-    /// Makes every connection of this core drop its cache, after entire databases changed.
+    /// Makes every tracking connection of this core drop its cache, after a command such as `FLUSHALL` or `SWAPDB`.
     pub(super) fn on_flush(&mut self) {
         self.table.clear();
         self.invalidate_all = true;
     }
 
-    /// Clears the table while this core's shard is installing a snapshot and serves no reads.
+    /// Clears the tracking table without sending invalidations, when this core's shard installs a snapshot or its slots
+    /// change. The caller must invalidate all keys afterwards.
     pub fn clear_readers(&mut self) {
         self.table.clear();
     }
 
-    /// Called about ten times a second. A node without a leader misses changes, so it periodically invalidates
-    /// everything.
+    /// Periodically invalidates all client caches while the node is isolated (cut off from a quorum), because it then
+    /// misses writes. Called about ten times a second.
     pub fn check_isolation(&mut self, is_isolated: bool, now_ms: u64) {
-        let last_ms = self.isolated_flush_ms.filter(|_| is_isolated);
+        let last_ms = self.last_isolation_flush_ms.filter(|_| is_isolated);
         let is_due = |last_ms: u64| now_ms.abs_diff(last_ms) >= TRACKING_LEADERLESS_FLUSH_MS;
-        self.isolated_flush_ms = last_ms;
+        self.last_isolation_flush_ms = last_ms;
         if is_isolated && last_ms.is_none_or(is_due) {
-            self.isolated_flush_ms = Some(now_ms);
+            self.last_isolation_flush_ms = Some(now_ms);
             self.invalidate_all = true;
         }
     }
 
-    /// Sends `core` the invalidations that were queued for it in this iteration.
+    /// Sends `core` the invalidations that were queued for it in this event loop iteration.
     pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<TrackingMessage>) {
-        let (stale, redirected) = (&mut self.stale_keys[core], &mut self.redirected[core]);
+        let (stale, redirected) = (&mut self.pending_invalidations[core], &mut self.pending_redirects[core]);
         if !stale.is_empty() {
             out.send(core, TrackingMessage::Invalidate(std::mem::take(stale)));
         }
@@ -199,16 +203,16 @@ impl Tracking {
     }
 
     /// Whether invalidations are pending for this core's connections.
-    pub(super) fn has_pending(&self) -> bool {
+    pub(super) fn has_pending_invalidations(&self) -> bool {
         self.invalidate_all
-            || !self.stale_keys[self.core].is_empty()
-            || !self.redirected[self.core].is_empty()
+            || !self.pending_invalidations[self.core].is_empty()
+            || !self.pending_redirects[self.core].is_empty()
     }
 
-    /// Whether the next iteration has invalidations to send or cleanup to do.
+    /// Whether there are invalidations to send or cleanup to do in the next event loop iteration.
     pub fn has_work(&self) -> bool {
         let is_over = self.table.is_over_limit(self.keys_max, self.layout.shards);
-        self.has_pending() || self.prefixes.needs_cleanup() || is_over
+        self.has_pending_invalidations() || self.prefixes.needs_cleanup() || is_over
     }
 
     /// Whether any connection of this core has tracking on.
@@ -220,8 +224,8 @@ impl Tracking {
         TrackingStats {
             clients: self.prefixes.clients().count(),
             keys: self.table.len(),
-            items: self.table.items(),
-            prefixes: self.prefixes.all().cloned().collect(),
+            items: self.table.total_readers(),
+            prefixes: self.prefixes.all_prefixes().cloned().collect(),
         }
     }
 }

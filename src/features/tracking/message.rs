@@ -1,4 +1,4 @@
-//! Tracking messages between cores, and the invalidations that clients get.
+//! The `CLIENT TRACKING` messages between cores, and the invalidation messages that are sent to clients.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use crate::net::resp::{Protocol, encode_array_header, encode_bulk};
 use crate::shard::Caller;
 
 /// The channel on which RESP2 subscribers receive invalidations.
-const CHANNEL: &[u8] = b"__redis__:invalidate";
+const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// The width of a per-core client id.
-const CLIENT_BITS: u32 = 56;
+/// The number of low bits of a `ClientRef` that hold the client id. The high bits hold the core.
+const CLIENT_ID_BITS: u32 = 56;
 
 /// Identifies a connection within the node, by its core and its client id there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,37 +17,38 @@ pub struct ClientRef(u64);
 
 impl ClientRef {
     pub fn new(core: usize, client: u64) -> ClientRef {
-        ClientRef((core as u64) << CLIENT_BITS | client)
+        ClientRef((core as u64) << CLIENT_ID_BITS | client)
     }
 
     /// The connection that sent a command. `None` for an internal command.
     pub fn from_caller(caller: &Caller) -> Option<ClientRef> {
-        let is_connection = caller.client >> CLIENT_BITS == 0;
+        let is_connection = caller.client >> CLIENT_ID_BITS == 0;
         is_connection.then(|| ClientRef::new(caller.origin(), caller.client))
     }
 
     pub fn core(self) -> usize {
-        (self.0 >> CLIENT_BITS) as usize
+        (self.0 >> CLIENT_ID_BITS) as usize
     }
 
     pub fn client(self) -> u64 {
-        self.0 & ((1 << CLIENT_BITS) - 1)
+        self.0 & ((1 << CLIENT_ID_BITS) - 1)
     }
 }
 
 /// A tracking message between cores.
 pub enum TrackingMessage {
-    /// To the keys' owning core: this client has read them.
-    Read(ClientRef, Vec<Box<[u8]>>),
-    /// To the keys' owning core: they were changed, by this client if any.
-    Changed(Option<ClientRef>, Vec<Box<[u8]>>),
-    /// Entire databases have changed: the receiver clears its table and invalidates everything.
+    /// Tells the core that owns these keys that this client has read them.
+    KeysRead(ClientRef, Vec<Box<[u8]>>),
+    /// Tells the core that owns these keys that they have changed, and which client changed them, if any.
+    KeysChanged(Option<ClientRef>, Vec<Box<[u8]>>),
+    /// Entire databases have changed, as by `FLUSHALL`. The receiving core clears its tracking table and makes its
+    /// clients drop their caches.
     Flushed,
-    /// The sender's shard has installed a snapshot: the receiver invalidates everything.
+    /// The sending core's shard has installed a snapshot. The receiving core makes its clients drop their caches.
     SnapshotInstalled,
-    /// Invalidations for the receiver's connections.
-    Invalidate(StaleKeys),
-    /// Invalidations that the sender's connections redirect to the receiver's.
+    /// Invalidations for the receiving core's connections.
+    Invalidate(PendingInvalidations),
+    /// Invalidations whose `REDIRECT` targets are connections on the receiving core.
     Redirected(Vec<RedirectedInvalidation>),
     /// The ids of connections on the receiving core whose redirect targets have closed.
     RedirectBroken(Vec<u64>),
@@ -55,14 +56,14 @@ pub enum TrackingMessage {
 
 /// Pending invalidations for one core's connections.
 #[derive(Default)]
-pub struct StaleKeys {
-    /// Per reader: its id, whether it made the change itself, and the invalidation.
+pub struct PendingInvalidations {
+    /// For each client that had read a changed key: its id, whether it made the change itself, and the invalidation.
     pub(super) for_readers: Vec<(u64, bool, Invalidation)>,
-    /// Changed keys that may match a `BCAST` prefix on that core, each with its writer.
+    /// Changed keys that may match a `BCAST` prefix on that core, each with the client that changed it.
     pub(super) for_bcast: Vec<(Arc<[u8]>, Option<ClientRef>)>,
 }
 
-impl StaleKeys {
+impl PendingInvalidations {
     pub fn is_empty(&self) -> bool {
         self.for_readers.is_empty() && self.for_bcast.is_empty()
     }
@@ -81,7 +82,7 @@ pub struct RedirectedInvalidation {
 pub enum Invalidation {
     /// Keys, as an encoded RESP array.
     Keys(Arc<[u8]>),
-    Everything,
+    AllKeys,
 }
 
 impl Invalidation {
@@ -105,13 +106,13 @@ impl Invalidation {
             Protocol::Resp2 => {
                 encode_array_header(3, &mut message);
                 encode_bulk(b"message", &mut message);
-                encode_bulk(CHANNEL, &mut message);
+                encode_bulk(INVALIDATION_CHANNEL, &mut message);
                 b"$-1\r\n"
             }
         };
         message.extend_from_slice(match self {
             Invalidation::Keys(keys) => keys,
-            Invalidation::Everything => null,
+            Invalidation::AllKeys => null,
         });
         message
     }
@@ -141,7 +142,7 @@ mod tests {
         let resp2 = format!("*3 $7 message $20 __redis__:invalidate {array}");
         assert_eq!(encoded(&keys, Protocol::Resp3), resp3);
         assert_eq!(encoded(&keys, Protocol::Resp2), resp2);
-        let all = Invalidation::Everything;
+        let all = Invalidation::AllKeys;
         assert_eq!(encoded(&all, Protocol::Resp3), "*2 $10 invalidate _ ");
         assert!(encoded(&all, Protocol::Resp2).ends_with("invalidate $-1 "));
     }

@@ -1,23 +1,24 @@
 //! Client-side caching (`CLIENT TRACKING`). Each core has one [`Tracking`].
 //!
-//! Every node applies every change and invalidates for its own connections, so nodes exchange nothing. The core of a
-//! key's shard records the key's readers; a change invalidates each of them once and removes them. In `BCAST` mode a
-//! connection gets an invalidation for every changed key with one of its prefixes. As in Redis, a key name covers all
-//! databases.
+//! Every node applies every write and sends invalidations to its own connections, so tracking needs no messages between
+//! nodes. The core that runs a key's shard records the connections that have read the key. When the key changes, each
+//! of them gets one invalidation, and the record is removed. In `BCAST` mode a connection gets an invalidation for
+//! every changed key that starts with one of its prefixes. As in Redis, keys are tracked by name, regardless of the
+//! database.
 //!
 //! Invariants
-//! - No client keeps a stale value: a read is recorded on the key's shard in the step in which it runs, and an
-//!   invalidation is sent only after the replies that were pending on its connection when it arrived.
-//! - A multi-shard command borrows keys from other cores. Its reads and changes reach those cores before the keys are
-//!   returned.
+//! - No client keeps a stale value: the key's shard records a read before it runs any other command, and an
+//!   invalidation is sent only after the replies that were pending on its connection when the invalidation arrived.
+//! - A multi-shard command runs on one core, which temporarily borrows the other shards' keys. The owning cores are
+//!   told which of those keys it read or changed before they get the keys back.
 //! - A key that is evicted from the tracking table is invalidated.
-//! - A node without a leader learns of no changes, so it invalidates everything.
+//! - A node without a leader learns of no writes, so it makes its clients drop their whole caches.
 //!
-//! Invalidations are sent between cores once per iteration. Their backlog is bounded by the backpressure on committed
-//! writes: a core that stops receiving messages stops all cores from applying the log.
+//! Invalidations are sent between cores once per event loop iteration. Their backlog is bounded by the backpressure on
+//! committed writes: a core that stops receiving messages stops all cores from applying the Raft log.
 //!
-//! With `REDIRECT`, the order of a reply and an invalidation on two connections is undefined. As with Redis, the client
-//! must not cache a reply whose key was invalidated while it waited.
+//! With `REDIRECT`, a reply and an invalidation use different connections, so they may arrive in either order. As with
+//! Redis, the client must not cache a reply if its key was invalidated while the client waited for that reply.
 
 mod commands;
 mod delivery;

@@ -1,7 +1,7 @@
-//! Observes what the commands on this core read and change.
+//! The `CLIENT TRACKING` hooks that record which keys the commands on this core read and change.
 //!
-//! A multi-shard command also touches keys that it has borrowed from other cores. Those cores are notified before the
-//! keys are returned, so no read or write comes in between.
+//! A multi-shard command also accesses keys that this core has temporarily borrowed from other cores' shards. Those
+//! cores are notified before they get the keys back, so no other read or write of the keys precedes the notification.
 
 use std::collections::BTreeMap;
 
@@ -38,10 +38,11 @@ impl Tracking {
         caller: Option<&Caller>,
         out: &mut impl Outbox<TrackingMessage>,
     ) {
-        // These commands change entire databases on all shards. Every core gets the message before its next read.
+        // Commands with this route, such as `FLUSHALL`, change entire databases on all shards. Every core gets the
+        // message before its next read.
         if spec.route == Route::WriteAll(Combine::First) {
             self.on_flush();
-            self.broadcast(|| TrackingMessage::Flushed, out);
+            self.send_to_other_cores(|| TrackingMessage::Flushed, out);
         }
         let caller = caller.filter(|caller| caller.is_tracked());
         if let Some(by) = caller.and_then(ClientRef::from_caller) {
@@ -65,13 +66,13 @@ impl Tracking {
         let mut remote = KeysByCore::new();
         spec.for_each_key(args, |index| {
             let key = args.get(index);
-            match self.owner_of(key) {
+            match self.core_of_key(key) {
                 owner if owner == self.core => self.track_key(key, reader),
                 owner => remote.entry(owner).or_default().push(key.into()),
             }
         });
         for (core, keys) in remote {
-            let message = TrackingMessage::Read(reader, keys);
+            let message = TrackingMessage::KeysRead(reader, keys);
             out.send(core, message);
         }
     }
@@ -90,25 +91,25 @@ impl Tracking {
             .filter(|change| INVALIDATING_EVENTS.contains(change.event))
         {
             let key = &*change.key.as_bytes();
-            self.broadcast_key(key, writer);
-            match self.owner_of(key) {
+            self.queue_for_bcast_clients(key, writer);
+            match self.core_of_key(key) {
                 owner if owner == self.core => self.invalidate_key(key, writer),
                 owner => remote.entry(owner).or_default().push(key.into()),
             }
         }
         for (core, keys) in remote {
-            let message = TrackingMessage::Changed(writer, keys);
+            let message = TrackingMessage::KeysChanged(writer, keys);
             out.send(core, message);
         }
     }
 
-    /// Invalidates everything on all cores, after this core's shard has installed a snapshot.
+    /// Makes the tracking clients of all cores drop their caches, after this core's shard has installed a snapshot.
     pub fn on_snapshot_installed(&mut self, out: &mut impl Outbox<TrackingMessage>) {
         self.invalidate_all = true;
-        self.broadcast(|| TrackingMessage::SnapshotInstalled, out);
+        self.send_to_other_cores(|| TrackingMessage::SnapshotInstalled, out);
     }
 
-    fn broadcast(
+    fn send_to_other_cores(
         &self,
         message: impl Fn() -> TrackingMessage,
         out: &mut impl Outbox<TrackingMessage>,

@@ -1,4 +1,4 @@
-//! One core's tracking clients, and their `BCAST` prefixes.
+//! One core's `CLIENT TRACKING` connections, and the key prefixes that those in `BCAST` mode have registered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -11,21 +11,23 @@ use crate::net::resp::Error;
 use super::flags::TrackingFlags;
 use super::message::ClientRef;
 
-/// One connection's prefixes. They do not overlap, except for the implicit empty prefix, which is added unchecked.
+/// One connection's prefixes. They do not overlap, except for the empty prefix, which `BCAST` without `PREFIX` adds
+/// without an overlap check.
 type ClientPrefixes = BTreeSet<Arc<[u8]>>;
 
-/// The clients registered for a prefix, and its changed keys.
+/// The clients that have registered a prefix, and the matching keys that have changed and are not invalidated yet.
 #[derive(Default)]
 struct PrefixEntry {
     clients: IndexSet<u64>,
     changed: ChangedKeys,
 }
 
-/// Changed keys in order, each with its writer, or `None` if there were several.
+/// Changed keys, sorted, each with the client that changed it. The client is `None` unless a single one made all the
+/// changes.
 pub(super) type ChangedKeys = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
 
 /// One core's tracking connections and their prefixes.
-pub(super) struct Prefixes {
+pub(super) struct TrackingClients {
     core: usize,
     flags: TrackingFlags,
     /// All tracking connections, including those without prefixes.
@@ -33,15 +35,16 @@ pub(super) struct Prefixes {
     by_prefix: BTreeMap<Arc<[u8]>, PrefixEntry>,
     /// How many prefixes there are of each length.
     prefix_length_counts: BTreeMap<usize, usize>,
-    /// Prefixes that have changed keys.
+    /// The prefixes whose entry in `by_prefix` holds at least one changed key.
     changed_prefixes: BTreeSet<Arc<[u8]>>,
-    /// Prefixes of removed connections that are still in `by_prefix`.
+    /// The ids of unregistered connections, each with those of its prefixes that have yet to be removed from
+    /// `by_prefix`.
     pending_removal: Vec<(u64, ClientPrefixes)>,
 }
 
-impl Prefixes {
-    pub fn new(core: usize, flags: TrackingFlags) -> Prefixes {
-        Prefixes {
+impl TrackingClients {
+    pub fn new(core: usize, flags: TrackingFlags) -> TrackingClients {
+        TrackingClients {
             core,
             flags,
             clients: IndexMap::new(),
@@ -75,7 +78,7 @@ impl Prefixes {
         }
     }
 
-    /// Unregisters connection `id`. Its prefixes are removed later by [`Prefixes::clean_up`].
+    /// Unregisters connection `id`. Its prefixes are removed later by [`TrackingClients::clean_up`].
     pub fn unregister(&mut self, id: u64) {
         if let Some(registered) = self.clients.swap_remove(&id) {
             self.flags.remove_client();
@@ -139,7 +142,7 @@ impl Prefixes {
     }
 
     /// Every prefix registered on this core.
-    pub fn all(&self) -> impl Iterator<Item = &Arc<[u8]>> {
+    pub fn all_prefixes(&self) -> impl Iterator<Item = &Arc<[u8]>> {
         self.by_prefix.keys()
     }
 
@@ -160,8 +163,8 @@ impl Prefixes {
         }
     }
 
-    /// Takes the changed keys of each prefix in order, with the prefix's clients.
-    pub fn take_changed(&mut self) -> Vec<(Vec<u64>, ChangedKeys)> {
+    /// For each prefix with changed keys, in sorted order: returns the ids of its clients, and takes its changed keys.
+    pub fn take_changed_keys(&mut self) -> Vec<(Vec<u64>, ChangedKeys)> {
         let prefixes = std::mem::take(&mut self.changed_prefixes);
         let entries = prefixes.iter().filter_map(|prefix| {
             let entries = self.by_prefix.get_mut(prefix)?;
@@ -171,10 +174,10 @@ impl Prefixes {
         entries.collect()
     }
 
-    /// The error if these prefixes overlap each other or those of connection `id`, which would invalidate a key twice.
-    /// O(n log n).
+    /// Returns the error reply if these prefixes overlap each other or those of connection `id`. An overlap would
+    /// invalidate a key twice. O(n log n).
     pub fn check_overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
-        let overlaps = overlap_flags(prefixes);
+        let overlaps = mark_overlapping_prefixes(prefixes);
         prefixes.iter().enumerate().find_map(|(index, prefix)| {
             let registered = self
                 .client_prefixes(id)
@@ -182,8 +185,8 @@ impl Prefixes {
             if let Some(other) = registered {
                 return Some(overlap_error(prefix, "an existing", other));
             }
-            // The loop returns at the first prefix that has an overlap, so only later prefixes need to be searched for
-            // the other one.
+            // The search ends at the first prefix that has an overlap, so the prefix that it overlaps must come later
+            // in the list.
             let mut later = prefixes[index + 1..].iter().filter(|_| overlaps[index]);
             let other = later.find(|other| other.starts_with(prefix) || prefix.starts_with(other));
             other.map(|other| overlap_error(prefix, "another provided", other))
@@ -214,7 +217,7 @@ fn find_overlapping_prefix<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) ->
 }
 
 /// For each prefix, whether it overlaps another.
-fn overlap_flags(prefixes: &[&[u8]]) -> Vec<bool> {
+fn mark_overlapping_prefixes(prefixes: &[&[u8]]) -> Vec<bool> {
     let mut overlaps = vec![false; prefixes.len()];
     let mut sorted: Vec<usize> = (0..prefixes.len()).collect();
     sorted.sort_by_key(|index| prefixes[*index]);
@@ -237,8 +240,8 @@ fn overlap_flags(prefixes: &[&[u8]]) -> Vec<bool> {
 mod tests {
     use super::*;
 
-    fn empty_prefixes() -> Prefixes {
-        Prefixes::new(0, TrackingFlags::new(2))
+    fn empty_prefixes() -> TrackingClients {
+        TrackingClients::new(0, TrackingFlags::new(2))
     }
 
     fn words(line: &str) -> Vec<&[u8]> {
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_of_a_connection_do_not_overlap() {
+    fn overlapping_prefixes_of_one_connection_are_rejected() {
         let mut prefixes = empty_prefixes();
         prefixes.register(1, &words("foo bar x"));
         prefixes.register(2, &words("a"));
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_reported_once_per_prefix() {
+    fn a_changed_key_is_reported_once_per_matching_prefix() {
         let mut prefixes = empty_prefixes();
         prefixes.register(1, &words("user: job:"));
         prefixes.register(2, &words("user:"));
@@ -298,7 +301,7 @@ mod tests {
             prefixes.record_change(&key.as_bytes().into(), by);
         }
         let mut actual = Vec::new();
-        for (by, changed) in prefixes.take_changed() {
+        for (by, changed) in prefixes.take_changed_keys() {
             let keys = changed.into_iter();
             let keys = keys.map(|(key, by)| (String::from_utf8_lossy(&key).into_owned(), by));
             actual.push((by, keys.collect::<Vec<_>>()));
@@ -313,7 +316,7 @@ mod tests {
             (vec![1, 2], users.to_vec()),
         ];
         assert_eq!(actual, expected);
-        assert!(prefixes.take_changed().is_empty());
+        assert!(prefixes.take_changed_keys().is_empty());
     }
 
     #[test]
@@ -329,7 +332,7 @@ mod tests {
         prefixes.register(1, &words("b"));
         assert!(prefixes.clean_up(1));
         while prefixes.clean_up(1) {}
-        let remaining: Vec<&[u8]> = prefixes.all().map(|prefix| &**prefix).collect();
+        let remaining: Vec<&[u8]> = prefixes.all_prefixes().map(|prefix| &**prefix).collect();
         assert_eq!(remaining, [b"b", b"c"]);
         assert!(flags.has_prefixes(0) && !flags.has_prefixes(1) && flags.is_active());
         (1..4).for_each(|id| prefixes.unregister(id));

@@ -1,4 +1,5 @@
-//! The tracking table: the readers of each key, until it changes.
+//! The `CLIENT TRACKING` table. It maps each key to its *readers*: the tracking connections that have read the key
+//! since it last changed.
 
 use std::sync::Arc;
 
@@ -9,21 +10,21 @@ use crate::rt::discard;
 
 use super::message::ClientRef;
 
-/// Approximate overhead of a key, excluding its name and readers.
+/// The approximate memory overhead of one key in the table, excluding its name and readers.
 const KEY_OVERHEAD_BYTES: usize = 120;
 
 /// A key with its readers.
-pub(super) type Readers = (Arc<[u8]>, Vec<ClientRef>);
+pub(super) type KeyWithReaders = (Arc<[u8]>, Vec<ClientRef>);
 
 /// The readers of one core's keys.
 #[derive(Default)]
 pub(super) struct TrackingTable {
-    /// The readers of a key are sorted.
+    /// Each key's list of readers is sorted, for binary search.
     keys: IndexMap<Arc<[u8]>, Vec<ClientRef>>,
     /// The total number of readers over all keys.
-    items: usize,
+    reader_count: usize,
     /// Approximate memory usage.
-    bytes: usize,
+    memory_bytes: usize,
     /// The round-robin eviction cursor.
     eviction_cursor: usize,
 }
@@ -44,37 +45,37 @@ impl TrackingTable {
                 KEY_OVERHEAD_BYTES + key.len()
             }
         };
-        self.items += 1;
-        self.bytes += added + size_of::<ClientRef>();
+        self.reader_count += 1;
+        self.memory_bytes += added + size_of::<ClientRef>();
     }
 
     /// Removes a key and returns its readers.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Readers> {
+    pub fn remove(&mut self, key: &[u8]) -> Option<KeyWithReaders> {
         let (_, key, readers) = self.keys.swap_remove_full(key)?;
-        Some(self.account_removal(key, readers))
+        Some(self.subtract_from_totals(key, readers))
     }
 
-    /// Whether the table exceeds `keys_max` keys (0 for no limit), or one shard's share of the memory limit.
+    /// Whether the table exceeds `keys_max` keys (0 for no limit), or the memory limit divided by the number of shards.
     pub fn is_over_limit(&self, keys_max: usize, shards: usize) -> bool {
         let has_too_many = keys_max > 0 && self.keys.len() > keys_max;
-        has_too_many || self.bytes > TRACKING_TABLE_BYTES_MAX / shards
+        has_too_many || self.memory_bytes > TRACKING_TABLE_BYTES_MAX / shards
     }
 
     /// Evicts one key if the table [is over its limit](TrackingTable::is_over_limit).
-    pub fn evict(&mut self, keys_max: usize, shards: usize) -> Option<Readers> {
+    pub fn evict(&mut self, keys_max: usize, shards: usize) -> Option<KeyWithReaders> {
         if !self.is_over_limit(keys_max, shards) {
             return None;
         }
-        // `swap_remove` moves the last key, often the newest, to the cursor. Advancing the cursor spares it until the
-        // next round.
+        // `swap_remove` moves the last key, often the newest, to the cursor's position. Advancing the cursor keeps that
+        // key from being evicted until the cursor wraps around.
         self.eviction_cursor = (self.eviction_cursor + 1) % self.keys.len();
         let (key, readers) = self.keys.swap_remove_index(self.eviction_cursor)?;
-        Some(self.account_removal(key, readers))
+        Some(self.subtract_from_totals(key, readers))
     }
 
-    fn account_removal(&mut self, key: Arc<[u8]>, readers: Vec<ClientRef>) -> Readers {
-        self.items -= readers.len();
-        self.bytes -= KEY_OVERHEAD_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
+    fn subtract_from_totals(&mut self, key: Arc<[u8]>, readers: Vec<ClientRef>) -> KeyWithReaders {
+        self.reader_count -= readers.len();
+        self.memory_bytes -= KEY_OVERHEAD_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
         (key, readers)
     }
 
@@ -93,8 +94,8 @@ impl TrackingTable {
     }
 
     /// The total number of readers over all keys.
-    pub fn items(&self) -> usize {
-        self.items
+    pub fn total_readers(&self) -> usize {
+        self.reader_count
     }
 }
 
@@ -110,7 +111,7 @@ mod tests {
             table.insert(b"a", reader);
         }
         table.insert(b"b", readers[0]);
-        assert_eq!((table.len(), table.items()), (2, 4));
+        assert_eq!((table.len(), table.total_readers()), (2, 4));
         let (key, by) = table.remove(b"a").unwrap();
         assert_eq!(
             (&*key, by),
@@ -118,7 +119,7 @@ mod tests {
         );
         assert!(table.remove(b"a").is_none());
         table.remove(b"b").unwrap();
-        assert_eq!((table.len(), table.items(), table.bytes), (0, 0, 0));
+        assert_eq!((table.len(), table.total_readers(), table.memory_bytes), (0, 0, 0));
     }
 
     #[test]
@@ -133,12 +134,12 @@ mod tests {
             assert!(evicted.insert(key));
         }
         assert_eq!((table.len(), evicted.len()), (10, 90));
-        // Long names and many readers count as well.
+        // The memory limit also causes evictions, here because one key has many readers.
         const SHARDS: usize = 1 << 14;
         for reader in 0..(TRACKING_TABLE_BYTES_MAX / SHARDS) as u64 {
             table.insert(b"x", ClientRef::new(0, reader));
         }
         while table.evict(0, SHARDS).is_some() {}
-        assert!(table.remove(b"x").is_none() && table.bytes <= TRACKING_TABLE_BYTES_MAX / SHARDS);
+        assert!(table.remove(b"x").is_none() && table.memory_bytes <= TRACKING_TABLE_BYTES_MAX / SHARDS);
     }
 }

@@ -1,5 +1,6 @@
-//! `kubernetes:LABEL=VALUE`: a service's addresses, ready or not, from its EndpointSlices. For example,
-//! `kubernetes:kubernetes.io/service-name=quorate` selects the service `quorate`.
+//! The discovery source `kubernetes:LABEL=VALUE`. It returns the addresses of a service's pods, ready or not, from the
+//! EndpointSlices with that label. For example, `kubernetes:kubernetes.io/service-name=quorate` selects the service
+//! `quorate`.
 //!
 //! The pod's service account must be allowed to list EndpointSlices in its namespace.
 
@@ -11,7 +12,7 @@ use serde_json::Value;
 use crate::net::http_client;
 use crate::net::tls;
 
-use super::{Discover, TIMEOUT};
+use super::{Discover, SOURCE_TIMEOUT};
 
 /// The directory where Kubernetes mounts the pod's API credentials.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -57,7 +58,7 @@ impl KubernetesSource {
         })
     }
 
-    fn read_account_file(&self, name: &str) -> Result<String, String> {
+    fn read_service_account_file(&self, name: &str) -> Result<String, String> {
         let path = self.service_account_dir.join(name);
         let text = std::fs::read_to_string(&path);
         let text = text.map_err(|error| {
@@ -72,18 +73,18 @@ impl KubernetesSource {
     /// Lists the EndpointSlices, and returns the HTTP status and body. The token and CA file rotate, so they are read
     /// each time.
     fn list_endpoint_slices(&self) -> Result<(u16, Vec<u8>), String> {
-        const ESCAPED: &AsciiSet = &CONTROLS.add(b'=').add(b'/').add(b',');
+        const ESCAPED_CHARACTERS: &AsciiSet = &CONTROLS.add(b'=').add(b'/').add(b',');
         let (token, namespace) = (
-            self.read_account_file("token")?,
-            self.read_account_file("namespace")?,
+            self.read_service_account_file("token")?,
+            self.read_service_account_file("namespace")?,
         );
         let tls = tls::client_config(Some(&self.service_account_dir.join("ca.crt")), None, None)?;
-        let (server, selector) = (&self.server, utf8_percent_encode(&self.selector, ESCAPED));
+        let (server, selector) = (&self.server, utf8_percent_encode(&self.selector, ESCAPED_CHARACTERS));
         let url = format!(
             "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector={selector}"
         );
         let exchange = async {
-            let client = http_client::builder(&tls).no_proxy().timeout(2 * TIMEOUT);
+            let client = http_client::builder(&tls).no_proxy().timeout(2 * SOURCE_TIMEOUT);
             let request = client.build()?.get(url).bearer_auth(token);
             let mut response = request.header("accept", "application/json").send().await?;
             let mut body = Vec::new();
@@ -116,12 +117,12 @@ impl Discover for KubernetesSource {
                 "the Kubernetes API server returned {status}: {reason}"
             ));
         }
-        Ok(addresses(&value))
+        Ok(endpoint_addresses(&value))
     }
 }
 
 /// The distinct addresses in an EndpointSliceList.
-fn addresses(list: &Value) -> Vec<String> {
+fn endpoint_addresses(list: &Value) -> Vec<String> {
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let endpoints = items(&list["items"])
         .into_iter()
@@ -141,14 +142,14 @@ mod tests {
 
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-    const RESPONSE: &str = r#"{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"9"},
+    const ENDPOINT_SLICES_JSON: &str = r#"{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"9"},
         "items":[{"metadata":{"name":"quorate-x"},"addressType":"IPv4","ports":[{"name":"redis","port":6379,"protocol":"TCP"}],
         "endpoints":[{"addresses":["10.1.0.4"],"conditions":{"ready":false,"serving":false}},
                      {"addresses":["10.1.0.5"],"conditions":{"ready":true}}]},
                     {"addressType":"IPv4","endpoints":null}]}"#;
 
-    /// Starts a mock API server that requires a bearer token and returns `RESPONSE`.
-    fn serve(folder: &Path, request_count: usize) -> (String, mpsc::Receiver<String>) {
+    /// Starts a mock API server that requires a bearer token and returns `ENDPOINT_SLICES_JSON`.
+    fn start_mock_api_server(folder: &Path, request_count: usize) -> (String, mpsc::Receiver<String>) {
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_string()]).unwrap();
         std::fs::write(folder.join("ca.crt"), certified.cert.pem()).unwrap();
         let key =
@@ -173,7 +174,7 @@ mod tests {
                 let length = stream.read(&mut request).unwrap();
                 let request = String::from_utf8_lossy(&request[..length]).into_owned();
                 let (status, body) = match request.contains("authorization: Bearer s3cret\r\n") {
-                    true => ("200 OK", RESPONSE),
+                    true => ("200 OK", ENDPOINT_SLICES_JSON),
                     false => (
                         "401 Unauthorized",
                         r#"{"kind":"Status","message":"Unauthorized","code":401}"#,
@@ -194,7 +195,7 @@ mod tests {
     fn service_addresses_are_read_from_endpoint_slices() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
-        let (server, requests) = serve(path, 2);
+        let (server, requests) = start_mock_api_server(path, 2);
         std::fs::write(path.join("namespace"), "shop\n").unwrap();
         std::fs::write(path.join("token"), "s3cret\n").unwrap();
         let mut slices =

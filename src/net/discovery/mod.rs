@@ -1,7 +1,7 @@
 //! Peer discovery: merges candidate addresses from several sources into one list.
 //!
-//! The sources block, so a dedicated thread polls them. The bootstrap code identifies the nodes at these addresses and
-//! decides whether to form a cluster with them, so a dead or unrelated address is harmless.
+//! Polling a source blocks, so it runs on a dedicated thread. The bootstrap code identifies the nodes at these
+//! addresses and decides whether to form a cluster with them, so a dead or unrelated address is harmless.
 //!
 //! Invariants
 //! - A source's last successful result stays in use: an error removes no address.
@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const JOINED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a source's server or program may take to respond.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of addresses from one source. A cluster has far fewer nodes.
 const ADDRESSES_MAX: usize = 1000;
@@ -42,11 +42,12 @@ const ADDRESSES_MAX: usize = 1000;
 pub trait Discover: Send {
     /// Polls the source once. Runs on the discovery thread, and may block for a few seconds.
     ///
-    /// Each address is a host, `host:port` or `host:port@peerport`. A missing port defaults to this node's port. A
-    /// missing peer port has the same offset from the port as on this node.
+    /// Each address is a host, `host:port` or `host:port@peerport`, where `port` serves clients and `peerport` serves
+    /// other nodes. A missing `port` defaults to this node's. A missing `peerport` has the same offset from `port` as
+    /// on this node.
     ///
     /// # Errors
-    /// A message for the log. The previous result stays in use.
+    /// Returns a message to log if the poll fails. The addresses of the last successful poll stay in use.
     fn look(&mut self) -> Result<Vec<String>, String>;
 }
 
@@ -56,7 +57,8 @@ impl<F: FnMut() -> Result<Vec<String>, String> + Send> Discover for F {
     }
 }
 
-/// Custom sources that the application has registered. A node removes its source when it starts.
+/// The custom sources that the application has registered, each with a random id. A node takes its source out of this
+/// list when it starts.
 static CUSTOM_SOURCES: Mutex<Vec<(u64, Box<dyn Discover>)>> = Mutex::new(Vec::new());
 
 fn custom_sources() -> MutexGuard<'static, Vec<(u64, Box<dyn Discover>)>> {
@@ -73,7 +75,8 @@ pub fn register(source: Box<dyn Discover>) -> String {
 /// Builds the source for one value of the `discover` setting. `local` is this node's address.
 ///
 /// # Errors
-/// Describes the invalid value without quoting it: it may be the rest of a password that contains an unquoted space.
+/// If the value is invalid. The message does not quote it, because it may be the tail of a password that was split at
+/// an unquoted space.
 fn build_source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     let invalid = || {
         "expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT, tls://HOST/SUBJECT or exec:PROGRAM"
@@ -102,13 +105,13 @@ fn build_source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, St
     }
 }
 
-/// A source's name for the log, and the source.
+/// A source, with its name for log lines (credentials redacted).
 type NamedSource = (String, Box<dyn Discover>);
 
 /// Builds the sources of the `discover` setting without polling them.
 ///
 /// # Errors
-/// Describes the first invalid source.
+/// If a source is invalid. The message describes the first such source.
 pub(crate) fn build_sources(
     words: &[String],
     local: &NodeAddress,
@@ -134,7 +137,7 @@ struct DiscoveryState {
 }
 
 impl PeerDiscovery {
-    /// Starts polling the sources named in `words`.
+    /// Starts polling the sources in `words`, the values of the `discover` setting. `local` is this node's address.
     ///
     /// # Errors
     /// A source is invalid, or the thread cannot be spawned.

@@ -1,10 +1,10 @@
-//! `exec:PROGRAM`: runs a program that prints one address per line.
+//! The discovery source `exec:PROGRAM`. It runs a program that prints one address per line.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{Discover, TIMEOUT};
+use super::{Discover, SOURCE_TIMEOUT};
 
 /// Maximum amount of output that is read.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
@@ -52,7 +52,7 @@ impl Discover for ExecSource {
         let status = loop {
             match running.0.try_wait().map_err(|error| error.to_string())? {
                 Some(status) => break status,
-                None if started.elapsed() > TIMEOUT => return Err("the program timed out".into()),
+                None if started.elapsed() > SOURCE_TIMEOUT => return Err("the program timed out".into()),
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         };
@@ -61,7 +61,7 @@ impl Discover for ExecSource {
         }
         // The program's children may still hold its stdout open.
         while !read.is_finished() {
-            if started.elapsed() > TIMEOUT {
+            if started.elapsed() > SOURCE_TIMEOUT {
                 return Err("timed out reading the program's output".into());
             }
             std::thread::sleep(Duration::from_millis(1));

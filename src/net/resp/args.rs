@@ -43,7 +43,7 @@ impl<'a> Args<'a> {
         self.spans
     }
 
-    /// Arguments over `buffer`; every span lies within it.
+    /// Creates a view of the arguments at `spans` in `buffer`. Every span must lie within `buffer`.
     pub fn new(buffer: &'a [u8], spans: &'a [Span]) -> Self {
         Args { buffer, spans }
     }
@@ -81,7 +81,7 @@ impl<'a> Args<'a> {
         (index < self.spans.len()).then(|| self.get(index))
     }
 
-    /// Whether argument `index` is `word`, case ignored. False when there is none.
+    /// Whether argument `index` equals `word`, ignoring ASCII case. False if there is no such argument.
     pub fn is(&self, index: usize, word: &str) -> bool {
         self.try_get(index)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
@@ -103,7 +103,8 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// The distance from the start of the first argument to the end of the last, including framing. O(1).
+    /// The number of bytes from the start of the first argument to the end of the last, including the RESP framing
+    /// between them. O(1).
     #[inline]
     pub fn wire_len(&self) -> usize {
         match self.spans {
@@ -112,7 +113,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Bytes of all arguments together.
+    /// The sum of the arguments' lengths, in bytes.
     pub fn total_len(&self) -> usize {
         self.spans
             .iter()
@@ -134,7 +135,8 @@ impl OwnedArgs {
         OwnedArgs::default().with_words(words)
     }
 
-    /// Builds arguments from an empty command name followed by `words`, for a command that is identified by its id.
+    /// Builds arguments from an empty command name followed by `words`. Used where the command is identified by its
+    /// numeric id instead of its name.
     pub fn unnamed(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
         OwnedArgs::new([""]).with_words(words)
     }

@@ -13,7 +13,8 @@ pub struct ProtocolError(pub String);
 pub enum Decoded {
     /// A complete request of this many bytes. Its arguments are in [`Decoder::spans`].
     Request(usize),
-    /// A complete inline command of this many bytes. The spans refer to the buffer [`Decoder::inline_buffer`].
+    /// A complete inline command of this many bytes. [`Decoder::spans`] then refers to [`Decoder::inline_buffer`], not
+    /// to the input.
     Inline(usize),
     /// More bytes are needed.
     Incomplete,
@@ -26,7 +27,7 @@ pub struct Decoder {
     spans: Vec<Span>,
     /// The unquoted words of an inline command.
     inline_buffer: Vec<u8>,
-    /// Arguments of the current array still to come.
+    /// The number of arguments of the current request that have not been decoded yet.
     remaining_args: usize,
     /// The offset in the current request at which to resume.
     offset: usize,
@@ -37,13 +38,13 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Arguments of the request decoded last.
+    /// The positions of the arguments of the most recently decoded request.
     #[inline]
     pub fn spans(&self) -> &[Span] {
         &self.spans
     }
 
-    /// Buffer of the inline command decoded last.
+    /// The buffer that holds the arguments of the most recently decoded inline command.
     pub fn inline_buffer(&self) -> &[u8] {
         &self.inline_buffer
     }
@@ -53,7 +54,7 @@ impl Decoder {
         self.in_array || self.offset > 0
     }
 
-    /// The bytes that the current argument still needs, or 0 if its length is unknown. The caller can use this to grow
+    /// How many more bytes the current argument needs, or 0 if its length is unknown. The caller can use this to grow
     /// its buffer as data arrives.
     pub fn missing_bytes(&self, received_bytes: usize) -> usize {
         self.bulk_len.map_or(0, |length| {
@@ -78,7 +79,7 @@ impl Decoder {
     /// stream.
     #[inline]
     pub fn decode(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
-        let decoded = self.resume(input);
+        let decoded = self.resume_decoding(input);
         if decoded.is_err() {
             *self = Decoder::default();
         }
@@ -86,7 +87,7 @@ impl Decoder {
     }
 
     #[inline]
-    fn resume(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
+    fn resume_decoding(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
         if !self.in_array {
             match input.first() {
                 None => return Ok(Decoded::Incomplete),

@@ -1,8 +1,8 @@
 use super::super::args::Args;
 use super::*;
 
-/// Decodes `input` in two parts, divided at `split`. Returns the requests and any error.
-fn decode_split(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
+/// Decodes `input` as if it arrived in two reads, the first of `split` bytes. Returns the requests and any error.
+fn decode_in_two_reads(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
     let mut decoder = Decoder::default();
     let (mut start, mut found) = (0, Vec::new());
     for end in [split, input.len()] {
@@ -23,13 +23,13 @@ fn decode_split(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String
 }
 
 #[test]
-fn decoding_is_the_same_for_every_split_point() {
+fn decoding_does_not_depend_on_where_a_read_ends() {
     let mut input =
         b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$12\r\nhello\r\nworld\r\nPING \"a b\\x41\"\r\n*0\r\n"
             .to_vec();
     input.extend_from_slice(format!("*1\r\n$300\r\n{}\r\n", "x".repeat(300)).as_bytes());
     input.extend_from_slice(b"\r\n*2\r\n$4\r\nECHO\r\n$0\r\n\r\nget k\n");
-    let unsplit = decode_split(&input, input.len());
+    let unsplit = decode_in_two_reads(&input, input.len());
     assert_eq!(unsplit.1, None);
     assert_eq!(unsplit.0.len(), 7);
     assert_eq!(unsplit.0[0], [&b"SET"[..], b"k", b"hello\r\nworld"]);
@@ -37,7 +37,7 @@ fn decoding_is_the_same_for_every_split_point() {
     assert!(unsplit.0[2].is_empty() && unsplit.0[4].is_empty());
     assert_eq!(unsplit.0[5], [&b"ECHO"[..], b""]);
     for split in 0..input.len() {
-        assert_eq!(decode_split(&input, split), unsplit, "cut at {split}");
+        assert_eq!(decode_in_two_reads(&input, split), unsplit, "cut at {split}");
     }
 }
 
@@ -54,7 +54,7 @@ fn malformed_input_returns_redis_errors() {
         (b"PING \"a\r\n", "unbalanced quotes in request"),
         (&long, "too big inline request"),
     ] {
-        assert_eq!(decode_split(input, input.len()).1.as_deref(), Some(text));
+        assert_eq!(decode_in_two_reads(input, input.len()).1.as_deref(), Some(text));
         // The decoder must be reusable for another connection.
         let mut decoder = Decoder::default();
         assert!(decoder.decode(input).is_err() && !decoder.has_partial_request());

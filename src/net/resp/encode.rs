@@ -74,7 +74,7 @@ fn encode_slow_path(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     }
 }
 
-/// `$<length>\r\n<bytes>\r\n`
+/// Writes a bulk string: `$<length>\r\n<bytes>\r\n`.
 #[inline]
 pub fn encode_bulk(bytes: &[u8], out: &mut Vec<u8>) {
     out.reserve(bytes.len() + 32);
@@ -88,7 +88,7 @@ pub fn encode_bulk_header(length: usize, out: &mut Vec<u8>) {
     write_header(b'$', length as i64, out);
 }
 
-/// `:<value>\r\n`
+/// Writes an integer reply: `:<value>\r\n`.
 #[inline]
 pub fn encode_int(value: i64, out: &mut Vec<u8>) {
     write_header(b':', value, out);
@@ -99,7 +99,7 @@ pub fn encode_array_header(count: usize, out: &mut Vec<u8>) {
     write_header(b'*', count as i64, out);
 }
 
-/// A command as clients send it: an array of bulk strings.
+/// Writes a command as clients send it: an array of bulk strings.
 pub fn encode_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     encode_array_header(words.len(), out);
     for word in words {

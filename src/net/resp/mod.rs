@@ -1,4 +1,4 @@
-//! RESP2 and RESP3: requests and replies, to and from bytes. No I/O, no clock.
+//! Encodes and decodes RESP2 and RESP3 requests and replies. This module does no I/O and reads no clock.
 //!
 //! Invariants
 //! - A request's arguments are slices of the buffer it was read into; nothing is copied.

@@ -1,4 +1,4 @@
-//! A parsed reply that owns its data: what in-process calls and the RESP client return.
+//! A parsed reply that owns its data. The embedding API and the RESP client return this type.
 
 /// An owned reply. It has RESP3's types, including maps and sets.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,4 +1,4 @@
-//! The reply parser: a tokenizer, and functions that measure a reply or parse it into its owned form.
+//! The RESP reply parser: a tokenizer, and functions that find a reply's length or parse it into an owned `Reply`.
 
 use super::number::{parse_double, parse_int};
 use super::owned::Reply;
@@ -36,7 +36,7 @@ impl<'b> Token<'b> {
     pub fn take(rest: &mut &'b [u8]) -> Option<Token<'b>> {
         let (kind, text, used) = reply_line(rest)?;
         *rest = rest.get(used..)?;
-        // The inner `None` is a negative length.
+        // Returns `Some(None)` for a negative length, which RESP2 uses for null.
         let length = || Some(usize::try_from(parse_int(text)?).ok());
         let mut string = |token: fn(&'b [u8]) -> Token<'b>| {
             let Some(length) = length()? else {
@@ -65,7 +65,7 @@ impl<'b> Token<'b> {
     }
 }
 
-/// The type byte and text of the first line, and its length with the CRLF.
+/// Returns the first line's RESP type byte, the text after that byte, and the line's length including the CRLF.
 #[inline]
 pub fn reply_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
     let (kind, rest) = bytes.split_first()?;
@@ -73,7 +73,7 @@ pub fn reply_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
     Some((*kind, &rest[..end], end + 3))
 }
 
-/// The length of the first reply in `bytes`, if it is complete. O(elements), at any depth.
+/// The length of the first reply in `bytes`, if it is complete. O(elements); the nesting depth is not limited.
 pub fn reply_len(bytes: &[u8]) -> Option<usize> {
     let (mut rest, mut missing) = (bytes, 1usize);
     while missing > 0 {
@@ -103,7 +103,7 @@ fn take_reply(rest: &mut &[u8], depth: usize) -> Option<Reply> {
         Token::Double(text) => Reply::Double(parse_double(text)?),
         Token::Bool(value) => Reply::Bool(value),
         Token::Null | Token::NullBulk | Token::NullArray => Reply::Nil,
-        // A script's big number becomes a string, as in RESP2.
+        // A RESP3 big number, which a script can return, becomes a string, as in RESP2.
         Token::Bulk(bytes) | Token::BigNumber(bytes) => Reply::Bytes(bytes.to_vec()),
         Token::Verbatim(text) => Reply::Bytes(text.get(4..)?.to_vec()),
         Token::Array(count) | Token::Push(count) => {

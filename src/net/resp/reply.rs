@@ -21,7 +21,7 @@ pub enum Reply<'a> {
     Shared(&'a Bytes),
     /// A bulk string that is the decimal form of a number.
     BulkInt(i64),
-    /// A score: a RESP3 double, a bulk string in RESP2.
+    /// A floating-point number, such as a score: a double in RESP3, a bulk string in RESP2.
     Double(f64),
     /// RESP3 boolean; `1` or `0` in RESP2.
     Bool(bool),
@@ -32,7 +32,7 @@ pub enum Reply<'a> {
     Array(Vec<Reply<'a>>),
     /// RESP3 set; an array in RESP2.
     Set(Vec<Reply<'a>>),
-    /// RESP3 map; a flat array in RESP2. Keys and values alternate: an even count.
+    /// RESP3 map; a flat array in RESP2. Keys and values alternate, so the length is even.
     Map(Vec<Reply<'a>>),
     /// Human-readable text (`INFO`, `CLIENT LIST`): a RESP3 verbatim string `txt:`, or a bulk string in RESP2.
     Verbatim(String),
@@ -81,16 +81,16 @@ impl Error {
     }
 }
 
-/// The size from which a reply counts as long. Writing a shorter one takes at most about 10 us.
-const LONG_BYTES: usize = 64 * 1024;
+/// The minimum size of a bulk string that counts as large. Writing a smaller one takes at most about 10 us.
+const LARGE_BULK_BYTES_MIN: usize = 64 * 1024;
 
 impl<'a> Reply<'a> {
     /// Whether this is a bulk string that takes significant time to write.
     #[inline]
     pub fn is_long(&self) -> bool {
         match self {
-            Reply::Bulk(bytes) => bytes.len() >= LONG_BYTES,
-            Reply::Shared(bytes) => bytes.len() >= LONG_BYTES,
+            Reply::Bulk(bytes) => bytes.len() >= LARGE_BULK_BYTES_MIN,
+            Reply::Shared(bytes) => bytes.len() >= LARGE_BULK_BYTES_MIN,
             _ => false,
         }
     }

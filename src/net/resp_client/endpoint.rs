@@ -43,7 +43,7 @@ impl fmt::Debug for Endpoint {
 }
 
 impl Endpoint {
-    /// `host:port`, `[::1]:port`, or the path of a Unix socket.
+    /// Parses `host:port`, `[::1]:port`, or the path of a Unix socket.
     ///
     /// # Errors
     /// The address is invalid.
@@ -73,7 +73,7 @@ impl Endpoint {
     /// Connects and authenticates. `timeout` applies to each read and write.
     ///
     /// # Errors
-    /// A message with the server's address and the cause.
+    /// If connecting or authenticating fails. The message gives the server's address and the cause.
     pub fn connect(&self, timeout: Duration) -> Result<RespClient, String> {
         let failed = |error: io::Error| format!("{self}: {error}");
         let mut client = self.open(timeout).map_err(failed)?;

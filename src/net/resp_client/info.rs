@@ -1,8 +1,8 @@
-//! Reads a server's `INFO`.
+//! Parses the fields of another server's `INFO` reply.
 
 use super::Reply;
 
-/// The text of an `INFO` reply. An error reply has no fields.
+/// The text of an `INFO` reply. If the server replied with an error, all fields are missing.
 pub struct Info(pub String);
 
 impl Info {

@@ -1,7 +1,7 @@
 //! A blocking RESP client for other servers, over TCP, TLS or a Unix socket.
 //!
 //! Invariants
-//! - Every call blocks, so nothing here runs on a core's executor thread.
+//! - Every call blocks, so this client must not be used on the server's per-core event loop threads.
 //! - Reads and writes time out ([`RespClient::set_timeout`]).
 //! - A length that the server declares does not cause an allocation; only received bytes do.
 //!
@@ -28,10 +28,10 @@ pub use url::Url;
 
 pub use crate::net::resp::owned::Reply;
 
-/// Bytes that are read at a time.
-const READ_BYTES: usize = 64 * 1024;
+/// The minimum buffer space for one read from the socket.
+const READ_BUFFER_BYTES_MIN: usize = 64 * 1024;
 
-/// Maximum sizes of a line and of a reply. A reply must fit the largest value with its framing.
+/// Maximum sizes of a line and of a reply. The reply limit leaves room for the largest value and its RESP framing.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 const REPLY_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
 
@@ -101,7 +101,7 @@ impl RespClient {
     /// # Errors
     /// The read fails or times out, the server closes the connection, or the reply is invalid.
     pub fn read_reply(&mut self) -> io::Result<Reply> {
-        let length = self.await_reply()?;
+        let length = self.buffer_next_reply()?;
         let bytes = &self.input[self.consumed..self.consumed + length];
         let reply = parse(bytes).ok_or(io::ErrorKind::InvalidData)?;
         self.consumed += length;
@@ -113,7 +113,7 @@ impl RespClient {
     /// # Errors
     /// The same as for [`RespClient::read_reply`].
     pub fn skip_reply(&mut self) -> io::Result<Option<String>> {
-        let length = self.await_reply()?;
+        let length = self.buffer_next_reply()?;
         let bytes = &self.input[self.consumed..self.consumed + length];
         let error = match bytes {
             [b'-', text @ .., _, _] => Some(String::from_utf8_lossy(text).into_owned()),
@@ -124,7 +124,7 @@ impl RespClient {
     }
 
     #[inline]
-    fn await_reply(&mut self) -> io::Result<usize> {
+    fn buffer_next_reply(&mut self) -> io::Result<usize> {
         loop {
             if let Some(length) = reply_len(&self.input[self.consumed..]) {
                 return Ok(length);
@@ -187,7 +187,7 @@ impl RespClient {
         }
         let before = self.input.len();
         // Double the read size, so that a long reply is not rescanned for every packet.
-        self.input.resize(before + READ_BYTES.max(before), 0);
+        self.input.resize(before + READ_BUFFER_BYTES_MIN.max(before), 0);
         let read = self.stream.read(&mut self.input[before..]);
         self.input.truncate(before + *read.as_ref().unwrap_or(&0));
         match read? {
@@ -238,7 +238,8 @@ impl Read for RespClient {
     }
 }
 
-/// Requests a full sync. The RDB file is then the next input, followed by the returned [`RdbTrailer`].
+/// Requests a full sync with `SYNC`. On success, the next bytes to read from `client` are the RDB file. The returned
+/// [`RdbTrailer`] says what follows the file.
 ///
 /// # Errors
 /// The server's error reply, or the I/O error.
@@ -257,7 +258,7 @@ pub fn request_full_sync(client: &mut RespClient) -> Result<RdbTrailer, String> 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RdbTrailer {
     /// The file's length was given, so the replication stream follows directly.
-    Stream,
+    ReplicationStream,
     /// The file's length was not given, so this EOF marker follows it to show that it is complete.
     EofMarker(Vec<u8>),
 }
@@ -275,7 +276,7 @@ pub fn await_rdb_header(client: &mut RespClient) -> Result<RdbTrailer, String> {
             [b'$', b'E', b'O', b'F', b':', marker @ ..] => {
                 Ok(RdbTrailer::EofMarker(marker.to_vec()))
             }
-            [b'$', ..] => Ok(RdbTrailer::Stream),
+            [b'$', ..] => Ok(RdbTrailer::ReplicationStream),
             [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
             other => Err(format!("unexpected reply: {}", other.escape_ascii())),
         };

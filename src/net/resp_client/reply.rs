@@ -16,7 +16,7 @@ impl Reply {
         }
     }
 
-    /// The value of a name in a RESP2 map, which is an array of names and values.
+    /// Looks up `name` in a RESP2 map, which is an array of alternating names and values.
     pub(crate) fn field(&self, name: &str) -> Option<&Reply> {
         let mut pairs = self.items().chunks_exact(2);
         pairs

@@ -37,9 +37,9 @@ impl Url {
             false => Endpoint::parse(&format!("{address}:{DEFAULT_PORT}")),
         };
         let mut endpoint = endpoint.map_err(|_| "invalid URL: expected HOST[:PORT]")?;
-        // As in redis-cli, a login without a colon is a password.
+        // As in redis-cli, credentials without a colon are a password with no user name.
         let (user, password) = login.split_once(':').unwrap_or(("", login));
-        (endpoint.user, endpoint.password) = (decode(user)?, decode(password)?);
+        (endpoint.user, endpoint.password) = (decode_credential(user)?, decode_credential(password)?);
         Ok(Some(Url {
             endpoint,
             wants_tls,
@@ -48,7 +48,7 @@ impl Url {
     }
 }
 
-fn decode(text: &str) -> Result<Option<String>, String> {
+fn decode_credential(text: &str) -> Result<Option<String>, String> {
     let decoded = percent_decode_str(text).decode_utf8();
     let decoded = decoded.map_err(|_| "invalid URL: the credentials are not UTF-8")?;
     Ok((!decoded.is_empty()).then(|| decoded.into_owned()))

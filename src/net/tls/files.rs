@@ -9,16 +9,16 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 /// The PEM header of a key with legacy (not PKCS #8) encryption.
-const LEGACY_ENCRYPTION: &str = "Proc-Type: 4,ENCRYPTED";
+const LEGACY_ENCRYPTION_HEADER: &str = "Proc-Type: 4,ENCRYPTED";
 
 pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// Loads the certificates in a file, which must have at least one. Blocks.
+/// Loads the certificates in a PEM file, which must have at least one. Uses blocking I/O.
 ///
 /// # Errors
-/// A message that names the file.
+/// If the file is unreadable or invalid. The message includes its path.
 pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
     let found: Vec<_> = found.map_err(|error| path_error(path, &error))?;
@@ -28,10 +28,10 @@ pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
     Ok(found)
 }
 
-/// Loads the CA certificates in `file` and in all files of `folder`. Finding none is an error. Blocks.
+/// Loads the CA certificates in `file` and in all files of `folder`. Uses blocking I/O.
 ///
 /// # Errors
-/// A message that names the file or the folder.
+/// If `file` or `folder` is unreadable or invalid, or no certificate is found. The message includes the path.
 pub fn load_root_store(
     file: Option<&Path>,
     folder: Option<&Path>,
@@ -53,7 +53,7 @@ pub fn load_root_store(
         let mut paths: Vec<PathBuf> = items.flatten().map(|item| item.path()).collect();
         paths.sort();
         for path in paths {
-            // Skip other files, such as revocation lists.
+            // Skip files without certificates, such as revocation lists.
             if let Ok(found) = load_certificates(&path) {
                 add(&path, found)?;
             }
@@ -65,17 +65,18 @@ pub fn load_root_store(
     Ok(store)
 }
 
-/// Loads the private key in a file. Blocks, for about 0.1 s if the key must be decrypted with `password`.
+/// Loads the private key in a PEM file. Uses blocking I/O, and takes about 0.1 s if the key must be decrypted with
+/// `password`.
 ///
 /// # Errors
-/// A message that names the file.
+/// If the file is unreadable or invalid. The message includes its path.
 pub fn load_private_key(
     path: &Path,
     password: Option<&str>,
 ) -> Result<PrivateKeyDer<'static>, String> {
     let text = fs::read(path).map_err(|error| path_error(path, &error))?;
     if !contains(&text, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") {
-        if contains(&text, LEGACY_ENCRYPTION.as_bytes()) {
+        if contains(&text, LEGACY_ENCRYPTION_HEADER.as_bytes()) {
             let advice = "legacy key encryption is not supported; convert it with 'openssl pkcs8 -topk8 -in KEY \
                  -out NEW'";
             return Err(path_error(path, &advice));

@@ -40,7 +40,8 @@ impl Handshake {
         })
     }
 
-    /// Processes received bytes. Returns true if nothing remains to be done but to send [`Handshake::outgoing`].
+    /// Processes received bytes. Returns true once the handshake is complete, except that the caller must still send
+    /// [`Handshake::outgoing`].
     ///
     /// # Errors
     /// If the handshake fails. [`Handshake::outgoing`] then holds any alert for the client.

@@ -17,37 +17,38 @@ use crate::rt::{descriptor_budget, lower_priority};
 use super::{Handshake, Session, Settings};
 
 /// Rate limit for logging failed handshakes: a port scanner causes thousands.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Called with a connection whose handshake has completed.
-pub type OnEstablished = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
+pub type EstablishedCallback = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
 
-/// A handle of the handshake thread, which exits when the last clone is dropped.
+/// A handle to the handshake thread. The thread exits when the last clone of the handle is dropped.
 #[derive(Clone)]
-pub struct Handshakes(Arc<Handle>);
+pub struct Handshakes(Arc<HandleInner>);
 
-struct Handle {
-    shared: Arc<Shared>,
+struct HandleInner {
+    shared: Arc<SharedInbox>,
     /// Wakes the thread.
     wake_tx: UnixStream,
-    /// The thread's end of the socket pair, until the thread starts.
+    /// The receiving end of the wakeup socket pair. The thread takes it when it starts.
     wake_rx: Mutex<Option<UnixStream>>,
 }
 
-struct Shared(Mutex<Inbox>);
+struct SharedInbox(Mutex<Inbox>);
 
+/// The configuration and the requests that other threads pass to the handshake thread.
 struct Inbox {
     tls_config: Arc<ServerConfig>,
     settings: Settings,
     /// The certificate and key files must be reloaded.
     needs_reload: bool,
-    accepted_sockets: Vec<(TcpStream, OnEstablished)>,
+    accepted_sockets: Vec<(TcpStream, EstablishedCallback)>,
     should_stop: bool,
 }
 
 impl Handshakes {
-    /// Reads the files that the settings name. Blocks. There is no thread before the first
-    /// [`Handshakes::start`].
+    /// Loads the certificate and key files that `settings` names, with blocking I/O. The thread is not spawned until
+    /// [`Handshakes::start`] is called.
     ///
     /// # Errors
     /// If the settings or the files are invalid.
@@ -65,14 +66,14 @@ impl Handshakes {
             accepted_sockets: Vec::new(),
             should_stop: false,
         };
-        Ok(Handshakes(Arc::new(Handle {
-            shared: Arc::new(Shared(Mutex::new(inbox))),
+        Ok(Handshakes(Arc::new(HandleInner {
+            shared: Arc::new(SharedInbox(Mutex::new(inbox))),
             wake_tx,
             wake_rx: Mutex::new(Some(wake_rx)),
         })))
     }
 
-    /// Starts the thread, once.
+    /// Spawns the handshake thread. Later calls do nothing.
     ///
     /// # Errors
     /// If the thread cannot be spawned.
@@ -90,7 +91,7 @@ impl Handshakes {
     }
 
     /// Queues a non-blocking socket for its handshake. On success, `on_established` runs on the handshake thread.
-    pub fn submit(&self, socket: TcpStream, on_established: OnEstablished) {
+    pub fn submit(&self, socket: TcpStream, on_established: EstablishedCallback) {
         self.0
             .shared
             .0
@@ -116,14 +117,14 @@ impl Handshakes {
     }
 }
 
-impl Handle {
+impl HandleInner {
     fn wake(&self) {
         // If the socket is full, a wake is already pending.
         let _ = (&self.wake_tx).write(&[0]);
     }
 }
 
-impl Drop for Handle {
+impl Drop for HandleInner {
     fn drop(&mut self) {
         self.shared.0.lock().should_stop = true;
         self.wake();
@@ -134,14 +135,14 @@ impl Drop for Handle {
 struct PendingHandshake {
     socket: TcpStream,
     handshake: Handshake,
-    on_established: OnEstablished,
+    on_established: EstablishedCallback,
     sent_bytes: usize,
     is_done: bool,
     deadline: Instant,
 }
 
 /// The state of a handshake that has not failed.
-enum Progress {
+enum HandshakeProgress {
     Pending,
     Done,
 }
@@ -151,15 +152,15 @@ impl PendingHandshake {
     ///
     /// # Errors
     /// If the handshake or the socket fails.
-    fn advance(&mut self) -> Result<Progress, String> {
+    fn advance(&mut self) -> Result<HandshakeProgress, String> {
         let mut bytes = [0; 16 * 1024];
         loop {
             self.send().map_err(|error| error.to_string())?;
             let is_sent = self.sent_bytes == self.handshake.outgoing.len();
             if self.is_done || !is_sent {
                 return Ok(match self.is_done && is_sent {
-                    true => Progress::Done,
-                    false => Progress::Pending,
+                    true => HandshakeProgress::Done,
+                    false => HandshakeProgress::Pending,
                 });
             }
             match self.socket.read(&mut bytes) {
@@ -173,7 +174,7 @@ impl PendingHandshake {
                     }
                 },
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Ok(Progress::Pending);
+                    return Ok(HandshakeProgress::Pending);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.to_string()),
@@ -209,7 +210,7 @@ impl PendingHandshake {
 
 /// The state of the handshake thread.
 struct HandshakeThread {
-    shared: Arc<Shared>,
+    shared: Arc<SharedInbox>,
     wake_rx: UnixStream,
     tls_config: Arc<ServerConfig>,
     /// The handshakes in progress, in arrival order, which is also deadline order.
@@ -219,7 +220,7 @@ struct HandshakeThread {
 }
 
 impl HandshakeThread {
-    fn new(shared: Arc<Shared>, wake_rx: UnixStream) -> HandshakeThread {
+    fn new(shared: Arc<SharedInbox>, wake_rx: UnixStream) -> HandshakeThread {
         let tls_config = shared.0.lock().tls_config.clone();
         HandshakeThread {
             shared,
@@ -269,7 +270,7 @@ impl HandshakeThread {
             let progress = match is_ready {
                 _ if connection.deadline <= now => Err("timed out".into()),
                 true => connection.advance(),
-                false => Ok(Progress::Pending),
+                false => Ok(HandshakeProgress::Pending),
             };
             self.handle_progress(connection, progress);
         }
@@ -278,11 +279,11 @@ impl HandshakeThread {
     fn handle_progress(
         &mut self,
         connection: PendingHandshake,
-        progress: Result<Progress, String>,
+        progress: Result<HandshakeProgress, String>,
     ) {
         match progress {
-            Ok(Progress::Pending) => self.pending.push(connection),
-            Ok(Progress::Done) => {
+            Ok(HandshakeProgress::Pending) => self.pending.push(connection),
+            Ok(HandshakeProgress::Done) => {
                 let session = Box::new(connection.handshake.into_session());
                 (connection.on_established)(connection.socket, session);
             }
@@ -314,13 +315,13 @@ impl HandshakeThread {
         !should_stop
     }
 
-    fn start_handshake(&mut self, socket: TcpStream, on_established: OnEstablished) {
+    fn start_handshake(&mut self, socket: TcpStream, on_established: EstablishedCallback) {
         let handshake = match Handshake::new(self.tls_config.clone()) {
             Ok(handshake) => handshake,
             Err(reason) => return self.log_failure(None, &reason),
         };
         if self.pending.len() >= descriptor_budget().tls_handshakes() {
-            // Drop the oldest, so that silent clients cannot lock others out.
+            // Drop the oldest handshake, so that clients that connect and send nothing cannot lock others out.
             let oldest = self.pending.remove(0);
             self.log_failure(
                 oldest.socket.peer_addr().ok(),
@@ -342,7 +343,7 @@ impl HandshakeThread {
     fn log_failure(&mut self, client: Option<SocketAddr>, reason: &str) {
         if self
             .failure_logged_at
-            .is_some_and(|logged_at| logged_at.elapsed() < LOG_INTERVAL)
+            .is_some_and(|logged_at| logged_at.elapsed() < FAILURE_LOG_INTERVAL)
         {
             self.unlogged_failures += 1;
             return;

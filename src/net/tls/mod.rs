@@ -2,20 +2,21 @@
 //! record encryption.
 //!
 //! ```text
-//! settings.rs    builds the server configuration from the settings       any thread, at start and on reload
-//! handshakes.rs  the thread that runs clients' handshakes
-//! handshake.rs   one handshake, without I/O                              the handshake thread
-//! outgoing.rs    the configuration for connecting to other servers       any thread that may block
-//! session.rs     one established connection, without I/O                 the core that serves it
+//! File           Purpose                                                 Runs on
+//! settings.rs    builds the server configuration from the settings       any thread, at startup and on reload
+//! handshakes.rs  does the socket I/O of all clients' handshakes          the dedicated handshake thread
+//! handshake.rs   the state of one handshake, without I/O                 the dedicated handshake thread
+//! outgoing.rs    builds the configuration for connecting to servers      any thread that may block
+//! session.rs     encrypts and decrypts one connection, without I/O       the core that serves the connection
 //! ```
 //!
 //! Invariants
-//! - A [`Session`] is created only from a completed handshake: no handshake step runs on a core.
+//! - A [`Session`] is created only from a completed handshake, so handshakes never run on a core's event loop.
 //! - A client's handshake is bounded in buffered bytes and in time.
-//! - No message contains a key file's contents or its password.
+//! - No error message or log line contains a key file's contents or its password.
 //!
-//! Not done here: TLS between nodes, which has a handshake on both sides and few connections
-//! (`raft/network/channel.rs`); it uses `files.rs` to read its certificates.
+//! TLS between nodes is in `raft/network/channel.rs`, because it needs both sides of the handshake and has few
+//! connections. It uses `files.rs` to read its certificates.
 
 mod files;
 mod handshake;

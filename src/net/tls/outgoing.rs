@@ -15,7 +15,8 @@ pub struct ClientIdentity<'p> {
     pub password: Option<&'p str>,
 }
 
-/// A client configuration that trusts the CAs in `file` and `folder`, or the system's if neither is given. Blocks.
+/// Builds a client configuration that trusts the CAs in `file` and `folder`, or the system's CAs if neither is given.
+/// Uses blocking I/O.
 ///
 /// # Errors
 /// A one-line message if a file is invalid.
@@ -31,7 +32,8 @@ pub fn client_config(
     build_config(roots, identity)
 }
 
-/// A configuration that trusts no server, for a client that makes only plain connections.
+/// Builds a configuration that trusts no server, for a client that requires a TLS configuration but makes only
+/// unencrypted connections.
 ///
 /// # Errors
 /// The same as for [`client_config`].

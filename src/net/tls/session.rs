@@ -5,9 +5,9 @@ use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
 
-/// Maximum plaintext, and maximum overhead, of one record.
-const RECORD_BYTES: usize = 16 * 1024;
-const RECORD_OVERHEAD_BYTES: usize = 64;
+/// The maximum plaintext size of one TLS record, and the maximum number of bytes that encryption adds to it.
+const RECORD_PLAINTEXT_BYTES_MAX: usize = 16 * 1024;
+const RECORD_OVERHEAD_BYTES_MAX: usize = 64;
 
 /// A connection's TLS state and buffers.
 pub struct Session {
@@ -82,8 +82,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the number of bytes consumed. An error leaves `has_failed` set, because rustls would panic on more
-    /// input.
+    /// Decrypts the complete records in `records`, and returns the number of bytes consumed. An error leaves
+    /// `has_failed` set, because rustls would panic on more input.
     fn decrypt_records(
         &mut self,
         records: &mut [u8],
@@ -125,9 +125,9 @@ impl Session {
             return Err("the connection has already failed".into());
         }
         out.append(&mut self.outgoing);
-        let records = plaintext.len() / RECORD_BYTES + 1;
-        let mut capacity = plaintext.len() + records * RECORD_OVERHEAD_BYTES;
-        self.write(out, |traffic, out| {
+        let records = plaintext.len() / RECORD_PLAINTEXT_BYTES_MAX + 1;
+        let mut capacity = plaintext.len() + records * RECORD_OVERHEAD_BYTES_MAX;
+        self.write_when_ready(out, |traffic, out| {
             let start = out.len();
             loop {
                 out.resize(start + capacity, 0);
@@ -149,9 +149,9 @@ impl Session {
             return Vec::new();
         }
         let mut alert = std::mem::take(&mut self.outgoing);
-        let written = self.write(&mut alert, |traffic, alert| {
+        let written = self.write_when_ready(&mut alert, |traffic, alert| {
             let start = alert.len();
-            alert.resize(start + 2 * RECORD_OVERHEAD_BYTES, 0);
+            alert.resize(start + 2 * RECORD_OVERHEAD_BYTES_MAX, 0);
             let written = traffic.queue_close_notify(&mut alert[start..]);
             alert.truncate(start + written.unwrap_or(0));
             Ok(())
@@ -165,7 +165,7 @@ impl Session {
 
     /// Drives rustls until it accepts application data, then calls `write`. rustls must be given the partial record,
     /// because its state may refer to it.
-    fn write(
+    fn write_when_ready(
         &mut self,
         out: &mut Vec<u8>,
         write: impl FnOnce(
@@ -212,7 +212,7 @@ pub(super) fn append_tls_data(
     out: &mut Vec<u8>,
 ) {
     let start = out.len();
-    let mut capacity = RECORD_BYTES;
+    let mut capacity = RECORD_PLAINTEXT_BYTES_MAX;
     loop {
         out.resize(start + capacity, 0);
         let written = match data.encode(&mut out[start..]) {

@@ -76,7 +76,7 @@ impl Settings {
         [modified(&self.certificate), modified(&self.key)]
     }
 
-    /// Reads the files and builds the server configuration. Blocks.
+    /// Reads the certificate and key files with blocking I/O, and builds the server configuration.
     ///
     /// # Errors
     /// A one-line message if a setting or file is invalid or missing.
@@ -197,7 +197,7 @@ impl std::fmt::Debug for Settings {
     }
 }
 
-/// Whether an element of an OpenSSL cipher list is a class or a modifier, not a cipher name.
+/// Whether an element of an OpenSSL cipher list is a cipher class (`HIGH`) or a modifier (`!MD5`), not a cipher name.
 fn is_cipher_class(word: &str) -> bool {
     ["ALL", "DEFAULT", "HIGH", "SECURE"].contains(&word) || word.starts_with(['!', '-', '+', '@'])
 }
@@ -227,7 +227,7 @@ fn parse_protocols(words: &str) -> Result<Vec<&'static SupportedProtocolVersion>
         match &word.to_ascii_lowercase()[..] {
             "tlsv1.3" => found.push(&TLS13),
             "tlsv1.2" => found.push(&TLS12),
-            // Unsupported, but Redis configurations list them along with newer ones.
+            // These versions are unsupported. They are ignored, because Redis configurations list them with newer ones.
             "tlsv1" | "tlsv1.1" => {}
             _ => {
                 return Err(format!(

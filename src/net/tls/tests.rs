@@ -47,7 +47,7 @@ impl Fixture {
         fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// Settings for the fixture's files, plus `extra`.
+    /// TLS settings that use the fixture's certificate files, with the directives in `extra` applied on top.
     fn settings(&self, extra: &[(&str, &str)]) -> Settings {
         let (certificate, key) = (self.path("server.pem"), self.path("server.key"));
         let mut pairs = vec![
@@ -63,7 +63,7 @@ impl Fixture {
         Settings::from_config(&Config::from_pairs(&pairs).unwrap())
     }
 
-    fn client(&self, versions: &[&'static SupportedProtocolVersion]) -> ClientConfig {
+    fn client_tls_config(&self, versions: &[&'static SupportedProtocolVersion]) -> ClientConfig {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let authorities = load_root_store(Some(Path::new(&self.path("ca.pem"))), None).unwrap();
         ClientConfig::builder_with_provider(provider)
@@ -80,7 +80,7 @@ fn client_connection(client: &Arc<ClientConfig>) -> ClientConnection {
 }
 
 /// Takes the bytes that a client wants to send.
-fn client_output(client: &mut ClientConnection) -> Vec<u8> {
+fn take_client_output(client: &mut ClientConnection) -> Vec<u8> {
     let mut bytes = Vec::new();
     while client.wants_write() {
         client.write_tls(&mut bytes).unwrap();
@@ -96,12 +96,12 @@ fn feed_client(client: &mut ClientConnection, mut bytes: &[u8]) -> Result<(), ru
     Ok(())
 }
 
-/// Runs a handshake, delivering the client's bytes `step` at a time.
-fn establish(client: &mut ClientConnection, settings: &Settings, step: usize) -> Session {
+/// Runs a handshake, passing the client's output to the server in chunks of `chunk_len` bytes.
+fn establish_session(client: &mut ClientConnection, settings: &Settings, chunk_len: usize) -> Session {
     let mut handshake = Handshake::new(settings.load_server_config().unwrap()).unwrap();
     loop {
         let mut is_done = false;
-        for chunk in client_output(client).chunks(step) {
+        for chunk in take_client_output(client).chunks(chunk_len) {
             is_done = handshake.receive(chunk).unwrap();
         }
         feed_client(client, &std::mem::take(&mut handshake.outgoing)).unwrap();
@@ -111,10 +111,10 @@ fn establish(client: &mut ClientConnection, settings: &Settings, step: usize) ->
     }
 }
 
-/// Decrypts `bytes`, delivering them `step` at a time.
-fn decrypt_chunked(session: &mut Session, bytes: &[u8], step: usize) -> Vec<u8> {
+/// Decrypts `bytes`, passing them to the session in chunks of `chunk_len` bytes.
+fn decrypt_chunked(session: &mut Session, bytes: &[u8], chunk_len: usize) -> Vec<u8> {
     let mut plaintext = session.take_initial_data();
-    for chunk in bytes.chunks(step) {
+    for chunk in bytes.chunks(chunk_len) {
         let mut chunk = chunk.to_vec();
         let result = session.decrypt(&mut chunk, |extra| plaintext.extend_from_slice(extra));
         result.unwrap();
@@ -128,16 +128,16 @@ fn data_round_trips_with_any_fragmentation() {
     let settings = fixture.settings(&[]);
     let long: Vec<u8> = (0..100_000u32).map(|number| number as u8).collect();
     for versions in [&[&TLS12][..], rustls::ALL_VERSIONS] {
-        let config = Arc::new(fixture.client(versions));
-        for step in [1, 7, 1000, 1 << 20] {
+        let config = Arc::new(fixture.client_tls_config(versions));
+        for chunk_len in [1, 7, 1000, 1 << 20] {
             let mut client = client_connection(&config);
-            let mut session = establish(&mut client, &settings, step);
+            let mut session = establish_session(&mut client, &settings, chunk_len);
             client.set_buffer_limit(None);
             for text in [&b"PING\r\n"[..], &long] {
                 client.writer().write_all(text).unwrap();
-                let sent = client_output(&mut client);
+                let sent = take_client_output(&mut client);
                 assert!(!sent.windows(6).any(|bytes| bytes == b"PING\r\n"));
-                assert!(decrypt_chunked(&mut session, &sent, step) == text);
+                assert!(decrypt_chunked(&mut session, &sent, chunk_len) == text);
                 let mut encrypted = b"".to_vec();
                 session.encrypt(text, &mut encrypted).unwrap();
                 let mut received = vec![0; text.len()];
@@ -150,20 +150,20 @@ fn data_round_trips_with_any_fragmentation() {
                 }
                 assert!(received == text);
             }
-            // Send while half a record is buffered, then let the client update its keys.
+            // The server sends while it has received only half of a record. Then the client updates its traffic keys.
             client.writer().write_all(b"half").unwrap();
-            let sent = client_output(&mut client);
+            let sent = take_client_output(&mut client);
             let (half, rest) = sent.split_at(sent.len() / 2);
-            assert_eq!(decrypt_chunked(&mut session, half, step), b"");
+            assert_eq!(decrypt_chunked(&mut session, half, chunk_len), b"");
             let mut encrypted = Vec::new();
             session.encrypt(b"other", &mut encrypted).unwrap();
-            assert_eq!(decrypt_chunked(&mut session, rest, step), b"half");
+            assert_eq!(decrypt_chunked(&mut session, rest, chunk_len), b"half");
             if client.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_3) {
                 client.refresh_traffic_keys().unwrap();
             }
             client.writer().write_all(b"new").unwrap();
             assert_eq!(
-                decrypt_chunked(&mut session, &client_output(&mut client), step),
+                decrypt_chunked(&mut session, &take_client_output(&mut client), chunk_len),
                 b"new"
             );
             session.encrypt(b"more", &mut encrypted).unwrap();
@@ -176,7 +176,7 @@ fn data_round_trips_with_any_fragmentation() {
             assert!(client.process_new_packets().unwrap().peer_has_closed());
             client.send_close_notify();
             assert!(!session.peer_closed());
-            decrypt_chunked(&mut session, &client_output(&mut client), step);
+            decrypt_chunked(&mut session, &take_client_output(&mut client), chunk_len);
             assert!(session.peer_closed());
         }
     }
@@ -185,10 +185,10 @@ fn data_round_trips_with_any_fragmentation() {
 #[test]
 fn a_tampered_record_fails_to_decrypt() {
     let fixture = Fixture::new();
-    let mut client = client_connection(&Arc::new(fixture.client(rustls::ALL_VERSIONS)));
-    let mut session = establish(&mut client, &fixture.settings(&[]), 4096);
+    let mut client = client_connection(&Arc::new(fixture.client_tls_config(rustls::ALL_VERSIONS)));
+    let mut session = establish_session(&mut client, &fixture.settings(&[]), 4096);
     client.writer().write_all(b"PING\r\n").unwrap();
-    let mut sent = client_output(&mut client);
+    let mut sent = take_client_output(&mut client);
     *sent.last_mut().unwrap() ^= 1;
     assert!(
         session
@@ -202,7 +202,7 @@ fn sessions_resume_unless_session_caching_is_off() {
     let fixture = Fixture::new();
     for (caching, kind) in [("yes", HandshakeKind::Resumed), ("no", HandshakeKind::Full)] {
         for versions in [&[&TLS12][..], rustls::ALL_VERSIONS] {
-            let mut config = fixture.client(versions);
+            let mut config = fixture.client_tls_config(versions);
             config.resumption = Resumption::in_memory_sessions(8);
             let config = Arc::new(config);
             let server = fixture
@@ -213,7 +213,7 @@ fn sessions_resume_unless_session_caching_is_off() {
             for _ in 0..2 {
                 let mut client = client_connection(&config);
                 let mut handshake = Handshake::new(server.clone()).unwrap();
-                while !handshake.receive(&client_output(&mut client)).unwrap()
+                while !handshake.receive(&take_client_output(&mut client)).unwrap()
                     || client.is_handshaking()
                 {
                     feed_client(&mut client, &std::mem::take(&mut handshake.outgoing)).unwrap();
@@ -235,7 +235,7 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
         let mut client = client_connection(&Arc::new(config));
         let mut handshake = Handshake::new(settings.load_server_config().unwrap()).unwrap();
         for _ in 0..8 {
-            match handshake.receive(&client_output(&mut client)) {
+            match handshake.receive(&take_client_output(&mut client)) {
                 Ok(true) if !client.is_handshaking() => return Ok(()),
                 Ok(_) => {}
                 Err(reason) => return Err(reason),
@@ -245,7 +245,7 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
         }
         Err("the handshake did not complete".to_string())
     };
-    let anonymous = || fixture.client(rustls::ALL_VERSIONS);
+    let anonymous = || fixture.client_tls_config(rustls::ALL_VERSIONS);
     let certified = || {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let chain = load_certificates(Path::new(&fixture.path("server.pem"))).unwrap();
@@ -268,7 +268,7 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
     assert_eq!(connect(&optional, anonymous()), Ok(()));
     assert_eq!(connect(&optional, certified()), Ok(()));
     let new = fixture.settings(&[("tls-protocols", "TLSv1.3")]);
-    assert!(connect(&new, fixture.client(&[&TLS12])).is_err());
+    assert!(connect(&new, fixture.client_tls_config(&[&TLS12])).is_err());
     assert_eq!(connect(&new, anonymous()), Ok(()));
     let one = fixture.settings(&[("tls-ciphersuites", "TLS_AES_256_GCM_SHA384:TLS_NOSUCH")]);
     assert_eq!(connect(&one, anonymous()), Ok(()));
@@ -394,14 +394,14 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
         handshakes.submit(accepted, Box::new(receive));
         socket
     };
-    // Silent and non-TLS clients do not block others.
+    // A client that sends nothing and a client that does not speak TLS do not block other handshakes.
     let _silent = connect();
     let mut other = connect();
     other.write_all(b"PING\r\n\r\n\r\n\r\n").unwrap();
     let mut alert = Vec::new();
     other.read_to_end(&mut alert).unwrap();
-    assert_eq!(alert.first(), Some(&21), "an alert: {alert:?}");
-    let config = Arc::new(fixture.client(rustls::ALL_VERSIONS));
+    assert_eq!(alert.first(), Some(&21), "expected a TLS alert record: {alert:?}");
+    let config = Arc::new(fixture.client_tls_config(rustls::ALL_VERSIONS));
     let run_handshake = || {
         let mut socket = connect();
         let mut client = client_connection(&config);

@@ -1,7 +1,7 @@
 //! Followers report their clients' reads to the leader, which chooses the keys to evict by LRU or LFU.
 //!
 //! The request is the byte 13 (`PeerCall::AccessReport`), followed by one internal `__touch` command for each key that
-//! was read, encoded by `command::mutation`. The response is the byte 0.
+//! was read, encoded by `command::mutation`. The response is the byte 0, for success.
 //!
 //! Reports are best-effort samples, sent at most ten times a second. A lost one is not resent.
 
@@ -17,12 +17,12 @@ use crate::rt;
 use super::rpc;
 use super::rpc::Rpc;
 
-/// The state of outgoing and incoming reports. Lives on the Raft core.
+/// The state of outgoing and incoming access reports. Owned by the core that runs Raft.
 #[derive(Default)]
 pub struct AccessReports {
     /// The leader has not responded to the last report yet.
     is_in_flight: Cell<bool>,
-    /// Reports from followers, queued for the main task.
+    /// Reports from followers, queued until this core's event loop takes them.
     received: RefCell<Vec<Bytes>>,
 }
 
@@ -34,7 +34,8 @@ impl AccessReports {
 }
 
 impl Rpc {
-    /// Reports local reads to the leader, unless the previous report is still in flight.
+    /// Sends the leader `commands`, the encoded `__touch` commands for the keys read on this node. Does nothing if the
+    /// previous report is still in flight.
     pub fn report_accesses(self: &Rc<Self>, commands: &[u8]) {
         let leader = self
             .group

@@ -3,15 +3,15 @@
 //! A write with durability `all` is proposed and applied like any other. Only its reply is delayed, in order with the
 //! other replies of its connection.
 //!
-//! The leader knows each member's matched index. A matched entry is on that member's disk if the entry required fsync.
-//! This node keeps its waiters in one list. While the list is not empty, one task polls the leader's state: locally on
-//! the leader, otherwise with one RPC at a time, which the leader answers as soon as a waiter's requirement is met
-//! (long polling).
+//! The leader knows each member's Raft match index. An entry up to that index is on the member's disk if the entry
+//! required fsync. Each pending wait on this node is an `AckWaiter`. While there are any, one task polls the leader's
+//! replication progress: locally on the leader, otherwise with one RPC at a time, which the leader answers as soon as a
+//! waiter's requirement is met (long polling).
 //!
 //! Invariants
 //! - Only replies wait here. Proposing and applying entries, and other connections' replies, are not delayed.
 //! - Every waiter has a deadline.
-//! - A witness has no copy of the data and is never waited for.
+//! - A witness (a member that votes but stores no data) is never waited for.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -55,13 +55,14 @@ pub struct ReplicaWait {
     pub index: u64,
     /// Number of other nodes that must have the write.
     pub replicas: u8,
-    /// `WAITAOF`: the write must be on their disks and on the local one.
+    /// Set for `WAITAOF`: the write must be on those nodes' disks and on this node's disk.
     pub on_disk: bool,
     /// The deadline, on the monotonic clock.
     pub deadline_ms: u64,
     /// Number of nodes that have acknowledged so far.
     pub ack_count: usize,
-    /// The cluster was not a `REPLICAOF` replica when the wait started. The wait ends if it becomes one.
+    /// When the wait started, this cluster was not replicating from another server with `REPLICAOF`. The wait ends if
+    /// the cluster begins to do so.
     pub started_on_primary: bool,
 }
 
@@ -71,7 +72,7 @@ pub struct AckOutcome {
     pub is_satisfied: bool,
     /// Number of members other than the leader that have the entry.
     pub follower_acks: usize,
-    /// The group whose leader reported this outcome.
+    /// The id of the Raft group whose leader reported this outcome.
     pub group: u16,
 }
 
@@ -80,7 +81,7 @@ pub struct AckOutcome {
 pub struct ReplicationProgress {
     /// The last index synced to the leader's disk.
     synced_index: u64,
-    /// For each other member: whether it is a voter, and its matched index.
+    /// For each other member except witnesses: whether it is a voter, and its match index.
     followers: Vec<(bool, Option<u64>)>,
 }
 
@@ -92,15 +93,15 @@ struct AckWaiter {
     sender: oneshot::Sender<AckOutcome>,
 }
 
-/// Tracks waiters for acknowledgements, on the Raft core.
+/// Tracks the pending waits for replication acknowledgements. Owned by the core that runs Raft.
 pub struct Acks {
     group: Group,
     log: Rc<dyn Log>,
     transport: Option<Transport>,
     waiters: RefCell<Vec<AckWaiter>>,
     is_polling: Cell<bool>,
-    /// On a leader: some voter is unreachable.
-    voters_missing: Cell<bool>,
+    /// This node is the leader and cannot reach some voter.
+    has_unreachable_voter: Cell<bool>,
     /// The term in which this node leads, and when that was first observed.
     leader_since: Cell<Option<(u64, Instant)>>,
 }
@@ -119,12 +120,12 @@ impl Acks {
             transport,
             waiters: RefCell::default(),
             is_polling: Cell::new(false),
-            voters_missing: Cell::new(false),
+            has_unreachable_voter: Cell::new(false),
             leader_since: Cell::new(None),
         }
     }
 
-    /// Checks whether all voters respond. Called about ten times a second.
+    /// On the leader, records whether any voter has stopped responding. Called about ten times a second.
     pub fn check_voters(&self, raft_status: RaftStatus) {
         let is_leader = matches!(raft_status.role, RaftRole::Leader { .. });
         let now = Instant::now();
@@ -143,12 +144,12 @@ impl Acks {
             // For a voter that never responded, count from when this node became leader.
             voters.any(|member| now - member.last_acked.unwrap_or(since).min(now) > VOTER_TIMEOUT)
         });
-        self.voters_missing.set(missing);
+        self.has_unreachable_voter.set(missing);
     }
 
     /// Whether this node is the leader and cannot reach some voter.
     pub fn are_voters_missing(&self) -> bool {
-        self.voters_missing.get()
+        self.has_unreachable_voter.get()
     }
 
     /// Waits until `target` is reached or `timeout` has passed.
@@ -184,7 +185,7 @@ impl Acks {
             return Ok(self.wait(target, timeout).await.follower_acks);
         }
         self.sync_local(wait.index).await?;
-        Ok(self.sync_peers(&wait, timeout).await)
+        Ok(self.sync_peer_logs(&wait, timeout).await)
     }
 
     /// Makes this node's log durable up to `index`. This node must already have applied that entry.
@@ -198,8 +199,8 @@ impl Acks {
         Ok(())
     }
 
-    /// Asks the other nodes to sync their logs. Returns how many did.
-    async fn sync_peers(&self, wait: &ReplicaWait, timeout: Duration) -> usize {
+    /// Asks the other nodes to fsync their logs up to `wait.index`. Returns how many did.
+    async fn sync_peer_logs(&self, wait: &ReplicaWait, timeout: Duration) -> usize {
         let wanted = usize::from(wait.replicas);
         if wanted == 0 {
             return 0;
@@ -260,14 +261,14 @@ impl Acks {
 
     /// Polls the leader's replication progress while there are waiters.
     async fn poll_progress(self: Rc<Self>) {
-        while let Some(deadline) = self.first_deadline() {
+        while let Some(deadline) = self.earliest_deadline() {
             let long_poll = Instant::now() + Duration::from_millis(ACK_LONG_POLL_MS);
             let deadline = deadline.min(long_poll);
             let group = self.group.leader_group();
             let progress = if self.group.is_leader() {
-                self.wait_for_progress(deadline, || self.targets()).await
+                self.wait_for_progress(deadline, || self.waiter_targets()).await
             } else {
-                self.query_leader(deadline).await
+                self.query_leader_progress(deadline).await
             };
             let is_known = progress.is_some();
             self.complete_waiters(&progress.unwrap_or_default(), group);
@@ -278,11 +279,11 @@ impl Acks {
         self.is_polling.set(false);
     }
 
-    fn first_deadline(&self) -> Option<Instant> {
+    fn earliest_deadline(&self) -> Option<Instant> {
         self.waiters.borrow().iter().map(|wait| wait.deadline).min()
     }
 
-    fn targets(&self) -> Vec<AckTarget> {
+    fn waiter_targets(&self) -> Vec<AckTarget> {
         self.waiters
             .borrow()
             .iter()
@@ -290,7 +291,7 @@ impl Acks {
             .collect()
     }
 
-    /// Completes the waiters that are satisfied or have timed out.
+    /// Sends the outcome to each waiter whose requirement is met or whose deadline has passed.
     fn complete_waiters(&self, progress: &ReplicationProgress, group: u16) {
         let now = Instant::now();
         let mut waiters = self.waiters.borrow_mut();
@@ -331,13 +332,13 @@ impl Acks {
         Some(progress(&members))
     }
 
-    async fn query_leader(&self, deadline: Instant) -> Option<ReplicationProgress> {
+    async fn query_leader_progress(&self, deadline: Instant) -> Option<ReplicationProgress> {
         let leader = self.group.leader()?.address.parse().ok()?;
         let long_poll = deadline.saturating_duration_since(Instant::now());
         let mut request = BytesMut::new();
         request.put_u8(PeerCall::Acks as u8);
         request.put_u16_le(long_poll.as_millis() as u16);
-        for target in self.targets().into_iter().take(ACK_REQUEST_ENTRIES_MAX) {
+        for target in self.waiter_targets().into_iter().take(ACK_REQUEST_ENTRIES_MAX) {
             request.put_u64_le(target.index);
             request.put_u8(match target.required {
                 AckRequirement::AllVoters => u8::MAX,

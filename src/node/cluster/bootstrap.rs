@@ -1,18 +1,19 @@
 //! Cluster bootstrap among nodes that have discovered each other, without a static member list.
 //!
-//! A *promise* is a node's persisted vote for a bootstrap candidate. A candidate votes for itself and requests promises
-//! from the other nodes. Once it has the expected number, its own included, it bootstraps the cluster with those nodes.
-//! A promise is persisted before it is sent, and a node has only one at a time. So a second cluster can form only if
-//! there are twice the expected number of new nodes.
+//! A *candidate* is a node that offers to bootstrap the cluster, and a *promise* is a node's persisted vote for a
+//! candidate. Neither is related to Raft elections. A candidate votes for itself and requests promises from the other
+//! nodes. Once it has as many promises as the expected cluster size, its own included, it bootstraps the cluster with
+//! those nodes. A promise is persisted before it is sent, and a node has only one at a time. So a second cluster can
+//! form only if there are twice as many new nodes as expected.
 //!
 //! Among competing candidates the lowest id wins: the others withdraw, which frees the nodes that voted for them to
 //! promise again. Nothing else frees a node from its promise, because an unreachable candidate may have bootstrapped
 //! its cluster.
 //!
 //! The `Promise` RPC:
-//! - Request: the byte 42, then the candidate's id (u64). Id 0 only queries the node's state.
-//! - Response: the byte 0; 1 if the node is a cluster member, else 0 (u8); the id of the candidate that it has voted
-//!   for, or 0 (u64); then the node's id, zone and address, encoded as a join request (see `membership_rpc`).
+//! - Request: the byte 42 (`PeerCall::Promise`), then the candidate's id (u64). Id 0 only queries the node's state.
+//! - Response: the byte 0, for success; 1 if the node is a cluster member, else 0 (u8); the id of the candidate that it
+//!   has voted for, or 0 (u64); then the node's id, zone and address, encoded as a join request (see `membership_rpc`).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -29,24 +30,25 @@ use super::membership::Cluster;
 use super::membership_rpc::{decode_join_request, encode_join_request};
 use super::rpc;
 
-/// Key of this node's promise in the meta store.
+/// The key of this node's promise in the node's local metadata store.
 const PROMISE_KEY: &str = "founder";
 
 /// Stored in place of a candidate's id by a node that joins an existing cluster.
-const JOINING: u64 = u64::MAX;
+const JOINING_SENTINEL: u64 = u64::MAX;
 
-/// Before it becomes a candidate, a node waits this many attempts for each peer with a lower id.
-const ATTEMPTS_PER_RANK: u32 = 15;
+/// A node delays becoming a candidate by this many bootstrap attempts for each peer with a lower id.
+const ATTEMPTS_PER_LOWER_ID_PEER: u32 = 15;
 
 /// This node's persisted bootstrap vote.
 pub struct BootstrapPromise {
     meta: Rc<Meta>,
-    /// The id of the promised candidate, or 0.
+    /// The id of the candidate that the node has voted for, or 0 if there is none.
     promised_to: Cell<u64>,
     /// A new promise is being written to disk. Until the write ends, peers are told that there is no promise.
-    is_changing: Cell<bool>,
-    /// How many times this node has told the promised candidate that it has this node's promise.
-    grant_count: Cell<u64>,
+    is_persisting: Cell<bool>,
+    /// How many times this node has confirmed its promise to a candidate. If the count changes, the candidate may rely
+    /// on the promise, so a decision to withdraw it that was made earlier is void.
+    confirmation_count: Cell<u64>,
 }
 
 impl BootstrapPromise {
@@ -63,42 +65,44 @@ impl BootstrapPromise {
         Ok(BootstrapPromise {
             meta,
             promised_to: Cell::new(to),
-            is_changing: Cell::new(false),
-            grant_count: Cell::new(0),
+            is_persisting: Cell::new(false),
+            confirmation_count: Cell::new(0),
         })
     }
 
-    /// Changes the promise from `from` to `to`, unless it has changed or been confirmed to a candidate since the caller
-    /// read `grants`. Returns whether the change was persisted.
-    async fn compare_and_set(&self, from: u64, to: u64, grants: u64) -> bool {
-        if self.is_changing.get()
+    /// Changes the promise from candidate `from` to candidate `to`. Does nothing if the promise has changed, or has
+    /// been confirmed to a candidate since the caller read `confirmations` from `confirmation_count`. Returns whether
+    /// the change was persisted.
+    async fn compare_and_set(&self, from: u64, to: u64, confirmations: u64) -> bool {
+        if self.is_persisting.get()
             || self.promised_to.get() != from
-            || self.grant_count.get() != grants
+            || self.confirmation_count.get() != confirmations
         {
             return false;
         }
-        self.is_changing.set(true);
+        self.is_persisting.set(true);
         let stored = self.meta.put(PROMISE_KEY, to.to_le_bytes().to_vec()).await;
         match &stored {
             Ok(()) => self.promised_to.set(to),
             Err(error) => tracing::warn!("cannot persist bootstrap vote: {error}"),
         }
-        self.is_changing.set(false);
+        self.is_persisting.set(false);
         stored.is_ok()
     }
 
-    /// Handles a candidate's request for a promise; id 0 only queries. Returns the promised id, or 0.
+    /// Handles a candidate's request for a promise. A `candidate_id` of 0 only queries the current promise. Returns the
+    /// id of the candidate that this node has voted for, or 0.
     async fn handle_request(&self, candidate_id: u64, is_member: bool) -> u64 {
         if candidate_id != 0 && !is_member && self.promised_to.get() == 0 {
-            self.compare_and_set(0, candidate_id, self.grant_count.get())
+            self.compare_and_set(0, candidate_id, self.confirmation_count.get())
                 .await;
         }
-        if self.is_changing.get() {
+        if self.is_persisting.get() {
             return 0;
         }
         let to = self.promised_to.get();
         if candidate_id != 0 && to == candidate_id {
-            self.grant_count.update(|grants| grants + 1);
+            self.confirmation_count.update(|confirmations| confirmations + 1);
         }
         to
     }
@@ -109,7 +113,7 @@ impl BootstrapPromise {
 struct PromiseResponse {
     node: Member,
     is_member: bool,
-    /// The id of the promised candidate, or 0.
+    /// The id of the candidate that the node has voted for, or 0 if there is none.
     promised_to: u64,
 }
 
@@ -127,44 +131,45 @@ impl PromiseResponse {
 
 /// A node's next action after it has queried all peers.
 #[derive(Debug, PartialEq, Eq)]
-enum BootstrapStep {
+enum BootstrapAction {
     Wait,
     /// Become a candidate by voting for this node itself.
     BecomeCandidate,
     /// Withdraw the current promise.
-    Release,
+    WithdrawPromise,
     /// Bootstrap a cluster with these peers.
     Bootstrap(Vec<PromiseResponse>),
     /// Ask to join the cluster of these peers.
     Join(Vec<PromiseResponse>),
 }
 
-/// Decides the next step of node `local_id`. `promised` is its promise at the start of this round of queries.
-fn next_step(
+/// Decides what node `local_id` does next, given the responses of `peers`. `promised` is the candidate that the node
+/// had voted for when it sent the queries, or 0. `expected` is the expected cluster size.
+fn next_action(
     local_id: u64,
     promised: u64,
     peers: &[PromiseResponse],
     expected: usize,
     attempts: u32,
-) -> BootstrapStep {
+) -> BootstrapAction {
     let members: Vec<PromiseResponse> = peers
         .iter()
         .filter(|peer| peer.is_member)
         .cloned()
         .collect();
-    if promised == JOINING {
+    if promised == JOINING_SENTINEL {
         return match members.is_empty() {
-            true => BootstrapStep::Wait,
-            false => BootstrapStep::Join(members),
+            true => BootstrapAction::Wait,
+            false => BootstrapAction::Join(members),
         };
     }
     if promised != 0 && promised != local_id {
-        // The step depends on the state of the promised candidate.
+        // This node has voted for another candidate, so the action depends on that candidate's state.
         let chosen = peers.iter().find(|peer| peer.node.id == promised);
         return match chosen {
-            Some(chosen) if chosen.is_member => BootstrapStep::Join(vec![chosen.clone()]),
-            Some(chosen) if chosen.promised_to != chosen.node.id => BootstrapStep::Release,
-            _ => BootstrapStep::Wait,
+            Some(chosen) if chosen.is_member => BootstrapAction::Join(vec![chosen.clone()]),
+            Some(chosen) if chosen.promised_to != chosen.node.id => BootstrapAction::WithdrawPromise,
+            _ => BootstrapAction::Wait,
         };
     }
     if promised == local_id {
@@ -173,7 +178,7 @@ fn next_step(
             .clone()
             .any(|peer| peer.promised_to != 0 && peer.promised_to < local_id);
         if !members.is_empty() || rivals {
-            return BootstrapStep::Release;
+            return BootstrapAction::WithdrawPromise;
         }
         let mut promised: Vec<PromiseResponse> = peers
             .filter(|peer| peer.promised_to == local_id)
@@ -182,19 +187,19 @@ fn next_step(
         promised.sort_by_key(|peer| peer.node.id);
         promised.truncate(expected - 1);
         return match promised.len() + 1 >= expected {
-            true => BootstrapStep::Bootstrap(promised),
-            false => BootstrapStep::Wait,
+            true => BootstrapAction::Bootstrap(promised),
+            false => BootstrapAction::Wait,
         };
     }
     if !members.is_empty() {
-        return BootstrapStep::Join(members);
+        return BootstrapAction::Join(members);
     }
     let rank = peers.iter().filter(|peer| peer.node.id < local_id).count() as u32;
-    let is_next = attempts >= rank * ATTEMPTS_PER_RANK;
+    let is_next = attempts >= rank * ATTEMPTS_PER_LOWER_ID_PEER;
     let has_candidate = peers.iter().any(|peer| peer.promised_to == peer.node.id);
     match peers.len() + 1 >= expected && is_next && !has_candidate {
-        true => BootstrapStep::BecomeCandidate,
-        false => BootstrapStep::Wait,
+        true => BootstrapAction::BecomeCandidate,
+        false => BootstrapAction::Wait,
     }
 }
 
@@ -226,13 +231,13 @@ impl Cluster {
             .map_or(Vec::new(), |finder| finder.addresses());
         if !self.rpc.group.state().members.is_empty() {
             if self.rpc.group.leader().is_none() {
-                self.find_moved_members(&discovered).await;
+                self.find_new_member_addresses(&discovered).await;
             }
             return self.request_join(&discovered).await;
         }
-        let (promised, grants) = (
+        let (promised, confirmations) = (
             self.bootstrap_promise.promised_to.get(),
-            self.bootstrap_promise.grant_count.get(),
+            self.bootstrap_promise.confirmation_count.get(),
         );
         let mut request = BytesMut::from(&[PeerCall::Promise as u8][..]);
         request.put_u64_le(if promised == self.local.id {
@@ -251,40 +256,40 @@ impl Cluster {
             .flatten()
             .filter_map(|peer| PromiseResponse::decode(peer))
             .collect();
-        // One node may have several addresses, and this one may be among them.
+        // Several addresses may lead to the same node, and some may lead to this node.
         peers.sort_by_key(|peer| peer.node.id);
         peers.dedup_by_key(|peer| peer.node.id);
         peers.retain(|peer| peer.node.id != self.local.id);
         let local_id = self.local.id;
-        match next_step(local_id, promised, &peers, expected, attempts) {
-            BootstrapStep::Wait => {}
+        match next_action(local_id, promised, &peers, expected, attempts) {
+            BootstrapAction::Wait => {}
             // A witness stores no data and cannot bootstrap. The node with the next higher id will.
-            BootstrapStep::BecomeCandidate if self.local.is_witness => {}
-            BootstrapStep::BecomeCandidate => {
+            BootstrapAction::BecomeCandidate if self.local.is_witness => {}
+            BootstrapAction::BecomeCandidate => {
                 self.bootstrap_promise
-                    .compare_and_set(0, local_id, grants)
+                    .compare_and_set(0, local_id, confirmations)
                     .await;
             }
-            BootstrapStep::Release => {
+            BootstrapAction::WithdrawPromise => {
                 self.bootstrap_promise
-                    .compare_and_set(promised, 0, grants)
+                    .compare_and_set(promised, 0, confirmations)
                     .await;
             }
-            BootstrapStep::Bootstrap(peers) => {
+            BootstrapAction::Bootstrap(peers) => {
                 let peers = peers.into_iter().map(|peer| peer.node);
                 let voters: Vec<Member> = peers.chain([self.local.clone()]).collect();
                 if let Err(error) = self.bootstrap(&voters).await {
                     tracing::warn!("{error}");
                 }
             }
-            // Record the join first, so that no candidate can count this node.
-            BootstrapStep::Join(_)
+            // Persist the intent to join first, so that this node can no longer promise itself to a candidate.
+            BootstrapAction::Join(_)
                 if promised == 0
                     && !self
                         .bootstrap_promise
-                        .compare_and_set(0, JOINING, grants)
+                        .compare_and_set(0, JOINING_SENTINEL, confirmations)
                         .await => {}
-            BootstrapStep::Join(members) => {
+            BootstrapAction::Join(members) => {
                 let addresses = members
                     .iter()
                     .filter_map(|peer| peer.node.address.parse().ok());
@@ -294,9 +299,9 @@ impl Cluster {
         false
     }
 
-    /// Finds the members whose addresses have changed. If a majority moved at once, there is no leader to distribute
-    /// the new addresses.
-    async fn find_moved_members(&self, discovered: &[NodeAddress]) {
+    /// Finds the members whose addresses have changed, and gives the transport their new addresses. If a majority
+    /// changed addresses at once, there is no leader to distribute the new ones.
+    async fn find_new_member_addresses(&self, discovered: &[NodeAddress]) {
         let identity = join_all(discovered.iter().map(|address| self.identify(address))).await;
         let members = self.rpc.group.state().members;
         let moved = discovered

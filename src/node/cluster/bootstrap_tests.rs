@@ -1,33 +1,36 @@
-//! Concurrent bootstrap in any interleaving: a model of `bootstrap.rs` that uses its real decision logic.
+//! Tests concurrent bootstrap under random interleavings, with model nodes that use the real decision logic of
+//! `bootstrap.rs`. In one *round*, a node queries every peer and then acts on the responses.
 
 use super::*;
 
 /// A node's persistent state and its current round.
 #[derive(Clone, Default)]
-struct Node {
+struct ModelNode {
     promised_to: u64,
-    grant_count: u64,
+    confirmation_count: u64,
     /// The id of the node that bootstrapped this node's cluster, or 0.
-    member_of: u64,
+    cluster_founder_id: u64,
     attempts: u32,
-    /// The current round: the promise and grant count at its start, the peers still to query, and the responses.
+    /// The current round: `promised_to` and `confirmation_count` at its start, the peers still to query, and the
+    /// responses so far.
     round: Option<(u64, u64, Vec<usize>, Vec<PromiseResponse>)>,
 }
 
-struct World {
-    nodes: Vec<Node>,
+struct Simulation {
+    nodes: Vec<ModelNode>,
     expected: usize,
     rng_state: u64,
-    /// Percentage of steps that fail, by a lost request or a restart.
+    /// The percentage of simulation steps that lose a message or restart the node.
     fault_percent: u64,
-    bootstrapper_ids: Vec<u64>,
+    /// The ids of the nodes that have bootstrapped a cluster.
+    founder_ids: Vec<u64>,
 }
 
 const fn node_id(index: usize) -> u64 {
     index as u64 + 1
 }
 
-impl World {
+impl Simulation {
     fn random_below(&mut self, bound: u64) -> u64 {
         self.rng_state = self
             .rng_state
@@ -36,21 +39,22 @@ impl World {
         (self.rng_state >> 33) % bound
     }
 
+    /// Advances one random node: it starts a round, queries one peer, or acts on its round's responses.
     fn step(&mut self) {
         let count = self.nodes.len();
         let index = self.random_below(count as u64) as usize;
         let is_lost = self.random_below(100) < self.fault_percent;
-        if self.nodes[index].member_of != 0 {
+        if self.nodes[index].cluster_founder_id != 0 {
             return;
         }
-        let Some((promised, grants, mut remaining, mut responses)) = self.nodes[index].round.take()
+        let Some((promised, confirmations, mut remaining, mut responses)) = self.nodes[index].round.take()
         else {
             let node = &self.nodes[index];
             let mut others: Vec<usize> = (0..count).filter(|other| *other != index).collect();
-            let (promised, grants) = (node.promised_to, node.grant_count);
+            let (promised, confirmations) = (node.promised_to, node.confirmation_count);
             let rotation = self.random_below(count as u64) as usize;
             others.rotate_left(rotation % (count - 1).max(1));
-            self.nodes[index].round = Some((promised, grants, others, Vec::new()));
+            self.nodes[index].round = Some((promised, confirmations, others, Vec::new()));
             return;
         };
         if let Some(other) = remaining.pop() {
@@ -66,7 +70,7 @@ impl World {
                     responses.push(response);
                 }
             }
-            self.nodes[index].round = Some((promised, grants, remaining, responses));
+            self.nodes[index].round = Some((promised, confirmations, remaining, responses));
             return;
         }
         self.nodes[index].attempts += 1;
@@ -74,60 +78,60 @@ impl World {
             // The node restarts from its persistent state.
             return;
         }
-        let step = next_step(
+        let action = next_action(
             node_id(index),
             promised,
             &responses,
             self.expected,
             self.nodes[index].attempts,
         );
-        self.apply_step(index, promised, grants, step);
+        self.apply_action(index, promised, confirmations, action);
     }
 
     fn respond(&mut self, index: usize, candidate: u64) -> PromiseResponse {
         let node = &mut self.nodes[index];
-        if candidate != 0 && node.member_of == 0 && node.promised_to == 0 {
+        if candidate != 0 && node.cluster_founder_id == 0 && node.promised_to == 0 {
             node.promised_to = candidate;
         }
         if candidate != 0 && node.promised_to == candidate {
-            node.grant_count += 1;
+            node.confirmation_count += 1;
         }
         PromiseResponse {
             node: Member::new(node_id(index), ""),
-            is_member: node.member_of != 0,
+            is_member: node.cluster_founder_id != 0,
             promised_to: node.promised_to,
         }
     }
 
-    fn apply_step(&mut self, index: usize, promised: u64, grants: u64, step: BootstrapStep) {
+    fn apply_action(&mut self, index: usize, promised: u64, confirmations: u64, action: BootstrapAction) {
         let may_change =
-            self.nodes[index].promised_to == promised && self.nodes[index].grant_count == grants;
-        match step {
-            BootstrapStep::BecomeCandidate if may_change => {
+            self.nodes[index].promised_to == promised && self.nodes[index].confirmation_count == confirmations;
+        match action {
+            BootstrapAction::BecomeCandidate if may_change => {
                 self.nodes[index].promised_to = node_id(index)
             }
-            BootstrapStep::Release if may_change => self.nodes[index].promised_to = 0,
-            BootstrapStep::Wait | BootstrapStep::BecomeCandidate | BootstrapStep::Release => {}
-            BootstrapStep::Bootstrap(others) => {
-                self.bootstrapper_ids.push(node_id(index));
-                self.nodes[index].member_of = node_id(index);
+            BootstrapAction::WithdrawPromise if may_change => self.nodes[index].promised_to = 0,
+            BootstrapAction::Wait | BootstrapAction::BecomeCandidate | BootstrapAction::WithdrawPromise => {}
+            BootstrapAction::Bootstrap(others) => {
+                self.founder_ids.push(node_id(index));
+                self.nodes[index].cluster_founder_id = node_id(index);
                 for other in others {
                     let other = &mut self.nodes[other.node.id as usize - 1];
                     assert_eq!(
-                        other.member_of, 0,
+                        other.cluster_founder_id, 0,
                         "node {} is in two clusters",
                         other.promised_to
                     );
-                    other.member_of = node_id(index);
+                    other.cluster_founder_id = node_id(index);
                 }
             }
-            BootstrapStep::Join(_) if promised == 0 && !may_change => {}
-            BootstrapStep::Join(members) => {
+            BootstrapAction::Join(_) if promised == 0 && !may_change => {}
+            BootstrapAction::Join(members) => {
                 if promised == 0 {
-                    self.nodes[index].promised_to = JOINING;
+                    self.nodes[index].promised_to = JOINING_SENTINEL;
                 }
-                let cluster = self.nodes[members[0].node.id as usize - 1].member_of;
-                self.nodes[index].member_of = cluster;
+                let cluster = self.nodes[members[0].node.id as usize - 1].cluster_founder_id;
+                self.nodes[index].cluster_founder_id = cluster;
             }
         }
     }
@@ -138,33 +142,33 @@ impl World {
 #[test]
 fn no_node_joins_two_clusters() {
     for seed in 0..3000u64 {
-        let mut world = World {
+        let mut simulation = Simulation {
             nodes: Vec::new(),
             expected: 0,
             rng_state: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
             fault_percent: [0, 5, 30][seed as usize % 3],
-            bootstrapper_ids: Vec::new(),
+            founder_ids: Vec::new(),
         };
-        world.expected = 1 + world.random_below(4) as usize;
-        let count = world.expected + world.random_below(world.expected as u64 + 2) as usize;
-        world.nodes = vec![Node::default(); count];
+        simulation.expected = 1 + simulation.random_below(4) as usize;
+        let count = simulation.expected + simulation.random_below(simulation.expected as u64 + 2) as usize;
+        simulation.nodes = vec![ModelNode::default(); count];
         for _ in 0..100_000 {
-            world.step();
-            if world.nodes.iter().all(|node| node.member_of != 0) {
+            simulation.step();
+            if simulation.nodes.iter().all(|node| node.cluster_founder_id != 0) {
                 break;
             }
         }
-        let must_be_unique = count < 2 * world.expected;
+        let must_be_unique = count < 2 * simulation.expected;
         assert!(
-            !must_be_unique || world.bootstrapper_ids.len() == 1,
+            !must_be_unique || simulation.founder_ids.len() == 1,
             "seed {seed}: {:?}",
-            world.bootstrapper_ids
+            simulation.founder_ids
         );
-        let all_joined = world.nodes.iter().all(|node| node.member_of != 0);
+        let all_joined = simulation.nodes.iter().all(|node| node.cluster_founder_id != 0);
         assert!(
             all_joined,
             "seed {seed}: {count} nodes, {} expected: a node never joined",
-            world.expected
+            simulation.expected
         );
     }
 }

@@ -1,4 +1,5 @@
-//! Executes membership changes, leadership transfers and splits, on the leader's Raft core.
+//! Executes membership changes, leadership transfers and Raft group splits. Runs on the leader, on the core that runs
+//! Raft.
 
 use crate::base::address::NodeAddress;
 use crate::base::error::Unavailable;
@@ -8,7 +9,7 @@ use crate::raft::{ChangeError, Group, Member, MemberState, epoch_of, group_of};
 use super::membership::{ChangeFailure, Cluster};
 use super::view::{ClusterChange, MemberName};
 
-/// Executes a change and returns once it is committed.
+/// Executes a membership change, leadership transfer or group split, and returns once it is committed.
 ///
 /// # Errors
 /// If the change was rejected or its outcome is unknown. The message includes the error code.
@@ -27,7 +28,7 @@ pub async fn execute_change(cluster: &Cluster, change: ClusterChange) -> Result<
         }
         ClusterChange::Remove(name) => {
             let id = id_of(name)?;
-            ensure_not_leaving(cluster, id).map_err(ChangeFailure::Refused)?;
+            ensure_not_moving_to_new_group(cluster, id).map_err(ChangeFailure::Refused)?;
             group.remove(id).await
         }
         ClusterChange::Promote(name) => group.promote(id_of(name)?).await,
@@ -54,8 +55,9 @@ pub async fn execute_change(cluster: &Cluster, change: ClusterChange) -> Result<
     })
 }
 
-/// Refuses to remove a learner that a split is moving to a new group, which may need the learner in order to start.
-fn ensure_not_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
+/// Refuses to remove a learner that a group split is moving to a new Raft group, because the new group may be unable to
+/// start without it.
+fn ensure_not_moving_to_new_group(cluster: &Cluster, id: u64) -> Result<(), Error> {
     let group = &cluster.rpc.group;
     let Some(to) = group
         .split_in_progress()
@@ -98,7 +100,8 @@ pub(super) async fn identify_new_member(
     Ok(identity.to_member(address))
 }
 
-/// Refuses a node whose log is another group's, or this group's from before a forced recovery.
+/// Rejects a node whose Raft log belongs to another group, or to this group before a forced recovery (which starts a
+/// new epoch).
 async fn ensure_compatible_log(cluster: &Cluster, member: &Member) -> Result<(), Error> {
     let end = cluster.fetch_log_end(member).await;
     let end = end.ok_or_else(|| Error::new(format!("ERR {} does not answer", member.address)))?;
@@ -119,7 +122,7 @@ async fn ensure_compatible_log(cluster: &Cluster, member: &Member) -> Result<(),
     )))
 }
 
-/// The error for a node that is known to be in another group.
+/// Returns the error reply if the named node is known to belong to another Raft group.
 fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
     let (map, local_group) = (cluster.group_map.borrow(), cluster.rpc.group.id());
     let (group, _) = map.members().find(|(group, member)| {
@@ -134,8 +137,8 @@ fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
     )))
 }
 
-/// Adds a node as a learner and, unless `learner` is set, promotes it once it has caught up. A member with the same
-/// address has lost its data and its id, and is replaced.
+/// Adds a node as a learner and, unless `learner` is set, promotes it once it has caught up. An existing member with
+/// the same address but another id is replaced: it is the same node, from before it lost its data and its id.
 async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), ChangeError> {
     let id = member.id;
     let members = group.state().members;
@@ -153,7 +156,8 @@ async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), 
     }
 }
 
-/// Resolves a name to a member's id. The peer port is ignored.
+/// Finds the id of the member that `name` identifies by id or by address. Addresses are compared by host and client
+/// port only.
 fn resolve_member_id(members: &[MemberState], name: &MemberName) -> Result<u64, Error> {
     let is_named = |state: &&MemberState| match name {
         MemberName::Id(id) => state.member.id == *id,

@@ -1,5 +1,5 @@
-//! The id that all members of a cluster share. The bootstrapping node generates it before there are other members, and
-//! they learn it from each other. A node never changes an id that it knows.
+//! The cluster id, which all members share. The bootstrapping node generates it before there are other members, and
+//! members that join later learn it from each other. Once a node knows the id, it never changes it.
 //!
 //! The id is generated before the bootstrap, but takes effect only if that succeeds: in the meantime another cluster,
 //! with its own id, may add this node.
@@ -18,10 +18,10 @@ use crate::storage::log::meta::Meta;
 
 use super::membership::{Cluster, generate_id};
 
-/// Key of the cluster id in the meta store.
+/// The key of the cluster id in the node's local metadata store.
 const CLUSTER_ID_KEY: &str = "cluster-id";
 
-/// Initial and maximum interval between queries while no member knows the id.
+/// The initial and maximum intervals at which a node that does not know the cluster id asks the other members for it.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
@@ -73,8 +73,8 @@ impl ClusterId {
         }
     }
 
-    /// Generates and persists an id for a bootstrap, unless one is known. Follow with [`ClusterId::commit`] or
-    /// [`ClusterId::roll_back`].
+    /// Returns the id for a bootstrap: the known id, or else a new one, which is persisted first. Call
+    /// [`ClusterId::commit`] if the bootstrap succeeds, and [`ClusterId::roll_back`] if not.
     ///
     /// # Errors
     /// If the id cannot be persisted.
@@ -94,7 +94,8 @@ impl ClusterId {
         self.id.set(generated);
     }
 
-    /// Discards the generated id: this node belongs to another cluster, whose id it may already know.
+    /// Discards the id that `prepare` generated, because this node belongs to another cluster. If the node already
+    /// knows that cluster's id, that id is persisted again.
     ///
     /// # Errors
     /// If the generated id cannot be overwritten on disk.
@@ -125,7 +126,7 @@ pub fn read_stored(meta: &Meta) -> Option<u64> {
     id.ok().filter(|id| *id != 0)
 }
 
-/// Replaces the persisted id, in a forced recovery.
+/// Replaces the persisted cluster id. Used by a forced recovery after the loss of a quorum.
 ///
 /// # Errors
 /// If the write fails.
@@ -139,7 +140,7 @@ pub async fn learn_from_peers(cluster: Weak<Cluster>) {
     while let Some(cluster) = cluster.upgrade()
         && cluster.cluster_id.get() == 0
     {
-        if let Some(id) = cluster.find_id().await
+        if let Some(id) = cluster.find_cluster_id().await
             && cluster.cluster_id.get() == 0
             && let Err(error) = cluster.cluster_id.adopt(id).await
         {
@@ -156,13 +157,14 @@ pub async fn learn_from_peers(cluster: Weak<Cluster>) {
 }
 
 impl Cluster {
-    /// The id of any member that has one. On the leader, a new id if every member replies that it has none.
-    async fn find_id(&self) -> Option<u64> {
+    /// Asks the members for the cluster id, and returns the first that one reports. If this node is the leader and
+    /// every member replies that it has none, returns a new id.
+    async fn find_cluster_id(&self) -> Option<u64> {
         let state = self.rpc.group.state();
         let members = state.members.iter().map(|state| &state.member);
         let mut is_lost = self.rpc.group.is_leader();
         for member in members.clone().filter(|member| member.id != self.local.id) {
-            match self.id_announced_by(member).await {
+            match self.query_cluster_id(member).await {
                 Some(0) => {}
                 Some(id) => return Some(id),
                 None => is_lost = false,
@@ -172,7 +174,7 @@ impl Cluster {
         members.map(|member| member.id).max().filter(|_| is_lost)
     }
 
-    async fn id_announced_by(&self, member: &Member) -> Option<u64> {
+    async fn query_cluster_id(&self, member: &Member) -> Option<u64> {
         let reply = self.identify(&member.address.parse().ok()?).await?;
         // A different node at that address may belong to another cluster.
         (reply.node_id == member.id).then_some(reply.cluster_id)
@@ -189,9 +191,9 @@ mod tests {
         u64::from_le_bytes(stored.try_into().unwrap())
     }
 
-    /// A node that another cluster adds during its own bootstrap learns that cluster's id.
+    /// If another cluster adds a node while that node is bootstrapping, the node ends up with the other cluster's id.
     #[test]
-    fn id_of_a_failed_bootstrap_is_discarded() {
+    fn cluster_id_of_a_failed_bootstrap_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().to_path_buf();
         run_test(async move {

@@ -1,20 +1,21 @@
-//! Rate-limits the logging of conditions such as "a member is unreachable". The start and the end are logged once. A
-//! quick recurrence is only counted, unless it persists.
+//! Rate-limits the logging of conditions such as "a member is unreachable". A condition is logged once when it starts
+//! and once when it ends. If it recurs soon afterwards, the recurrence is counted instead of logged, unless it lasts
+//! for several seconds.
 
 use std::collections::BTreeMap;
 
 /// For this long after a condition was logged, recurrences are only counted.
-const QUIET_MS: u64 = 60_000;
+const QUIET_PERIOD_MS: u64 = 60_000;
 
 /// A suppressed recurrence is logged once it has lasted this long.
-const PERSISTENT_MS: u64 = 5000;
+const LOG_RECURRENCE_AFTER_MS: u64 = 5000;
 
-/// A transition to log.
+/// A change in a condition's state that the caller should log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transition {
     /// The condition started, after `suppressed` occurrences that were not logged.
     Started { suppressed: u32 },
-    /// A condition whose start was logged has ended.
+    /// A condition whose start was logged has ended, after lasting `after_ms`.
     Ended { after_ms: u64 },
     /// The condition recurred `times` times within a minute without being logged.
     Repeated { times: u32 },
@@ -32,9 +33,9 @@ pub fn format_repeats(times: u32) -> String {
 struct ConditionState {
     /// When the condition started, if it is active.
     since_ms: Option<u64>,
-    is_logged: bool,
+    is_start_logged: bool,
     /// When the condition was last logged.
-    logged_ms: Option<u64>,
+    last_logged_ms: Option<u64>,
     suppressed_count: u32,
 }
 
@@ -49,18 +50,19 @@ impl<K> Default for Conditions<K> {
 }
 
 impl<K: Ord> Conditions<K> {
-    /// Records a sample and returns the transition to log. Call it periodically, also while the condition is inactive.
+    /// Records whether the condition `key` holds now, and returns the transition to log, if any. Call it periodically,
+    /// also while the condition does not hold.
     pub fn update(&mut self, key: K, is_active: bool, now_ms: u64) -> Option<Transition> {
         if !is_active && !self.0.contains_key(&key) {
             return None;
         }
         let state = self.0.entry(key).or_default();
         let logged_recently =
-            { state.logged_ms }.is_some_and(|at| now_ms.saturating_sub(at) < QUIET_MS);
+            { state.last_logged_ms }.is_some_and(|at| now_ms.saturating_sub(at) < QUIET_PERIOD_MS);
         if !is_active {
             if let Some(since_ms) = state.since_ms.take() {
                 let after_ms = now_ms.saturating_sub(since_ms);
-                if std::mem::take(&mut state.is_logged) {
+                if std::mem::take(&mut state.is_start_logged) {
                     return Some(Transition::Ended { after_ms });
                 }
                 state.suppressed_count += 1;
@@ -73,12 +75,12 @@ impl<K: Ord> Conditions<K> {
             return (times > 0).then_some(Transition::Repeated { times });
         }
         let since_ms = *state.since_ms.get_or_insert(now_ms);
-        let is_persistent = now_ms.saturating_sub(since_ms) >= PERSISTENT_MS;
-        if state.is_logged || (logged_recently && !is_persistent) {
+        let is_persistent = now_ms.saturating_sub(since_ms) >= LOG_RECURRENCE_AFTER_MS;
+        if state.is_start_logged || (logged_recently && !is_persistent) {
             return None;
         }
-        state.is_logged = true;
-        state.logged_ms = Some(now_ms);
+        state.is_start_logged = true;
+        state.last_logged_ms = Some(now_ms);
         let suppressed = std::mem::take(&mut state.suppressed_count);
         Some(Transition::Started { suppressed })
     }
@@ -88,7 +90,7 @@ impl<K: Ord> Conditions<K> {
         self.0.get(key)?.since_ms
     }
 
-    /// Drops the conditions that can no longer be observed.
+    /// Forgets the conditions for which `is_known` returns false, such as those of a removed member.
     pub fn retain(&mut self, is_known: impl Fn(&K) -> bool) {
         self.0.retain(|key, _| is_known(key));
     }

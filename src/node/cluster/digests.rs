@@ -1,14 +1,16 @@
-//! Divergence detection: replicas continuously compare digests of their data, slice by slice.
+//! Divergence detection: the replicas of a Raft group continuously compare digests (checksums) of their data.
 //!
-//! The leader requests the digest of one slice of the keyspace in a log entry. Every node computes it on applying that
-//! entry, so all hash the same state. A *slice* is a range of scan positions (key hashes). A *sweep* of consecutive
-//! slices covers the keyspace; each slice is sized by how long the previous one took. About once a second the leader
-//! collects the followers' digests, compares them, and sends back the result.
+//! A *slice* is a range of scan positions (key hashes). The leader appends a log entry that requests the digest of one
+//! slice. Every node computes the digest when it applies that entry, so all nodes hash the same state. The digest with
+//! its log index and slice is a *sample*. A *sweep* is a sequence of consecutive slices that covers the keyspace; each
+//! slice is sized by how long the previous one took. About once a second the leader collects the followers' samples,
+//! compares them, and sends back any mismatch and the *agreed index*: the last log index at which all digests were
+//! equal.
 //!
 //! Invariants
-//! - A digest covers exactly the state after its index, and does not depend on the number of shards.
-//! - No shard spends much longer on a slice than [`DIGEST_SLICE_US`], at most ten times a second, which is less than
-//!   half a percent of its CPU time. Each sweep hashes a different part of a large value.
+//! - A digest covers exactly the state after its log entry, and does not depend on the number of shards.
+//! - A shard spends about [`DIGEST_SLICE_US`] at most on a slice, at most ten times a second, which is less than half a
+//!   percent of its CPU time. A large value is hashed only partially, a different portion in each sweep.
 //! - No sweep starts unless there was a write since the last one started, so an idle cluster writes nothing.
 //! - A mismatch appears in the server log, `INFO raft` and `RAFT DIGEST` of every node, and stays until a restart.
 //!
@@ -33,20 +35,20 @@ use super::view::DigestView;
 /// encoding of values or the hash seed of the scan order changes.
 pub const DIGEST_VERSION: u8 = 2;
 
-/// A slice holds the scan positions that share this many leading bits. The initial slice is small enough to be cheap
-/// with any number of keys.
+/// The initial length of the bit prefix that all scan positions in a slice share. A longer prefix means a smaller
+/// slice. The initial slice is small enough to be cheap with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 14;
 
 /// Limits a sweep to 2^20 slices.
 const PREFIX_BITS_MAX: u8 = 20;
 
-/// Approximate number of entries in a segment of the keyspace's table.
-const SEGMENT_ENTRIES: u64 = 1000;
+/// The approximate number of keys in one segment of the keyspace's hash table.
+const KEYS_PER_TABLE_SEGMENT: u64 = 1000;
 
 /// Encoded size of a [`DigestSample`].
 const SAMPLE_BYTES: usize = 16 + DIGEST_BYTES;
 
-/// The digest of a slice after the entry at `index`.
+/// The digest of one slice of the keyspace, taken after applying the log entry at `index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestSample {
     pub index: u64,
@@ -61,32 +63,33 @@ pub struct PeerDigests {
     pub samples: Vec<DigestSample>,
 }
 
-/// The digests of this node. Lives on the Raft core.
-pub struct Digests(RefCell<State>);
+/// This node's recent digest samples, and the state of their comparison. Owned by the core that runs Raft.
+pub struct Digests(RefCell<DigestState>);
 
-struct State {
+struct DigestState {
     shards: usize,
     /// Samples for which some shards have not reported their digests yet, oldest first.
     partial_samples: VecDeque<PartialSample>,
     /// The most recent complete samples, oldest first.
     history: VecDeque<DigestSample>,
+    /// The agreed index and any mismatch, as `INFO raft` shows them.
     view: DigestView,
     sweep: Sweep,
-    compared_ms: u64,
+    last_comparison_ms: u64,
     is_comparing: bool,
     /// The agreed index that was last sent to the peers.
-    announced_index: Option<u64>,
+    announced_agreed_index: Option<u64>,
 }
 
 struct PartialSample {
     sample: DigestSample,
     missing_shards: usize,
-    slowest_us: u64,
+    slowest_shard_us: u64,
 }
 
 /// The leader's progress through the keyspace.
 struct Sweep {
-    /// Start of the next slice; 0 starts a new sweep.
+    /// The scan position at which the next slice starts; 0 starts a new sweep.
     start: u32,
     prefix_bits: u8,
     started_ms: u64,
@@ -98,7 +101,7 @@ struct Sweep {
 
 impl Digests {
     pub fn new(shards: usize) -> Digests {
-        Digests(RefCell::new(State {
+        Digests(RefCell::new(DigestState {
             shards,
             partial_samples: VecDeque::new(),
             history: VecDeque::new(),
@@ -110,15 +113,15 @@ impl Digests {
                 started_index: 0,
                 pending_request: None,
             },
-            compared_ms: 0,
+            last_comparison_ms: 0,
             is_comparing: false,
-            announced_index: None,
+            announced_agreed_index: None,
         }))
     }
 
     /// Adds one shard's digest to the sample for its log index. The shard took `elapsed_us` to compute it.
-    pub fn add_shard_digest(&self, part: DigestSample, elapsed_us: u64) {
-        self.0.borrow_mut().add_shard_digest(part, elapsed_us);
+    pub fn add_shard_digest(&self, shard_sample: DigestSample, elapsed_us: u64) {
+        self.0.borrow_mut().add_shard_digest(shard_sample, elapsed_us);
     }
 
     /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second.
@@ -139,14 +142,14 @@ impl Digests {
     pub fn start_comparison(&self, now_ms: u64) -> bool {
         let mut state = self.0.borrow_mut();
         let newest = state.history.back().map(|sample| sample.index);
-        let due = now_ms.saturating_sub(state.compared_ms) >= DIGEST_COMPARE_MS;
+        let due = now_ms.saturating_sub(state.last_comparison_ms) >= DIGEST_COMPARE_MS;
         // Peers learn the agreed index only from the next request.
         let agreed = state.view.agreed_index;
-        if state.is_comparing || !due || (newest <= agreed && state.announced_index == agreed) {
+        if state.is_comparing || !due || (newest <= agreed && state.announced_agreed_index == agreed) {
             return false;
         }
-        state.announced_index = agreed;
-        (state.is_comparing, state.compared_ms) = (true, now_ms);
+        state.announced_agreed_index = agreed;
+        (state.is_comparing, state.last_comparison_ms) = (true, now_ms);
         true
     }
 
@@ -157,7 +160,7 @@ impl Digests {
         if peers.is_empty() {
             return;
         }
-        let (agreed, mismatch) = compare(local, &state.history, peers);
+        let (agreed, mismatch) = compare_samples(local, &state.history, peers);
         state.record_result(agreed, mismatch);
     }
 
@@ -242,7 +245,7 @@ pub fn decode_samples(response: &[u8]) -> Option<Vec<DigestSample>> {
 }
 
 /// Returns the last index at which all nodes agree, and a description of the first mismatch.
-fn compare(
+fn compare_samples(
     local: &str,
     history: &VecDeque<DigestSample>,
     peers: &[PeerDigests],
@@ -275,36 +278,36 @@ fn compare(
     (agreed, mismatch)
 }
 
-impl State {
-    fn add_shard_digest(&mut self, part: DigestSample, elapsed_us: u64) {
-        let same = |partial: &PartialSample| partial.sample.index == part.index;
+impl DigestState {
+    fn add_shard_digest(&mut self, shard_sample: DigestSample, elapsed_us: u64) {
+        let same = |partial: &PartialSample| partial.sample.index == shard_sample.index;
         let position = match self.partial_samples.iter().position(same) {
             Some(position) => position,
             None => {
-                // Bound the queue: after a snapshot install, the shards never report their outstanding digests.
+                // Bound the queue: after a snapshot installation, the shards never report their outstanding digests.
                 if self.partial_samples.len() == DIGESTS_RETAINED {
                     self.partial_samples.pop_front();
                 }
                 self.partial_samples.push_back(PartialSample {
                     sample: DigestSample {
                         digest: Digest::default(),
-                        ..part
+                        ..shard_sample
                     },
                     missing_shards: self.shards,
-                    slowest_us: 0,
+                    slowest_shard_us: 0,
                 });
                 self.partial_samples.len() - 1
             }
         };
         let partial = &mut self.partial_samples[position];
-        partial.sample.digest += part.digest;
-        partial.slowest_us = partial.slowest_us.max(elapsed_us);
+        partial.sample.digest += shard_sample.digest;
+        partial.slowest_shard_us = partial.slowest_shard_us.max(elapsed_us);
         partial.missing_shards -= 1;
         if partial.missing_shards == 0
             && let Some(complete) = self.partial_samples.remove(position)
         {
             let elapsed_us =
-                entry_time_us(complete.slowest_us, complete.sample.digest.entry_count());
+                key_hashing_time_us(complete.slowest_shard_us, complete.sample.digest.entry_count());
             self.sweep.advance(complete.sample.slice, elapsed_us);
             if self.history.len() == DIGESTS_RETAINED {
                 self.history.pop_front();
@@ -322,10 +325,11 @@ impl State {
     }
 }
 
-/// The share of a slice's time that was spent on its entries. Scanning a table segment costs the same however small the
-/// slice is, so it must not affect the next slice's size.
-fn entry_time_us(elapsed_us: u64, entries: u64) -> u64 {
-    (elapsed_us * entries).div_ceil(entries + SEGMENT_ENTRIES)
+/// Estimates how much of a slice's `elapsed_us` was spent on hashing its `entries` keys. The rest is the cost of
+/// scanning a hash table segment, which is the same however small the slice is, and so must not affect the next slice's
+/// size.
+fn key_hashing_time_us(elapsed_us: u64, entries: u64) -> u64 {
+    (elapsed_us * entries).div_ceil(entries + KEYS_PER_TABLE_SEGMENT)
 }
 
 impl Sweep {
@@ -339,7 +343,7 @@ impl Sweep {
             if now_ms.saturating_sub(requested_ms) < DIGEST_ENTRY_TIMEOUT_MS {
                 return None;
             }
-            // The entry was lost: request the slice again.
+            // The log entry with the request was lost, so request the slice again.
         } else if self.start == 0 {
             let idle = last_command_index <= self.started_index;
             if idle || now_ms.saturating_sub(self.started_ms) < DIGEST_SWEEP_MS_MIN {
@@ -398,7 +402,7 @@ mod tests {
     }
 
     /// A single-shard node with these samples.
-    fn with_samples(samples: &[DigestSample]) -> Digests {
+    fn digests_with_samples(samples: &[DigestSample]) -> Digests {
         let digests = Digests::new(1);
         samples
             .iter()
@@ -441,7 +445,7 @@ mod tests {
             sample_at(3, "c"),
             sample_at(4, "d"),
         ];
-        let digests = with_samples(&local);
+        let digests = digests_with_samples(&local);
         digests.finish_comparison("one", &[]);
         assert_eq!(digests.view(), DigestView::default());
         // One node lags and lacks some samples. Only an index that all nodes have can be agreed.
@@ -475,7 +479,7 @@ mod tests {
             (Some(4), Some(report.clone()))
         );
         // Peers learn the result from the next request.
-        let other = with_samples(&local);
+        let other = digests_with_samples(&local);
         let request = digests.request();
         assert_eq!(
             other.handle_request(&request[1..], &mut BytesMut::new()),
@@ -483,7 +487,7 @@ mod tests {
         );
         let view = other.view();
         assert_eq!((view.agreed_index, view.mismatch), (Some(4), Some(report)));
-        // Other versions are not compared.
+        // A request with another digest version is rejected.
         assert_eq!(other.handle_request(&[9; 20], &mut BytesMut::new()), None);
     }
 
@@ -504,7 +508,7 @@ mod tests {
                     "only one slice is requested at a time"
                 );
                 (*index, slices) = (*index + 1, slices + 1);
-                // Use so many entries that the fixed cost per segment is negligible.
+                // Set the digest's key count so high that the fixed cost per hash table segment is negligible.
                 let mut bytes = [0; DIGEST_BYTES];
                 bytes[DIGEST_BYTES - 4] = 1;
                 let digest = Digest::from_bytes(&bytes);
@@ -520,7 +524,7 @@ mod tests {
             }
             slices
         };
-        // Fast slices grow until one covers the keyspace.
+        // While slices are hashed quickly, they grow until one covers the keyspace.
         assert!(sweep(1, &mut now_ms, &mut index) > 10);
         assert_eq!(
             digests.next_due_slice(index, index, now_ms),
@@ -535,7 +539,7 @@ mod tests {
             None,
             "nothing was written since the last sweep"
         );
-        // Slow slices shrink.
+        // While slices take too long to hash, they shrink.
         index += 1;
         assert_eq!(sweep(DIGEST_SLICE_US + 1, &mut now_ms, &mut index), 1);
         now_ms += DIGEST_SWEEP_MS_MIN;

@@ -1,8 +1,8 @@
-//! The cluster event log: one line for operators per event, with addresses.
+//! Describes cluster events for operators: one line in the server log per event, naming nodes by their addresses.
 //!
-//! About ten times a second a node samples its Raft state and logs what changed. Every node logs leader and
-//! membership changes; only the leader knows and logs unreachable and lagging members. Recurrences are
-//! counted, see `conditions`.
+//! About ten times a second a node samples its Raft state and logs what changed. Every node logs leader and membership
+//! changes; only the leader knows and logs unreachable and lagging members. Events that recur quickly are counted
+//! instead of logged (see `conditions.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::raft::{GroupState, MemberState, Role, display_term};
 use super::conditions::{Conditions, Transition, format_repeats};
 
 /// A node warns after this long without a leader. Most elections take less.
-const LEADERLESS_MS: u64 = 1000;
+const LEADERLESS_WARNING_MS: u64 = 1000;
 
-/// A member lags if it lacks an entry older than `LAGGING_MS`. It has caught up once it lacks none older than
-/// `CAUGHT_UP_MS`.
-const LAGGING_MS: u64 = 5000;
-const CAUGHT_UP_MS: u64 = 1000;
+/// A member is lagging if it lacks a log entry older than `LAGGING_THRESHOLD_MS`. It has caught up once it has all
+/// entries older than `CAUGHT_UP_THRESHOLD_MS`.
+const LAGGING_THRESHOLD_MS: u64 = 5000;
+const CAUGHT_UP_THRESHOLD_MS: u64 = 1000;
 
 /// A log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct LogLine {
 /// One sample of the Raft state.
 pub struct RaftSample<'l> {
     pub state: &'l GroupState,
-    /// Whether there is a connection to a member, or from it.
+    /// Tells whether this node has an outgoing or incoming connection with the member that has the given id.
     pub is_connected: &'l dyn Fn(u64) -> bool,
     /// The sample time, on the monotonic clock.
     pub now_ms: u64,
@@ -44,14 +44,15 @@ enum Condition {
 
 /// The last known leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Leader {
+struct KnownLeader {
     id: u64,
     address: String,
     term: u64,
-    contact_ms: u64,
+    last_contact_at_ms: u64,
 }
 
-/// Tracks the state that was last logged. Lives on the Raft core.
+/// Turns changes in the Raft state into log lines, by remembering the state that was last logged. Owned by the core
+/// that runs Raft.
 pub struct EventLog {
     /// The leader lease: how long a leader may go without a heartbeat before another one is elected.
     lease_ms: u64,
@@ -59,14 +60,15 @@ pub struct EventLog {
     members: Option<BTreeMap<u64, (String, bool)>>,
     /// When each member was first seen.
     joined_ms: BTreeMap<u64, u64>,
-    leader: Option<Leader>,
-    is_leaderless: bool,
-    /// Element 0 is the time since which this node has had no leader. Element 1 is the time since which it has been the
-    /// leader.
-    since_ms: [Option<u64>; 2],
+    leader: Option<KnownLeader>,
+    has_warned_leaderless: bool,
+    /// The time since which this node has had no leader.
+    leaderless_since_ms: Option<u64>,
+    /// The time since which this node has been the leader.
+    leading_since_ms: Option<u64>,
     conditions: Conditions<Condition>,
-    /// Recent samples of the leader's log: the time and the last index.
-    last_indexes: VecDeque<(u64, u64)>,
+    /// On the leader: recent (time, last log index) pairs, which show how old the entries are that a member lacks.
+    last_index_history: VecDeque<(u64, u64)>,
     lines: Vec<LogLine>,
 }
 
@@ -77,10 +79,11 @@ impl EventLog {
             members: None,
             joined_ms: BTreeMap::new(),
             leader: None,
-            is_leaderless: false,
-            since_ms: [None; 2],
+            has_warned_leaderless: false,
+            leaderless_since_ms: None,
+            leading_since_ms: None,
             conditions: Conditions::default(),
-            last_indexes: VecDeque::new(),
+            last_index_history: VecDeque::new(),
             lines: Vec::new(),
         }
     }
@@ -91,11 +94,11 @@ impl EventLog {
         match &sample.state.members[..] {
             // A single node does not log its own election.
             [own] if sample.state.role == Role::Leader => {
-                self.leader = Some(Leader {
+                self.leader = Some(KnownLeader {
                     id: own.member.id,
                     address: own.member.address.clone(),
                     term: sample.state.term,
-                    contact_ms: sample.now_ms,
+                    last_contact_at_ms: sample.now_ms,
                 });
             }
             [] | [_] => {}
@@ -181,9 +184,9 @@ impl EventLog {
                 .find(|member_state| member_state.member.id == id)
         });
         let Some(member) = member else {
-            let since_ms = *self.since_ms[0].get_or_insert(now_ms);
-            if now_ms.saturating_sub(since_ms) >= LEADERLESS_MS && !self.is_leaderless {
-                self.is_leaderless = true;
+            let since_ms = *self.leaderless_since_ms.get_or_insert(now_ms);
+            if now_ms.saturating_sub(since_ms) >= LEADERLESS_WARNING_MS && !self.has_warned_leaderless {
+                self.has_warned_leaderless = true;
                 let last = match &self.leader {
                     Some(last) if last.id != state.node_id => {
                         format!(
@@ -198,14 +201,14 @@ impl EventLog {
             }
             return;
         };
-        let leaderless_ms = self.since_ms[0]
+        let leaderless_ms = self.leaderless_since_ms
             .take()
             .map(|since_ms| now_ms.saturating_sub(since_ms));
-        let contact_ms = now_ms.saturating_sub(member.last_contact_ms.unwrap_or(0));
-        let is_same = |last: &Leader| (last.id, last.term) == (member.member.id, state.term);
+        let last_contact_at_ms = now_ms.saturating_sub(member.last_contact_ms.unwrap_or(0));
+        let is_same = |last: &KnownLeader| (last.id, last.term) == (member.member.id, state.term);
         if let Some(last) = self.leader.as_mut().filter(|last| is_same(last)) {
-            last.contact_ms = contact_ms;
-            if std::mem::take(&mut self.is_leaderless) {
+            last.last_contact_at_ms = last_contact_at_ms;
+            if std::mem::take(&mut self.has_warned_leaderless) {
                 let after = format_duration(leaderless_ms.unwrap_or(0));
                 let name = display_name(state, member.member.id);
                 self.info(format!(
@@ -214,13 +217,13 @@ impl EventLog {
             }
             return;
         }
-        let now = Leader {
+        let now = KnownLeader {
             id: member.member.id,
             address: member.member.address.clone(),
             term: state.term,
-            contact_ms,
+            last_contact_at_ms,
         };
-        self.is_leaderless = false;
+        self.has_warned_leaderless = false;
         let reason = self
             .leader
             .replace(now)
@@ -230,15 +233,15 @@ impl EventLog {
         self.info(format!("leader elected: {name} in term {term}{reason}"));
     }
 
-    /// Describes why the term of `last` ended.
-    fn election_reason(&self, sample: &RaftSample<'_>, last: &Leader, next: u64) -> String {
+    /// Describes why `next` was elected after the leader `last`, as the end of the "leader elected" line.
+    fn election_reason(&self, sample: &RaftSample<'_>, last: &KnownLeader, next: u64) -> String {
         if last.id == next {
             return ", re-elected".to_string();
         }
         if last.id == sample.state.node_id {
             return ", replacing this node".to_string();
         }
-        let silent_ms = sample.now_ms.saturating_sub(last.contact_ms);
+        let silent_ms = sample.now_ms.saturating_sub(last.last_contact_at_ms);
         let reason = match (sample.is_connected)(last.id) {
             // No election starts while the leader is in contact, so this was a transfer.
             true if silent_ms < self.lease_ms * 2 / 3 => "transferred leadership".to_string(),
@@ -252,13 +255,13 @@ impl EventLog {
     fn check_followers(&mut self, sample: &RaftSample<'_>) {
         let RaftSample { state, now_ms, .. } = *sample;
         if state.role != Role::Leader {
-            self.since_ms[1] = None;
-            self.last_indexes.clear();
+            self.leading_since_ms = None;
+            self.last_index_history.clear();
             self.conditions.retain(|_| false);
             return;
         }
-        let since_ms = *self.since_ms[1].get_or_insert(now_ms);
-        // Allow time to respond after an election, and after a member joins.
+        let since_ms = *self.leading_since_ms.get_or_insert(now_ms);
+        // Give members time to respond after an election, and after they join.
         let is_recent = |since_ms: u64| now_ms.saturating_sub(since_ms) < 2 * self.lease_ms;
         if is_recent(since_ms) {
             return;
@@ -346,9 +349,9 @@ impl EventLog {
         let matched = other.matched_index.unwrap_or(0);
         let was_lagging = self.conditions.since_ms(&Condition::Lagging(id)).is_some();
         let age_ms = if was_lagging {
-            CAUGHT_UP_MS
+            CAUGHT_UP_THRESHOLD_MS
         } else {
-            LAGGING_MS
+            LAGGING_THRESHOLD_MS
         };
         let lag = is_reachable
             && self
@@ -372,18 +375,18 @@ impl EventLog {
     }
 
     fn record_last_index(&mut self, end: u64, now_ms: u64) {
-        self.last_indexes.push_back((now_ms, end));
-        let is_old = |(at_ms, _): &(u64, u64)| now_ms.saturating_sub(*at_ms) > LAGGING_MS;
+        self.last_index_history.push_back((now_ms, end));
+        let is_old = |(at_ms, _): &(u64, u64)| now_ms.saturating_sub(*at_ms) > LAGGING_THRESHOLD_MS;
         // Keep one sample that is older than the threshold.
-        while self.last_indexes.get(1).is_some_and(is_old) {
-            self.last_indexes.pop_front();
+        while self.last_index_history.get(1).is_some_and(is_old) {
+            self.last_index_history.pop_front();
         }
     }
 
-    /// The last log index at `at_ms`, if a sample is that old.
+    /// What the last log index was at time `at_ms`. `None` if the history does not reach back that far.
     fn last_index_at(&self, at_ms: u64) -> Option<u64> {
         let before = self
-            .last_indexes
+            .last_index_history
             .iter()
             .take_while(|(recorded_ms, _)| *recorded_ms <= at_ms);
         before.last().map(|(_, end)| *end)

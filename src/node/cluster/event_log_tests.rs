@@ -4,8 +4,8 @@ use super::*;
 
 const LEASE_MS: u64 = 450;
 
-/// A group of three as node 1 sees it, in which `leader` leads.
-fn state(leader: Option<u64>, term: u64) -> GroupState {
+/// The state of a three-node Raft group as node 1 sees it, with the given leader.
+fn group_state(leader: Option<u64>, term: u64) -> GroupState {
     let member = |id: u64| MemberState {
         destination_group: None,
         member: Member::new(id, format!("10.0.0.{id}:6379")),
@@ -38,7 +38,7 @@ fn state(leader: Option<u64>, term: u64) -> GroupState {
     }
 }
 
-/// An event log and its clock.
+/// An event log, and the simulated time in ms.
 struct Harness(EventLog, u64);
 
 impl Harness {
@@ -46,7 +46,7 @@ impl Harness {
         Harness(EventLog::new(Duration::from_millis(LEASE_MS)), 10_000)
     }
 
-    /// Samples `state` for `ms` and returns the logged lines.
+    /// Passes `state` to the event log every 100 ms for `ms` of simulated time, and returns the logged lines.
     fn run_for(&mut self, ms: u64, state: &GroupState, disconnected: &[u64]) -> Vec<String> {
         let mut lines = Vec::new();
         for _ in 0..(ms / 100).max(1) {
@@ -65,28 +65,28 @@ impl Harness {
 fn leader_change_is_logged_with_its_reason() {
     let mut harness = Harness::new();
     assert_eq!(
-        harness.run_for(500, &state(Some(2), 4), &[]),
+        harness.run_for(500, &group_state(Some(2), 4), &[]),
         ["leader elected: 10.0.0.2:6379 in term 4"]
     );
     // A brief time without a leader is not logged.
-    assert!(harness.run_for(100, &state(None, 5), &[]).is_empty());
+    assert!(harness.run_for(100, &group_state(None, 5), &[]).is_empty());
     let text = "leader elected: this node in term 5, replacing 10.0.0.2:6379, which transferred leadership";
-    assert_eq!(harness.run_for(500, &state(Some(1), 5), &[]), [text]);
+    assert_eq!(harness.run_for(500, &group_state(Some(1), 5), &[]), [text]);
     let text = "leader elected: 10.0.0.3:6379 in term 6, replacing this node";
-    assert_eq!(harness.run_for(500, &state(Some(3), 6), &[]), [text]);
-    assert!(harness.run_for(800, &state(None, 6), &[3]).is_empty());
+    assert_eq!(harness.run_for(500, &group_state(Some(3), 6), &[]), [text]);
+    assert!(harness.run_for(800, &group_state(None, 6), &[3]).is_empty());
     let text = "leader elected: 10.0.0.2:6379 in term 7, replacing 10.0.0.3:6379, which closed its connections";
-    assert_eq!(harness.run_for(500, &state(Some(2), 7), &[3]), [text]);
+    assert_eq!(harness.run_for(500, &group_state(Some(2), 7), &[3]), [text]);
     let text = "no leader: writes are blocked: the previous leader 10.0.0.2:6379 is not responding";
-    assert_eq!(harness.run_for(5000, &state(None, 7), &[3]), [text]);
+    assert_eq!(harness.run_for(5000, &group_state(None, 7), &[3]), [text]);
     let text = "10.0.0.2:6379 is still the leader, after 5.0 s without a leader";
-    assert_eq!(harness.run_for(500, &state(Some(2), 7), &[3]), [text]);
+    assert_eq!(harness.run_for(500, &group_state(Some(2), 7), &[3]), [text]);
 }
 
 #[test]
 fn leader_logs_unreachable_and_lagging_members() {
     let mut harness = Harness::new();
-    let mut current = state(Some(1), 2);
+    let mut current = group_state(Some(1), 2);
     assert_eq!(
         harness.run_for(2000, &current, &[]),
         ["leader elected: this node in term 2"]
@@ -124,10 +124,10 @@ fn leader_logs_unreachable_and_lagging_members() {
 #[test]
 fn membership_changes_are_logged_with_addresses() {
     let mut harness = Harness::new();
-    let mut current = state(Some(2), 2);
+    let mut current = group_state(Some(2), 2);
     harness.run_for(100, &current, &[]);
     let member = |id: u64, is_voter| {
-        let mut member = state(None, 0).members[0].clone();
+        let mut member = group_state(None, 0).members[0].clone();
         member.member = Member::new(id, format!("10.0.0.{id}:6379"));
         MemberState { is_voter, ..member }
     };

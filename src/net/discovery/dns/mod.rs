@@ -1,13 +1,14 @@
-//! `dns:NAME[@SERVER]`: the addresses of a name, or for a name that starts with `_`, its SRV targets (RFC 2782).
+//! The discovery source `dns:NAME[@SERVER]`. It returns the IP addresses of `NAME`, or, if `NAME` starts with `_`, the
+//! addresses and ports of its SRV targets (RFC 2782).
 //!
-//! Without a server, addresses come from the system's resolver, which also reads `/etc/hosts`. That resolver has no API
-//! for SRV records, so those are queried here, with the servers and search list of `/etc/resolv.conf`.
+//! Without `@SERVER`, addresses come from the system's resolver, which also reads `/etc/hosts`. That resolver has no
+//! API for SRV records, so this module queries them itself, with the servers and search list of `/etc/resolv.conf`.
 //!
 //! Invariants
 //! - An SRV target that resolves slowly or not at all does not prevent the other targets from being returned.
 //! - If the query for one address family fails, the other family's addresses are still returned.
 //!
-//! Not done here: SRV priorities and weights, because every node is wanted.
+//! SRV priorities and weights are ignored, because discovery needs all nodes.
 
 mod query;
 mod resolver;
@@ -19,16 +20,16 @@ use std::thread;
 
 use super::Discover;
 use query::{A, AAAA, Record, SRV};
-use resolver::{PORT, Resolver};
+use resolver::{DNS_PORT, Resolver};
 
-/// The number of SRV targets that are resolved concurrently, each on a thread. It covers all members of the largest
-/// cluster.
+/// The number of SRV targets that are resolved concurrently, each on its own thread. It is enough to resolve all
+/// members of the largest cluster at once.
 const PARALLEL_LOOKUPS: usize = 32;
 
 pub struct DnsSource {
     name: String,
     server: Option<SocketAddr>,
-    /// The SRV targets that had no address at the last poll. A change is logged.
+    /// The SRV targets that had no address at the last poll. They are logged only when this list changes.
     unresolved_targets: Vec<String>,
 }
 
@@ -42,7 +43,7 @@ impl DnsSource {
         };
         let server = server.map(|text| {
             let host = text.trim_matches(['[', ']']).parse::<IpAddr>();
-            let address = text.parse().or(host.map(|host| (host, PORT).into()));
+            let address = text.parse().or(host.map(|host| (host, DNS_PORT).into()));
             address
                 .map_err(|_| "invalid name server: expected an IP address, with an optional port")
         });
@@ -55,7 +56,7 @@ impl DnsSource {
         })
     }
 
-    fn resolve_with(&mut self, mut resolver: Resolver) -> Result<Vec<String>, String> {
+    fn resolve_addresses(&mut self, mut resolver: Resolver) -> Result<Vec<String>, String> {
         if let Some(server) = self.server {
             // An explicit server may not know this machine's search domains, so try the name as written first.
             (resolver.servers, resolver.ndots) = (vec![server], 0);
@@ -74,7 +75,7 @@ impl DnsSource {
         targets.sort();
         let (mut found, mut unresolved, mut failure) = (Vec::new(), Vec::new(), None);
         for chunk in targets.chunks(PARALLEL_LOOKUPS) {
-            for ((host, port), result) in chunk.iter().zip(self.resolve_all(&resolver, chunk)) {
+            for ((host, port), result) in chunk.iter().zip(self.resolve_srv_targets(&resolver, chunk)) {
                 let addresses = result.unwrap_or_else(|reason| {
                     failure.get_or_insert(reason);
                     Vec::new()
@@ -99,7 +100,7 @@ impl DnsSource {
         }
     }
 
-    fn resolve_all(
+    fn resolve_srv_targets(
         &self,
         resolver: &Resolver,
         targets: &[(String, u16)],
@@ -134,6 +135,6 @@ impl DnsSource {
 
 impl Discover for DnsSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
-        self.resolve_with(Resolver::system())
+        self.resolve_addresses(Resolver::system())
     }
 }

@@ -1,29 +1,30 @@
-//! One DNS query to one server: the messages of RFC 1035, over UDP and TCP.
+//! Sends one DNS query to one server over UDP or TCP, and parses the response (RFC 1035).
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use crate::net::discovery::TIMEOUT;
+use crate::net::discovery::SOURCE_TIMEOUT;
 
+// DNS record types.
 pub const A: u16 = 1;
 pub const AAAA: u16 = 28;
 pub const SRV: u16 = 33;
 
 /// The maximum size of a UDP response; a longer one is fetched over TCP.
-const UDP_RESPONSE_BYTES: usize = 4096;
+const UDP_RESPONSE_BYTES_MAX: usize = 4096;
 
 const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 253;
 
 /// The size of the EDNS (`OPT`) record at the end of a query.
-const OPT_BYTES: usize = 11;
+const OPT_RECORD_BYTES: usize = 11;
 
 /// How long to wait for a server before retrying, or trying the next one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Response codes: FORMERR and NXDOMAIN.
-const FORMAT_ERROR: u8 = 1;
+/// The DNS response codes for a malformed query and for a name that does not exist.
+const FORMERR: u8 = 1;
 const NXDOMAIN: u8 = 3;
 
 /// The data of a resource record.
@@ -37,7 +38,7 @@ pub enum Record {
     },
 }
 
-/// Queries the records of one type. A name that does not exist has none.
+/// Queries the records of `name` that have type `kind`. Returns an empty list if the name does not exist.
 ///
 /// # Errors
 /// The server times out or reports a failure.
@@ -48,9 +49,9 @@ pub fn lookup(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, 
     };
     let mut query = encode_query(name, kind)?;
     let mut response = query_udp(server, &query).map_err(text)?;
-    if response[3] & 15 == FORMAT_ERROR {
+    if response[3] & 15 == FORMERR {
         // The server lacks EDNS, so retry without it (RFC 6891, 7).
-        query.truncate(query.len() - OPT_BYTES);
+        query.truncate(query.len() - OPT_RECORD_BYTES);
         query[11] = 0;
         response = query_udp(server, &query).map_err(text)?;
     }
@@ -71,7 +72,7 @@ fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind(local)?;
     socket.connect(server)?;
     socket.send(query)?;
-    let (started, mut response) = (Instant::now(), vec![0; UDP_RESPONSE_BYTES]);
+    let (started, mut response) = (Instant::now(), vec![0; UDP_RESPONSE_BYTES_MAX]);
     loop {
         let remaining = ATTEMPT_TIMEOUT.saturating_sub(started.elapsed());
         if remaining.is_zero() {
@@ -79,7 +80,7 @@ fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         }
         socket.set_read_timeout(Some(remaining))?;
         let length = socket.recv(&mut response)?;
-        if is_response(&response[..length], query) {
+        if is_response_to_query(&response[..length], query) {
             response.truncate(length);
             return Ok(response);
         }
@@ -88,7 +89,7 @@ fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 
 fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&server, ATTEMPT_TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(SOURCE_TIMEOUT))?;
     let length = (query.len() as u16).to_be_bytes();
     stream.write_all(&[&length[..], query].concat())?;
     let mut length = [0; 2];
@@ -101,7 +102,8 @@ fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 /// Encodes a query (RFC 1035, 4.1), with a random id to prevent spoofing.
 pub fn encode_query(name: &str, kind: u16) -> Result<Vec<u8>, String> {
     let id: u16 = rand::random();
-    // Recursion desired, one question, and one EDNS record with the maximum response size.
+    // The header sets "recursion desired", and counts one question and one additional record. That record is the EDNS
+    // `OPT` record, which advertises the maximum response size.
     let mut bytes = id.to_be_bytes().to_vec();
     bytes.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 1]);
     let labels = name.trim_end_matches('.');
@@ -118,18 +120,18 @@ pub fn encode_query(name: &str, kind: u16) -> Result<Vec<u8>, String> {
     bytes.extend(kind.to_be_bytes());
     bytes.extend([0, 1]);
     bytes.extend([0, 0, 41]);
-    bytes.extend((UDP_RESPONSE_BYTES as u16).to_be_bytes());
+    bytes.extend((UDP_RESPONSE_BYTES_MAX as u16).to_be_bytes());
     bytes.extend([0; 6]);
     Ok(bytes)
 }
 
 /// Whether a message has the query's id and repeats its question (RFC 5452, 9.1). An error response may omit the
 /// question.
-fn is_response(response: &[u8], query: &[u8]) -> bool {
+fn is_response_to_query(response: &[u8], query: &[u8]) -> bool {
     let Some((header, rest)) = response.split_first_chunk::<HEADER_BYTES>() else {
         return false;
     };
-    let options_bytes = usize::from(query[11]) * OPT_BYTES;
+    let options_bytes = usize::from(query[11]) * OPT_RECORD_BYTES;
     let question_section = &query[HEADER_BYTES..query.len() - options_bytes];
     let repeated = rest.get(..question_section.len());
     let is_same = header[4..6] == [0, 0]
@@ -140,7 +142,7 @@ fn is_response(response: &[u8], query: &[u8]) -> bool {
 /// Returns the response's records of type `kind`.
 fn parse_response(response: &[u8], query: &[u8], kind: u16) -> Result<Vec<Record>, String> {
     let truncated = || "truncated DNS response".to_string();
-    if !is_response(response, query) {
+    if !is_response_to_query(response, query) {
         return Err("DNS response does not match the query".into());
     }
     match response.get(3).map(|code| code & 15) {
@@ -148,7 +150,7 @@ fn parse_response(response: &[u8], query: &[u8], kind: u16) -> Result<Vec<Record
         Some(NXDOMAIN) => return Ok(Vec::new()),
         code => return Err(format!("DNS query failed with rcode {}", code.unwrap_or(0))),
     }
-    let mut reader = Reader {
+    let mut reader = MessageReader {
         bytes: response,
         offset: 4,
     };
@@ -168,12 +170,12 @@ fn parse_response(response: &[u8], query: &[u8], kind: u16) -> Result<Vec<Record
     Ok(found)
 }
 
-struct Reader<'b> {
+struct MessageReader<'b> {
     bytes: &'b [u8],
     offset: usize,
 }
 
-impl Reader<'_> {
+impl MessageReader<'_> {
     fn read_u16(&mut self) -> Option<u16> {
         let (number, _) = self.bytes.get(self.offset..)?.split_first_chunk::<2>()?;
         self.offset += 2;
@@ -207,7 +209,8 @@ impl Reader<'_> {
         None
     }
 
-    /// Reads a record. The inner `None` means another type, such as an intermediate `CNAME`.
+    /// Reads a resource record. Returns `None` if it is malformed, and `Some(None)` if its type is not `wanted`, as for
+    /// an intermediate `CNAME`.
     fn read_record(&mut self, wanted: u16) -> Option<Option<Record>> {
         self.read_name()?;
         let kind = self.read_u16()?;
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn stray_datagrams_are_ignored_and_edns_is_optional() {
+    fn lookup_retries_without_edns_and_ignores_unrelated_datagrams() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let server = socket.local_addr().unwrap();
         let mock = std::thread::spawn(move || {
@@ -291,10 +294,10 @@ mod tests {
             let (length, client) = socket.recv_from(&mut query).unwrap();
             let right = sample_response(&query[..length]);
             let mut refusal = [0; HEADER_BYTES];
-            refusal[..4].copy_from_slice(&[query[0], query[1], 0x81, FORMAT_ERROR]);
+            refusal[..4].copy_from_slice(&[query[0], query[1], 0x81, FORMERR]);
             socket.send_to(&refusal, client).unwrap();
             let (shorter, client) = socket.recv_from(&mut query).unwrap();
-            assert_eq!((shorter, query[11]), (length - OPT_BYTES, 0));
+            assert_eq!((shorter, query[11]), (length - OPT_RECORD_BYTES, 0));
             for wrong_at in [0, HEADER_BYTES + 1] {
                 let mut stray = right.clone();
                 stray[wrong_at] ^= 1;

@@ -1,16 +1,16 @@
-//! Name servers and the search list, as resolv.conf(5) defines them.
+//! A stub DNS resolver that uses the name servers and the search list as resolv.conf(5) defines them.
 
 use std::ffi::CString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Instant;
 
-use crate::net::discovery::TIMEOUT;
+use crate::net::discovery::SOURCE_TIMEOUT;
 
 use super::query::{self, Record};
 
-pub const PORT: u16 = 53;
+pub const DNS_PORT: u16 = 53;
 
-/// The limits of resolv.conf(5).
+/// The limits that resolv.conf(5) sets on the number of name servers and on `ndots`.
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: usize = 15;
 
@@ -65,13 +65,13 @@ impl Resolver {
         }
         resolver.servers.truncate(SERVERS_MAX);
         if resolver.servers.is_empty() {
-            resolver.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
+            resolver.servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
         }
         resolver
     }
 
-    /// The absolute names that `name` may stand for, in order.
-    fn candidates(&self, name: &str) -> Vec<String> {
+    /// The fully qualified names to try for `name`, in order, according to the search list and `ndots`.
+    fn candidate_names(&self, name: &str) -> Vec<String> {
         if name.ends_with('.') {
             return vec![name.into()];
         }
@@ -83,13 +83,14 @@ impl Resolver {
         names
     }
 
-    /// Tries each candidate for `name` in order, and returns the first records of these types that it finds.
+    /// Queries each candidate name for the record types `kinds`, and returns the records of the first name that has
+    /// any.
     ///
     /// # Errors
     /// No record was found, and a query failed.
     pub fn search(&self, name: &str, kinds: &[u16]) -> Result<Vec<Record>, String> {
-        let (deadline, mut failure) = (Instant::now() + 2 * TIMEOUT, None);
-        for name in self.candidates(name) {
+        let (deadline, mut failure) = (Instant::now() + 2 * SOURCE_TIMEOUT, None);
+        for name in self.candidate_names(name) {
             let mut found = Vec::new();
             for kind in kinds {
                 match self.query_servers(&name, *kind, deadline) {
@@ -126,16 +127,16 @@ impl Resolver {
     }
 }
 
-/// The address of a `nameserver` line. A link-local one names its interface, as in `fe80::1%eth0`.
+/// Parses the address in a `nameserver` line. A link-local address includes its interface, as in `fe80::1%eth0`.
 fn parse_nameserver(text: &str) -> Option<SocketAddr> {
     let Some((host, interface)) = text.split_once('%') else {
-        return Some((text.parse::<IpAddr>().ok()?, PORT).into());
+        return Some((text.parse::<IpAddr>().ok()?, DNS_PORT).into());
     };
     let name = CString::new(interface).ok()?;
     // SAFETY: the name is NUL-terminated, and outlives the call.
     let by_name = |_| unsafe { libc::if_nametoindex(name.as_ptr()) };
     let scope = interface.parse().unwrap_or_else(by_name);
-    Some(SocketAddrV6::new(host.parse().ok()?, PORT, 0, scope).into())
+    Some(SocketAddrV6::new(host.parse().ok()?, DNS_PORT, 0, scope).into())
 }
 
 #[cfg(test)]
@@ -167,7 +168,7 @@ mod tests {
             ("search .", "a", "a."),
             ("", "a", "a.local.test. a."),
         ] {
-            let names = Resolver::parse(text, "host.local.test").candidates(name);
+            let names = Resolver::parse(text, "host.local.test").candidate_names(name);
             assert_eq!(names.join(" "), expected, "{text}");
         }
     }

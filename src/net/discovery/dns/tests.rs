@@ -1,4 +1,5 @@
-//! Tests against dnsmasq on loopback. It is authoritative for `test`, and refuses other unknown names.
+//! Tests of DNS discovery against dnsmasq on loopback. dnsmasq is authoritative for the domain `test`, and answers
+//! REFUSED for unknown names in other domains.
 
 use super::*;
 use crate::net::discovery::server_tests::TestServer;
@@ -23,7 +24,7 @@ fn start_dnsmasq(records: impl IntoIterator<Item = impl AsRef<str>>) -> TestServ
 
 fn discover(server: &TestServer, name: &str, config: &str) -> Result<Vec<String>, String> {
     let mut names = DnsSource::new(&format!("{name}@{}", server.address)).unwrap();
-    names.resolve_with(Resolver::parse(config, ""))
+    names.resolve_addresses(Resolver::parse(config, ""))
 }
 
 #[test]
@@ -39,7 +40,7 @@ fn unresolvable_srv_targets_are_skipped() {
         "srv-host=_refused._tcp.test,refused.invalid,7003",
         "host-record=both.test,127.0.0.1,::1",
         "host-record=v4.invalid,127.0.0.4",
-        // A target is absolute: the search list does not apply to it.
+        // An SRV target is fully qualified, so the search list must not turn `missing.test` into this name.
         "host-record=missing.test.test,127.0.0.9",
     ]);
     let found = discover(&server, "_q._tcp.test", "search test").unwrap();
@@ -90,7 +91,7 @@ fn a_truncated_response_is_fetched_over_tcp() {
 }
 
 #[test]
-fn names_and_servers_are_validated() {
+fn dns_source_validates_its_name_and_server_address() {
     let (label, name) = ("a".repeat(64), "a.".repeat(128));
     for wrong in ["", "a..b", &label, "a b", "a@nowhere", &name] {
         assert!(DnsSource::new(wrong).is_err(), "{wrong}");

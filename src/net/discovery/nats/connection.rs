@@ -10,7 +10,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, Stream};
 use serde_json::{Value, json};
 
-use crate::net::discovery::TIMEOUT;
+use crate::net::discovery::SOURCE_TIMEOUT;
 
 use super::url::{Login, TlsOptions, Url};
 
@@ -20,12 +20,12 @@ const LINE_BYTES_MAX: u64 = 64 * 1024;
 pub struct Connection(BufReader<Transport>);
 
 struct Transport {
-    socket: Socket,
+    socket: DeadlineSocket,
     tls: Option<ClientConnection>,
 }
 
-/// A socket with an overall read deadline, which trickling bytes do not extend.
-struct Socket {
+/// A socket with one deadline for all reads of a request, so that a server cannot avoid the timeout by sending slowly.
+struct DeadlineSocket {
     stream: TcpStream,
     deadline: Instant,
 }
@@ -36,7 +36,7 @@ impl Connection {
     /// # Errors
     /// `PermissionDenied` if the server rejects the login.
     pub fn open(url: &Url, login: &Login) -> io::Result<Connection> {
-        let socket = Socket::connect(url)?;
+        let socket = DeadlineSocket::connect(url)?;
         let mut connection = Connection(BufReader::new(Transport { socket, tls: None }));
         let first = url.tls.as_ref().filter(|tls| tls.is_handshake_first);
         if let Some(options) = first {
@@ -77,7 +77,7 @@ impl Connection {
     /// Publishes a message, and calls `receive` for each message received since the last call.
     ///
     /// # Errors
-    /// The connection is unusable afterwards.
+    /// If I/O fails or the server reports an error. The connection is unusable afterwards.
     pub fn publish(
         &mut self,
         subject: &str,
@@ -99,7 +99,7 @@ impl Connection {
         // Discard buffered plain text, so that it is not mistaken for data of the TLS session.
         self.0.consume(self.0.buffer().len());
         let name = ServerName::try_from(url.host.clone()).map_err(io::Error::other)?;
-        let config = options.load().map_err(io::Error::other)?;
+        let config = options.load_client_config().map_err(io::Error::other)?;
         let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
         let transport = self.0.get_mut();
         let failed = |error| io::Error::other(format!("TLS handshake failed: {error}"));
@@ -109,7 +109,7 @@ impl Connection {
     }
 
     fn request(&mut self, text: &str, receive: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-        self.0.get_mut().socket.deadline = Instant::now() + TIMEOUT;
+        self.0.get_mut().socket.deadline = Instant::now() + SOURCE_TIMEOUT;
         self.0.get_mut().send(&format!("{text}PING\r\n"))?;
         loop {
             let (operation, rest) = self.read_line()?;
@@ -145,7 +145,8 @@ impl Connection {
         self.0.read_exact(&mut [0; 2])
     }
 
-    /// The next line: its operation in upper case, and the rest.
+    /// Reads the next protocol line. Returns its operation name (such as `MSG`) in upper case, and the rest of the
+    /// line.
     fn read_line(&mut self) -> io::Result<(String, String)> {
         let mut line = String::new();
         self.0.by_ref().take(LINE_BYTES_MAX).read_line(&mut line)?;
@@ -183,19 +184,19 @@ impl Read for Transport {
     }
 }
 
-impl Socket {
-    /// Tries every address of the host.
-    fn connect(url: &Url) -> io::Result<Socket> {
+impl DeadlineSocket {
+    /// Connects to the first of the host's addresses that accepts the connection.
+    fn connect(url: &Url) -> io::Result<DeadlineSocket> {
         let addresses = Vec::from_iter((url.host.as_str(), url.port).to_socket_addrs()?);
         let mut failure = io::Error::other("cannot resolve the NATS server");
         for address in &addresses {
-            match TcpStream::connect_timeout(address, TIMEOUT / addresses.len() as u32) {
+            match TcpStream::connect_timeout(address, SOURCE_TIMEOUT / addresses.len() as u32) {
                 Err(error) => failure = error,
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    stream.set_write_timeout(Some(TIMEOUT))?;
-                    let deadline = Instant::now() + TIMEOUT;
-                    return Ok(Socket { stream, deadline });
+                    stream.set_write_timeout(Some(SOURCE_TIMEOUT))?;
+                    let deadline = Instant::now() + SOURCE_TIMEOUT;
+                    return Ok(DeadlineSocket { stream, deadline });
                 }
             }
         }
@@ -203,7 +204,7 @@ impl Socket {
     }
 }
 
-impl Read for Socket {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let timed_out = || io::Error::new(ErrorKind::TimedOut, "the NATS server timed out");
         let remaining = self.deadline.saturating_duration_since(Instant::now());
@@ -218,7 +219,7 @@ impl Read for Socket {
     }
 }
 
-impl Write for Socket {
+impl Write for DeadlineSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.write(bytes)
     }

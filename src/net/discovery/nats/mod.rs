@@ -1,13 +1,14 @@
-//! `nats://` and `tls://`: nodes that publish their addresses on a subject of a NATS server.
+//! The discovery sources `nats://` and `tls://`, with which nodes find each other through a subject on a NATS server.
 //!
-//! Each node publishes its address at every poll, and reports those that it has received lately.
+//! At every poll, a node publishes its own address on the subject, and returns the addresses that it has received
+//! within `ADDRESS_TTL`.
 //!
 //! Invariants
 //! - With `tls://`, nothing is sent in plain text. With `nats://`, TLS is used if the server requires it.
-//! - No error quotes the URL.
+//! - No error message contains the URL, which may hold a password.
 //!
-//! Not done here: NKey and JWT authentication, and failover to the `connect_urls` of a NATS cluster. Several
-//! servers can be given as several sources.
+//! Not supported: NKey and JWT authentication, and failover to the `connect_urls` of a NATS cluster. To use several
+//! servers, configure one source for each.
 
 mod connection;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use super::{ADDRESSES_MAX, Discover};
 use connection::Connection;
 use url::Url;
 
-/// How long an address stays valid after its last message.
+/// How long an address stays valid after it was last received.
 const ADDRESS_TTL: Duration = Duration::from_secs(30);
 
 pub struct NatsSource {
@@ -57,7 +58,7 @@ impl NatsSource {
         Err(rejection)
     }
 
-    fn poll(&mut self) -> io::Result<()> {
+    fn exchange_addresses(&mut self) -> io::Result<()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect()?,
@@ -78,7 +79,7 @@ impl NatsSource {
 
 impl Discover for NatsSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
-        self.poll().map_err(|error| error.to_string())?;
+        self.exchange_addresses().map_err(|error| error.to_string())?;
         self.last_seen
             .retain(|_, last_seen| last_seen.elapsed() < ADDRESS_TTL);
         Ok(self.last_seen.keys().cloned().collect())

@@ -44,7 +44,7 @@ fn start_nats_server(folder: &Path, config: &str) -> TestServer {
     })
 }
 
-const TLS: &str = "timeout: 60, cert_file: server.pem, key_file: server.key, ca_file: ca.pem";
+const SERVER_TLS_OPTIONS: &str = "timeout: 60, cert_file: server.pem, key_file: server.key, ca_file: ca.pem";
 
 fn nats_source(url: &str, local_address: &str) -> NatsSource {
     NatsSource::new(url, &local_address.parse().unwrap()).unwrap()
@@ -64,7 +64,7 @@ fn discovery_error(url: &str) -> String {
 }
 
 #[test]
-fn a_token_authenticates() {
+fn login_succeeds_only_with_the_right_token() {
     let folder = tempfile::tempdir().unwrap();
     let server = start_nats_server(folder.path(), "token: \"s3cret/+\" }");
     let address = server.address;
@@ -78,7 +78,7 @@ fn a_token_authenticates() {
 }
 
 #[test]
-fn a_password_authenticates_encoded_or_literal() {
+fn login_accepts_a_percent_encoded_or_literal_password() {
     let folder = tempfile::tempdir().unwrap();
     let user = r#"user: me, password: "s3cret@%41", permissions: { publish: "nodes.*" }"#;
     let server = start_nats_server(folder.path(), &format!("users: [{{ {user} }}] }}"));
@@ -90,9 +90,9 @@ fn a_password_authenticates_encoded_or_literal() {
 }
 
 #[test]
-fn required_tls_verifies_both_sides() {
+fn mutual_tls_verifies_the_client_and_server_certificates() {
     let (folder, other) = (create_certificates(), create_certificates());
-    let config = format!("token: s3cret }}\ntls {{ {TLS}, verify: true }}");
+    let config = format!("token: s3cret }}\ntls {{ {SERVER_TLS_OPTIONS}, verify: true }}");
     let server = start_nats_server(folder.path(), &config);
     let (address, files) = (server.address, folder.path().display());
     let client = format!("cert={files}/client.pem&key={files}/client.key");
@@ -104,7 +104,7 @@ fn required_tls_verifies_both_sides() {
     for url in [
         format!("tls://s3cret@{address}/a?ca={other}/ca.pem&{client}"),
         format!("tls://s3cret@localhost:{port}/a?ca={files}/ca.pem&{client}"),
-        // Upgraded to TLS, and verified against the system's CA certificates.
+        // A `nats://` connection is upgraded to TLS, and then trusts only the system's CA certificates.
         format!("nats://s3cret@{address}/a"),
     ] {
         let error = discovery_error(&url);
@@ -113,9 +113,9 @@ fn required_tls_verifies_both_sides() {
 }
 
 #[test]
-fn optional_tls_follows_the_scheme() {
+fn url_scheme_selects_tls_if_the_server_makes_it_optional() {
     let folder = create_certificates();
-    let config = format!("token: s3cret }}\ntls {{ {TLS} }}\nallow_non_tls: true");
+    let config = format!("token: s3cret }}\ntls {{ {SERVER_TLS_OPTIONS} }}\nallow_non_tls: true");
     let server = start_nats_server(folder.path(), &config);
     let (address, files) = (server.address, folder.path().display());
     expect_mutual_discovery(&format!("nats://s3cret@{address}/a"));
@@ -123,7 +123,8 @@ fn optional_tls_follows_the_scheme() {
     assert!(discovery_error(&format!("tls://s3cret@{address}/b")).contains("certificate"));
 }
 
-/// Also covers lower-case operations, a server `PING`, a reply subject, and messages that are not addresses.
+/// Also covers lower-case NATS operation names, a `PING` from the server, a `MSG` with a reply-to subject, and messages
+/// that are not addresses.
 #[test]
 fn handshake_first_starts_tls_before_info() {
     let folder = create_certificates();

@@ -1,4 +1,4 @@
-//! The URL of a NATS subject. Errors do not quote it: it may hold a password.
+//! Parses the URL of a NATS server and subject. Error messages omit the URL, because it may hold a password.
 
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,8 @@ pub struct Url {
     pub host: String,
     pub port: u16,
     pub subject: String,
-    /// The logins to try: the percent-decoded one, then the raw one, because an older release did not decode them.
+    /// The credentials to try, in order: percent-decoded, then as written in the URL. The second form keeps URLs
+    /// working that were written for an older release, which did not decode credentials.
     pub logins: Vec<Login>,
     /// Set for `tls://`, which never falls back to plain text.
     pub tls: Option<TlsOptions>,
@@ -61,9 +62,9 @@ impl Url {
             return Err("the NATS subject must be printable ASCII without wildcards".into());
         }
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (host, port) = host_and_port(address).ok_or(SYNTAX_ERROR)?;
+        let (host, port) = parse_host_and_port(address).ok_or(SYNTAX_ERROR)?;
         let mut logins = vec![
-            Login::parse(login, decode),
+            Login::parse(login, percent_decode),
             Login::parse(login, str::to_string),
         ];
         logins.dedup();
@@ -77,7 +78,7 @@ impl Url {
     }
 }
 
-fn host_and_port(address: &str) -> Option<(&str, u16)> {
+fn parse_host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !address.ends_with(']') => (host, port.parse().ok()?),
         _ => (address, DEFAULT_PORT),
@@ -88,7 +89,7 @@ fn host_and_port(address: &str) -> Option<(&str, u16)> {
     is_host.then_some((host, port))
 }
 
-fn decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
@@ -107,10 +108,10 @@ impl TlsOptions {
         let mut options = TlsOptions::default();
         for pair in query.split('&') {
             match pair.split_once('=').unwrap_or((pair, "")) {
-                ("ca", path) => options.ca_file = Some(decode(path).into()),
-                ("cert", path) => options.certificate = Some(decode(path).into()),
-                ("key", path) => options.key = Some(decode(path).into()),
-                ("key-pass", text) => options.key_password = Some(decode(text)),
+                ("ca", path) => options.ca_file = Some(percent_decode(path).into()),
+                ("cert", path) => options.certificate = Some(percent_decode(path).into()),
+                ("key", path) => options.key = Some(percent_decode(path).into()),
+                ("key-pass", text) => options.key_password = Some(percent_decode(text)),
                 ("handshake-first", "") => options.is_handshake_first = true,
                 _ => {
                     let known = "ca=FILE, cert=FILE, key=FILE, key-pass=TEXT or handshake-first";
@@ -128,7 +129,7 @@ impl TlsOptions {
     ///
     /// # Errors
     /// A file is unreadable or invalid.
-    pub fn load(&self) -> Result<Arc<ClientConfig>, String> {
+    pub fn load_client_config(&self) -> Result<Arc<ClientConfig>, String> {
         let identity = self
             .certificate
             .as_deref()
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_urls_are_refused_and_not_quoted() {
+    fn invalid_urls_are_rejected_without_leaking_credentials() {
         for wrong in [
             "nats:me:s3cret@host/nodes",
             "nats://s3cret@host",
