@@ -1,21 +1,23 @@
 //! A node's routing map of all groups of a partitioned cluster. Each Raft group serves one range of slots, and its id
 //! is the first slot of that range. A *split* creates a new group from the upper part of a group's range. A *report* is
-//! a group's state, spread by gossip. An *epoch* distinguishes the histories of one group id (`raft/lineage.rs`).
+//! a group's state, spread by gossip. A group's *epoch* is a generation number: a group that is created again under the
+//! same id, or recovered by force, gets a higher one (`raft/lineage.rs`).
 //!
 //! An outdated map costs an extra hop, never a wrong reply. Of two reports about a group, the higher epoch wins, and
 //! then the newer report. A group's slots extend to the next group's first slot.
 //!
-//! A group is gossiped and stored only once its split is final. So a map never lists a group that does not exist.
+//! A split is *undecided* while it may still be aborted, and *final* once it has completed. A new group is gossiped and
+//! persisted only once its split is final, so an encoded map never lists a group that does not exist.
 //!
 //! An encoded map is the format version (u8, 1), followed by the groups. Integers are little-endian. Each group is:
 //!
 //! | type | field |
 //! |---|---|
 //! | u16, u16 | first slot, and the exclusive end of the slot range |
-//! | u64 | the epoch and the term, combined by `encode_term` with group id 0 |
-//! | u64 | the leader's id, or 0 |
+//! | u64 | the group's epoch and Raft term, packed into one number by `encode_term` (called with group id 0) |
+//! | u64 | the leader's node id, or 0 if it is unknown |
 //! | u64, u64 | number of keys, and size of the data in bytes |
-//! | u64 | revision of the group's copy of the shared catalog |
+//! | u64 | revision of the group's copy of the settings, users and scripts that all groups have in common |
 //! | u64 | ms since the group was last known to have a leader, or 2^64-1 if it never was |
 //! | u16 | number of members, which follow |
 //!
@@ -24,8 +26,8 @@
 //! | type | field |
 //! |---|---|
 //! | u64 | node id |
-//! | u8 | flags: 1 voter, 2 witness, 4 reachable |
-//! | u64 | matched index, or 0 |
+//! | u8 | bit flags: 1 if it is a voter, 2 if it is a witness (stores no keys), 4 if it is reachable |
+//! | u64 | the last log index that the member is known to have (Raft's match index), or 0 if unknown |
 //! | u16, bytes | length of the address, and the address |
 //! | u16, bytes | length of the zone, and the zone |
 
@@ -50,7 +52,7 @@ pub struct GroupMap {
     /// Each group's latest report and its arrival time, on the monotonic clock.
     groups: BTreeMap<u16, (GroupView, u64)>,
     version: u64,
-    /// The group that the last split added, and when.
+    /// The id of the group that the last split added, and the monotonic time at which it was added.
     newest_group: Option<(u16, u64)>,
 }
 
@@ -64,7 +66,7 @@ impl GroupMap {
         self.version
     }
 
-    /// Adds the old and the new group of a split, unless the map already has them.
+    /// Adds the group that is being split and the group that the split creates, unless the map already has them.
     pub fn record_split(&mut self, split: &Split) {
         self.merge(GroupView {
             epoch: split.parent_epoch,
@@ -142,7 +144,7 @@ impl GroupMap {
         })
     }
 
-    /// The epoch of a group whose split is final.
+    /// The epoch of group `id`; `None` if the group is unknown or its split is undecided.
     pub fn epoch(&self, id: u16) -> Option<u32> {
         let (group, _) = self.groups.get(&id)?;
         (!group.is_undecided).then_some(group.epoch)
@@ -182,8 +184,8 @@ impl GroupMap {
         group.leader().filter(|_| age_ms < GROUP_DOWN_AFTER_MS)
     }
 
-    /// Whether a group was ever reported with a leader, which implies that its first own log entry (the fork entry) is
-    /// committed.
+    /// Whether a group was ever reported with a leader. If so, the first entry in which its log differs from that of
+    /// the group it split from is committed.
     pub fn has_had_leader(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.age_ms.is_some())
@@ -197,14 +199,14 @@ impl GroupMap {
         served.sum::<usize>() < SlotRange::ALL.count()
     }
 
-    /// Whether group `id` may believe that it owns slots of the next group: it has reported them as its own, or has not
-    /// reported yet.
+    /// Whether group `id` may still consider itself the owner of slots that belong to the next group in slot order: its
+    /// last report includes those slots, or it has not sent a report yet.
     pub fn may_overlap(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.slots.end > self.route(id).end)
     }
 
-    /// Every member with its group.
+    /// The members of all groups, each with the id of its group.
     pub fn members(&self) -> impl Iterator<Item = (u16, &MemberView)> {
         let groups = self.groups.iter();
         groups.flat_map(|(id, (group, _))| group.members.iter().map(|member| (*id, member)))
@@ -245,7 +247,7 @@ impl GroupMap {
         encode(&self.groups.iter().map(seed).collect::<Vec<_>>())
     }
 
-    /// Merges encoded reports. Returns false if they cannot be read.
+    /// Merges encoded reports. Returns false if `bytes` is malformed.
     pub fn merge_encoded(&mut self, bytes: &[u8]) -> bool {
         let reports = decode(bytes);
         let is_valid = reports.is_some();
@@ -377,7 +379,7 @@ fn decode_member(rest: &mut &[u8]) -> Option<MemberView> {
 pub(in crate::node) mod tests {
     use super::*;
 
-    /// A report of the group that serves `slots`, whose only member `leader` leads it.
+    /// Builds a report of a group that serves `slots` and has one member, node `leader`, as its leader.
     pub fn group_led_by(slots: std::ops::Range<u16>, leader: u64, age_ms: u64) -> GroupView {
         let mut group = placeholder_report(
             slots.start,
@@ -388,7 +390,7 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn newer_report_wins_and_stale_report_has_no_leader() {
+    fn map_keeps_the_newer_report_and_ignores_the_leader_of_a_stale_one() {
         let mut map = GroupMap::default();
         let leader = |map: &GroupMap| map.leader(0).map(|leader| leader.id);
         map.merge(group_led_by(0..100, 1, GROUP_DOWN_AFTER_MS));
@@ -403,7 +405,7 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn higher_epoch_beats_newer_report_even_after_restart() {
+    fn report_with_higher_epoch_wins_over_a_newer_report_even_after_restart() {
         let mut map = GroupMap::default();
         map.merge(GroupView {
             epoch: 100,
@@ -423,7 +425,7 @@ pub(in crate::node) mod tests {
     }
 
     #[test]
-    fn undecided_group_is_routed_to_but_not_gossiped() {
+    fn group_of_an_undecided_split_is_used_for_routing_but_not_gossiped() {
         for (decision, ids) in [
             (SplitDecision::Committed, vec![0, 100]),
             (SplitDecision::Aborted, vec![0]),

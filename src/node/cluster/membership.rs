@@ -1,12 +1,14 @@
 //! How a node becomes a member of a cluster: its id, its address, bootstrap and join requests.
 //!
-//! Several nodes may start a cluster together. Of the nodes that store data (all but witnesses), the one whose address
-//! sorts first bootstraps the group once the expected number of nodes respond. Those nodes learn of it when they
-//! receive its log. Every other node repeats its join request until the request is accepted or the node sees itself
-//! among the voters, so the next attempt completes a join that failed midway.
+//! Several nodes may start a cluster together. Of the nodes that store data (all but witnesses, which vote but store no
+//! keys), the one whose address sorts first bootstraps the Raft group once the expected number of nodes respond. The
+//! nodes that responded learn that they are members when they receive its log. Every other node repeats its join
+//! request until the request is accepted or the node sees itself among the voters, so the next attempt completes a join
+//! that failed midway.
 //!
-//! A node asks to be promoted only until its first join has finished, which the meta store records. After that its role
-//! is the operator's decision: a restart updates at most its address and zone.
+//! A node asks to be promoted to voter only until its first join has finished. That is recorded in the *meta store*,
+//! the node's small persistent key-value store for its vote and identity. After that its role is the operator's
+//! decision: a restart updates at most its address and zone.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -45,29 +47,32 @@ const JOINING_KEY: &str = "joining";
 /// Key in the meta store: one byte, 1 if this node is a witness.
 const WITNESS_KEY: &str = "witness";
 
-/// Ids have at most this many bits, so that clients that hold numbers as 64-bit floats read them exactly.
+/// Node and cluster ids have at most this many bits, so that clients that hold numbers as 64-bit floats read them
+/// exactly.
 const ID_BITS: u32 = 53;
 
 /// Interval between attempts to join or to catch up.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The attempt at which a node first logs that it is still waiting to join, and the attempts between such lines.
-const LOG_FIRST_ATTEMPT: u32 = 10;
-const LOG_EVERY_ATTEMPTS: u32 = 50;
+/// After how many failed join attempts a node first logs that it is still waiting, and after how many further attempts
+/// it logs that again.
+const JOIN_ATTEMPTS_BEFORE_FIRST_LOG_LINE: u32 = 10;
+const JOIN_ATTEMPTS_BETWEEN_LOG_LINES: u32 = 50;
 
-/// Retry limit and delay for a cluster change. Together they allow for an election or two.
-const CHANGE_TRIES_MAX: usize = 50;
-const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Retry limit and delay for a cluster change (a membership change, leadership transfer or group split). Together they
+/// leave enough time for an election or two.
+const CLUSTER_CHANGE_ATTEMPTS_MAX: usize = 50;
+const CLUSTER_CHANGE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How many attempts of a cluster change wait for a known leader. Even after a successful transfer, a follower may not
-/// know the new leader yet.
-const NO_LEADER_TRIES_MAX: usize = 20;
+/// For this many attempts, a cluster change waits instead of failing if no leader is known. Even after a successful
+/// leadership transfer, a follower may not know the new leader yet.
+const WAIT_FOR_LEADER_ATTEMPTS_MAX: usize = 20;
 
 /// Why a cluster change failed.
 pub enum ChangeFailure {
     /// The leader has changed, or another change is in progress.
     Retryable,
-    /// The error to send to the client.
+    /// The change is not retried. Holds the error to send to the client.
     Refused(Error),
 }
 
@@ -80,7 +85,7 @@ pub enum BootstrapMode {
     StaticPeers(Vec<NodeAddress>, usize),
     /// Join the cluster of one of these nodes.
     Join(Vec<NodeAddress>),
-    /// Bootstrap with this many nodes, found through `discover`.
+    /// Bootstrap with this many nodes, found by peer discovery (the `discover` setting).
     Discovery(usize),
 }
 
@@ -116,8 +121,9 @@ pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
     Ok(id)
 }
 
-/// Persists a new node id and clears the withheld-vote flag. A group of a partitioned cluster keeps the `cluster` id,
-/// by which the other groups recognize it; otherwise a new cluster id is generated.
+/// Persists a new node id, and clears the flag that keeps the node from voting after a crash (see `withheld_vote`). In
+/// a cluster of several Raft groups, pass the existing cluster id as `cluster`, so that the other groups still
+/// recognize this one. With `None`, a new cluster id is generated.
 ///
 /// # Errors
 /// If the meta store cannot be written.
@@ -189,8 +195,8 @@ pub fn was_witness(meta: &Meta) -> bool {
     meta.get(WITNESS_KEY).is_some_and(|byte| byte == [1])
 }
 
-/// Returns the announced address, or else the listening address. Returns `None` if there is no peer port, in which case
-/// the node stays standalone.
+/// Returns the `announce-address` setting, or else the listening address. Returns `None` if there is no peer port, in
+/// which case the node stays standalone.
 ///
 /// # Errors
 /// If `cluster-peers` is set and does not list this node.
@@ -229,7 +235,7 @@ fn hostname() -> Option<String> {
     Some(name.trim().to_string()).filter(|name| !name.is_empty())
 }
 
-/// This node's membership state and its operations on the cluster. Lives on the Raft core.
+/// This node's membership state and its operations on the cluster. Lives on the Raft core, the thread that runs Raft.
 pub struct Cluster {
     pub rpc: Rc<Rpc>,
     pub local: Member,
@@ -238,8 +244,9 @@ pub struct Cluster {
     pub is_new: bool,
     pub meta: Rc<Meta>,
     pub cluster_id: Rc<ClusterId>,
-    /// Peer discovery, if `discover` is set.
+    /// Peer discovery, if the `discover` setting enables it.
     pub discovery: Option<PeerDiscovery>,
+    /// This node's persisted vote on which node bootstraps a cluster found by peer discovery.
     pub bootstrap_promise: BootstrapPromise,
     /// The last failure of a join or bootstrap attempt, kept until it is logged.
     pub last_join_error: RefCell<Option<String>>,
@@ -248,21 +255,23 @@ pub struct Cluster {
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
     /// Until this monotonic time, some peer is assumed to withhold its vote after a crash (see `withheld_vote`).
     pub peer_withholds_until_ms: Cell<u64>,
-    /// A cluster version that group 0 is known to have reached, which every node therefore supports.
+    /// A cluster version (the protocol and feature level in use) that Raft group 0 is known to have reached. Every node
+    /// therefore supports it.
     pub first_group_version: Cell<u16>,
+    /// Keeps this node from bootstrapping a second cluster if its address already belongs to one.
     pub bootstrap_guard: BootstrapGuard,
 }
 
 /// The options of a join request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JoinOptions {
-    /// The node was started with `--join`, which selects its group.
-    pub selects_group: bool,
+    /// The node was started with `--join`, so the operator has chosen which Raft group it joins.
+    pub has_explicit_group: bool,
     /// The node must not be promoted.
     pub is_learner: bool,
-    /// The node has joined before, and stays a voter or a learner.
+    /// The node has joined before, and keeps its current role, whether voter or learner.
     pub keeps_role: bool,
-    /// The node's first join is unfinished, and it knows of no committed entry that lists it.
+    /// The node's first join is unfinished, and it knows of no committed membership entry that includes it.
     pub is_retry: bool,
 }
 
@@ -272,7 +281,7 @@ impl JoinOptions {
         JoinOptions {
             keeps_role: !is_joining
                 || BootstrapMode::from_config(config) == BootstrapMode::Standalone,
-            selects_group: !config.join().is_empty(),
+            has_explicit_group: !config.join().is_empty(),
             is_learner: config.joins_as_learner(),
             is_retry: false,
         }
@@ -285,7 +294,8 @@ fn is_join_unfinished(meta: &Meta) -> bool {
 
 /// The operations that membership needs from `node/groups`, which partitions the slots over several Raft groups.
 pub trait Partitioner {
-    /// `RAFT SPLIT`, on the leader.
+    /// Executes `RAFT SPLIT` on the leader: the learners `ids` become a new Raft group, which takes over the slots from
+    /// `slot` upwards.
     fn split(
         self: Rc<Self>,
         ids: Vec<u64>,
@@ -293,7 +303,7 @@ pub trait Partitioner {
         force: bool,
     ) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
 
-    /// `RAFT SPLIT ABORT`, on the leader.
+    /// Executes `RAFT SPLIT ABORT` on the leader.
     fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
 
     /// The group to which a split has moved the node at `address`, if any.
@@ -330,17 +340,17 @@ impl Cluster {
     /// Bootstraps or joins the cluster, retrying without a time limit.
     async fn ensure_membership(self: Rc<Self>, mode: BootstrapMode) {
         let mut attempts = 0;
-        self.record_joining(!self.join_options.keeps_role).await;
+        self.persist_joining_flag(!self.join_options.keeps_role).await;
         self.retry_until_joined(&mode, &mut attempts).await;
         if self.rpc.group.state().role != Role::Down {
-            self.record_joining(false).await;
+            self.persist_joining_flag(false).await;
         }
         if let Some(finder) = &self.discovery {
             finder.slow_down();
         }
     }
 
-    async fn record_joining(&self, is_joining: bool) {
+    async fn persist_joining_flag(&self, is_joining: bool) {
         if is_join_unfinished(&self.meta) != is_joining
             && let Err(error) = self.meta.put(JOINING_KEY, vec![is_joining.into()]).await
         {
@@ -349,7 +359,8 @@ impl Cluster {
     }
 
     async fn retry_until_joined(&self, mode: &BootstrapMode, attempts: &mut u32) {
-        // The entry that lists a joining node may yet be truncated, and a node outside the membership is not notified.
+        // The membership entry that adds this node may still be truncated by a new leader, and nobody would tell this
+        // node. So keep asking until that entry is committed.
         let may_be_truncated = || {
             let group = &self.rpc.group;
             let is_running = group.state().role != Role::Down;
@@ -367,12 +378,12 @@ impl Cluster {
                 }
                 BootstrapMode::Join(members) => self.request_join(members).await,
             };
-            // Any later removal is deliberate, so do not join again.
+            // Once admitted, this node leaves the membership only if it is removed on purpose, so do not join again.
             if is_admitted {
                 return;
             }
             *attempts += 1;
-            if *attempts % LOG_EVERY_ATTEMPTS == LOG_FIRST_ATTEMPT && !self.has_joined() {
+            if *attempts % JOIN_ATTEMPTS_BETWEEN_LOG_LINES == JOIN_ATTEMPTS_BEFORE_FIRST_LOG_LINE && !self.has_joined() {
                 let reason = self.last_join_error.take();
                 let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
                 tracing::info!("still waiting to join the cluster{reason}");
@@ -500,9 +511,10 @@ impl Cluster {
         if let Some(address) = self.other_group_address(&node) {
             return rpc::not_leader(Some(&address.to_string()));
         }
-        // The node has applied state, which must be a prefix of this group's log.
+        // A node that retries an unfinished join has already applied entries. They must be a prefix of this group's
+        // log.
         let is_repeating = is_unknown && options.is_retry && !is_new;
-        if is_repeating && let Err(reason) = self.check_history(&node).await {
+        if is_repeating && let Err(reason) = self.check_data_is_from_this_group(&node).await {
             return rpc::error(&reason);
         }
         match self.try_admit(node, is_new || is_repeating, options).await {
@@ -512,7 +524,7 @@ impl Cluster {
     }
 
     /// Checks, as `RAFT ADDPEER` does, that the data of a joining node comes from this group.
-    async fn check_history(&self, node: &Member) -> Result<(), String> {
+    async fn check_data_is_from_this_group(&self, node: &Member) -> Result<(), String> {
         let address: NodeAddress = node.address.parse()?;
         match super::change::identify_new_member(self, &address).await {
             Ok(found) if found.id == node.id => Ok(()),
@@ -521,8 +533,8 @@ impl Cluster {
         }
     }
 
-    /// If `node`, or its address, belongs to another group: the address of that group's leader, or else of another
-    /// member.
+    /// If `node`, or its address, belongs to another group, returns where to redirect it: the address of that group's
+    /// leader, or else of another of its members.
     fn other_group_address(&self, node: &Member) -> Option<NodeAddress> {
         let (map, local_group) = (self.group_map.borrow(), self.rpc.group.id());
         let (group, _) = map.members().find(|(group, member)| {
@@ -583,15 +595,15 @@ impl Cluster {
         }
         let is_bootstrapping = self.partitioner().is_some_and(|one| one.is_bootstrapping());
         let has_groups = is_bootstrapping || !self.group_map.borrow().is_empty();
-        if has_groups && known.or(predecessor).is_none() && !options.selects_group {
+        if has_groups && known.or(predecessor).is_none() && !options.has_explicit_group {
             let reason = "the cluster has several groups: name a member of one with --join";
             return Err(ChangeError::Invalid(reason.to_string()));
         }
         let is_voter = |id: u64| state.voters.iter().any(|voter| voter.id == id);
         let replaces_voter =
             known.is_none() && predecessor.is_some_and(|predecessor| is_voter(predecessor.id));
-        // The bootstrap of several groups demotes nodes to learners before it splits them off, so do not promote them
-        // again.
+        // While a new cluster is being split into its initial groups, nodes are demoted to learners before they move to
+        // a new group. Do not promote them again.
         let stays_learner =
             options.is_learner || (is_bootstrapping || options.keeps_role) && known.is_some();
         let is_promoted = !stays_learner || replaces_voter;
@@ -604,7 +616,7 @@ impl Cluster {
                 );
                 group.replace_member(predecessor.id, node.clone()).await?;
             }
-            (Some(_), Some(predecessor)) if !self.is_at_address(&node).await => {
+            (Some(_), Some(predecessor)) if !self.responds_at_its_address(&node).await => {
                 let text = format!("{} is the address of node {}", node.address, predecessor.id);
                 return Err(ChangeError::Invalid(text));
             }
@@ -618,7 +630,7 @@ impl Cluster {
     }
 
     /// Whether `node` itself responds at its address.
-    async fn is_at_address(&self, node: &Member) -> bool {
+    async fn responds_at_its_address(&self, node: &Member) -> bool {
         let hello = match node.address.parse() {
             Ok(address) if node.id != self.local.id => self.identify(&address).await,
             _ => return node.id == self.local.id,
@@ -634,21 +646,21 @@ impl Cluster {
         }
     }
 
-    /// Executes `change`, the arguments of `RAFT`, locally or on the leader. A leader that is being removed first
-    /// transfers leadership, and the change is retried on its successor.
+    /// Executes a cluster change, locally or on the leader. `change` holds the arguments of the `RAFT` command as text.
+    /// A leader that is being removed first transfers leadership, and the change is retried on its successor.
     ///
     /// # Errors
     /// The error reply for the client.
     pub async fn request_change(&self, change: &str) -> Result<(), Error> {
-        for attempts in 0..CHANGE_TRIES_MAX {
-            if self.rpc.group.leader().is_some() || attempts >= NO_LEADER_TRIES_MAX {
+        for attempts in 0..CLUSTER_CHANGE_ATTEMPTS_MAX {
+            if self.rpc.group.leader().is_some() || attempts >= WAIT_FOR_LEADER_ATTEMPTS_MAX {
                 match self.try_change(change).await {
                     Ok(()) => return Ok(()),
                     Err(ChangeFailure::Refused(error)) => return Err(error),
                     Err(ChangeFailure::Retryable) => {}
                 }
             }
-            rt::sleep(CHANGE_RETRY_DELAY).await;
+            rt::sleep(CLUSTER_CHANGE_RETRY_DELAY).await;
         }
         Err(Error::fixed(
             "TRYAGAIN the leader has changed, or another membership change is in progress",
@@ -686,7 +698,7 @@ impl Cluster {
         }
     }
 
-    /// Sends `hello` to `address`. Returns `None` if no node responds.
+    /// Asks the node at `address` for its identity, with the `Hello` RPC. Returns `None` if no node responds.
     pub async fn identify(&self, address: &NodeAddress) -> Option<HelloResponse> {
         let response = self
             .call_peer(address, Bytes::from_static(&[PeerCall::Hello as u8]))
@@ -704,8 +716,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// The newest cluster version that every member of every group supports; `None` if a member does not respond. Other
-    /// groups count because a group rejects connections from nodes that do not support its version.
+    /// The newest cluster version that every member of every group supports; `None` if a member does not respond. The
+    /// other groups are included because a group rejects connections from nodes that do not support its version.
     pub async fn common_version(&self, catalog_version: u16, is_partitioned: bool) -> Option<u16> {
         if self.first_group_version.get() > catalog_version {
             return Some(self.first_group_version.get());

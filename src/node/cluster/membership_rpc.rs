@@ -4,17 +4,19 @@
 //! `rpc`. Booleans take one byte.
 //!
 //! - `Hello` (3) has no payload. The response has the node's id (u64), whether it is a cluster member, its cluster id
-//!   or 0 (u64), its newest supported cluster version (u16), whether it is a witness, and its zone.
-//! - `Admit` (4) is a join request: node id (u64), flags (u8), length of the zone (u8), zone, and address. The flags
-//!   are 1: started without data; 2: is a witness; 4: has selected its group with `--join`; 8: keeps its role; 16:
-//!   repeats a join that was not committed. Success means that the node is a member.
-//! - `AdmitLearner` (17) is like `Admit`, for a node that stays a learner. It has its own code because an older leader
-//!   would ignore a flag.
-//! - `ChangeMembership` (5) carries the arguments of `RAFT` as text.
-//! - `Promise` (42): see `bootstrap`.
-//! - `LogEnd` (9) says whether the caller withholds its vote. The response has the term, leader and index of the node's
-//!   last entry (u64 each, omitted if its log is empty), and whether the node withholds its vote. Older versions omit
-//!   both booleans.
+//!   (u64, 0 if unknown), its newest supported cluster version (u16), whether it is a witness (a voter that stores no
+//!   keys), and its availability zone.
+//! - `Admit` (4) is a join request: node id (u64), flags (u8), length of the zone (u8), zone, and address. The flag
+//!   bits say that the node started without data (1), is a witness (2), was directed to this Raft group with `--join`
+//!   (4), keeps its current role of voter or learner (8), or retries a join that it has not seen committed (16).
+//!   Success means that the node is a member.
+//! - `AdmitLearner` (17) is like `Admit`, for a node that stays a learner. It has its own code rather than a flag,
+//!   because a leader that runs an older version would ignore an unknown flag and promote the node.
+//! - `ChangeMembership` (5) carries the arguments of a `RAFT` command as text.
+//! - `Promise` (42) asks for a node's vote on which node bootstraps the cluster. See `bootstrap`.
+//! - `LogEnd` (9) asks where a node's log ends. The request has one boolean: whether the caller withholds its vote
+//!   after a crash (see `withheld_vote`). The response has the term, leader id and index of the node's last entry (u64
+//!   each, omitted if its log is empty), and whether the node withholds its vote. Older versions omit both booleans.
 
 use std::rc::Rc;
 
@@ -28,12 +30,12 @@ use crate::storage::log::Position;
 use super::membership::{ChangeFailure, Cluster, JoinOptions};
 use super::rpc;
 
-/// A node's response to `hello`.
+/// A node's response to [`PeerCall::Hello`]: its identity.
 pub struct HelloResponse {
     pub node_id: u64,
     /// The node belongs to a cluster, not necessarily this one.
     pub is_member: bool,
-    /// 0 if unknown.
+    /// 0 if the node does not know its cluster id.
     pub cluster_id: u64,
     /// The newest cluster version that the node supports.
     pub supported_version: u16,
@@ -42,7 +44,7 @@ pub struct HelloResponse {
 }
 
 impl HelloResponse {
-    /// The node as a member at `address`.
+    /// Builds the membership record of the responding node, whose address is `address`.
     pub fn to_member(&self, address: &NodeAddress) -> Member {
         Member {
             id: self.node_id,
@@ -68,7 +70,7 @@ pub fn decode_hello(response: &[u8]) -> Option<HelloResponse> {
 /// A node's response to [`PeerCall::LogEnd`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogEnd {
-    /// `None` if its log is empty.
+    /// The position of the node's last log entry; `None` if its log is empty.
     pub position: Option<Position>,
     pub withholds_vote: bool,
 }
@@ -90,20 +92,21 @@ pub fn decode_log_end(response: &[u8]) -> Option<LogEnd> {
     })
 }
 
-/// Flags of a join request. `FLAG_NEW`: the node started without data.
-const FLAG_NEW: u8 = 1;
+/// Flags of a join request. `FLAG_NEW_NODE`: the node started without data.
+const FLAG_NEW_NODE: u8 = 1;
 const FLAG_WITNESS: u8 = 2;
-const FLAG_SELECTS_GROUP: u8 = 4;
-/// The node stays a voter or a learner. This is a flag rather than an `AdmitLearner` request, because a leader that
-/// runs the release at commit `1286908` would refuse that request from a voter whose address has changed.
+const FLAG_EXPLICIT_GROUP: u8 = 4;
+/// The node keeps its current role, whether voter or learner. This is a flag rather than an `AdmitLearner` request,
+/// because a leader that runs the release at commit `1286908` would refuse that request from a voter whose address has
+/// changed.
 const FLAG_KEEPS_ROLE: u8 = 8;
 const FLAG_RETRY: u8 = 16;
 
 pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) -> Bytes {
     let flags = [
-        (is_new, FLAG_NEW),
+        (is_new, FLAG_NEW_NODE),
         (node.is_witness, FLAG_WITNESS),
-        (options.selects_group, FLAG_SELECTS_GROUP),
+        (options.has_explicit_group, FLAG_EXPLICIT_GROUP),
         (options.keeps_role, FLAG_KEEPS_ROLE),
         (options.is_retry, FLAG_RETRY),
     ];
@@ -135,12 +138,12 @@ pub(super) fn decode_join_request(request: &[u8]) -> Option<(Member, bool, JoinO
         is_witness: flags & FLAG_WITNESS != 0,
     };
     let options = JoinOptions {
-        selects_group: flags & FLAG_SELECTS_GROUP != 0,
+        has_explicit_group: flags & FLAG_EXPLICIT_GROUP != 0,
         is_learner: request[0] == PeerCall::AdmitLearner as u8,
         keeps_role: flags & FLAG_KEEPS_ROLE != 0,
         is_retry: flags & FLAG_RETRY != 0,
     };
-    Some((node, flags & FLAG_NEW != 0, options))
+    Some((node, flags & FLAG_NEW_NODE != 0, options))
 }
 
 impl Cluster {

@@ -1,9 +1,10 @@
 //! Cluster management: bootstrap, membership changes, the RPCs that nodes exchange in addition to Raft's, and this
 //! node's view of the cluster.
 //!
-//! Everything here runs on the Raft core, except the view, which is plain data.
+//! Everything here runs on the Raft core (the thread that runs Raft). Only the cluster view, which is plain data, is
+//! also used on other threads.
 //!
-//! Not done here: Raft, and the connections between nodes (`crate::raft`).
+//! Raft itself and the connections between nodes are in `crate::raft`.
 
 pub mod access_reports;
 pub mod acks;

@@ -1,5 +1,5 @@
 //! Member reachability. The leader is in contact with all members. A follower is in contact only with the leader, and
-//! queries it about the others.
+//! asks the leader which of the other members are reachable.
 //!
 //! The request is the byte 12 (`PeerCall::Presence`). The response is the byte 0, followed by the id (u64) of each
 //! member that the leader reaches, including its own.
@@ -23,7 +23,8 @@ impl Rpc {
         member.is_reachable && self.transport.is_connected(member.member.id)
     }
 
-    /// Fills in a follower's view with the reachability that the leader reports. Leaves it unchanged on a timeout.
+    /// On a follower, asks the leader which members are reachable, and updates `view` with the answer. Leaves `view`
+    /// unchanged on a timeout.
     pub async fn fetch_presence(&self, view: &mut ClusterView) {
         let (local_id, is_leader) = (view.node_id, view.is_leader());
         let Some(leader) = view.leader().filter(|_| !is_leader) else {

@@ -11,11 +11,12 @@ use crate::rt::{self, net};
 pub use super::membership_rpc::{HelloResponse, LogEnd};
 use super::{membership_rpc, rpc};
 
-/// How long an unresponsive member is retried, and the delay between attempts.
+/// How long to keep retrying an unresponsive member, and the delay between attempts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Queries a member for the end of its log, and whether it withholds its vote.
+/// Asks a member for the position of its last log entry, and whether it refuses to vote because it may have lost
+/// entries in a crash.
 ///
 /// # Errors
 /// If no node responds at the member's address, or a different node does.
@@ -24,7 +25,7 @@ pub async fn fetch_log_end(transport: &Transport, member: &Member) -> Result<Log
     let started = Instant::now();
     loop {
         let result =
-            net::with_timeout(PROBE_TIMEOUT, query_log_end(transport, member.id, &address)).await;
+            net::with_timeout(PROBE_TIMEOUT, try_fetch_log_end(transport, member.id, &address)).await;
         let reason = match result {
             Some(Ok(response)) => return response,
             Some(Err(error)) => error.to_string(),
@@ -37,7 +38,7 @@ pub async fn fetch_log_end(transport: &Transport, member: &Member) -> Result<Log
     }
 }
 
-async fn query_log_end(
+async fn try_fetch_log_end(
     transport: &Transport,
     id: u64,
     address: &NodeAddress,

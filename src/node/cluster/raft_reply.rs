@@ -1,5 +1,5 @@
-//! Replies of `RAFT`, and the fields of `INFO raft` and `INFO replication`: pure functions of a
-//! [`ClusterView`].
+//! Builds the replies to the `RAFT` subcommands, and the fields of `INFO raft` and `INFO replication`. All are pure
+//! functions of a [`ClusterView`].
 
 use crate::base::metrics::Fields;
 use crate::net::resp::Reply;
@@ -43,7 +43,7 @@ pub fn peers(view: &ClusterView) -> Reply<'static> {
     Reply::Array(members.collect())
 }
 
-/// `RAFT DIGEST`
+/// `RAFT DIGEST`: whether the members' data checksums agreed when they were last compared.
 pub fn digest(view: &ClusterView) -> Reply<'static> {
     let (agreed, mismatch) = (view.digest.agreed_index, &view.digest.mismatch);
     let state = match (agreed, mismatch) {
@@ -64,7 +64,7 @@ pub fn digest(view: &ClusterView) -> Reply<'static> {
     ])
 }
 
-/// This node's role, as replies show it.
+/// The name of this node's role in replies: its Raft role, or `witness` for a follower that stores no keys.
 pub fn local_role(view: &ClusterView) -> String {
     let is_witness = view.own().is_some_and(|own| own.is_witness);
     match view.role {
@@ -152,8 +152,8 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
     fields
 }
 
-/// The fields of `INFO replication`, in Redis' names: the leader is the master, every other
-/// member its slave, and offsets are indexes of the log.
+/// The fields of `INFO replication`, in Redis' names: the leader is the master, every other member is one of its
+/// slaves, and replication offsets are Raft log indexes.
 pub fn replication_fields(view: &ClusterView) -> Fields {
     let mut fields: Fields = Vec::new();
     let mut add = |name: &str, value: String| fields.push((name.to_string(), value));
@@ -212,7 +212,7 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
     add("master_replid2", format_node_id(0));
     add("master_repl_offset", own_offset.to_string());
     add("second_repl_offset", "-1".into());
-    // The log serves as the backlog: a returning follower can be sent any entry that is not purged.
+    // The Raft log serves as Redis' replication backlog: a returning follower can be sent any entry that is not purged.
     add("repl_backlog_active", "1".into());
     let first = view.indexes.purged + 1;
     add("repl_backlog_first_byte_offset", first.to_string());

@@ -1,8 +1,10 @@
-//! Diagnoses why a node has no leader: it was removed, its cluster was recovered without it, or a witness has seen
-//! entries that no reachable data node has, so that none can be elected. The node queries its peers and logs the cause.
+//! Diagnoses why a node has no leader: it was removed, its cluster was recovered by force (`--cluster-recover`) without
+//! it, or a witness (a voter that stores no keys) has seen entries that no reachable data node has, so that no data
+//! node can be elected. The node queries its peers and logs the cause.
 //!
-//! The request is the byte 23 (`PeerCall::IsMember`), the caller's node id (u64) and its cluster id (u64). The response
-//! is the byte 0 followed by 1 if the caller is a member and 0 if not, or an error as in `rpc`.
+//! The request that asks a peer whether this node is still a member is the byte 23 (`PeerCall::IsMember`), the caller's
+//! node id (u64) and its cluster id (u64). The response is the byte 0 followed by 1 if the caller is a member and 0 if
+//! not, or an error as in `rpc`.
 
 use std::rc::Weak;
 use std::time::Duration;

@@ -1,11 +1,12 @@
-//! Replies of `CLUSTER` and `ROLE`: pure functions of a [`ClusterView`], in Redis' formats.
+//! Builds the replies to `CLUSTER` and `ROLE` in Redis' formats. All are pure functions of a [`ClusterView`].
 //!
 //! To a Redis Cluster client, each Raft group is a shard: its leader owns its slots, and the other members are
-//! replicas. While a group has no known leader, a member is listed in its place, so that clients still have a node to
-//! talk to. In its own group the queried node lists itself. It then forwards, redirects or rejects requests, and
-//! `CLUSTER INFO` reports `fail`.
+//! replicas. While a group has no known leader, some member is listed as the owner of its slots, so that clients still
+//! have a node to talk to. If the leaderless group is the queried node's own, that node lists itself. It then forwards,
+//! redirects or rejects requests, and `CLUSTER INFO` reports `fail`.
 //!
-//! A witness has no keys, so no client is sent to it. It appears only in `CLUSTER NODES`, as a master without slots.
+//! A witness votes but stores no keys, so no client is sent to it. It appears only in `CLUSTER NODES`, as a master
+//! without slots.
 
 use crate::base::slot::SLOTS;
 use crate::net::resp::{Error, Reply};
@@ -46,7 +47,7 @@ impl ClusterQuery {
     ) -> Reply<'static> {
         let shards = || ClusterShard::all(view, topology);
         match self {
-            ClusterQuery::Role => role(view),
+            ClusterQuery::Role => role_reply(view),
             ClusterQuery::ClusterInfo => Reply::Verbatim(info(view, topology)),
             ClusterQuery::ClusterSlots => Reply::Array(
                 shards()
@@ -68,7 +69,7 @@ impl ClusterQuery {
                 "{:024x}{:016x}",
                 topology.local.slots.start, view.cluster_id
             )),
-            ClusterQuery::ClusterLinks => links(view, now_ms),
+            ClusterQuery::ClusterLinks => links_reply(view, now_ms),
             ClusterQuery::ClusterReplicas(id) => replicas_of(&shards(), id, now_ms),
             ClusterQuery::RaftLeader => super::raft_reply::leader(view),
             ClusterQuery::RaftState => bulk_string(super::raft_reply::local_role(view)),
@@ -125,8 +126,8 @@ fn link_state(view: &ClusterView) -> &'static str {
     }
 }
 
-/// `ROLE`. Offsets are indexes of the log.
-fn role(view: &ClusterView) -> Reply<'static> {
+/// The reply to `ROLE`. Replication offsets are Raft log indexes.
+fn role_reply(view: &ClusterView) -> Reply<'static> {
     let own_offset = Reply::Int(view.own().map_or(0, |own| replication_offset(view, own)) as i64);
     if !view.is_leader() {
         let leader = view.leader_id.and_then(|id| view.member(id));
@@ -164,8 +165,8 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
         served.map(count).sum::<usize>(),
         groups.iter().map(count).sum::<usize>(),
     );
-    // Report `ok` during a split: ioredis never completes a `connect()` that sees `fail`.
-    let is_ok = (served == SLOTS || topology.is_only_splitting(view)) && !topology.is_bootstrapping;
+    // Report `ok` while a Raft group is being split in two: ioredis never completes a `connect()` that sees `fail`.
+    let is_ok = (served == SLOTS || topology.are_missing_leaders_due_to_split(view)) && !topology.is_bootstrapping;
     let state = if is_ok { "ok" } else { "fail" };
     let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
     let epoch = groups.iter().map(|group| group.term).max().unwrap_or(0);
@@ -197,7 +198,7 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
 }
 
 /// A member's client endpoint, as an entry of `CLUSTER SLOTS`.
-fn endpoint(member: &MemberView) -> Reply<'static> {
+fn endpoint_entry(member: &MemberView) -> Reply<'static> {
     Reply::Array(vec![
         bulk_string(&member.address.host),
         Reply::Int(i64::from(member.address.port)),
@@ -206,7 +207,7 @@ fn endpoint(member: &MemberView) -> Reply<'static> {
     ])
 }
 
-/// A group as cluster clients see it.
+/// A Raft group as Redis Cluster clients see it.
 struct ClusterShard<'v> {
     view: &'v ClusterView,
     group: GroupView,
@@ -242,7 +243,7 @@ impl<'v> ClusterShard<'v> {
         members.find(|member| Some(member.id) == self.owner_id)
     }
 
-    /// The data members other than the owner, ordered by id.
+    /// The members other than the slot owner and the witnesses, ordered by id.
     fn replicas(&self) -> impl Iterator<Item = &MemberView> {
         let members = self.group.members_with_data();
         members.filter(|member| Some(member.id) != self.owner_id)
@@ -256,8 +257,8 @@ impl<'v> ClusterShard<'v> {
     /// The group's entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
     fn slots_entry(&self) -> Option<Reply<'static>> {
         let mut range = self.slot_bounds();
-        range.push(endpoint(self.owner()?));
-        range.extend(self.replicas().filter(|one| one.reachable).map(endpoint));
+        range.push(endpoint_entry(self.owner()?));
+        range.extend(self.replicas().filter(|one| one.reachable).map(endpoint_entry));
         Some(Reply::Array(range))
     }
 
@@ -295,7 +296,8 @@ impl<'v> ClusterShard<'v> {
         ]))
     }
 
-    /// The members of another group count as down while it has no leader.
+    /// Whether `member` is reported as up. All members of another group count as down while that group has no known
+    /// leader.
     fn is_up(&self, member: &MemberView) -> bool {
         let is_known = self.group.leader_id.is_some() || self.view.member(member.id).is_some();
         member.reachable && is_known
@@ -352,7 +354,7 @@ impl<'v> ClusterShard<'v> {
 }
 
 /// `CLUSTER LINKS`
-fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
+fn links_reply(view: &ClusterView, now_ms: u64) -> Reply<'static> {
     let links = view.connections.iter().map(|link| {
         let direction = if link.is_own { "to" } else { "from" };
         let created_ms = now_ms.saturating_sub(link.age_ms);

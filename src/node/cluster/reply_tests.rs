@@ -1,4 +1,4 @@
-//! Tests of the replies, on a fixed view of three voters and a learner.
+//! Tests of the replies to `CLUSTER`, `ROLE`, `RAFT` and `INFO`, on a fixed cluster view of three voters and a learner.
 
 use crate::net::resp::{Protocol, encode};
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
@@ -240,7 +240,7 @@ fn cluster_links_lists_both_directions() {
 }
 
 #[test]
-fn cluster_shards_info_and_myid_reflect_the_view() {
+fn cluster_shards_info_and_myid_replies_match_the_cluster_view() {
     let shards = render(ClusterQuery::ClusterShards, &leader_view());
     let first = "*1 %2 $5 slots *2 :0 :16383 $5 nodes *4 %7 $2 id $40 001 $4 port :6379 \
                  $2 ip $8 10.0.0.1 $8 endpoint $8 10.0.0.1 $4 role $6 master \
@@ -271,7 +271,7 @@ fn cluster_shards_info_and_myid_reflect_the_view() {
 }
 
 #[test]
-fn raft_subcommands_reflect_the_view() {
+fn raft_subcommand_replies_match_the_cluster_view() {
     let leader = leader_view();
     assert_eq!(
         render(ClusterQuery::RaftLeader, &follower_view()),
@@ -311,7 +311,7 @@ fn raft_subcommands_reflect_the_view() {
 }
 
 #[test]
-fn info_raft_fields_reflect_the_view() {
+fn info_raft_fields_match_the_cluster_view() {
     let fields = raft_fields(&leader_view(), &Default::default());
     let value = |name: &str| {
         let found = fields.iter().find(|(field, _)| field == name);
@@ -347,7 +347,7 @@ fn info_raft_fields_reflect_the_view() {
     assert!(leaderless.contains(&("raft_leader_id".to_string(), "-1".to_string())));
 }
 
-/// Neither the leader nor the witness itself directs clients to a witness.
+/// A witness votes but stores no keys, so neither the leader nor the witness itself directs clients to it.
 #[test]
 fn witness_is_not_advertised_to_clients() {
     let mut view = leader_view();
@@ -426,7 +426,7 @@ fn info_replication_has_redis_format() {
 }
 
 #[test]
-fn cluster_state_is_ok_during_first_election_after_split() {
+fn cluster_info_reports_ok_during_the_first_election_after_a_group_split() {
     let group = |start, end, age_ms| GroupView {
         slots: crate::base::slot::SlotRange { start, end },
         age_ms,

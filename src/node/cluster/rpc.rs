@@ -1,32 +1,36 @@
 //! RPCs between nodes besides Raft's own, such as forwarded writes and read index requests. [`PeerCall`] lists all
 //! calls.
 //!
-//! A request starts with its `PeerCall` code. The responses below follow the status byte 0.
+//! A request starts with its `PeerCall` code. A successful response starts with the status byte 0, followed by the
+//! fields described below.
 //!
-//! - `Forward` (1): the term (u64); flags (u8: 1 to fsync, 2 to require that of every voter); then the write batches,
-//!   encoded like a log entry's payload. The response is empty.
+//! - `Forward` (1): a follower passes its clients' writes to the leader. The request has the term (u64); flags (u8: 1
+//!   if the writes must be synced to disk, 2 if every voter must have synced them); then the batches of writes, encoded
+//!   like a log entry's payload. The response is empty.
 //! - `ReadIndex` (2): the term and id of the caller's leader (u64 each), if it knows one; then the byte 1 to request
 //!   the leader's time. Older versions omit either field. The response has the read index (u64) and, if requested, the
 //!   leader's Unix time in ms (u64).
-//! - `Digests` (6): the digest version (u8), the last index at which all digests agreed (u64), and the text of a
-//!   mismatch, if any. The response has the digest version, then for each sample its log index (u64), its slice of the
-//!   keyspace (u64) and its digest.
-//! - `Acks` (7): the long-poll timeout in ms (u16); then for each awaited write its log index (u64) and the required
-//!   number of followers (u8; 255 for all voters). The response has the leader's synced index (u64), then for each
-//!   follower flags (u8: 1 if it is a voter, 2 if it has a matched index) and its matched index (u64).
+//! - `Digests` (6): the leader collects digests (checksums of a range of the keys) to detect diverging replicas. The
+//!   request has the digest format version (u8), the last log index at which all digests agreed (u64), and the
+//!   description of a mismatch, if any. The response has the digest format version, then for each digest its log index
+//!   (u64), the range of key hashes that it covers (u64) and its value.
+//! - `Acks` (7): waits until followers have acknowledged writes. The request has the long-poll timeout in ms (u16);
+//!   then for each awaited write its log index (u64) and the required number of followers (u8; 255 for all voters). The
+//!   response has the leader's synced index (u64), then for each follower flags (u8: 1 if it is a voter, 2 if its match
+//!   index is known) and its match index (u64).
 //! - `SyncUpTo` (8): a log index (u64). The empty response means that the log is applied and on disk up to that index.
 //! - `Busy` (16) has no payload. The response is 1 if a long script is running on the node, else 0.
-//! - `Proxy` (24): client requests that a node cannot execute itself. The response has the replies. See
-//!   `order::remote`.
+//! - `Proxy` (24): client requests that a node cannot execute itself, for the leader to execute. The response has the
+//!   replies. See `order::remote`.
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
 //! | first byte | meaning |
 //! |---|---|
 //! | 1 | not the leader; nothing was done; the leader's address may follow |
-//! | 2 | outcome unknown |
+//! | 2 | it is unknown whether the request took effect |
 //! | 3 | another error, whose message follows |
-//! | 4 | a voter is unreachable, and all were required |
+//! | 4 | the write must reach every voter, but one is unreachable |
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -58,9 +62,9 @@ use super::acks::Acks;
 use super::digests::{self, Digests, PeerDigests};
 
 const NOT_LEADER: u8 = REFUSED;
-const NO_REPLICAS: u8 = 4;
+const VOTER_UNREACHABLE: u8 = 4;
 
-/// Flags of a forward request: sync the batches to disk; require that of every voter.
+/// Flags of a `Forward` request: the writes must be synced to disk; every voter must have synced them.
 const FLAG_SYNC: u8 = 1;
 const FLAG_ALL_VOTERS: u8 = 2;
 
@@ -71,15 +75,19 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 const FORWARD_HEADER_BYTES: usize = 10;
 
-/// Sends and serves the RPCs between nodes. Lives on the Raft core.
+/// Sends and serves the RPCs between nodes. Lives on the Raft core, the thread that runs Raft.
 pub struct Rpc {
+    /// Puts this node's commands into log order.
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub transport: Transport,
     pub digests: Rc<Digests>,
     pub acks: Rc<Acks>,
+    /// Exchanges pub/sub messages with other nodes.
     pub relay: Rc<Relay>,
+    /// Synchronizes the eventually consistent databases with other nodes.
     pub eventual: Rc<PeerSync>,
+    /// Tells the leader which keys were read on followers, for LRU and LFU eviction.
     pub access_reports: AccessReports,
     /// See [`Config::reads_by_lease`](crate::base::config::Config::reads_by_lease).
     pub reads_by_lease: Cell<bool>,
@@ -88,7 +96,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Sends the sequencer's pending forward, proxy and read index requests.
+    /// Sends the `Forward`, `Proxy` and `ReadIndex` requests that the sequencer has queued.
     pub fn send_pending(self: &Rc<Self>) {
         if let Some(forward) = self.sequencer.take_forward() {
             let rpc = self.clone();
@@ -117,7 +125,8 @@ impl Rpc {
         }
     }
 
-    /// Checks whether requests are late because the leader runs a long script. Called about ten times a second.
+    /// If responses from the leader are overdue, asks it whether it is busy running a long script. Called about ten
+    /// times a second.
     pub fn poll_leader_busy(self: &Rc<Self>) {
         let leader = self.sequencer.leader_due_for_busy_check();
         let Some(leader) = leader.and_then(|leader| self.group.address_of(leader)) else {
@@ -149,7 +158,7 @@ impl Rpc {
         };
         let decode = |status, _| match status {
             OK => Some(Outcome::Done(ForwardReply::Applied)),
-            NO_REPLICAS => Some(Outcome::Done(ForwardReply::NoReplicas)),
+            VOTER_UNREACHABLE => Some(Outcome::Done(ForwardReply::NoReplicas)),
             NOT_LEADER => Some(Outcome::Refused),
             _ => None,
         };
@@ -239,7 +248,7 @@ impl Rpc {
         let response = self.transport.call(&leader, request.freeze()).await.ok()?;
         let mut response = parse_ok(&response)?;
         let index = response.try_get_u64_le().ok()?;
-        // A deposed leader's time would replace that of its successor.
+        // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
         if let Ok(leader_ms) = response.try_get_u64_le()
             && self.group.status().term == raft_status.term
         {
@@ -264,8 +273,8 @@ impl Rpc {
     pub async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
         let caller_vote = decode_vote(&request[1..]).map(|caller_vote| (from, caller_vote));
         let index = self.leader_read_index(caller_vote).await.ok();
-        // Reject a node that a split has moved, perhaps without its knowledge: it would apply the index to its new
-        // group's log.
+        // Reject a node that a split has moved to a new Raft group, even if it does not know that yet: it would use
+        // this index as a position in its new group's log.
         let Some(index) = index.filter(|_| self.group.replicates_to(from)) else {
             return Bytes::from_static(&[NOT_LEADER]);
         };
@@ -338,7 +347,8 @@ impl Rpc {
         }
     }
 
-    /// Submits forwarded batches before it returns, which keeps them in arrival order.
+    /// Handles a `Forward` request. The batches are submitted to the sequencer before the future is returned, which
+    /// keeps them in arrival order.
     pub fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let header = request.get(1..FORWARD_HEADER_BYTES);
         let term = header.and_then(|header| header.first_chunk::<8>());
@@ -363,7 +373,7 @@ impl Rpc {
             return ready_response(Bytes::from_static(&[NOT_LEADER]));
         }
         if all && self.acks.are_voters_missing() {
-            return ready_response(Bytes::from_static(&[NO_REPLICAS]));
+            return ready_response(Bytes::from_static(&[VOTER_UNREACHABLE]));
         }
         let (sender, outcome) = oneshot::channel();
         let response = ForwardResponder::new(sender, parts.len());

@@ -1,8 +1,8 @@
-//! Replies of `SENTINEL`: pure functions of a [`ClusterView`], in the formats of Redis' Sentinel.
+//! Builds the replies to `SENTINEL` in Redis Sentinel's formats. All are pure functions of a [`ClusterView`].
 //!
 //! To a Sentinel client, the leader is the only master, named by `sentinel-master-name`. The other members are its
-//! replicas, and every member is a Sentinel. Any other name is unknown: some clients query a name and others search the
-//! list of masters, and both must get the same result.
+//! replicas, and every member is a Sentinel. Any other master name is treated as unknown, because some clients query by
+//! name and others search the list of masters, and both must get the same result.
 //!
 //! While no leader is known or reachable, the last one is reported and flagged as down, as Redis Sentinel does during a
 //! failover. Clients expect an address, and ioredis 5 gives up permanently if it is notified of a new master while its
@@ -69,7 +69,8 @@ fn endpoint(member: &MemberView) -> [String; 2] {
     [member.address.host.clone(), member.address.port.to_string()]
 }
 
-/// Builds an entry from the common fields and `extra_fields`. As in Redis, all values are strings.
+/// Builds the map that describes one master, replica or Sentinel, from the common fields and `extra_fields`. As in
+/// Redis, all values are strings.
 fn instance_entry(
     name: &str,
     member: &MemberView,
@@ -107,7 +108,8 @@ fn voter_count(view: &ClusterView) -> usize {
     view.members.iter().filter(|member| member.voter).count()
 }
 
-/// The leader's entry. Without a leader, that of the last known one or of this node, flagged as down.
+/// Describes the leader as the master. If there is no leader, describes the last known leader, or else this node,
+/// flagged as down.
 fn master_entry(view: &ClusterView, name: &str) -> Reply<'static> {
     let Some(member) = last_leader(view).or_else(|| view.own()) else {
         return map_reply([
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn last_leader_is_reported_while_there_is_none() {
+    fn last_known_leader_is_reported_as_down_while_there_is_no_leader() {
         let mut view = leaderless_view();
         assert_eq!(
             render(SentinelQuery::MasterAddress, &view),

@@ -1,4 +1,5 @@
-//! The groups of a cluster as one node sees them, and the replies that list them.
+//! The Raft groups of a cluster as one node sees them, and the replies that list them. Each group serves one range of
+//! slots. A *split* creates a new group, which takes over the upper part of an existing group's range.
 
 use crate::base::metrics::Fields;
 use crate::base::slot::SlotRange;
@@ -11,17 +12,18 @@ use super::view::{ClusterView, MemberView};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupView {
     pub slots: SlotRange,
-    /// Distinguishes the histories of one group id. It increases with each split attempt and forced recovery
-    /// (`raft/lineage.rs`).
+    /// A generation number that tells apart successive groups with the same id. It increases with each split attempt
+    /// and each forced recovery from a lost quorum (`raft/lineage.rs`).
     pub epoch: u32,
     /// The split that creates this group may still be aborted. Only nodes that have seen the split know the group.
     pub is_undecided: bool,
     pub term: u64,
-    /// `None` while the group has no quorum or does not report.
+    /// `None` while the group has no quorum, or no recent gossip about it has arrived.
     pub leader_id: Option<u64>,
     pub members: Vec<MemberView>,
     /// Number of keys, in all databases.
     pub key_count: u64,
+    /// Size of the group's data.
     pub bytes: u64,
     /// Revision of the group's copy of the shared catalog (the settings, users and scripts that all groups have in
     /// common).
@@ -30,26 +32,26 @@ pub struct GroupView {
     pub age_ms: Option<u64>,
 }
 
-/// A node's view of the partitioning, which complements its [`ClusterView`].
+/// A node's view of how the slots are partitioned over the groups, which complements its [`ClusterView`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// This node's group. Its members and leader come from the [`ClusterView`].
     pub local: GroupView,
     pub others: Vec<GroupView>,
-    /// Members of this node's group that a split has moved to another.
+    /// Members of this node's group that a split has moved to another group.
     pub departed_ids: Vec<u64>,
     /// A new cluster still has to be split into its initial groups.
     pub is_bootstrapping: bool,
     /// After a split, this node still stores keys whose slots belong to another group.
     pub has_unowned_keys: bool,
-    /// The slots that the local log assigns to this group, regardless of other groups' reports; `None` if it has none
-    /// yet.
+    /// The slots that the local log assigns to this group, regardless of what other groups report; `None` if the group
+    /// has no slots yet.
     pub owned_slots: Option<SlotRange>,
     /// A split that involves this group is neither completed nor aborted yet.
     pub is_split_undecided: bool,
     /// The group that a split has just added. Set only for as long as that group's first election may take.
     pub starting_group: Option<u16>,
-    /// Digest of the shared catalog.
+    /// Checksum of the shared catalog (the settings, users and scripts that all groups have in common).
     pub catalog_digest: u64,
 }
 
@@ -94,7 +96,7 @@ impl Topology {
 
     /// Whether every group without a known leader lacks one only because of a recent split. Commands for such groups
     /// wait instead of failing.
-    pub fn is_only_splitting(&self, view: &ClusterView) -> bool {
+    pub fn are_missing_leaders_due_to_split(&self, view: &ClusterView) -> bool {
         let is_up_or_unreported =
             |group: &GroupView| group.leader_id.is_some() || group.age_ms.is_none();
         self.starting_group.is_some_and(|id| {

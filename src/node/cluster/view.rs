@@ -1,6 +1,7 @@
 //! A node's view of its cluster: the source of the replies to `RAFT`, `CLUSTER`, `ROLE` and `INFO`.
 //!
-//! A view is plain data, built on the Raft core on request. It describes other nodes as of the last contact.
+//! A view is plain data, built on request by the thread that runs Raft. It describes other nodes as of the last
+//! contact.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,11 +19,11 @@ pub struct ClusterView {
     pub cluster_id: u64,
     /// The id in `INFO replication`: the cluster id, unless `DEBUG CHANGE-REPL-ID` has replaced it.
     pub replication_id: u64,
-    /// The smallest `maxmemory` among the voters in bytes, and that voter's id; 0 if none has a limit.
+    /// The smallest `maxmemory` among the voters in bytes (0 if no voter has a limit), and that voter's id.
     pub memory_limit: (u64, u64),
     pub role: Role,
     pub term: u64,
-    /// The cluster version, which all members support.
+    /// The cluster version: the protocol and feature level in use, which all members support.
     pub version: u16,
     /// The newest cluster version that this node supports.
     pub version_spoken: u16,
@@ -39,6 +40,7 @@ pub struct ClusterView {
     pub connections: Vec<PeerConnection>,
     pub indexes: Indexes,
     pub counters: ClusterCounters,
+    /// The result of comparing checksums of the members' data.
     pub digest: DigestView,
     /// The error that stopped this node's participation in Raft.
     pub failure: Option<String>,
@@ -56,7 +58,7 @@ pub struct MemberView {
     /// A witness votes but stores no keys, so no client is sent to it.
     pub is_witness: bool,
     /// Whether the member is connected and responded within an election timeout. A follower knows this only of the
-    /// leader, and assumes that the others are reachable unless it has queried the leader (`presence`).
+    /// leader, and assumes that the others are reachable unless it has asked the leader about them.
     pub reachable: bool,
     /// Time since the last contact; `None` if there was none, or this node does not track the member.
     pub last_contact_ms: Option<u64>,
@@ -81,13 +83,13 @@ pub struct Indexes {
 /// Counters since this node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterCounters {
-    /// Terms started by any node's election.
+    /// Elections that any node has started, counted as new Raft terms.
     pub elections: u64,
     /// Leader changes that this node observed.
     pub leader_changes: u64,
     /// Proposals of this node that were rejected, or whose outcome it never learned.
     pub proposals_failed: u64,
-    /// Batches that this node sent to a leader.
+    /// Batches of client writes that this node forwarded to a leader.
     pub batches_forwarded: u64,
     /// Connections to the peer port that were dropped because they did not come from a member.
     pub strangers_dropped: u64,
@@ -97,24 +99,24 @@ pub struct ClusterCounters {
     pub snapshots_taken: u64,
 }
 
-/// How the members' digests compare.
+/// The result of comparing the members' digests: checksums of their data, which reveal diverging replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DigestView {
     /// The last index at which all responding members had equal digests; `None` before the first comparison.
     pub agreed_index: Option<u64>,
-    /// The index and the digests of the first mismatch. Stays set until this node restarts.
+    /// A description of the first mismatch, with its log index and the digests. Stays set until this node restarts.
     pub mismatch: Option<String>,
 }
 
-/// A member as a command identifies it.
+/// A command argument that identifies a member, by id or by address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberName {
     Id(u64),
     Address(NodeAddress),
 }
 
-/// A requested cluster change. Its text form is the arguments of `RAFT`. A follower forwards it to the leader in that
-/// form.
+/// A requested cluster change. Its text form is the arguments of the `RAFT` command. A follower forwards it to the
+/// leader in that form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterChange {
     /// Add a running node as a learner. Unless `learner` is set, promote it once it has caught up.
@@ -127,8 +129,9 @@ pub enum ClusterChange {
     Promote(MemberName),
     /// Demote a voter to a learner.
     Demote(MemberName),
-    /// Transfer leadership to this voter, or to the one with the longest log.
+    /// Transfer leadership to the given voter or, with `None`, to the voter with the longest log.
     Transfer(Option<MemberName>),
+    /// Split this Raft group: some of its learners become a new group, which takes over part of its slots.
     Split(SplitRequest),
     /// Abort a split before the new group has taken its slots.
     AbortSplit,
@@ -141,6 +144,7 @@ pub struct SplitRequest {
     pub members: Vec<MemberName>,
     /// The new group's first slot; `None` selects the slot that divides the data in half.
     pub slot: Option<u16>,
+    /// Split even if the safety checks find risks.
     pub force: bool,
 }
 
@@ -177,7 +181,7 @@ impl fmt::Display for MemberName {
 impl FromStr for MemberName {
     type Err = String;
 
-    /// A number, 40 hexadecimal digits as `CLUSTER NODES` shows them, or an address.
+    /// Parses a decimal node id, a node id of 40 hexadecimal digits as `CLUSTER NODES` shows it, or an address.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.len() == 40
             && let Ok(id) = u64::from_str_radix(text, 16)
@@ -256,7 +260,7 @@ impl FromStr for ClusterChange {
 }
 
 impl ClusterView {
-    /// This node among the members.
+    /// This node's own entry in `members`; `None` if it is not a member.
     pub fn own(&self) -> Option<&MemberView> {
         self.member(self.node_id)
     }
@@ -281,8 +285,8 @@ impl ClusterView {
     }
 }
 
-/// Parses a member's address. In a group created before peer ports existed, the client port may be too high to derive
-/// one; the peer port is then 0.
+/// Parses a member's address. In a group created before peer ports existed, the client port may be too high to add the
+/// default peer port offset to it; the peer port is then 0.
 pub fn address_of(member: &Member) -> NodeAddress {
     member.address.parse().unwrap_or_else(|_| {
         let (host, port) = member.address.rsplit_once(':').unwrap_or_default();
@@ -299,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn change_round_trips_through_text() {
+    fn cluster_change_round_trips_through_its_text_form() {
         for text in [
             "ADDPEER a:1",
             "ADDPEER a:1@2 LEARNER",

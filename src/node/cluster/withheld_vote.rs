@@ -2,7 +2,8 @@
 //! majority with voters that never had those entries, and elect a leader that lacks them.
 //!
 //! The node votes again once it has caught up with a leader. Before that, if every voter has reported the end of its
-//! log, it votes only for a candidate with the longest log. `cluster-vote-after-loss` accepts the loss instead.
+//! log, it votes, but only for a candidate whose log is as up to date as the longest of those. With the setting
+//! `cluster-vote-after-loss`, the node accepts the possible loss and votes normally.
 
 use std::io;
 use std::rc::Rc;
@@ -23,19 +24,20 @@ use super::membership::{Cluster, RETRY_INTERVAL};
 use super::membership_rpc;
 use super::rpc;
 
-/// Key in the meta store: one byte, 1 if this node has to catch up before it votes.
-const CATCH_UP_KEY: &str = "behind";
+/// Key in the meta store (the node's persistent metadata): one byte, 1 if this node has to catch up before it votes.
+const NEEDS_CATCH_UP_KEY: &str = "behind";
 
-/// How long a node that catches up waits before it asks for a new read index.
+/// How long a node that is catching up waits for its applied index to reach a read index, before it asks the leader for
+/// a new one.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether an earlier start found that entries may be lost, and the node has not caught up since.
 pub fn needs_catch_up(meta: &Meta) -> bool {
-    meta.get(CATCH_UP_KEY).is_some_and(|byte| byte == [1])
+    meta.get(NEEDS_CATCH_UP_KEY).is_some_and(|byte| byte == [1])
 }
 
 pub(super) async fn clear(meta: &Meta) -> io::Result<()> {
-    meta.put(CATCH_UP_KEY, vec![0]).await
+    meta.put(NEEDS_CATCH_UP_KEY, vec![0]).await
 }
 
 /// Decides whether this node withholds its vote at startup. The decision is persisted until the node has caught up.
@@ -50,7 +52,7 @@ pub async fn decide_at_startup(
     let must_catch_up = may_have_lost || needs_catch_up(meta);
     let accepted = must_catch_up && config.votes_after_loss();
     if may_have_lost || accepted {
-        let persisted = meta.put(CATCH_UP_KEY, vec![u8::from(!accepted)]).await;
+        let persisted = meta.put(NEEDS_CATCH_UP_KEY, vec![u8::from(!accepted)]).await;
         persisted
             .map_err(|error| Fatal::Setup(format!("cannot persist the catch-up flag: {error}")))?;
     }
@@ -85,7 +87,7 @@ impl Cluster {
         }
         let mut floor = None;
         while group.state().role != Role::Down {
-            let longest = self.longest_log().await;
+            let longest = self.fetch_longest_log_end().await;
             if let Some(end) = longest.filter(|_| longest != floor) {
                 floor = longest;
                 group.set_vote_floor(end);
@@ -105,9 +107,10 @@ impl Cluster {
         }
     }
 
-    /// The end of the longest log among the voters with data, if all of them answer. That log has every entry that
-    /// any of them still has. Entries that only a witness has seen are lost.
-    async fn longest_log(&self) -> Option<Option<Position>> {
+    /// The last position of the longest log among the voters that are not witnesses; `None` unless all of them answer.
+    /// That log has every entry that any of them still has. A witness stores no data, so entries that only a witness
+    /// has seen are lost.
+    async fn fetch_longest_log_end(&self) -> Option<Option<Position>> {
         let group = &self.rpc.group;
         let local_end = group.log_end().filter(|_| !self.local.is_witness);
         let mut others = group.state().members;
@@ -119,7 +122,7 @@ impl Cluster {
             .try_fold(local_end, |longest, end| Some(longest.max(end?)))
     }
 
-    /// The end of another member's log; `None` if it does not answer.
+    /// The last position of another member's log: `None` if it does not answer, `Some(None)` if its log is empty.
     pub(super) async fn fetch_log_end(&self, member: &Member) -> Option<Option<Position>> {
         let address = member.address.parse().ok()?;
         let request = vec![

@@ -1,4 +1,5 @@
-//! The conditions under which this core delays or rejects requests. `request::admit` applies them.
+//! Admission control: the conditions under which this core delays or rejects client requests. `request::admit` checks
+//! each request against them.
 //!
 //! `CLIENT PAUSE` affects only this node. On the leader it also suspends the removal of expired keys, which reads treat
 //! as absent anyway.
@@ -14,15 +15,16 @@ use super::oom::OomGuard;
 #[derive(Debug)]
 pub struct AdmissionState {
     /// A follower redirects clients to the leader instead of forwarding their requests.
-    redirects: bool,
+    redirects_to_leader: bool,
+    /// This node is a witness: it votes, but stores no keys.
     is_witness: bool,
     pause: Option<Pause>,
     pub oom: OomGuard,
-    /// Some commands need a newer cluster version than the current one.
-    awaits_upgrade: bool,
+    /// The cluster version (the feature level that all members support) is too old for some commands.
+    is_cluster_version_outdated: bool,
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
     source_phase: Option<SourcePhase>,
-    /// When an HTTP request on the RESP port was last logged.
+    /// When a warning about an HTTP request on the RESP port was last logged.
     pub http_logged_ms: u64,
 }
 
@@ -38,12 +40,13 @@ pub struct Pause {
 impl AdmissionState {
     pub fn new(config: &Config) -> AdmissionState {
         let mut state = AdmissionState {
-            redirects: false,
+            redirects_to_leader: false,
             is_witness: config.is_witness(),
             pause: None,
             oom: OomGuard::default(),
-            // Requests can arrive before this core has the catalog, which holds the cluster version.
-            awaits_upgrade: true,
+            // Requests can arrive before this core has the catalog (the replicated state other than keys), which holds
+            // the cluster version.
+            is_cluster_version_outdated: true,
             source_phase: None,
             http_logged_ms: 0,
         };
@@ -53,13 +56,13 @@ impl AdmissionState {
 
     /// Applies `follower-mode` and `maxmemory`.
     pub fn configure(&mut self, config: &Config) {
-        self.redirects = config.follower_mode() == FollowerMode::Redirect;
+        self.redirects_to_leader = config.follower_mode() == FollowerMode::Redirect;
         self.oom
             .set_local_limit(config.memory_bytes_max(memory::total_bytes()));
     }
 
     pub fn on_catalog_change(&mut self, catalog: &Catalog) {
-        self.awaits_upgrade = catalog.version() < version::supported().max(version::NEWEST);
+        self.is_cluster_version_outdated = catalog.version() < version::supported().max(version::NEWEST);
         let source = catalog.source().filter(|source| source.is_active());
         self.source_phase = source.map(|source| source.position.phase);
     }
@@ -69,16 +72,16 @@ impl AdmissionState {
         self.source_phase
     }
 
-    /// Whether every command can skip these checks.
+    /// Whether no restriction is in effect, so that every command can skip the admission checks.
     #[inline]
     pub fn is_unrestricted(&self) -> bool {
         let is_restricted = self.pause.is_some() || self.is_witness || self.source_phase.is_some();
-        !self.redirects && !is_restricted && !self.awaits_upgrade && !self.oom.leader_reports_full()
+        !self.redirects_to_leader && !is_restricted && !self.is_cluster_version_outdated && !self.oom.leader_reports_full()
     }
 
     /// Whether a follower redirects clients to the leader.
     pub fn redirects(&self) -> bool {
-        self.redirects
+        self.redirects_to_leader
     }
 
     /// Whether this node is a witness.

@@ -1,5 +1,5 @@
-//! The `AUTH` throttle. Replies to wrong passwords are delayed, and longer for a host with many failed attempts in
-//! flight. No core blocks for it.
+//! The `AUTH` throttle. Replies to wrong passwords are delayed, and the delay grows with the number of such replies
+//! already pending for the client's host. The replies wait in a queue, so no thread sleeps.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct AuthThrottle {
     /// Number of delayed replies per client host.
     delayed_per_host: HashMap<Arc<str>, u64>,
     /// When a failure was last logged.
-    logged_ms: Option<u64>,
+    last_logged_ms: Option<u64>,
 }
 
 impl AuthThrottle {
@@ -47,9 +47,9 @@ impl AuthThrottle {
             seq,
             host,
         });
-        let should_log = |logged_ms| now_ms.saturating_sub(logged_ms) > LOG_INTERVAL_MS;
-        if self.logged_ms.is_none_or(should_log) {
-            self.logged_ms = Some(now_ms);
+        let should_log = |last_logged_ms| now_ms.saturating_sub(last_logged_ms) > LOG_INTERVAL_MS;
+        if self.last_logged_ms.is_none_or(should_log) {
+            self.last_logged_ms = Some(now_ms);
             tracing::warn!(
                 client = address,
                 "authentication failed; ACL LOG lists all attempts"

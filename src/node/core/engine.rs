@@ -2,7 +2,8 @@
 //!
 //! A core is a thread with its own event loop, and usually owns one shard of the keyspace. The *Raft core* also runs
 //! Raft. The *catalog* is the replicated state other than keys, such as settings, users and scripts. A *delivery* is a
-//! set of committed writes and ordered reads that the Raft core hands to the shards.
+//! set of committed writes, and of reads that must run in log order with them, that the Raft core hands to the shards.
+//! An *iteration* is one pass of the event loop.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -39,7 +40,7 @@ use super::shared::SharedState;
 use super::user_source::UserSource;
 use super::writes::WriteBatcher;
 
-/// One core's part of the node.
+/// The state of one core, without its I/O.
 pub struct Engine {
     pub(in crate::node) core: usize,
     pub(in crate::node) layout: Layout,
@@ -53,8 +54,8 @@ pub struct Engine {
     pub(in crate::node) user_source: UserSource,
     /// Unix time at the start of the iteration.
     pub(in crate::node) now_ms: u64,
-    /// Unix time at which this core last handled work that does not wait for the log, such as a read. See
-    /// `may_sync_inline`.
+    /// Unix time at which this core last handled work that does not wait for the log, such as a read. A blocking fsync
+    /// would delay such work: see `may_sync_inline`.
     pub(in crate::node) last_unblocked_ms: u64,
     /// `Some` on a core that owns a shard.
     pub(in crate::node) shard: Option<Shard>,
@@ -63,13 +64,15 @@ pub struct Engine {
     /// `Some` on the Raft core.
     pub(in crate::node) raft: Option<RaftCore>,
     pub(in crate::node) router: Router,
-    /// The change feed needs every shard's progress, so every shard gets every delivery.
+    /// The change feed (change data capture) is enabled. It needs every shard's progress, so every shard gets every
+    /// delivery.
     pub(in crate::node) has_change_feed: bool,
-    /// The node's Raft status and degraded states.
+    /// The node's Raft status, and its degraded conditions, such as full memory or clock skew.
     pub(in crate::node) status: NodeStatus,
     pub(in crate::node) default_levels: DefaultLevels,
     pub(in crate::node) admission: AdmissionState,
     pub(in crate::node) writes: WriteBatcher,
+    /// This core's share of the eventually consistent databases, whose writes bypass the Raft log.
     pub(in crate::node) eventual: EventualState,
     pub(in crate::node) outbox: Outboxes,
     pub(in crate::node) deferred: DeferredWork,
@@ -92,19 +95,19 @@ pub struct DefaultLevels {
 /// Work deferred to later iterations.
 #[derive(Default)]
 pub struct DeferredWork {
-    /// Reads from other cores that did not fit into an iteration, each with its origin core. Bounded by the limit on a
-    /// connection's requests in flight.
+    /// Reads from other cores that did not fit into an iteration, each with its origin core. The limit on each
+    /// connection's requests in flight bounds the length of this list.
     pub reads: Vec<(usize, Commands)>,
     pub expiry: ActiveExpiry,
     /// The number of bytes for which the Raft core has requested eviction candidates. The request is deferred while
     /// this core's keyspace is lent to another shard for a multi-shard command.
     pub eviction_bytes: Option<u64>,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
-    pub changed_user_clients: Vec<u64>,
-    /// A task is waiting for the next chunk of a checkpoint that the shard installs.
-    pub awaits_chunk: Rc<Cell<bool>>,
+    pub clients_with_changed_user: Vec<u64>,
+    /// A task is waiting for the next chunk of the checkpoint that this core's shard is installing.
+    pub is_waiting_for_checkpoint_chunk: Rc<Cell<bool>>,
     /// A task is waiting for the checkpoint writer to accept more chunks.
-    pub awaits_capacity: Rc<Cell<bool>>,
+    pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
 }
 
 /// The progress of the node's startup.
@@ -119,7 +122,7 @@ pub struct Startup {
     pub is_serving: bool,
     /// When the node started serving, on the monotonic clock.
     pub serving_since_ms: u64,
-    /// The node has started serving, and this core's front end has not been notified yet.
+    /// The node has started serving, but this core's client front end has not been told yet to accept connections.
     pub must_notify_frontend: bool,
 }
 
@@ -224,7 +227,7 @@ impl Engine {
         self.now_ms
     }
 
-    /// The iteration's time on the leader's clock, by which keys expire.
+    /// The start time of the iteration, converted to the leader's clock. Key expiry is checked against this time.
     #[inline]
     pub(in crate::node) fn leader_ms(&self) -> u64 {
         self.now_ms
@@ -243,7 +246,7 @@ impl Engine {
         self.writes.has_capacity()
     }
 
-    /// Whether this node leads and can have writes acknowledged, as far as this core knows.
+    /// Whether this node is the leader and is in contact with a quorum, as far as this core knows.
     pub fn is_leader_with_quorum(&self) -> bool {
         self.status.raft.leads()
     }
@@ -257,7 +260,7 @@ impl Engine {
         }
     }
 
-    /// Whether there may be other nodes, in this group or in another.
+    /// Whether there may be other nodes, in this Raft group or in another.
     pub(in crate::node) fn has_other_nodes(&self) -> bool {
         self.status.has_peers() || self.catalog.is_partitioned()
     }
@@ -267,19 +270,21 @@ impl Engine {
         self.catalog.slots()
     }
 
-    /// Whether this node is moving to a new group, whose slots it does not have yet; on the Raft core only.
+    /// Whether a split is moving this node to a new Raft group, whose slots it does not own yet. Meaningful only on the
+    /// Raft core.
     pub fn is_changing_group(&self) -> bool {
         let group = self.raft.as_ref().map(|raft| &raft.group);
         group.is_some_and(|group| group.is_leaving_group() || group.id() != self.slots().start)
             || self.slots().count() == 0
     }
 
-    /// How this node sees its cluster now; on the Raft core only.
+    /// This node's current view of its cluster; `None` except on the Raft core.
     pub fn cluster_view(&self) -> Option<ClusterView> {
         self.raft.as_ref().map(RaftCore::cluster_view)
     }
 
-    /// The current or last `REPLICAOF` source, as far as this core knows.
+    /// The external Redis server that the cluster replicates from, or last replicated from (`REPLICAOF`), as far as
+    /// this core knows.
     pub fn source(&self) -> Option<&Source> {
         self.catalog.source()
     }
@@ -319,8 +324,8 @@ impl Engine {
         }
     }
 
-    /// Publishes the size of this core's data for `maxmemory`. Only an embedded node needs this; the server counts the
-    /// memory of its whole process.
+    /// Stores the size of this core's data in the node-wide counters that `maxmemory` is checked against. Only a node
+    /// embedded in an application needs this; the server counts the memory of its whole process.
     #[inline]
     pub(in crate::node) fn publish_memory(&self) {
         let shard = self.shard.as_ref().filter(|shard| !shard.is_lent());
@@ -330,7 +335,7 @@ impl Engine {
     }
 
     /// The current options for routing a batch's commands to the shards. The change feed and keyspace notifications
-    /// require a command's keys to change in order.
+    /// expose the order in which a command changes its keys, so with either of them that order must be kept.
     #[inline]
     pub(in crate::node) fn routing(&self) -> PlanOptions {
         PlanOptions {
@@ -368,18 +373,18 @@ impl Engine {
     }
 
     /// Whether this member is still catching up after a restart, and so may not know the cluster's `min-durability`
-    /// yet.
+    /// setting yet. Its writes are then synced to disk, to be safe.
     #[inline]
-    fn may_have_min_durability(&mut self) -> bool {
+    fn may_not_know_min_durability(&mut self) -> bool {
         let has_backlog = || self.shard.as_ref().is_some_and(|shard| shard.backlog() > 0);
         self.user_source.is_catching_up(has_backlog) && self.status.has_peers()
     }
 
-    /// Submits the iteration's batch, and its ordered reads, to the Raft core.
+    /// Submits the iteration's batch of writes, and the reads that must run in log order, to the Raft core.
     pub(in crate::node) fn submit_batch(&mut self) {
         for mut submission in self.writes.take().into_iter().flatten() {
             submission.plan(self.routing());
-            submission.sync |= self.may_have_min_durability();
+            submission.sync |= self.may_not_know_min_durability();
             match &self.raft {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {

@@ -18,14 +18,14 @@ use crate::shard::{Caller, Shard};
 use super::outbox::Outboxes;
 use super::scatter_gather::{Continuation, CoreRequest, CoreResponse, ScatterGather};
 
-/// The parts of the engine that eventual databases use.
+/// The parts of a core's state that the eventually consistent databases use.
 pub(in crate::node) struct EventualHost<'h> {
     pub outbox: &'h mut Outboxes,
     pub metrics: &'h mut CoreMetrics,
     pub scatter_gather: &'h mut ScatterGather,
     pub memory: &'h MemoryUsage,
     pub shard: Option<&'h Shard>,
-    /// The client whose command runs.
+    /// The client whose command is being executed.
     pub client: Option<ClientRef>,
 }
 
@@ -152,7 +152,7 @@ impl Host for EventualHost<'_> {
             .scatter(&mut self.outbox.mailbox, to, continuation, requests);
         if let Some(local) = local {
             self.scatter_gather
-                .add_local(id, CoreResponse::Eventual(local));
+                .add_local_response(id, CoreResponse::Eventual(local));
         }
     }
 

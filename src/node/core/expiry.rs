@@ -1,20 +1,23 @@
 //! Active expiry: schedules this core's proposals to remove expired keys.
 //!
-//! Expiry is a write. Each shard of the leader scans for expired keys about ten times a second and proposes their
-//! removal, one batch at a time until none is left. Reads treat a key as absent as soon as it expires.
+//! Removing an expired key is a write, and goes through the Raft log. Each shard of the leader scans for expired keys
+//! about ten times a second and proposes their removal, one batch at a time until none is left. Reads treat a key as
+//! absent as soon as it expires.
 
 use crate::base::limits::{EXPIRE_SCAN_KEYS, EXPIRE_SCAN_KEYS_MAX};
 
 /// The state of active expiry on one core.
 #[derive(Debug, Default)]
 pub(in crate::node) struct ActiveExpiry {
-    /// A scan was scheduled, or the last one left expired keys.
+    /// A scan is needed: the periodic timer has scheduled one, or the last scan stopped before it found all expired
+    /// keys.
     is_scheduled: bool,
     /// Set by `DEBUG SET-ACTIVE-EXPIRE 0`.
     pub is_disabled: bool,
-    /// The number of the batch with the last removals, until it is delivered or rejected.
+    /// The sequence number of the write batch that holds the last scan's removals, until that batch is committed and
+    /// handed to the shard, or rejected.
     in_flight_batch: Option<u64>,
-    /// The core's count of commands at the last scan.
+    /// How many commands this core had executed at the time of the last scan.
     last_command_count: u64,
     /// The last scan reached its limit on keys, so more keys may have expired.
     has_backlog: bool,
@@ -31,8 +34,9 @@ impl ActiveExpiry {
         self.is_scheduled && self.in_flight_batch.is_none() && !self.is_disabled
     }
 
-    /// How many keys this scan may examine, given the core's count of `commands`. With a backlog it grows with the
-    /// commands since the last scan, so that expiry keeps pace with writes that set a TTL.
+    /// How many keys this scan may examine, given the total number of `commands` that this core has executed. While
+    /// there is a backlog, the budget grows with the number of commands since the last scan, so that expiry keeps pace
+    /// with writes that set a TTL.
     pub fn next_scan_budget(&mut self, commands: u64) -> usize {
         let since =
             commands.saturating_sub(std::mem::replace(&mut self.last_command_count, commands));
@@ -48,7 +52,7 @@ impl ActiveExpiry {
         self.in_flight_batch = batch;
     }
 
-    /// Called when a batch of this core is delivered or rejected.
+    /// Called when one of this core's write batches has been committed and handed to the shard, or rejected.
     #[inline]
     pub fn on_batch_done(&mut self, batch: u64) {
         if self.in_flight_batch.is_some_and(|last| last <= batch) {
@@ -76,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn next_scan_is_due_only_after_the_last_batch_and_if_keys_remain() {
+    fn next_scan_is_due_only_once_the_last_removals_are_done_and_expired_keys_remain() {
         let mut expiry = ActiveExpiry::default();
         assert!(!expiry.is_due());
         expiry.schedule_scan();

@@ -1,7 +1,8 @@
-//! The messages between cores. Each carries a batch of work.
+//! The messages between cores. A core is a thread with its own event loop; the *Raft core* is the one that runs Raft.
 //!
-//! A *batch* is one core's commands from one event loop iteration. A *delivery* is a set of committed writes and
-//! ordered reads for the shards. A *waiter* is a shard's record of a client that is blocked on a key.
+//! A *batch* is one core's commands from one event loop iteration. A *delivery* is a set of committed writes, and of
+//! reads that must run in log order with them, for the shards to execute. A *waiter* is a shard's record of a client
+//! that is blocked on a key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,29 +44,31 @@ pub enum Message {
     Deliver(Arc<Delivery>),
     /// One of the receiver's batches was rejected.
     BatchRejected(Arc<BatchOrigin>, Unavailable),
-    /// The replies to one of the receiver's batches, which were held for durability `all`, may be sent. The flag is
-    /// false if some voter has not acknowledged the batch.
+    /// The receiver may now send the replies to one of its batches. They were held back because durability `all` waits
+    /// for every voter. The flag is false if some voter has not acknowledged the batch.
     ReleaseReplies(Arc<BatchOrigin>, bool),
     /// The replies to one of the receiver's batches, which the leader has executed on behalf of this node.
     RepliesFromLeader(Arc<BatchOrigin>, Arc<ProxyReplies>),
-    /// To the Raft core: a reply to a client of another node.
+    /// To the Raft core: the reply to a request that another node proxied here for one of its clients.
     ProxiedReply(Caller, Vec<u8>),
     /// To the Raft core: the sender's shard has written its snapshot for the checkpoint, or has failed to.
     ShardSnapshotDone(Result<(), String>),
-    /// To the Raft core: a shard's part of a digest, and the microseconds that it took.
+    /// To the Raft core: a shard's contribution to the data checksum that replicas compare, and the microseconds spent
+    /// computing it.
     ShardDigest(DigestSample, u64),
-    /// From the Raft core: all entries that were in the log at startup have been delivered.
+    /// From the Raft core: all entries that were in the log at startup have been handed to the shards.
     ReplayDelivered,
     /// To the Raft core: the sender's shard has applied the replayed log.
     ReplayApplied,
-    /// This node has caught up after its start. To a shard's core: the log has been delivered up to the first read
-    /// index. To a Raft core without a shard: its catalog is now current.
+    /// This node has caught up after its start. Sent to a core with a shard, it means that the log has been handed to
+    /// the shards up to the first read index obtained since startup. Sent to a Raft core without a shard, it means that
+    /// this core's copy of the catalog is now current.
     CaughtUp,
     /// The node starts serving clients.
     StartServing,
     /// From the Raft core: the new node status.
     Status(NodeStatus),
-    /// To a Raft core without a shard: the new catalog.
+    /// To a Raft core without a shard: the new catalog (the replicated settings, users and scripts).
     Catalog(Arc<Catalog>),
     /// A scatter-gather request, with the id that its response carries.
     Request(u64, Box<CoreRequest>),
@@ -82,26 +85,27 @@ pub enum Message {
     FindVictims(u64),
     /// To the Raft core: the keys chosen for eviction.
     Victims(Box<Victims>),
-    /// To the Raft core of a follower: the keys that local clients have read, as `__touch` commands for the leader's
-    /// LRU and LFU eviction.
+    /// To the Raft core of a follower: the keys that local clients have read, encoded as internal `__touch` commands,
+    /// for the leader's LRU and LFU eviction.
     AccessReport(Vec<u8>),
     /// To the core whose shard holds the waiter: unblock it.
     Unblock(WaiterId, UnblockReason),
     /// To the core whose shard holds the waiter: its ACL user has changed.
     UserChanged(WaiterId, Arc<User>),
-    /// To the Raft core: commands for other groups.
+    /// To the Raft core: commands to forward to other Raft groups.
     Forward(Vec<ForwardedCommand>),
-    /// Replies from other groups, for the receiver's connections.
+    /// Replies from other Raft groups, for the receiver's connections.
     ForwardReplies(Vec<ForwardReply>),
-    /// From the Raft core: where the groups' leaders are.
+    /// From the Raft core: the address of each Raft group's leader.
     Routes(Routes),
     PubSub(pubsub::Message),
     Tracking(Box<tracking::TrackingMessage>),
     Psync(psync::Message),
+    /// A message about the eventually consistent databases.
     Eventual(eventual::Message),
 }
 
-/// Encoded replies, one after the other.
+/// A batch of RESP-encoded replies, concatenated in `bytes`.
 #[derive(Default)]
 pub struct Replies {
     /// The recipient and the length in bytes of each reply.
@@ -109,7 +113,8 @@ pub struct Replies {
     pub bytes: Vec<u8>,
     /// Further replies: large bulk strings that are not copied.
     pub zero_copy: Vec<(Caller, Bytes)>,
-    /// Unblocked connections, each with the log index of the write that served it.
+    /// The id of each connection whose blocking command has completed, with the log index of the write that unblocked
+    /// it.
     pub write_indexes: Vec<(u64, u64)>,
 }
 

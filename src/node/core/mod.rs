@@ -1,6 +1,6 @@
-//! One core's state, and the messages between cores.
+//! The state of one core (a thread with its own event loop), and the messages between cores.
 //!
-//! Not done here: the steps of an iteration (`event_loop`), and client requests (`request`).
+//! The event loop itself is in `event_loop`, and the handling of client requests is in `request`.
 
 pub mod admission;
 pub mod auth_throttle;

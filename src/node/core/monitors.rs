@@ -1,7 +1,7 @@
 //! `MONITOR`: formats clients' requests for the monitoring connections.
 //!
-//! Each core formats a line, as Redis does, for every request of its own clients. Once per iteration it sends the lines
-//! to the cores that have monitors. Without monitors, the cost is one flag test.
+//! Each core formats a line, as Redis does, for every request of its own clients. Once per event loop iteration it
+//! sends the lines to the cores that have monitors. Without monitors, the cost is one flag test.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use crate::net::resp::Args;
 /// One core's `MONITOR` state.
 #[derive(Debug)]
 pub struct Monitors {
-    /// Some core has a monitor.
+    /// At least one core has a `MONITOR` client.
     pub is_active: bool,
     /// For each core: whether it has monitors, and the lines not yet sent to it.
     cores: Vec<(bool, Vec<u8>)>,
@@ -41,9 +41,9 @@ impl Monitors {
             now_us / 1_000_000,
             now_us % 1_000_000
         );
-        quote(name, &mut line);
+        append_quoted(name, &mut line);
         for index in 1..args.len() {
-            quote(secret::redacted_arg(name, args, index), &mut line);
+            append_quoted(secret::redacted_arg(name, args, index), &mut line);
         }
         line.push_str("\r\n");
         for (has_monitors, lines) in &mut self.cores {
@@ -53,7 +53,7 @@ impl Monitors {
         }
     }
 
-    /// The current end offset of each core's lines.
+    /// For each core, the current length in bytes of the lines queued for it.
     pub fn end_offsets(&self) -> Vec<usize> {
         self.cores.iter().map(|(_, lines)| lines.len()).collect()
     }
@@ -78,7 +78,7 @@ impl Monitors {
 }
 
 /// Appends a space and `text` in quotes, with binary bytes escaped as in Redis.
-fn quote(text: &[u8], line: &mut String) {
+fn append_quoted(text: &[u8], line: &mut String) {
     line.push_str(" \"");
     for byte in text {
         match byte {

@@ -1,4 +1,5 @@
-//! A core's outgoing replies and messages.
+//! A core's outgoing replies and messages, and the features that observe its commands: the slow log, `MONITOR`,
+//! keyspace notifications, client tracking and the change feed (change data capture).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,23 +41,24 @@ use super::scatter_gather::{CoreRequest, CoreResponse};
 use super::shared::SharedState;
 
 /// The keyspace events that the change feed records.
-const FEED_EVENTS: EventSet = tracking::INVALIDATING_EVENTS
+const CHANGE_FEED_EVENTS: EventSet = tracking::INVALIDATING_EVENTS
     .with(Event::Secondary(""))
     .with(Event::Flushed)
     .with(Event::Swapped);
 
-/// Collects the output that this core sends at the end of an iteration.
+/// Collects the output that this core sends at the end of an event loop iteration.
 pub(in crate::node) struct Outboxes {
     pub(super) core: usize,
     pub(super) layout: Layout,
     pub mailbox: Mailbox,
+    /// For each core, the read commands to send to its shard.
     pub reads: Vec<Commands>,
     replies: Vec<Replies>,
     /// The lower of the thresholds of the slow log and the latency monitor.
     pub slow_us_min: u64,
     slowlog_us_min: u64,
     slowlog_len_max: usize,
-    slowlog_entry_max: (usize, usize),
+    slowlog_entry_limits: (usize, usize),
     next_slowlog_id: Arc<AtomicU64>,
     latency_us_min: u64,
     acl_log_len_max: usize,
@@ -65,9 +67,9 @@ pub(in crate::node) struct Outboxes {
     pub tracking: Tracking,
     pub psync: Primary,
     pub routing: RoutingState,
-    /// The keyspace events that some observer on this node needs.
+    /// The keyspace events that must be recorded for notifications, client tracking, the change feed or Redis replicas.
     pub wanted_events: EventSet,
-    /// Writes the change feed, if there is one.
+    /// Buffers this shard's changes for the change feed, if the feed is enabled.
     pub change_buffer: Option<ChangeBuffer>,
 }
 
@@ -96,7 +98,7 @@ impl Outboxes {
             slow_us_min: 0,
             slowlog_us_min: 0,
             slowlog_len_max: 0,
-            slowlog_entry_max: config.slowlog_entry_max(),
+            slowlog_entry_limits: config.slowlog_entry_max(),
             next_slowlog_id: shared.next_slowlog_id,
             latency_us_min: 0,
             acl_log_len_max: 0,
@@ -142,7 +144,7 @@ impl Outboxes {
     pub fn configure(&mut self, config: &Config) {
         self.slowlog_us_min = config.slowlog_us_min().unwrap_or(u64::MAX);
         self.slowlog_len_max = config.slowlog_len_max();
-        self.slowlog_entry_max = config.slowlog_entry_max();
+        self.slowlog_entry_limits = config.slowlog_entry_max();
         let latency_ms_min = config.latency_ms_min().unwrap_or(u64::MAX);
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
         self.acl_log_len_max = config.acl_log_len_max();
@@ -161,7 +163,7 @@ impl Outboxes {
         self.wanted_events = match (self.tracking.is_active(), &self.change_buffer) {
             (false, None) => self.pubsub.events(),
             (true, None) => self.pubsub.events().union(tracking::INVALIDATING_EVENTS),
-            (_, Some(_)) => self.pubsub.events().union(FEED_EVENTS),
+            (_, Some(_)) => self.pubsub.events().union(CHANGE_FEED_EVENTS),
         };
         if self.psync.is_active() {
             self.wanted_events = self.wanted_events.union(EventSet::PROPAGATED);
@@ -202,13 +204,13 @@ impl Outboxes {
         elapsed_us: u64,
         session: Option<&Session>,
     ) {
-        if let Some(entry) = self.slow_entry(metrics, spec, args, elapsed_us) {
+        if let Some(entry) = self.record_latency_and_build_slow_entry(metrics, spec, args, elapsed_us) {
             self.push_slow_entry(metrics, entry, session);
         }
     }
 
-    /// Like `record_slow`, for a connection of any core. The entry goes to that core, which knows the client's address
-    /// and keeps its entries in order.
+    /// Like `record_slow`, but the connection may belong to any core. The slow log entry is sent to that core, which
+    /// knows the client's address and keeps that client's entries in order.
     #[cold]
     pub fn record_slow_for(
         &mut self,
@@ -217,7 +219,7 @@ impl Outboxes {
         elapsed_us: u64,
         (core, client): (usize, u64),
     ) {
-        match self.slow_entry(metrics, spec, args, elapsed_us) {
+        match self.record_latency_and_build_slow_entry(metrics, spec, args, elapsed_us) {
             Some(entry) if core < self.layout.cores => {
                 self.send(core, Message::SlowLog(client, entry.into()));
             }
@@ -228,7 +230,7 @@ impl Outboxes {
 
     /// Records a command in the latency monitor and builds its slow log entry. Internal commands get none. Nor do
     /// wrappers such as `EXEC`, whose inner commands are logged individually.
-    fn slow_entry(
+    fn record_latency_and_build_slow_entry(
         &self,
         metrics: &mut CoreMetrics,
         spec: &Spec,
@@ -263,7 +265,7 @@ impl Outboxes {
             id: 0,
             time_s,
             duration_us: elapsed_us,
-            arguments: SlowEntry::truncate_args(args.len(), self.slowlog_entry_max, word),
+            arguments: SlowEntry::truncate_args(args.len(), self.slowlog_entry_limits, word),
             client_address: String::new(),
             client_name: Vec::new(),
         })
@@ -306,7 +308,7 @@ impl Outboxes {
         }
     }
 
-    /// Sends a command that a script calls to the monitors.
+    /// Reports a command called by a script to the `MONITOR` clients.
     #[inline]
     pub fn monitor_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         if self.monitors.is_active && !spec.flags.has(Flags::ADMIN) {
@@ -315,7 +317,7 @@ impl Outboxes {
         }
     }
 
-    /// Sends to any core, this one included.
+    /// Sends a message to any core, including this one.
     pub(in crate::node) fn send(&mut self, core: usize, message: Message) {
         self.mailbox.send(core, message);
     }
@@ -344,10 +346,10 @@ impl Outboxes {
         }
     }
 
-    /// Sends the reply to a request that another node has proxied here. It goes to the Raft core, which returns it to
-    /// that node.
+    /// Sends the reply to a request that another node has proxied here. It goes to the core that runs Raft, which
+    /// returns it to that node.
     #[cold]
-    fn reply_proxied(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
+    fn reply_to_proxied_request(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
         write(&mut reply);
         self.send(self.layout.raft_core, Message::ProxiedReply(*caller, reply));
@@ -362,8 +364,8 @@ impl Outboxes {
         if self.layout.cores == 1 {
             return self.pubsub.mark_flushed();
         }
-        // Send published messages before any reply, so that they precede whatever the client publishes after that
-        // reply.
+        // Send pub/sub messages before any reply. A client may publish again as soon as it has its reply, and that
+        // message must not overtake these.
         self.pubsub.send_to_cores(&mut self.mailbox);
         for core in 0..self.layout.cores {
             // Lines for this core's monitors stay queued until its next iteration.
@@ -384,8 +386,8 @@ impl Outboxes {
                     .mesh
                     .send(core, Message::Replies(replies.into()));
             }
-            // After the replies, so that a client that changes a tracked key gets the reply and the invalidation
-            // together.
+            // Send invalidations after the replies, so that a client that changes a tracked key gets the reply and the
+            // invalidation together.
             if core != self.core {
                 self.tracking.send_to(core, &mut self.mailbox);
             }
@@ -404,7 +406,7 @@ pub(in crate::node) struct AclDenial<'r> {
     pub client: String,
 }
 
-/// Routes a running shard's replies and messages.
+/// The callbacks of a shard while it executes commands. They route its replies and messages, and record statistics.
 pub(in crate::node) struct ShardHost<'l, C> {
     pub outbox: &'l mut Outboxes,
     pub metrics: &'l mut CoreMetrics,
@@ -502,7 +504,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             return;
         }
         let Some(replies) = self.outbox.replies.get_mut(origin) else {
-            return self.outbox.reply_proxied(caller, write);
+            return self.outbox.reply_to_proxied_request(caller, write);
         };
         let before = replies.bytes.len();
         write(&mut replies.bytes);
@@ -541,7 +543,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         match origin < self.outbox.layout.cores {
             true => self.outbox.routing.forwards.push(forward),
             // An empty reply makes the client's node reroute the request.
-            false => self.outbox.reply_proxied(&forward.caller, &mut |_| {}),
+            false => self.outbox.reply_to_proxied_request(&forward.caller, &mut |_| {}),
         }
     }
 
@@ -571,7 +573,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
 
     fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64) {
         if origin != self.outbox.core {
-            // Proxied clients get the index with their replies.
+            // A client of another node has no reply buffer here: it gets the index together with its proxied reply.
             if let Some(replies) = self.outbox.replies.get_mut(origin) {
                 replies.write_indexes.push((caller.client, index));
             }
@@ -591,7 +593,8 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             message,
             ShardMessage::SubrequestResults(_) | ShardMessage::Return { .. }
         ) {
-            // These messages lead to client replies, which published messages must precede: see `Outboxes::flush`.
+            // These messages lead to client replies, and pub/sub messages must be sent before those: see
+            // `Outboxes::flush`.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
         }
         let core = self.outbox.layout.core_of(shard);

@@ -1,4 +1,5 @@
-//! One core's state for routing commands to the groups of a partitioned cluster.
+//! One core's state for routing commands in a cluster whose slots are partitioned over several Raft groups. It also
+//! counts the commands whose behaviour would change after a *split*, which divides a group's slots between two groups.
 
 use std::collections::HashSet;
 
@@ -10,24 +11,27 @@ use crate::node::groups::Routes;
 use crate::node::groups::usage::{CoreUses, PartitionUsage, SplitImpact};
 use crate::shard::ForwardedCommand;
 
-/// The maximum number of new scripts that a core keeps while they are not yet in the catalog's replicated script cache.
-const NEW_SCRIPTS_MAX: usize = 16;
+/// The maximum number of scripts that a core remembers until they appear in the replicated script cache. That cache is
+/// part of the *catalog*, the replicated state other than keys.
+const UNREPLICATED_SCRIPTS_MAX: usize = 16;
 
 #[derive(Default)]
 pub struct RoutingState {
     /// The slots that this node's group serves; `None` in a cluster of one group.
     pub slots: Option<SlotRange>,
-    /// How often `slots` has changed. 0: the cluster has had one group ever since this node started.
+    /// How many times `slots` has changed. It is 0 if the cluster has had one group ever since this node started.
     pub slot_change_count: u32,
     /// `slots` has changed, and clients may be blocked on keys outside it.
     pub slots_changed: bool,
     pub routes: Routes,
-    /// Commands for other groups, which go to the Raft core at the end of the iteration.
+    /// Commands to forward to other groups. They go to the core that runs Raft at the end of the event loop iteration.
     pub forwards: Vec<ForwardedCommand>,
+    /// The node-wide statistics for partitioning: shard sizes, and commands that a split would affect.
     pub usage: PartitionUsage,
-    command_uses: CoreUses,
+    /// This core's counts of the commands that a split would affect, not yet added to `usage`.
+    split_impact_counts: CoreUses,
     /// Scripts that this core's clients have sent with `EVAL`, and that the catalog does not have yet.
-    new_scripts: Vec<(Sha, Vec<u8>)>,
+    unreplicated_scripts: Vec<(Sha, Vec<u8>)>,
     /// The scripts that this core has sent to each group since the catalog last changed.
     sent_scripts: HashSet<(u16, Sha)>,
     catalog_revision: u64,
@@ -41,14 +45,14 @@ impl RoutingState {
         }
     }
 
-    /// Returns whether the group's slots have changed.
+    /// Updates the slots and the remembered scripts from a new catalog. Returns whether the group's slots have changed.
     pub fn on_catalog_change(&mut self, catalog: &Catalog) -> bool {
         let slots = catalog.is_partitioned().then(|| catalog.slots());
         let before = std::mem::replace(&mut self.slots, slots);
         // A new catalog revision may be due to `SCRIPT FLUSH`, so forget the remembered scripts.
         let has_new_revision = std::mem::replace(&mut self.catalog_revision, catalog.revision())
             != self.catalog_revision;
-        self.new_scripts
+        self.unreplicated_scripts
             .retain(|(sha, _)| !has_new_revision && catalog.script(sha.as_bytes()).is_none());
         self.sent_scripts.clear();
         let slots_changed = before.unwrap_or_default() != catalog.slots();
@@ -60,7 +64,7 @@ impl RoutingState {
     /// Counts a cross-slot command, which a partitioned cluster would refuse.
     #[inline]
     pub fn record_cross_slot(&mut self, name: &'static str) {
-        self.command_uses
+        self.split_impact_counts
             .record(SplitImpact::CrossSlot, name, &self.usage);
     }
 
@@ -68,7 +72,7 @@ impl RoutingState {
     #[cold]
     pub fn record_use(&mut self, kind: SplitImpact, name: &'static str, session: &Session) {
         if !session.is_tool() {
-            self.command_uses.record(kind, name, &self.usage);
+            self.split_impact_counts.record(kind, name, &self.usage);
         }
     }
 
@@ -87,24 +91,25 @@ impl RoutingState {
     }
 
     pub fn report_uses(&mut self) {
-        self.command_uses.report(&self.usage);
+        self.split_impact_counts.report(&self.usage);
     }
 
-    /// Remembers a script that the catalog does not have yet. Returns whether it is new here.
+    /// Remembers a script that the catalog does not have yet. Returns false if this core already remembers it.
     pub fn remember_script(&mut self, sha: Sha, body: &[u8]) -> bool {
-        let is_new = self.new_scripts.iter().all(|(known, _)| *known != sha);
+        let is_new = self.unreplicated_scripts.iter().all(|(known, _)| *known != sha);
         if is_new {
-            self.new_scripts.truncate(NEW_SCRIPTS_MAX - 1);
-            self.new_scripts.insert(0, (sha, body.to_vec()));
+            self.unreplicated_scripts.truncate(UNREPLICATED_SCRIPTS_MAX - 1);
+            self.unreplicated_scripts.insert(0, (sha, body.to_vec()));
         }
         is_new
     }
 
-    /// Returns the body of a script that `EVAL` cached on this node, unless it was already sent to the group of `slot`.
+    /// Returns the body of a script that `EVAL` cached on this node, to send along with a forwarded command. Returns
+    /// `None` if the script was already sent to the group that serves `slot`.
     pub fn script_to_send(&mut self, catalog: &Catalog, sha: Sha, slot: u16) -> Option<Vec<u8>> {
         let body = match catalog.script(sha.as_bytes()) {
             Some(script) => Some(script.body).filter(|_| !script.is_loaded)?,
-            None => &self.new_scripts.iter().find(|(known, _)| *known == sha)?.1,
+            None => &self.unreplicated_scripts.iter().find(|(known, _)| *known == sha)?.1,
         };
         let group = self.routes.lookup(slot).map_or(0, |(group, _)| group);
         self.sent_scripts

@@ -1,5 +1,6 @@
 //! Scatter-gather: requests to one or more cores, whose responses are combined into one reply (`INFO`, `CLIENT LIST`,
-//! `CONFIG SET` and the like). Not on the path of reads and writes.
+//! `CONFIG SET` and the like). Ordinary reads and writes do not use it. A core is a thread with its own event loop; the
+//! *Raft core* is the one that runs Raft.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -31,9 +32,9 @@ use super::slot_scan::SlotScan;
 /// A request from one core to another.
 #[derive(Debug, Clone)]
 pub enum CoreRequest {
-    /// The core's statistics.
+    /// Collect the core's statistics.
     Report,
-    /// `Report` without the statistics of each command, whose histograms take most of the time.
+    /// Like `Report`, but without the per-command statistics, whose histograms take most of the time to collect.
     BriefReport,
     /// The connections that the filter selects, as lines of `CLIENT LIST`.
     ListClients(ClientFilter),
@@ -51,9 +52,9 @@ pub enum CoreRequest {
     ResetLatencies(Vec<Vec<u8>>),
     /// Enable or disable active expiry.
     SetActiveExpire(bool),
-    /// Serialize and reload every value of the shard.
+    /// `DEBUG RELOAD`: serialize and reload every value of the shard.
     Reload,
-    /// Raft core: show this replication id from now on.
+    /// Raft core: report this replication id in `INFO replication` from now on.
     ChangeReplicationId(u64),
     /// The core's slow log entries.
     SlowLog,
@@ -61,8 +62,8 @@ pub enum CoreRequest {
     /// The core's `ACL LOG` entries.
     AclLog,
     ResetAclLog,
-    /// Raft core: wait until enough nodes acknowledge a connection's writes. Carries the log indexes of its writes in
-    /// other groups, and a timeout in ms.
+    /// Raft core: wait until enough nodes acknowledge a connection's writes. Carries the group id and log index of the
+    /// connection's writes in other Raft groups, and a timeout in ms.
     Acks(ReplicaWait, Vec<(u16, u64)>, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(SaveKind),
@@ -82,12 +83,13 @@ pub enum CoreRequest {
     Monitor(usize, bool),
     /// Raft core: the cluster view.
     Cluster,
-    /// Raft core: the cluster view, with the members' reachability from the leader.
+    /// Raft core: the cluster view, after asking the leader which members are reachable.
     Members,
-    /// Raft core: change the cluster.
+    /// Raft core: change the membership, transfer leadership or split the Raft group.
     ChangeCluster(ClusterChange),
+    /// A request to this core's part of the eventually consistent databases.
     Eventual(eventual::ReplicaRequest),
-    /// Core that owns the slot: the keys in a slot, or their count if `keys_max` is `None`.
+    /// To the core that owns the slot: list the keys in the slot, or count them if `keys_max` is `None`.
     SlotKeys {
         db: u8,
         slot: u16,
@@ -106,7 +108,7 @@ pub enum CoreResponse {
     /// The requested connection, if the responding core has it.
     Client(Option<Redirect>),
     Cluster(Box<ClusterView>, Box<Topology>),
-    /// The number of other nodes that acknowledged.
+    /// The number of other nodes that have acknowledged the connection's writes.
     Acks(usize),
     Keys(Vec<Vec<u8>>),
     Subscriptions(ChannelCounts),
@@ -133,9 +135,9 @@ pub struct CoreReport {
     /// Keys of this core's shard that clients are blocked on.
     pub blocking_keys: usize,
     pub clients_with_timeout: usize,
-    /// The number of clients in `WATCH`. `watched_keys` holds key hashes, so that keys watched on several cores count
-    /// once.
+    /// The number of clients that have watched keys (`WATCH`).
     pub watching_clients: usize,
+    /// The hashes of the watched keys, so that a key that is watched on several cores can be counted once.
     pub watched_keys: Vec<u64>,
     pub input_bytes_max: u64,
     pub output_bytes_max: u64,
@@ -145,6 +147,7 @@ pub struct CoreReport {
     /// Memory in the connections' request and reply buffers.
     pub clients_bytes: u64,
     pub keyspace: Vec<KeyspaceInfo>,
+    /// Statistics of the eventually consistent databases.
     pub eventual: ReplicaStats,
     /// From the Raft core: the `INFO` fields about the synchronization of eventually consistent databases with other
     /// nodes.
@@ -157,7 +160,7 @@ pub struct CoreReport {
     pub replicas: Vec<ReplicaView>,
     /// From the Raft core: heartbeat round-trip times by node.
     pub round_trips: Vec<(u64, Histogram)>,
-    /// From the Raft core.
+    /// From the Raft core: the cluster view, and the data for `INFO persistence`.
     pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
     pub topology: Topology,
 }
@@ -182,11 +185,11 @@ pub struct ClientFilter {
 pub struct ScatterGather {
     last_id: u64,
     in_flight: HashMap<u64, Gather>,
-    /// Slot scans of this core's shard, oldest first. A client waits for each, so the limit on a client's pending
-    /// requests bounds them.
+    /// Pending scans of this core's shard for the keys of one slot, oldest first. A client waits for each, so the limit
+    /// on a client's pending requests bounds their number.
     pub(in crate::node) scans: VecDeque<SlotScan>,
     /// Requests that arrived while this core's keyspace was lent to another shard for a multi-shard command, each with
-    /// its origin core and id. Bounded like `scans`.
+    /// its origin core and id. Their number is bounded in the same way as that of `scans`.
     pub(in crate::node) postponed_requests: Vec<(usize, u64, Box<CoreRequest>)>,
     pub(in crate::node) task_responses: TaskResponses,
 }
@@ -197,7 +200,7 @@ pub struct ScatterGather {
 pub struct TaskResponses(Rc<RefCell<Vec<(usize, u64, CoreResponse)>>>);
 
 impl TaskResponses {
-    /// Queues a response for the core's main task. The caller must wake that task.
+    /// Queues a response for the task that runs this core's event loop. The caller must wake that task.
     pub fn push(&self, from: usize, id: u64, response: CoreResponse) {
         self.0.borrow_mut().push((from, id, response));
     }
@@ -230,8 +233,9 @@ pub enum Continuation {
     LatencyDoctor,
     LatencyStages,
     LatencyLatest,
-    /// `LATENCY HISTORY`, `LATENCY GRAPH` of this event.
+    /// `LATENCY HISTORY` of this event.
     LatencyHistory(Vec<u8>),
+    /// `LATENCY GRAPH` of this event.
     LatencyGraph(Vec<u8>),
     LatencyReset,
     /// `LATENCY HISTOGRAM` with these commands.
@@ -242,7 +246,7 @@ pub enum Continuation {
     SlowCount,
     /// `ACL LOG` with at most this many entries.
     AclLog(usize),
-    /// `CLIENT KILL` replies OK in its old form, and a count in its new one.
+    /// `CLIENT KILL` replies `OK` in its old form (`CLIENT KILL addr`), and with a count in its filter form.
     ClientKill {
         old_form: bool,
     },
@@ -272,22 +276,24 @@ pub enum Continuation {
     Subscriptions(CountsQuery),
     /// A `PUBSUB` query from another node.
     SubscriptionsForPeer(PeerResponder),
-    /// A script that may publish. It is dispatched again with the subscriber counts.
+    /// Subscriber counts were collected for a script that may call `PUBLISH`. Dispatch the script again with them.
     SubscriberCounts,
     /// `MONITOR`
     Monitor,
-    /// `CLIENT TRACKING`, which is dispatched again once its redirect target is found.
+    /// `CLIENT TRACKING` with `REDIRECT`: dispatch the command again once the target connection is found.
     FindClient,
     Sentinel(SentinelQuery),
     /// `SYNC`, `PSYNC`
     Sync,
+    /// Combine the responses to a command on an eventually consistent database.
     Eventual(eventual::ResponseJoin),
     /// A `CONFIG SET` that changes which databases are eventually consistent, with all of its settings.
     SetEventualDatabases(Vec<(String, String)>),
 }
 
 impl ScatterGather {
-    /// Sends each core its request, and returns the gather's id. The final reply goes to request `seq` of `client`.
+    /// Sends each core its request, and returns the id of the new [`Gather`]. The final reply goes to request `seq` of
+    /// `client`.
     pub fn scatter(
         &mut self,
         mail: &mut Mailbox,
@@ -312,20 +318,20 @@ impl ScatterGather {
         self.last_id
     }
 
-    /// Adds a response that this core computed directly.
-    pub fn add_local(&mut self, id: u64, response: CoreResponse) {
+    /// Adds a response that this core computed itself, without a request message, to the operation `id`.
+    pub fn add_local_response(&mut self, id: u64, response: CoreResponse) {
         if let Some(gather) = self.in_flight.get_mut(&id) {
             gather.responses.push(response);
         }
     }
 
-    /// Removes and returns the gathers that match `predicate`.
+    /// Removes and returns the in-flight operations that match `predicate`.
     pub fn take(&mut self, predicate: impl Fn(&Gather) -> bool) -> Vec<Gather> {
         let taken = self.in_flight.extract_if(|_, gather| predicate(gather));
         taken.map(|(_, gather)| gather).collect()
     }
 
-    /// Records a response. Returns the gather once it is complete.
+    /// Records a response. Returns the operation once all of its responses have arrived.
     pub fn on_response(&mut self, id: u64, response: CoreResponse) -> Option<Gather> {
         let gather = self.in_flight.get_mut(&id)?;
         gather.responses.push(response);

@@ -1,4 +1,4 @@
-//! State that the cores of a node share, outside their messages.
+//! State that all cores of a node access through shared memory rather than by message passing.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,20 +20,22 @@ pub struct SharedState {
     pub pubsub: pubsub::Shared,
     pub trackers: TrackingFlags,
     pub has_replicas: HasReplicas,
-    /// The change feed, if there is one.
+    /// The writer of the change feed (change data capture), if the feed is enabled.
     pub change_feed: Option<FeedWriter>,
     /// The file in which the node saves its ACL users; `None` on a simulated disk.
     pub user_file: Option<Arc<UserFile>>,
     pub memory: MemoryUsage,
+    /// Statistics for partitioning: shard sizes, and commands that splitting the Raft group would affect.
     pub usage: PartitionUsage,
+    /// For each shard, how far it must have applied the committed writes before it may serve a read directly.
     pub fences: Fences,
     pub backend: Backend,
-    /// The next id in the slow log: it orders the entries of all cores.
+    /// The id of the next slow log entry. It is shared so that ids order the entries of all cores.
     pub next_slowlog_id: Arc<AtomicU64>,
 }
 
 impl SharedState {
-    /// The state of a node without clients.
+    /// Creates the initial state of a node with `cores` cores.
     pub fn new(cores: usize) -> SharedState {
         SharedState {
             pubsub: pubsub::Shared::new(cores),

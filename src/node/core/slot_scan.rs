@@ -10,14 +10,14 @@ use crate::shard::Shard;
 use super::outbox::Outboxes;
 use super::scatter_gather::{CoreResponse, ScatterGather};
 
-/// A scan of this core's shard, on behalf of any core.
+/// A scan of this core's shard for the keys of one slot. Any core may have requested it.
 pub(in crate::node) struct SlotScan {
     /// The requesting core.
     pub origin_core: usize,
     pub request_id: u64,
     pub db: u8,
     pub slot: u16,
-    /// The maximum number of keys to return; `None` only counts them.
+    /// The maximum number of keys to return; with `None`, the keys are only counted.
     pub keys_max: Option<usize>,
     /// The id of the delivery (a set of committed writes) that the shard must finish before the scan starts.
     pub fence: u64,
@@ -41,8 +41,9 @@ impl ScatterGather {
         let Some(shard) = shard else {
             return false;
         };
-        // The shard may have lent keys to a multi-shard command, or may not have finished the awaited delivery. No
-        // polling is needed: the message that ends either wait wakes this core.
+        // Wait while another shard has borrowed some of this shard's keys for a multi-shard command, or while the
+        // delivery `scan.fence` is not fully applied. No polling is needed: the message that ends either wait wakes
+        // this core.
         if !shard.is_readable() || !shard.has_passed_fence(scan.fence) {
             return false;
         }

@@ -26,13 +26,13 @@ use crate::command::users;
 use crate::data::acl::Users;
 use crate::rt;
 
-/// The saved users, as the cores of a node share them.
+/// The file that holds the saved ACL users. All cores of a node share one instance.
 pub struct UserFile {
     directory: PathBuf,
     /// The log index and the users that the file held at startup.
     initial_users: Option<(u64, Arc<Users>)>,
-    /// The digest of the last saved users, or 0 during a write. While it is set, no older version of the users is on
-    /// disk.
+    /// The checksum of the last saved users, or 0 during a write. While it is nonzero, no older version of the users is
+    /// on disk.
     digest: AtomicU64,
 }
 
@@ -56,27 +56,27 @@ impl UserFile {
 }
 
 enum Source {
-    /// The catalog may be older than what the node had applied, and nothing is saved.
+    /// No users can be trusted yet: the catalog may be older than before the restart, and no users were saved.
     Unknown,
     /// The saved users, which are used until the shard has applied the log up to this index.
     Saved(u64, Arc<Users>),
     Catalog,
 }
 
-/// One core's source of users.
+/// Tracks where one core gets its ACL users from.
 pub struct UserSource {
     source: Source,
-    /// The log has been delivered up to the first read index since startup: the catalog is current once the shard has
-    /// no backlog.
-    has_first_read_index: bool,
+    /// The log has been handed to the shard up to the first read index obtained since startup. So the catalog is
+    /// current once the shard has applied all that it was handed.
+    has_reached_first_read_index: bool,
     /// The catalog may still be older than it was before the restart.
     is_catching_up: bool,
-    /// `None` on a witness, and on a simulated disk.
+    /// `None` on a witness (a voter that stores no data), and on a simulated disk.
     file: Option<Arc<UserFile>>,
-    /// While replies wait for a save: the digest of the users being saved, and the deadline on the monotonic clock.
+    /// While replies wait for a save: the checksum of the users being saved, and the deadline on the monotonic clock.
     pending_save: Option<(u64, u64)>,
     /// Writes the file. Only the core of shard 0 uses it.
-    writer: Rc<Writer>,
+    writer: Rc<UserFileWriter>,
 }
 
 impl UserSource {
@@ -91,7 +91,7 @@ impl UserSource {
         UserSource {
             is_catching_up: !is_witness,
             source,
-            has_first_read_index: false,
+            has_reached_first_read_index: false,
             file,
             pending_save: None,
             writer: Rc::default(),
@@ -99,7 +99,7 @@ impl UserSource {
     }
 
     #[inline]
-    pub fn is_catalog(&self) -> bool {
+    pub fn uses_catalog(&self) -> bool {
         matches!(self.source, Source::Catalog)
     }
 
@@ -112,23 +112,24 @@ impl UserSource {
     }
 
     pub fn on_first_read_index(&mut self) {
-        self.has_first_read_index = true;
+        self.has_reached_first_read_index = true;
     }
 
     /// Whether the catalog may be older than it was before the restart.
     #[inline]
     pub fn is_catching_up(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
-        self.is_catching_up = self.is_catching_up && (!self.has_first_read_index || has_backlog());
+        self.is_catching_up = self.is_catching_up && (!self.has_reached_first_read_index || has_backlog());
         self.is_catching_up
     }
 
-    /// Switches to the catalog if it is current. Returns whether it switched in this call. After a forced recovery the
-    /// log may never reach the saved index, so having caught up with a leader counts too.
+    /// Switches to the catalog if it is current. Returns whether it switched in this call. The catalog is current once
+    /// the log is applied up to the index of the saved users. After a forced recovery from a lost quorum, the log may
+    /// never reach that index, so it also counts as current once this node has caught up with a leader.
     pub fn try_switch_to_catalog(&mut self, applied_index: u64, has_backlog: bool) -> bool {
         let is_current = match self.source {
             Source::Catalog => return false,
             Source::Saved(index, _) if applied_index >= index => true,
-            _ => self.has_first_read_index && !has_backlog,
+            _ => self.has_reached_first_read_index && !has_backlog,
         };
         if is_current {
             self.source = Source::Catalog;
@@ -136,8 +137,8 @@ impl UserSource {
         is_current
     }
 
-    /// Saves the users of `catalog` if this core `is_writer`. With `holds_replies`, delays its replies until the save
-    /// ends.
+    /// Starts saving the users of `catalog` if `is_writer` is set, as it is on one core only. If `holds_replies` is
+    /// set, this core's replies are held back until the save ends.
     pub fn save(&mut self, catalog: &Catalog, index: u64, is_writer: bool, holds_replies: bool) {
         let Some(file) = &self.file else { return };
         let saved = SavedUsers::from_catalog(catalog, index);
@@ -173,14 +174,15 @@ impl UserSource {
     }
 }
 
-/// Writes the file, one version at a time, and skips those that are outdated by then.
+/// Writes the users file in the background, one version at a time. A version that is superseded while it waits is
+/// skipped.
 #[derive(Default)]
-struct Writer {
+struct UserFileWriter {
     next: RefCell<Option<SavedUsers>>,
     is_running: Cell<bool>,
 }
 
-impl Writer {
+impl UserFileWriter {
     async fn run(self: Rc<Self>, file: Arc<UserFile>) {
         let mut has_failed = false;
         while let Some(saved) = self.next.take() {

@@ -1,4 +1,5 @@
-//! This core's writes on their way to the log: the current batch, and the batches in flight.
+//! This core's writes on their way to the Raft log: the batch that the current event loop iteration collects, and the
+//! batches in flight. A committed batch is *delivered* when it is handed to the shards to be applied.
 //!
 //! Invariants
 //! - Batches are numbered from 1 as they are submitted. The log indexes of recent batches are kept for `WAIT`.
@@ -18,9 +19,9 @@ use crate::shard::{BatchOrigin, Caller};
 /// Collects this core's writes, and the reads that must run in log order with them, into batches.
 pub struct WriteBatcher {
     core: usize,
-    /// Writes, and the reads ordered after them.
+    /// The current batch: writes, and the reads that must run after them.
     batch: Submission,
-    /// Ordered reads that do not follow a write of their connection.
+    /// Reads that must run in log order but follow no write of their connection, so they need not wait for the batch.
     immediate_reads: Submission,
     batch_number: u64,
     /// The size of the last batch's writes, capped at the soft size limit of a log entry.
@@ -116,7 +117,8 @@ impl WriteBatcher {
         self.batch.local.callers.push(caller);
     }
 
-    /// Adds a read that is ordered with the log: after the batch's writes, or at the current log position.
+    /// Adds a read that must run in log order: after the batch's writes if `after_writes` is set, otherwise at the
+    /// current log position.
     #[inline]
     pub fn push_read(
         &mut self,
@@ -132,8 +134,8 @@ impl WriteBatcher {
         local.callers.push(caller);
     }
 
-    /// Takes the submissions in the order in which to submit them. Immediate reads go first, because the batch may hold
-    /// a later write of the same connection.
+    /// Takes the submissions in the order in which to submit them. `immediate_reads` goes first, because the batch may
+    /// hold a later write of the same connection.
     #[inline]
     pub fn take(&mut self) -> [Option<Submission>; 2] {
         let immediate = Submission {
@@ -142,16 +144,17 @@ impl WriteBatcher {
         };
         let immediate = std::mem::replace(&mut self.immediate_reads, immediate);
         let batch = std::mem::take(&mut self.batch);
-        [immediate, batch].map(|submission| self.seal(submission))
+        [immediate, batch].map(|submission| self.finalize_submission(submission))
     }
 
-    fn seal(&mut self, mut submission: Submission) -> Option<Submission> {
+    fn finalize_submission(&mut self, mut submission: Submission) -> Option<Submission> {
         if submission.local.callers.is_empty() {
             return None;
         }
         if !submission.commands.is_empty() {
             self.last_batch_bytes = submission.commands.len().min(ENTRY_BYTES_SOFT);
-            // The log keeps the buffer for a while, and counts only its length.
+            // Free excess capacity: the log keeps this buffer for a while, and its memory accounting counts only the
+            // length.
             if submission.commands.capacity() > 2 * submission.commands.len() {
                 submission.commands.shrink_to_fit();
             }
@@ -185,13 +188,13 @@ impl WriteBatcher {
         }
     }
 
-    /// Releases the delivered bytes once the shard has applied them all.
+    /// Stops counting the delivered batches as in flight. Called once the shard has applied them all.
     pub fn on_applied(&mut self) {
         let delivered = std::mem::take(&mut self.delivered_bytes);
         self.submitted_bytes = self.submitted_bytes.saturating_sub(delivered);
     }
 
-    /// Releases the bytes of a rejected batch.
+    /// Stops counting the bytes of a rejected batch as in flight.
     pub fn on_rejected(&mut self, bytes: usize) {
         self.submitted_bytes = self.submitted_bytes.saturating_sub(bytes);
     }
@@ -211,7 +214,7 @@ impl WriteBatcher {
     }
 }
 
-/// The number and log index of each of a core's recent batches.
+/// The sequence number and log index of each of a core's recent batches.
 #[derive(Default)]
 struct BatchIndexes(VecDeque<(u64, u64)>);
 
@@ -237,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn index_of_bounds_the_log_index_of_a_batch() {
+    fn batch_lookup_returns_an_upper_bound_on_its_log_index() {
         let mut indexes = BatchIndexes::default();
         assert_eq!((indexes.index_of(0), indexes.index_of(3)), (0, 0));
         for (number, index) in [(1, 10), (2, 10), (4, 15)] {

@@ -55,10 +55,10 @@ fn deliver(engine: &mut Engine, id: u64, index: u64, commands: &[u8]) {
         .push_back(Message::Deliver(Arc::new(delivery)));
 }
 
-/// Each `MSETNX` runs on the other shard. This shard only looks for its own key among the arguments, and lends that key
-/// to the other shard.
+/// Each `MSETNX` has keys on both shards, and is executed by the other shard. This shard only scans the arguments for
+/// its own key and hands that key over temporarily, which still counts towards the iteration's time budget.
 #[test]
-fn an_iteration_applies_a_bounded_part_of_the_backlog() {
+fn one_iteration_applies_only_as_many_deliveries_as_fit_its_time_budget() {
     const KEYS: u64 = 1000;
     const ENTRIES: u64 = 40;
     assert_eq!(shard_of(slot_of(b"x"), 2), 1);
@@ -88,9 +88,9 @@ fn an_iteration_applies_a_bounded_part_of_the_backlog() {
                 .iteration_budget
                 .charge_estimated(ITERATION_BUDGET_NS);
         }
-        engine.reserve_apply_time();
+        engine.renew_budget_for_lagging_shard();
         engine.receive(&mut NoClients);
-        // An interrupted delivery ends in the next iteration.
+        // The delivery during which the budget ran out is finished only in the next iteration.
         assert_eq!(
             shard(&mut engine).applied_index(),
             iteration * per_iteration - 1
@@ -120,7 +120,7 @@ fn shard_panics_on_decreasing_log_index() {
 
 #[test]
 #[should_panic(expected = "log index 8 delivered after 9")]
-fn shard_panics_on_index_before_its_checkpoint() {
+fn shard_panics_on_a_log_index_older_than_its_loaded_checkpoint() {
     let mut engine = engine();
     shard(&mut engine).mark_loaded(9);
     deliver(&mut engine, 1, 8, &[]);

@@ -1,26 +1,26 @@
-//! Starts a node with its cores, and stops it.
+//! Starts a node and its cores (threads with one event loop each), and stops it.
 //!
 //! The threads of a node, by name:
 //!
 //! | thread | what it does |
 //! |---|---|
-//! | `core-0` .. | the cores |
-//! | `load` | reads the checkpoint at the start |
+//! | `core-0` .. | run the event loops, one for each core |
+//! | `load` | loads the checkpoint at startup |
 //! | `checkpoint` | writes checkpoints |
-//! | `checkpoint-export` | reads the checkpoint for another node |
-//! | `checkpoint-supply` | reads a checkpoint received from another node, for the shards |
+//! | `checkpoint-export` | reads the local checkpoint to send it to another node |
+//! | `checkpoint-supply` | reads a checkpoint received from another node, and feeds it to the shards |
 //! | `log-segments` | prepares segment files for the log |
-//! | `log-rows` | writes the log, with the fjall log backend |
-//! | `log-meta` | writes the vote and the node's id |
-//! | `helper` | one for each core: calls that may block, such as reads of cold files |
-//! | `file` | with epoll: the file operations of a core |
-//! | `resolve` | looks up a host's name |
+//! | `log-rows` | writes the log, if it is stored in fjall (an LSM-tree storage engine) |
+//! | `log-meta` | persists the Raft vote and the node's id |
+//! | `helper` | one for each core: makes system calls that may block, such as reads of uncached files |
+//! | `file` | performs a core's file operations, with the epoll backend |
+//! | `resolve` | resolves a host name |
 //! | `heartbeat` | sends heartbeats for a leader whose core is busy |
-//! | `discard` | frees large memory |
-//! | `changes` | writes the change feed |
+//! | `discard` | frees large allocations in the background |
+//! | `changes` | writes the change feed (change data capture) |
 //!
-//! A cluster member accepts clients at once, because it may need its peers for the rest of the log. A standalone node
-//! first applies its whole log.
+//! A cluster member accepts clients without waiting for its whole log to be applied, because it may need a leader to
+//! learn which entries are committed. A standalone node first applies its whole log.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -53,7 +53,7 @@ use crate::storage::log::directory::DirectoryLock;
 use super::frontend::Frontend;
 use super::main_task::Core;
 
-/// Checkpoint chunks queued per shard during loading.
+/// The maximum number of checkpoint chunks queued for each shard during loading.
 const LOAD_QUEUE_CHUNKS: usize = 16;
 
 /// A running node.
@@ -108,20 +108,20 @@ where
         shared.change_feed =
             Some(FeedWriter::start(&folder, feed_bytes, layout.shards).map_err(setup)?);
     }
-    let loaded_index = Arc::<OnceLock<u64>>::default();
+    let loaded_checkpoint_index = Arc::<OnceLock<u64>>::default();
     let (mut loads, store) =
-        spawn_load(directory.join("checkpoint"), layout, loaded_index.clone())?;
+        spawn_checkpoint_loader(directory.join("checkpoint"), layout, loaded_checkpoint_index.clone())?;
     let mut store = Some(store);
     let mut threads = Vec::new();
     let meshes = create_mesh::<Message>(&doorbells).into_iter();
     for (core, (mesh, thread)) in meshes.zip(cores).enumerate() {
-        let start = CoreStart {
+        let start = CoreStartParams {
             core,
             layout,
             cpu: cpus.get(core).copied(),
             config: config.clone(),
             chunks: loads[core].take(),
-            loaded_index: loaded_index.clone(),
+            loaded_checkpoint_index: loaded_checkpoint_index.clone(),
             store: if core == layout.raft_core {
                 store.take()
             } else {
@@ -156,18 +156,18 @@ where
 }
 
 /// Each core's channel of checkpoint chunks, and the channel that yields the opened store or the load error.
-type LoadChannels = (
+type CheckpointLoadChannels = (
     Vec<Option<Receiver<Vec<u8>>>>,
     Receiver<Result<Store, Fatal>>,
 );
 
-/// Loads the newest checkpoint in the background and sends each shard's part to its core. Sets `loaded_index` before
-/// any chunk channel closes.
-fn spawn_load(
+/// Loads the newest checkpoint in the background and sends each shard's part to its core. Sets
+/// `loaded_checkpoint_index` before any chunk channel closes.
+fn spawn_checkpoint_loader(
     directory: PathBuf,
     layout: Layout,
-    loaded_index: Arc<OnceLock<u64>>,
-) -> Result<LoadChannels, Fatal> {
+    loaded_checkpoint_index: Arc<OnceLock<u64>>,
+) -> Result<CheckpointLoadChannels, Fatal> {
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
     receivers.resize_with(layout.cores, || None);
     for shard in 0..layout.shards {
@@ -195,8 +195,8 @@ fn spawn_load(
             }
         };
         if let Some(meta) = store.load(layout.shards, sink, progress)? {
-            // Set once, by this thread alone.
-            let _ = loaded_index.set(meta.origin.index);
+            // This cannot fail: only this thread sets the index, and only once.
+            let _ = loaded_checkpoint_index.set(meta.origin.index);
         }
         Ok(store)
     };
@@ -235,20 +235,20 @@ impl Running {
         self.sender.clone()
     }
 
-    /// The change feed, if there is one.
+    /// The writer of the change feed, if the feed is enabled.
     pub fn changes(&self) -> Option<FeedWriter> {
         self.changes.clone()
     }
 
-    /// The doorbells that wake the cores, indexed by core.
+    /// The handles that wake the cores when they sleep, indexed by core.
     pub fn doorbells(&self) -> &[Doorbell] {
         &self.doorbells
     }
 
-    /// Waits until the node stops: on request cleanly, or because a core failed.
+    /// Waits until the node stops, either cleanly on request or because a core failed.
     ///
     /// # Errors
-    /// The first error of a core.
+    /// The first error with which a core exited.
     pub fn wait(self) -> Result<(), Fatal> {
         let mut first = Ok(());
         let mut running = self.threads.len();
@@ -277,7 +277,7 @@ impl Running {
 }
 
 /// Everything that a core's thread needs to start and run.
-struct CoreStart {
+struct CoreStartParams {
     core: usize,
     layout: Layout,
     cpu: Option<usize>,
@@ -285,16 +285,17 @@ struct CoreStart {
     /// The shard's part of the checkpoint, if the core has a shard.
     chunks: Option<Receiver<Vec<u8>>>,
     /// The log index of the checkpoint, if there is one.
-    loaded_index: Arc<OnceLock<u64>>,
-    /// On the Raft core: receives the store once it is loaded.
+    loaded_checkpoint_index: Arc<OnceLock<u64>>,
+    /// On the core that runs Raft: receives the checkpoint store once the checkpoint is loaded.
     store: Option<Receiver<Result<Store, Fatal>>>,
     stop: Arc<AtomicBool>,
+    /// The number of cores that still have open connections, which a shutdown waits for.
     undrained_cores: Arc<AtomicUsize>,
     events: Sender<Event>,
     shared: SharedState,
 }
 
-impl CoreStart {
+impl CoreStartParams {
     fn run<F: Frontend>(
         self,
         runtime: Runtime,
@@ -305,7 +306,7 @@ impl CoreStart {
         let front = front(self.core)?;
         let shard = self.layout.shard_on(self.core).map(|id| {
             let chunks = self.chunks.iter().flatten();
-            let index = || self.loaded_index.get().copied();
+            let index = || self.loaded_checkpoint_index.get().copied();
             load_shard(&self.config, self.layout, id, chunks, index)
         });
         let shard = shard.transpose()?;

@@ -1,7 +1,8 @@
 //! Applies changes of the catalog (the replicated state other than keys: settings, users, scripts) to a core and its
-//! connections, as soon as the core's shard has them.
+//! connections, as soon as the core's shard has applied them from the log.
 //!
-//! - A connection is closed if its user is deleted, or loses access to one of its subscriptions or tracked prefixes.
+//! - A connection is closed if its user is deleted, or loses access to one of its subscribed channels or
+//!   `CLIENT TRACKING` prefixes.
 //! - A blocked command ends with an error if its user may no longer run it.
 
 use std::sync::Arc;
@@ -56,7 +57,8 @@ impl Engine {
         }
     }
 
-    /// Raft core: starts serving once the log is replayed and this node's settings are in effect.
+    /// On the core that runs Raft: starts serving clients once the log is replayed and this node's settings are in
+    /// effect.
     pub(super) fn serve_when_ready(&mut self) {
         let Some(raft) = &self.raft else { return };
         if raft.shards_recovering.get() > 0 {
@@ -65,8 +67,8 @@ impl Engine {
         if !raft.is_ready_to_serve(&self.catalog) {
             return self.propose_catalog_change();
         }
-        // A standalone node needs no leader to know its users, and every core must learn that before a client connects.
-        // If this core's status does not show it yet, the next tick retries.
+        // A standalone node knows its ACL users without waiting for a leader. Every core must learn that the node is
+        // standalone before a client connects. If the node status does not say so yet, the next tick retries.
         let is_standalone = raft.is_standalone();
         self.broadcast_status();
         if is_standalone && self.status.has_peers() {
@@ -81,9 +83,10 @@ impl Engine {
         self.start_serving();
     }
 
-    /// Raft core: proposes this node's pending catalog change, if any.
+    /// On the core that runs Raft: proposes this node's pending catalog change, if any.
     pub(super) fn propose_catalog_change(&mut self) {
-        // A witness has a private catalog and must not change the replicated one.
+        // A witness (a voter that stores no data) builds its own catalog from its configuration, and must not change
+        // the replicated one.
         let raft = self.raft.as_ref().filter(|raft| !raft.group.is_witness());
         let change = raft.and_then(|raft| {
             let mut change = raft.next_catalog_change(&self.catalog);
@@ -111,11 +114,11 @@ impl Engine {
     /// Applies changes of ACL users to the connections. Called once per iteration.
     #[inline]
     pub(super) fn poll_users(&mut self, clients: &mut impl Clients) {
-        let is_steady = self.are_users_known && self.user_source.is_catalog();
+        let is_steady = self.are_users_known && self.user_source.uses_catalog();
         if !is_steady || !Arc::ptr_eq(users(&self.catalog), &self.users) {
             self.update_users(clients);
         }
-        if !self.deferred.changed_user_clients.is_empty() {
+        if !self.deferred.clients_with_changed_user.is_empty() {
             self.recheck_blocked_clients(clients);
         }
     }
@@ -130,7 +133,7 @@ impl Engine {
         if has_switched && is_first && self.layout.dedicated {
             self.outbox.send(self.layout.raft_core, Message::CaughtUp);
         }
-        let is_current = source.is_catalog() && self.catalog.is_initialized();
+        let is_current = source.uses_catalog() && self.catalog.is_initialized();
         let are_known = is_current || source.saved_users().is_some();
         let newest = source.saved_users().unwrap_or(users(&self.catalog)).clone();
         let is_changed = are_known != self.are_users_known || !Arc::ptr_eq(&newest, &self.users);
@@ -147,11 +150,11 @@ impl Engine {
         }
         if is_changed {
             (self.users, self.are_users_known) = (newest, are_known);
-            self.apply_users(clients);
+            self.apply_user_changes_to_clients(clients);
         }
     }
 
-    fn apply_users(&mut self, clients: &mut impl Clients) {
+    fn apply_user_changes_to_clients(&mut self, clients: &mut impl Clients) {
         clients.set_default_user(self.are_users_known.then(|| &**self.users.default_user()));
         let mut changed = Vec::new();
         clients.for_each(&mut |view| {
@@ -169,14 +172,14 @@ impl Engine {
             match self.current_user(id, client) {
                 Some(user) => {
                     client.session.login.update_user(user);
-                    self.deferred.changed_user_clients.push(id);
+                    self.deferred.clients_with_changed_user.push(id);
                 }
                 None => self.disconnect(id, clients),
             }
         }
     }
 
-    /// The current version of a connection's user, or `None` if the connection must be closed.
+    /// The up-to-date definition of a connection's ACL user, or `None` if the connection must be closed.
     fn current_user(&self, id: u64, client: &Client) -> Option<Arc<User>> {
         let before = client.session.login.user()?;
         let current = self.users.get(before.name());
@@ -201,11 +204,11 @@ impl Engine {
         }
     }
 
-    /// Asks the shards to check the ACL permissions of blocked connections whose users have changed. If it is not known
-    /// yet whether a command blocks, the next iteration retries.
+    /// Asks the shards to check the ACL permissions of blocked connections whose users have changed. If a connection's
+    /// command is still in flight and may yet block, the check is retried in the next iteration.
     #[cold]
     fn recheck_blocked_clients(&mut self, clients: &mut impl Clients) {
-        for id in std::mem::take(&mut self.deferred.changed_user_clients) {
+        for id in std::mem::take(&mut self.deferred.clients_with_changed_user) {
             let client = clients.client(id).filter(|one| one.blocking.is_in_flight());
             let Some(client) = client else {
                 continue;
@@ -221,7 +224,7 @@ impl Engine {
                             .send(core, Message::UserChanged(wait.waiter, user)),
                     }
                 }
-                _ => self.deferred.changed_user_clients.push(id),
+                _ => self.deferred.clients_with_changed_user.push(id),
             }
         }
     }

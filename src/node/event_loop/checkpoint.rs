@@ -1,5 +1,5 @@
-//! A core's part in checkpoints: incrementally writing a copy-on-write snapshot of its shard, or installing the
-//! leader's snapshot.
+//! The checkpoint work of one core's event loop: incrementally writing a copy-on-write snapshot of its shard, or
+//! installing a checkpoint received from the leader.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::node::core::message::Message;
 use crate::rt::{self, Parker};
 use crate::shard::{InstallStep, SnapshotStep};
 
-/// How fast a shard serializes its snapshot: 64 KiB took 130 us (small values, release profile).
+/// Estimated serialization speed, used to convert a time slice into bytes. Measured with small values in a release
+/// build: 64 KiB took 130 us.
 const SNAPSHOT_BYTES_PER_US: usize = 500;
 
 impl Engine {
@@ -28,9 +29,9 @@ impl Engine {
             SnapshotStep::Slice => {}
             SnapshotStep::Full(sink, bytes) => {
                 // Spawn only one waiting task, however many iterations pass.
-                if !self.deferred.awaits_capacity.replace(true) {
+                if !self.deferred.is_waiting_for_checkpoint_writer.replace(true) {
                     let (is_waiting, parker) =
-                        (self.deferred.awaits_capacity.clone(), parker.clone());
+                        (self.deferred.is_waiting_for_checkpoint_writer.clone(), parker.clone());
                     rt::spawn(async move {
                         sink.wait_for_capacity(bytes).await;
                         is_waiting.set(false);
@@ -53,17 +54,18 @@ impl Engine {
         true
     }
 
-    /// The time until the checkpoint's next slice is due; `None` if the core waits for another event first.
+    /// The time until the next time slice of snapshot serialization is due; `None` if there is none to schedule, or the
+    /// core must first wait for another event, such as space in the checkpoint writer's queue.
     pub(super) fn next_snapshot_delay(&self) -> Option<Duration> {
         let shard = self.shard.as_ref()?;
         shard
             .next_snapshot_delay()
-            .filter(|_| !self.deferred.awaits_capacity.get())
+            .filter(|_| !self.deferred.is_waiting_for_checkpoint_writer.get())
     }
 
     /// Installs one chunk of the leader's checkpoint per iteration, so that connections and Raft tasks also get to run.
     /// Returns whether it did any work.
-    pub fn install_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+    pub fn install_checkpoint_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let now_ms = self.leader_ms();
         let Some(shard) = self
             .shard
@@ -72,7 +74,7 @@ impl Engine {
         else {
             return false;
         };
-        // The checkpoint contains changes that this node never saw, so the change feed has a gap.
+        // The checkpoint contains changes that this node never saw, so the change feed (change data capture) has a gap.
         if let (Some(change_buffer), Some(index)) = (
             &mut self.outbox.change_buffer,
             shard.installing_snapshot_index(),
@@ -83,15 +85,16 @@ impl Engine {
             .installing_snapshot_index()
             .filter(|_| shard.id() == 0);
         let mut host = self.outbox.shard_host(&mut self.metrics, clients);
-        // Tracking clients are invalidated once the new keys are in place.
+        // Forget which keys `CLIENT TRACKING` clients have read. Their whole caches are invalidated once the new keys
+        // are in place.
         host.outbox.tracking.clear_readers();
         match shard.install_snapshot_step(now_ms, &mut host) {
             InstallStep::Idle => return false,
             InstallStep::Chunk => {}
             InstallStep::Pending(reader) => {
                 // Spawn only one waiting task, however many iterations pass.
-                if !self.deferred.awaits_chunk.replace(true) {
-                    let (is_waiting, parker) = (self.deferred.awaits_chunk.clone(), parker.clone());
+                if !self.deferred.is_waiting_for_checkpoint_chunk.replace(true) {
+                    let (is_waiting, parker) = (self.deferred.is_waiting_for_checkpoint_chunk.clone(), parker.clone());
                     let shard = shard.id();
                     rt::spawn(async move {
                         reader.ready(shard).await;

@@ -1,4 +1,5 @@
-//! One core's accounting and bounds for work in flight, tested without a Raft group.
+//! Tests how one core accounts for its requests in flight and limits them. No Raft group runs: the tests hand committed
+//! batches (*deliveries*) directly to the core's `Engine`.
 
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ fn engine(doorbell: &Doorbell) -> Engine {
     first_core_engine(std::slice::from_ref(doorbell))
 }
 
-/// The first of as many cores as there are doorbells.
+/// Creates the engine of core 0, in a node with one core for each of `doorbells`.
 fn first_core_engine(doorbells: &[Doorbell]) -> Engine {
     let cores = doorbells.len();
     let mesh = create_mesh::<Message>(doorbells).remove(0);
@@ -68,7 +69,7 @@ fn first_core_engine(doorbells: &[Doorbell]) -> Engine {
     )
 }
 
-/// A line for a monitor on the request's own core is sent in the next iteration.
+/// A `MONITOR` line for a client on the same core as the request stays queued until the next event loop iteration.
 #[test]
 fn flush_keeps_monitor_lines_for_the_local_core() {
     let mut engine = first_core_engine(&[(); 2].map(|()| Doorbell::new().unwrap()));
@@ -82,8 +83,9 @@ fn flush_keeps_monitor_lines_for_the_local_core() {
     assert_eq!(has_lines, [true, false]);
 }
 
-/// A batch of this core that sets `keys`, and its commands.
-fn set_batch(keys: std::ops::Range<usize>, value: &[u8]) -> (BatchOrigin, Vec<u8>) {
+/// Builds a batch of `SET` commands for `keys`, as if this core had submitted it. Returns the batch's metadata and its
+/// encoded commands.
+fn build_set_batch(keys: std::ops::Range<usize>, value: &[u8]) -> (BatchOrigin, Vec<u8>) {
     let set = by_name(b"set").unwrap().id;
     let (mut local, mut commands) = (BatchOrigin::default(), Vec::new());
     for n in keys {
@@ -129,9 +131,10 @@ fn run_until_idle(engine: &mut Engine) {
     }
 }
 
-/// The bytes of other batches still count as in flight. So do the rejected batch's reads, if they will still run.
+/// The bytes of other batches still count as in flight. So do the bytes of the rejected batch's reads, if those reads
+/// will still run.
 #[test]
-fn rejected_batch_releases_only_its_own_bytes() {
+fn rejected_batch_subtracts_only_its_own_bytes_from_the_in_flight_total() {
     let mut engine = engine(&Doorbell::new().unwrap());
     let local = |bytes, reads| {
         Arc::new(BatchOrigin {
@@ -154,10 +157,10 @@ fn rejected_batch_releases_only_its_own_bytes() {
     }
 }
 
-/// If a snapshot step lets paused writes be applied, that step must also release their bytes in flight, because no
-/// further message may arrive.
+/// Writes pause while a copy-on-write snapshot holds too many old values. The snapshot step that lets them be applied
+/// must also stop counting their bytes as in flight, because there may be no later message to trigger that.
 #[test]
-fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
+fn writes_resumed_by_a_snapshot_step_stop_counting_as_in_flight() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().to_path_buf();
     run_test(async move {
@@ -166,7 +169,7 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         let mut engine = engine(&doorbell);
         let store = Store::open(&dir).unwrap();
         let writer = store.start(CheckpointOrigin::default()).unwrap();
-        deliver(&mut engine, 1, set_batch(0..8, &vec![1; 1 << 20]));
+        deliver(&mut engine, 1, build_set_batch(0..8, &vec![1; 1 << 20]));
         let snapshot = Delivery {
             id: 2,
             index: 1,
@@ -181,8 +184,8 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         let message = Message::Deliver(Arc::new(snapshot));
         engine.outbox.mailbox.to_self.push_back(message);
         // The overwritten values exceed the snapshot's memory limit for copies of old values, so the last batch waits.
-        deliver(&mut engine, 3, set_batch(0..8, b"new"));
-        deliver(&mut engine, 4, set_batch(0..8, b"newer"));
+        deliver(&mut engine, 3, build_set_batch(0..8, b"new"));
+        deliver(&mut engine, 4, build_set_batch(0..8, b"newer"));
         assert!(engine.shard.as_ref().unwrap().backlog() > 0);
         assert!(engine.writes.in_flight_bytes() > 0);
         while engine.shard.as_ref().unwrap().backlog() > 0 {
@@ -201,8 +204,9 @@ fn dispatch(engine: &mut Engine, client: &mut Client, words: &[&str]) -> Flow {
     engine.dispatch(client, 1, &resolved, args)
 }
 
-/// Completes `count` pending key version requests, starting at sequence number `first`.
-fn complete_versions(client: &mut Client, first: u32, count: u32) {
+/// Completes `count` of the internal requests with which `WATCH` reads a key's version, starting at sequence number
+/// `first`.
+fn complete_key_version_requests(client: &mut Client, first: u32, count: u32) {
     for number in first..first + count {
         client.complete(number, true, &mut |out| out.extend_from_slice(b":5\r\n"));
     }
@@ -210,7 +214,8 @@ fn complete_versions(client: &mut Client, first: u32, count: u32) {
 
 const TOO_LARGE: &[u8] = b"-ERR the transaction is too large\r\n";
 
-/// Watched keys, pending ones included, count towards the transaction's size limit until it ends.
+/// Watched keys count towards the transaction's size limit until the transaction ends, even while their versions are
+/// still being fetched.
 #[test]
 fn watch_is_bounded_by_the_transaction_size_limit() {
     let mut engine = engine(&Doorbell::new().unwrap());
@@ -235,7 +240,7 @@ fn watch_is_bounded_by_the_transaction_size_limit() {
         // The versions of the two watched keys have not arrived yet.
         dispatch(&mut engine, &mut client, &["watch", ""]);
         assert!(client.out.is_empty());
-        complete_versions(&mut client, seq, 2);
+        complete_key_version_requests(&mut client, seq, 2);
         seq += 3;
         assert!(client.out.ends_with(TOO_LARGE), "{end:?}");
         assert_eq!(client.session.watched.len(), 2);
@@ -263,17 +268,17 @@ fn watch_is_bounded_by_the_outstanding_reply_limit() {
     words.pop();
     dispatch(&mut engine, &mut client, &["watch", "key"]);
     assert_eq!(dispatch(&mut engine, &mut client, &words), Flow::Wait);
-    complete_versions(&mut client, 0, 1);
+    complete_key_version_requests(&mut client, 0, 1);
     assert_eq!(dispatch(&mut engine, &mut client, &words), Flow::Continue);
     assert!(client.is_full());
-    complete_versions(&mut client, 1, REPLIES_OUTSTANDING_MAX as u32);
+    complete_key_version_requests(&mut client, 1, REPLIES_OUTSTANDING_MAX as u32);
     assert_eq!(client.session.watched.len(), REPLIES_OUTSTANDING_MAX + 1);
     assert_eq!(client.out, b"+OK\r\n+OK\r\n");
 }
 
-/// Ready replies that queue after a pending one are bounded both in number and in bytes.
+/// Finished replies that are queued behind an unfinished one are limited both in number and in bytes.
 #[test]
-fn replies_that_wait_for_an_older_one_are_bounded() {
+fn replies_queued_behind_an_unfinished_reply_are_limited_in_count_and_bytes() {
     let mut engine = engine(&Doorbell::new().unwrap());
     let large = "x".repeat(1 << 20);
     for (words, fit) in [
@@ -298,7 +303,8 @@ fn replies_that_wait_for_an_older_one_are_bounded() {
     }
 }
 
-/// An iteration proposes a bounded number of removals, and the next batch waits until that one is done.
+/// One iteration proposes the removal of a limited number of expired keys, and no more are proposed until that batch is
+/// done.
 #[test]
 fn keys_expiring_together_are_removed_in_bounded_batches() {
     let mut engine = engine(&Doorbell::new().unwrap());

@@ -1,5 +1,6 @@
 //! The event loop's steps in a cluster of several Raft groups: forwarding commands to other groups, returning their
-//! replies, and cleaning up after a split.
+//! replies, and cleaning up after a *split*, which moves part of a group's slots to a new group. The *Raft core* is the
+//! event loop thread that runs Raft.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ impl Engine {
             reply: "-CLUSTERDOWN this node has no peer port to reach other groups\r\n".into(),
             write_position: None,
         };
-        self.return_replies(forwards.into_iter().map(refuse).collect());
+        self.send_forwarded_replies_to_cores(forwards.into_iter().map(refuse).collect());
     }
 
     /// Raft core: sends the replies of other groups to their connections' cores. Returns whether there were any.
@@ -46,12 +47,12 @@ impl Engine {
             .unwrap_or_default();
         let any = !replies.is_empty();
         if any {
-            self.return_replies(replies);
+            self.send_forwarded_replies_to_cores(replies);
         }
         any
     }
 
-    fn return_replies(&mut self, replies: Vec<ForwardReply>) {
+    fn send_forwarded_replies_to_cores(&mut self, replies: Vec<ForwardReply>) {
         let mut by_core: BTreeMap<usize, Vec<ForwardReply>> = BTreeMap::new();
         for reply in replies {
             by_core
@@ -86,8 +87,8 @@ impl Engine {
         }
     }
 
-    /// Invalidates client caches and Redis replicas, which the log cannot bring up to date after the group's slots
-    /// change.
+    /// Called when the group's slots have changed. Invalidates all client-side caches and forces Redis replicas into a
+    /// full resync, because the log has no per-key changes for the keys that moved.
     pub(super) fn on_slots_changed(&mut self) {
         self.outbox.tracking.clear_readers();
         self.outbox
@@ -98,7 +99,7 @@ impl Engine {
         }
     }
 
-    /// After a split, redirects the clients that wait for keys of the other group.
+    /// After a split, unblocks and redirects the clients that are blocked on keys that now belong to another group.
     #[inline]
     pub(super) fn redirect_moved_waiters(&mut self, clients: &mut impl Clients) {
         if std::mem::take(&mut self.outbox.routing.slots_changed) {
@@ -106,27 +107,30 @@ impl Engine {
         }
     }
 
-    /// Continues to delete the keys that belong to another group since a split. Returns whether it did any work.
+    /// Deletes some more of the keys that a split has assigned to another group. Returns whether it did any work.
     #[inline]
     pub(super) fn drop_unowned_step(&mut self) -> bool {
         let has_run = self.shard.as_mut().is_some_and(Shard::poll_drop);
         if has_run {
-            self.report_clean_slots();
+            self.report_key_cleanup_status();
         }
         has_run
     }
 
-    fn report_clean_slots(&self) {
+    /// Records in the node-wide statistics which slots this shard serves, or `None` while it still has keys of other
+    /// slots to delete.
+    fn report_key_cleanup_status(&self) {
         if let Some(shard) = &self.shard {
             let usage = &self.outbox.routing.usage;
             usage.set_clean_slots(shard.id(), shard.slots_if_no_unowned_keys());
         }
     }
 
-    /// Called about ten times a second.
+    /// Reports this core's partitioning statistics. On the Raft core, also runs the periodic work for multiple groups,
+    /// and sends changed routes to all cores. Called about ten times a second.
     pub(super) fn tick_groups(&mut self) {
         self.report_usage();
-        self.report_clean_slots();
+        self.report_key_cleanup_status();
         let Some(raft) = &self.raft else {
             return;
         };

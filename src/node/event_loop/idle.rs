@@ -1,14 +1,14 @@
-//! Notices that a core has become idle after real work, so that it can release its buffers.
+//! Detects that a core has become idle after a period of significant load, so that it can release its buffers.
 
 /// The number of ticks over which activity is measured: one second.
 const WINDOW_TICKS: u32 = 10;
 
-/// The minimum units of work between two releases of memory. A release can take milliseconds, so a light load must
-/// rarely cause one.
-const WORK_MIN: u64 = 10_000;
+/// The minimum amount of work, in the units defined at [`BYTES_PER_UNIT`], between two releases of memory. A release
+/// can take milliseconds, so a light load must rarely cause one.
+const WORK_BETWEEN_RELEASES_MIN: u64 = 10_000;
 
 /// Units of work per second up to which a core counts as idle. This allows for monitoring traffic.
-const IDLE_WORK_MAX: u64 = 200;
+const IDLE_WORK_PER_SECOND_MAX: u64 = 200;
 
 /// This many bytes of client input count as one unit of work. A busy event-loop iteration also counts as one.
 pub const BYTES_PER_UNIT: usize = 256;
@@ -16,8 +16,9 @@ pub const BYTES_PER_UNIT: usize = 256;
 #[derive(Default)]
 pub struct IdleDetector {
     ticks: u32,
-    /// Units of work in this second, and since the last release.
+    /// Units of work in the current one-second window.
     recent_work: u64,
+    /// Units of work since memory was last released, not counting the current window.
     work_since_release: u64,
 }
 
@@ -27,7 +28,7 @@ impl IdleDetector {
         self.recent_work += work;
     }
 
-    /// Returns whether to release memory now.
+    /// Called ten times a second. Returns whether to release memory now.
     pub fn tick(&mut self) -> bool {
         self.ticks = (self.ticks + 1) % WINDOW_TICKS;
         if self.ticks != 0 {
@@ -35,7 +36,7 @@ impl IdleDetector {
         }
         let recent = std::mem::take(&mut self.recent_work);
         self.work_since_release += recent;
-        let releases = recent <= IDLE_WORK_MAX && self.work_since_release >= WORK_MIN;
+        let releases = recent <= IDLE_WORK_PER_SECOND_MAX && self.work_since_release >= WORK_BETWEEN_RELEASES_MIN;
         if releases {
             self.work_since_release = 0;
         }

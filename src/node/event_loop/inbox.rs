@@ -1,6 +1,6 @@
-//! Handles a core's incoming messages: from other cores and, on the Raft core, from the *sequencer*, which puts
-//! commands into log order. The sequencer's main output is *deliveries*: committed writes and ordered reads for the
-//! shards.
+//! Handles a core's incoming messages: from other cores and, on the Raft core (the thread that runs Raft), from the
+//! *sequencer*, which puts commands into log order. The sequencer's main output is *deliveries*: committed writes, and
+//! reads that must run in log order with them, for the shards to execute.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +24,7 @@ use crate::node::raft_status::NodeStatus;
 use crate::shard::{BatchOrigin, Delivery, Host, Shard, ShardMessage, UnblockReason};
 
 impl Engine {
-    /// Handles messages from other cores and from the log. Returns whether there were any.
+    /// Handles messages from other cores and from the sequencer. Returns whether there were any.
     pub fn receive(&mut self, clients: &mut impl Clients) -> bool {
         self.outbox.refresh_observers();
         let mut did_work = self.purge_closed_clients(clients);
@@ -45,13 +45,13 @@ impl Engine {
             self.handle_message(from, message, clients);
         }
         did_work |= self.receive_from_peers();
-        did_work |= self.dispatch_outgoing(clients);
+        did_work |= self.dispatch_sequencer_output(clients);
         did_work |= self.collect_forward_replies();
         while let Some(message) = self.outbox.mailbox.to_self.pop_front() {
             did_work = true;
             self.handle_message(self.core, message, clients);
         }
-        did_work |= self.run_eventual_commands(clients);
+        did_work |= self.run_eventually_consistent_commands(clients);
         did_work |= self.propose_woken(clients);
         did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
@@ -106,7 +106,7 @@ impl Engine {
     }
 
     /// Runs other cores' commands on eventually consistent databases. Returns whether there were any.
-    fn run_eventual_commands(&mut self, clients: &mut impl Clients) -> bool {
+    fn run_eventually_consistent_commands(&mut self, clients: &mut impl Clients) -> bool {
         if !self.eventual.has_commands() {
             return false;
         }
@@ -123,7 +123,8 @@ impl Engine {
         true
     }
 
-    /// Writes to this core's subscribers, monitors and tracking clients. Returns whether there was anything.
+    /// Writes pending push messages to this core's pub/sub, `MONITOR` and tracking clients. Returns whether there were
+    /// any.
     fn deliver_push_messages(&mut self, clients: &mut impl Clients) -> bool {
         let out = &mut self.outbox;
         if let Some(lines) = out.monitors.take(self.core) {
@@ -132,8 +133,9 @@ impl Engine {
         out.tracking.deliver(clients) | out.pubsub.deliver(clients, &mut self.metrics.counters)
     }
 
-    /// Gives a lagging shard a fresh time budget if requests have used up this iteration's. Called once per iteration.
-    pub(super) fn reserve_apply_time(&mut self) {
+    /// Resets the iteration's time budget if client requests have used it up while the shard still has deliveries to
+    /// apply, so that the shard is not starved. Called once per iteration.
+    pub(super) fn renew_budget_for_lagging_shard(&mut self) {
         if self.metrics.iteration_budget.is_exhausted()
             && self.shard.as_ref().is_some_and(Shard::is_interrupted)
         {
@@ -153,7 +155,7 @@ impl Engine {
     }
 
     /// Sends the sequencer's output and the background tasks' responses to their cores.
-    fn dispatch_outgoing(&mut self, clients: &mut impl Clients) -> bool {
+    fn dispatch_sequencer_output(&mut self, clients: &mut impl Clients) -> bool {
         let Some(raft) = &self.raft else {
             return false;
         };
@@ -163,7 +165,7 @@ impl Engine {
             did_work = true;
             self.outbox.respond(from, request_id, response);
         }
-        // While shards lag, leave deliveries in the sequencer, which accounts for them.
+        // While the shards lag, leave further deliveries in the sequencer, which tracks how much is queued.
         let is_backlogged = |engine: &Engine| {
             engine.outbox.mailbox.mesh.has_overflow()
                 || engine.shard.as_ref().is_some_and(Shard::is_interrupted)
@@ -254,7 +256,7 @@ impl Engine {
                 self.on_batch_rejected(&batch, &reason, clients)
             }
             Message::ReleaseReplies(batch, is_acked) => {
-                self.on_batch_released(&batch, is_acked, clients)
+                self.release_held_batch_replies(&batch, is_acked, clients)
             }
             Message::RepliesFromLeader(batch, proxied) => {
                 self.on_leader_replies(&batch, &proxied, clients);
@@ -396,8 +398,8 @@ impl Engine {
         }
     }
 
-    /// Reports progress to the change feed, and releases the bytes in flight once the shard has no backlog. Until then
-    /// they apply backpressure to connections.
+    /// Reports the applied index to the change feed. Once the shard has no backlog, also stops counting the delivered
+    /// batches as in flight; until then, their bytes apply backpressure to connections.
     pub(in crate::node) fn release_applied(&mut self) {
         if let (Some(change_buffer), Some(shard)) = (&mut self.outbox.change_buffer, &self.shard) {
             let catalog = shard.catalog();
@@ -513,8 +515,9 @@ impl Engine {
         }
     }
 
-    /// Releases the held replies of a batch at durability `all`, or replaces them with an error unless `is_acked`.
-    fn on_batch_released(
+    /// Sends the replies that a batch at durability `all` has held back while it waited for every voter. If `is_acked`
+    /// is false, each is replaced with an error.
+    fn release_held_batch_replies(
         &mut self,
         batch: &BatchOrigin,
         is_acked: bool,

@@ -1,5 +1,6 @@
-//! Installs another node's checkpoint on a complete node without clients, with one shard and with four, and restarts
-//! from the disk state at each stage.
+//! Tests the installation of another node's checkpoint on a real node that has no clients, with one shard and with
+//! four. At each stage the data directory is copied as a crash would leave it, and a node is then started from each
+//! copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -33,27 +34,29 @@ use crate::storage::checkpoint::tests::crash_copy;
 use crate::storage::checkpoint::{CheckpointOrigin, Store};
 use crate::storage::log::Position;
 
-/// A job to run on the Raft core.
+/// A job to run on the Raft core, the thread that runs Raft.
 type Job = Box<dyn FnOnce(&RaftCore) -> LocalBoxFuture<'static, ()> + Send>;
 
-/// A front end that samples its core about ten times a second.
-struct Probe {
+/// A client front end without clients. About ten times a second it records the digest (checksum) of its core's shard
+/// and, on the Raft core, starts the next test job.
+struct SamplingFrontend {
     core: usize,
     open: bool,
     closed: bool,
     jobs: Arc<Mutex<Receiver<Job>>>,
-    states: Arc<Mutex<Vec<ShardSample>>>,
+    shard_samples: Arc<Mutex<Vec<ShardSample>>>,
 }
 
 /// The latest sample of a shard.
 #[derive(Debug, Clone, Copy, Default)]
 struct ShardSample {
-    /// Samples taken while the node was serving and had no backlog.
+    /// The number of samples so far. One is taken only while the node is serving and the shard has nothing left to
+    /// apply.
     sample_count: u64,
     digest: Digest,
 }
 
-impl Clients for Probe {
+impl Clients for SamplingFrontend {
     fn client(&mut self, _id: u64) -> Option<&mut Client> {
         None
     }
@@ -71,7 +74,7 @@ impl Clients for Probe {
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
 }
 
-impl Frontend for Probe {
+impl Frontend for SamplingFrontend {
     fn open(&mut self, _ring: &Ring) {
         self.open = true;
     }
@@ -95,7 +98,7 @@ impl Frontend for Probe {
         }
         let shard = engine.shard.as_ref().unwrap();
         if shard.backlog() == 0 {
-            let state = &mut self.states.lock().unwrap()[self.core];
+            let state = &mut self.shard_samples.lock().unwrap()[self.core];
             state.sample_count += 1;
             state.digest = shard.keyspace().digest();
         }
@@ -116,7 +119,7 @@ impl Frontend for Probe {
 struct TestNode {
     node: super::Running,
     jobs: Sender<Job>,
-    states: Arc<Mutex<Vec<ShardSample>>>,
+    shard_samples: Arc<Mutex<Vec<ShardSample>>>,
 }
 
 impl TestNode {
@@ -128,27 +131,27 @@ impl TestNode {
         };
         let (sender, jobs) = unbounded();
         let jobs = Arc::new(Mutex::new(jobs));
-        let states = Arc::new(Mutex::new(vec![ShardSample::default(); shards]));
-        let shared_states = states.clone();
+        let shard_samples = Arc::new(Mutex::new(vec![ShardSample::default(); shards]));
+        let shared_states = shard_samples.clone();
         let front = move |core| {
-            Ok(Probe {
+            Ok(SamplingFrontend {
                 core,
                 open: false,
                 closed: false,
                 jobs: jobs.clone(),
-                states: shared_states.clone(),
+                shard_samples: shared_states.clone(),
             })
         };
         let node = start(config, Layout::new(shards, false), Vec::new(), front)?;
         Ok(TestNode {
             node,
             jobs: sender,
-            states,
+            shard_samples,
         })
     }
 
     /// Runs a job on the Raft core and returns its result.
-    fn on_raft<T: Send + 'static>(
+    fn run_on_raft_core<T: Send + 'static>(
         &self,
         job: impl FnOnce(&RaftCore) -> LocalBoxFuture<'static, T> + Send + 'static,
     ) -> T {
@@ -165,7 +168,7 @@ impl TestNode {
 
     /// Sets keys through the log, and waits until they are applied.
     fn write(&self, keys: std::ops::Range<usize>, value: &'static str) -> Position {
-        self.on_raft(move |raft| {
+        self.run_on_raft_core(move |raft| {
             let sequencer = raft.sequencer.clone();
             let before = sequencer.position();
             let mut submission = Submission {
@@ -179,7 +182,7 @@ impl TestNode {
                 let slot = slot_of(key.as_bytes());
                 let arguments = [key.as_bytes(), value.as_bytes()];
                 mutation::write_slices(&mut submission.commands, set, slot, 0, &arguments);
-                submission.local.callers.push(no_caller());
+                submission.local.callers.push(internal_test_caller());
             }
             sequencer.submit(submission);
             raft.sequencer.parker().notify();
@@ -192,25 +195,25 @@ impl TestNode {
         })
     }
 
-    /// The digest of all shards, once each has applied its deliveries.
+    /// The combined digest of all shards, once each has applied all the writes handed to it.
     fn digest(&self) -> Digest {
         let first: Vec<u64> = self
-            .states
+            .shard_samples
             .lock()
             .unwrap()
             .iter()
             .map(|state| state.sample_count)
             .collect();
         for _ in 0..3000 {
-            let states = self.states.lock().unwrap().clone();
+            let shard_samples = self.shard_samples.lock().unwrap().clone();
             // Only the second sample is certain to have started after this call.
-            if states
+            if shard_samples
                 .iter()
                 .zip(&first)
                 .all(|(state, first)| state.sample_count > first + 1)
             {
                 let mut sum = Digest::default();
-                states.iter().for_each(|state| sum += state.digest);
+                shard_samples.iter().for_each(|state| sum += state.digest);
                 return sum;
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -225,7 +228,7 @@ impl TestNode {
     }
 }
 
-fn no_caller() -> Caller {
+fn internal_test_caller() -> Caller {
     Caller {
         client: INTERNAL_CLIENT,
         seq: 0,
@@ -286,20 +289,20 @@ fn crash_copy_with_retry(dir: &Path, to: PathBuf) -> PathBuf {
 }
 
 /// A position far ahead of the node's log.
-fn ahead_of(position: Position) -> Position {
+fn position_far_ahead_of(position: Position) -> Position {
     Position {
         index: position.index + 1000,
         ..position
     }
 }
 
-fn run_install(shards: usize) {
+fn check_install_with_crash_at_each_stage(shards: usize) {
     let (dir, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let crash = |name: &str| crash_copy_with_retry(dir.path(), copies.path().join(name));
     let running = TestNode::start(dir.path(), shards).unwrap();
-    let position = ahead_of(running.write(0..3000, "old"));
+    let position = position_far_ahead_of(running.write(0..3000, "old"));
     let old = running.digest();
-    let membership = running.on_raft(|raft| {
+    let membership = running.run_on_raft_core(|raft| {
         let membership = raft.state_machine.membership.borrow().clone();
         Box::pin(async move { membership })
     });
@@ -312,7 +315,7 @@ fn run_install(shards: usize) {
     let mut crashes = vec![(crash("before"), old)];
     // An incomplete transfer changes nothing.
     let half = (meta.clone(), chunks[..chunks.len() / 2].to_vec());
-    running.on_raft(move |raft| {
+    running.run_on_raft_core(move |raft| {
         let state_machine = raft.state_machine.clone();
         Box::pin(async move {
             let (meta, chunks) = half;
@@ -360,7 +363,7 @@ fn run_install(shards: usize) {
     assert_eq!(running.digest(), new);
     // The log is not purged yet, and ends before the checkpoint.
     crashes.push((crash("installed"), new));
-    running.on_raft(move |raft| {
+    running.run_on_raft_core(move |raft| {
         let log = raft.log.clone();
         Box::pin(async move { log.purge(position).await.unwrap() })
     });
@@ -378,22 +381,22 @@ fn run_install(shards: usize) {
 }
 
 #[test]
-fn install_on_one_shard_survives_a_crash_at_each_stage() {
-    run_install(1);
+fn checkpoint_install_on_one_shard_survives_a_crash_at_each_stage() {
+    check_install_with_crash_at_each_stage(1);
 }
 
 #[test]
-fn install_on_four_shards_survives_a_crash_at_each_stage() {
-    run_install(4);
+fn checkpoint_install_on_four_shards_survives_a_crash_at_each_stage() {
+    check_install_with_crash_at_each_stage(4);
 }
 
-/// After the install, the next local checkpoint contains the installed state.
+/// After the received checkpoint is installed, the next local checkpoint contains the installed state.
 #[test]
-fn incoming_checkpoint_aborts_a_local_one() {
+fn receiving_a_checkpoint_aborts_the_local_checkpoint_in_progress() {
     let dir = tempfile::tempdir().unwrap();
     let running = TestNode::start(dir.path(), 2).unwrap();
-    let position = ahead_of(running.write(0..20_000, "old"));
-    let membership = running.on_raft(|raft| {
+    let position = position_far_ahead_of(running.write(0..20_000, "old"));
+    let membership = running.run_on_raft_core(|raft| {
         let membership = raft.state_machine.membership.borrow().clone();
         Box::pin(async move { membership })
     });
@@ -402,7 +405,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
         position,
         membership,
     };
-    let (local, next) = running.on_raft(move |raft| {
+    let (local, next) = running.run_on_raft_core(move |raft| {
         let (state_machine, group) = (raft.state_machine.clone(), raft.group.clone());
         let log = raft.log.clone();
         Box::pin(async move {

@@ -2,10 +2,10 @@
 //! both run it.
 //!
 //! An iteration takes the I/O completions, and runs requests, messages from other cores and *deliveries* (committed
-//! writes and ordered reads for this core's shard). It then submits its writes as one batch, and sends one buffer of
-//! replies per connection. The *engine* is the core's state and logic, without its I/O.
+//! writes, and reads that must run in log order with them, for this core's shard). It then submits its writes as one
+//! batch, and sends one buffer of replies per connection. The *engine* is the core's state and logic, without its I/O.
 //!
-//! Not done here: sleeping between iterations, and shutdown.
+//! The caller is responsible for sleeping between iterations, and for shutdown.
 
 use std::io;
 use std::ops::DerefMut;
@@ -18,14 +18,15 @@ use crate::rt::{self, Parker};
 /// Interval of periodic work, such as expiry and idle timeouts.
 const TICK_MS: u64 = 100;
 
-/// How many times the main task yields so that the Raft tasks can commit and deliver a proposed entry. After that, the
-/// entry's replies wait for a later iteration.
+/// How many times the event loop's task yields so that the Raft tasks can commit and deliver a proposed entry. After
+/// that, the entry's replies wait for a later iteration.
 pub(super) const RAFT_YIELDS_MAX: usize = 12;
 
-/// The most blocking log syncs per iteration. During one sync, other cores may submit the batches for the next.
+/// The maximum number of times per iteration that the core blocks to sync the log itself. Several are allowed because,
+/// during one sync, other cores may submit the batches for the next.
 const INLINE_SYNCS_MAX: usize = 4;
 
-/// A core's engine, clients and disk.
+/// What an iteration needs from its environment: the core's engine, client I/O and file I/O.
 ///
 /// The engine is borrowed for one step at a time, because the simulator inspects it while the core yields.
 pub(super) trait CoreIo {
@@ -39,7 +40,7 @@ pub(super) trait CoreIo {
     /// Handles the client I/O that completed since the last iteration, and runs the requests that have arrived.
     fn on_completions(&mut self);
 
-    /// Resumes clients that had to wait. Returns whether any made progress.
+    /// Resumes clients whose requests were stalled, for example by backpressure. Returns whether any made progress.
     fn resume_clients(&mut self) -> bool;
 
     /// Starts accepting clients.
@@ -57,7 +58,8 @@ pub(super) trait CoreIo {
     /// Whether a file or peer socket operation is queued, and will be submitted only at the end of this iteration.
     fn has_unsubmitted_io(&self) -> bool;
 
-    /// Runs the log writes that block the core. Returns whether there were any.
+    /// Performs the pending log writes that are done synchronously on this thread, blocking it. Returns whether there
+    /// were any.
     fn run_inline_writes(&mut self) -> io::Result<bool>;
 
     /// Sends the iteration's replies. `now_ms` is Unix time.
@@ -65,12 +67,12 @@ pub(super) trait CoreIo {
 }
 
 /// The result of an iteration.
-pub(super) struct Iteration {
+pub(super) struct IterationOutcome {
     /// The Unix time at which the iteration started.
     pub now_ms: u64,
     /// The iteration made progress, so the core must not sleep.
     pub is_busy: bool,
-    /// The iteration's replies were not sent. See [`Engine::holds_replies`].
+    /// The iteration's replies were held back until a change of ACL users is saved. See [`Engine::holds_replies`].
     pub holds_replies: bool,
     /// The time from the iteration's start to the next tick. It is never zero.
     pub until_tick: Duration,
@@ -94,7 +96,7 @@ impl EventLoop {
     ///
     /// # Errors
     /// If [`CoreIo::run_inline_writes`] fails, which is fatal.
-    pub async fn iterate(&mut self, core: &mut impl CoreIo) -> io::Result<Iteration> {
+    pub async fn iterate(&mut self, core: &mut impl CoreIo) -> io::Result<IterationOutcome> {
         core.engine().start_iteration();
         let now_ms = core.engine().now_ms();
         core.on_completions();
@@ -131,7 +133,7 @@ impl EventLoop {
             core.flush(now_ms);
             core.engine().on_flushed();
         }
-        Ok(Iteration {
+        Ok(IterationOutcome {
             now_ms,
             is_busy,
             holds_replies,
@@ -141,13 +143,13 @@ impl EventLoop {
 
     /// Handles messages and deliveries, and advances each background job. Returns whether any made progress.
     fn run_steps(&self, engine: &mut Engine, clients: &mut impl Clients) -> bool {
-        engine.reserve_apply_time();
+        engine.renew_budget_for_lagging_shard();
         let mut is_busy = engine.receive(clients);
         is_busy |= engine.expire_step();
         is_busy |= engine.snapshot_step(clients, &self.parker);
         is_busy |= engine.scan_slot();
         is_busy |= engine.drop_unowned_step();
-        is_busy |= engine.install_step(clients, &self.parker);
+        is_busy |= engine.install_checkpoint_step(clients, &self.parker);
         is_busy
     }
 }
