@@ -1,7 +1,8 @@
-//! Expiry, eviction and tombstone GC in the eventual databases, in bounded steps.
+//! Key expiry, eviction and tombstone garbage collection (GC) in the eventually consistent databases. Each call does a
+//! bounded amount of work.
 //!
-//! A database's *floor* is a timestamp: all data written at or before it counts as deleted, and a background *sweep*
-//! removes that data.
+//! A database's *floor* is a timestamp ([`Stamp`]) that a flush or an eviction raises: all data written at or before it
+//! counts as deleted. A background *sweep* scans the database and removes that data.
 
 use crate::base::limits::{
     DATABASES, EVENTUAL_EVICTED_MAX, EVENTUAL_EVICTION_SAMPLE, EVENTUAL_EVICTION_STEPS,
@@ -18,8 +19,8 @@ use super::replica::Replica;
 use super::state::{CrdtState, KeyStamps};
 
 impl Replica {
-    /// Removes expired keys, decrementing `budget` for each key checked. If it reaches 0, more expired keys may remain.
-    /// Returns the changes that match `events`.
+    /// Removes expired keys, decrementing `budget` for each key checked. If `budget` reaches 0, more expired keys may
+    /// remain. Returns the resulting key changes whose event type is in `events`.
     pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: EventSet) -> Vec<Change> {
         self.sink.set_filter(events);
         let databases = self.database_mask;
@@ -47,9 +48,9 @@ impl Replica {
         self.sink.take()
     }
 
-    /// Evicts the oldest keys until about `bytes` are freed or the step limit is reached; with `volatile_only`, only
-    /// keys with an expiry. The eviction propagates to the other nodes. Returns the changes and the bytes freed, which
-    /// are 0 if no key is evictable.
+    /// Evicts the oldest keys until about `bytes` are freed or the work limit for one call is reached. With
+    /// `volatile_only`, it evicts only keys that have an expiry. The eviction propagates to the other nodes. Returns
+    /// the key changes and the number of bytes freed, which is 0 if no key is evictable.
     pub fn evict(
         &mut self,
         bytes: u64,
@@ -70,7 +71,7 @@ impl Replica {
             if freed >= bytes || !is_sweeping && !self.raise_floor_for_eviction() {
                 break;
             }
-            freed = freed.max(1) + self.sweep_step(now_ms);
+            freed = freed.max(1) + self.sweep_batch(now_ms);
         }
         (self.sink.take(), freed)
     }
@@ -78,7 +79,7 @@ impl Replica {
     /// Evicts roughly the oldest sixteenth of one database's keys by raising its floor, which needs no tombstones.
     /// Returns false if there are no keys.
     fn raise_floor_for_eviction(&mut self) -> bool {
-        let Some(db) = self.pick_database(false) else {
+        let Some(db) = self.pick_random_database(false) else {
             return false;
         };
         let (seed, metadata) = (self.rng.next_u64(), &self.metadata_by_db[db]);
@@ -95,11 +96,12 @@ impl Replica {
         true
     }
 
-    /// [`Replica::evict`] for keys with an expiry. Each gets a tombstone, because a floor would also delete other keys.
+    /// Implements [`Replica::evict`] with `volatile_only`. Each evicted key gets a tombstone, because raising the floor
+    /// would also delete keys without an expiry.
     fn evict_volatile(&mut self, bytes: u64, now_ms: u64) -> (Vec<Change>, u64) {
         let (mut freed, mut evicted) = (0, 0);
         for _ in 0..DATABASES {
-            let Some(db) = self.pick_database(true) else {
+            let Some(db) = self.pick_random_database(true) else {
                 break;
             };
             while freed < bytes && evicted < EVENTUAL_EVICTED_MAX {
@@ -117,7 +119,7 @@ impl Replica {
                 for (key, bytes) in oldest {
                     freed += bytes;
                     evicted += 1;
-                    self.evict_one(db, &key, now_ms);
+                    self.evict_key(db, &key, now_ms);
                 }
             }
         }
@@ -125,7 +127,7 @@ impl Replica {
     }
 
     /// Picks a random database, weighted by key count.
-    fn pick_database(&mut self, volatile_only: bool) -> Option<usize> {
+    fn pick_random_database(&mut self, volatile_only: bool) -> Option<usize> {
         let count = |replica: &Replica, db: usize| match volatile_only {
             true => replica.keyspace.db(db).volatile_keys(),
             false => replica.keyspace.db(db).len(),
@@ -145,7 +147,7 @@ impl Replica {
     }
 
     /// Evicts a key as if it had just expired.
-    fn evict_one(&mut self, db: usize, key: &[u8], now_ms: u64) {
+    fn evict_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
         let metadata = &mut self.metadata_by_db[db];
         let Some(entry) = database.table().get(hash, key) else {
@@ -166,12 +168,12 @@ impl Replica {
     }
 
     /// Purges tombstones created before the monotonic time `before_ms`; every node has received those. Each call
-    /// examines about 1/64 of all tombstones. Returns the stamp up to which tombstones are purged.
+    /// examines about 1/64 of all tombstones. Returns the timestamp up to which tombstones have been purged.
     pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
         let before_s = (before_ms / 1000) as u32;
         let newest = Stamp::from_unix_ms(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
         let is_old =
-            |tombstone: &Tombstone| tombstone.created_s < before_s && tombstone.newest() < newest;
+            |tombstone: &Tombstone| tombstone.created_at_s < before_s && tombstone.newest_stamp() < newest;
         let total: usize = self
             .metadata_by_db
             .iter()
@@ -187,7 +189,7 @@ impl Replica {
             for position in &seen {
                 if let Some(tombstone) = tombstones.get(position).copied().filter(is_old) {
                     tombstones.remove(position);
-                    self.purged_up_to = self.purged_up_to.max(tombstone.newest());
+                    self.purged_up_to = self.purged_up_to.max(tombstone.newest_stamp());
                 }
             }
             remaining -= seen.len();
@@ -219,7 +221,8 @@ impl Replica {
         metadata.sweep_cursor = Some(0);
     }
 
-    /// Continues removing keys below a floor. Returns the changes, and whether there may be more to do.
+    /// Removes the next batch of keys that are below their database's floor. Returns the key changes, and whether more
+    /// such keys may remain.
     pub fn sweep(&mut self, now_ms: u64, events: EventSet) -> (Vec<Change>, bool) {
         if self
             .metadata_by_db
@@ -229,12 +232,12 @@ impl Replica {
             return (Vec::new(), false);
         }
         self.sink.set_filter(events);
-        self.sweep_step(now_ms);
+        self.sweep_batch(now_ms);
         (self.sink.take(), true)
     }
 
     /// Sweeps one batch of keys. Returns the bytes freed.
-    fn sweep_step(&mut self, now_ms: u64) -> u64 {
+    fn sweep_batch(&mut self, now_ms: u64) -> u64 {
         let Some(db) = self
             .metadata_by_db
             .iter()
@@ -271,9 +274,9 @@ impl Replica {
         // The key is a counter that some node began to increment after the floor. Keep only those increments.
         let before = metadata.state_of(hash, entry);
         let mut state = before.clone();
-        state.merge(&CrdtState::deleted_before(metadata.floor.next()));
+        state.merge(&CrdtState::from_deletion_stamp(metadata.floor.next()));
         if state != before {
-            self.store((db as u8, slot_of(key)), hash, key, state, now_ms);
+            self.store_state((db as u8, slot_of(key)), hash, key, state, now_ms);
         }
     }
 

@@ -1,4 +1,5 @@
-//! The interface from eventual databases to the core that they run on, and their messages between cores.
+//! The interface between the eventually consistent databases and the core (thread) that they run on, and the messages
+//! that cores exchange about these databases. Each core has a *replica*: its local copy of the keys in its slots.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,15 +19,16 @@ use super::merging::SyncRequest;
 use super::stamp::Stamp;
 use super::sync::SyncStatus;
 
-/// The core's services: metrics, notifications, tracking and scatter-gather.
+/// The services that a core provides to its replica: metrics, keyspace notifications, client-side caching invalidation,
+/// and scatter-gather requests to other cores.
 pub trait Host: Listener + Outbox<Message> {
-    /// Attributes the following changes to `caller`.
+    /// Sets the client to which subsequent key changes are attributed.
     fn set_caller(&mut self, caller: &Caller);
 
-    /// Reports changes that no command on this node has made.
+    /// Reports key changes that no local command made: those from expiry, eviction or merging a peer's records.
     fn notify(&mut self, changes: &[Change]);
 
-    /// Counts a command. Returns its duration in microseconds, if it was timed.
+    /// Records a command in the command statistics. Returns its duration in microseconds, if it was timed.
     fn record_command(
         &mut self,
         spec: &Spec,
@@ -36,10 +38,10 @@ pub trait Host: Listener + Outbox<Message> {
         error: Option<&str>,
     ) -> Option<u64>;
 
-    /// Adds a command of a client of this core to the slow log, if it took long enough.
+    /// Adds a command to the slow log if its duration `us` reaches the threshold. The client is connected to this core.
     fn log_slow(&mut self, request: Request<'_>, us: Option<u64>, session: &Session);
 
-    /// Like [`Host::log_slow`], for a client of another core.
+    /// Like [`Host::log_slow`], for a client that is connected to another core.
     fn log_slow_remote(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
 
     /// Sends `requests` to their cores and lets `join` combine their responses with this core's (`local`). `to` is the
@@ -60,16 +62,16 @@ pub trait Host: Listener + Outbox<Message> {
 pub enum Message {
     /// Commands to run on the receiving core's replica.
     Commands(Box<Commands>),
-    /// To the Raft core: changes for the other nodes.
+    /// Sent to the core that runs Raft: changed keys to push to the other nodes.
     Changed(Box<CoreChanges>),
-    /// From the Raft core: the state of the sync between nodes.
+    /// Sent by the core that runs Raft: the status of the synchronization between nodes.
     Status(SyncStatus),
 }
 
 /// The encoded records of a core's changed keys, and its tombstone and memory status.
 pub struct CoreChanges {
     pub(super) records: Vec<u8>,
-    /// Tombstones up to this stamp are purged.
+    /// The timestamp up to which the core has purged tombstones.
     pub(super) purged_up_to: Stamp,
     pub(super) tombstones: usize,
     pub(super) is_memory_full: bool,
@@ -78,50 +80,54 @@ pub struct CoreChanges {
 /// A request to one core's replica.
 #[derive(Debug, Clone)]
 pub enum ReplicaRequest {
-    /// This core's subrequest of a command, in the log's command encoding (`command::mutation`).
+    /// The subrequest of a multi-shard command that the receiving core runs, encoded like a command in the Raft log
+    /// (`command::mutation`).
     Command(Vec<u8>, Caller),
-    /// A request on behalf of the sync with another node.
-    Peer(SyncRequest),
+    /// A request from the task that synchronizes this node with other nodes.
+    PeerSync(SyncRequest),
 }
 
 /// The response to a [`ReplicaRequest`].
 #[derive(Debug)]
 pub enum ReplicaResponse {
-    /// The responding core and its reply.
+    /// The index of the responding core, and its reply to the subrequest.
     Command(usize, Reply<'static>),
-    Peer(Vec<u8>),
+    /// The encoded key summaries or records for the synchronization task.
+    PeerSync(Vec<u8>),
 }
 
-/// Delivers every core's response to the sync task.
-type PeerSender = oneshot::Sender<Vec<Vec<u8>>>;
+/// Passes the responses of all cores to the task that synchronizes this node with other nodes.
+type SyncResponseSender = oneshot::Sender<Vec<Vec<u8>>>;
 
 /// How the responses of several cores are combined.
 #[derive(Debug, Clone)]
 pub enum ResponseJoin {
+    /// Combine the replies by the given rule, such as summing them.
     Combined(Combine),
-    /// `MGET`: the core of each key, in key order.
+    /// For `MGET`: put the values back in the order of the requested keys. Holds the core that owns each key.
     ByKey(Vec<usize>),
-    Peer(Rc<RefCell<Option<PeerSender>>>),
+    /// Pass the responses on to the synchronization task.
+    PeerSync(Rc<RefCell<Option<SyncResponseSender>>>),
 }
 
 impl ResponseJoin {
-    /// Combines the responses into the client's reply. For `Peer`, it passes them to the sync task instead, and returns
-    /// null.
+    /// Combines the responses into the client's reply. For `PeerSync`, it passes them to the synchronization task
+    /// instead, and returns a null reply.
     pub fn finish(&self, responses: impl Iterator<Item = ReplicaResponse>) -> Reply<'static> {
-        let (mut parts, mut for_peer) = (Vec::new(), Vec::new());
+        let (mut replies, mut for_peer) = (Vec::new(), Vec::new());
         for response in responses {
             match response {
-                ReplicaResponse::Command(core, reply) => parts.push((core, reply)),
-                ReplicaResponse::Peer(bytes) => for_peer.push(bytes),
+                ReplicaResponse::Command(core, reply) => replies.push((core, reply)),
+                ReplicaResponse::PeerSync(bytes) => for_peer.push(bytes),
             }
         }
         match self {
             ResponseJoin::Combined(combine) => {
-                let parts = parts.into_iter().map(|(_, reply)| reply);
-                combine_replies(*combine, parts.collect(), &mut Rng::new(rand::random()))
+                let replies = replies.into_iter().map(|(_, reply)| reply);
+                combine_replies(*combine, replies.collect(), &mut Rng::new(rand::random()))
             }
             ResponseJoin::ByKey(cores) => {
-                let next = |core: &usize| match parts
+                let next = |core: &usize| match replies
                     .iter_mut()
                     .find(|(responder, _)| responder == core)
                 {
@@ -130,7 +136,7 @@ impl ResponseJoin {
                 };
                 Reply::Array(cores.iter().map(next).collect())
             }
-            ResponseJoin::Peer(sender) => {
+            ResponseJoin::PeerSync(sender) => {
                 if let Some(sender) = sender.take() {
                     // The other node may have timed out.
                     let _ = sender.send(for_peer);

@@ -1,5 +1,5 @@
-//! A core's background work on its replica: expiry, eviction, tombstone GC, and pushing and serving keys for the sync
-//! between nodes.
+//! A core's background work on its replica of the eventually consistent databases: key expiry, eviction, tombstone
+//! garbage collection, pushing changed keys to other nodes, and serving those nodes' sync requests.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,12 +15,13 @@ use super::databases::EventualRunner;
 use super::host::{CoreChanges, Host, Message, ReplicaRequest, ResponseJoin};
 use super::merging::SyncRequest;
 
-/// Eventual databases start evicting at 63/64 of `maxmemory`, so their keys are evicted before Raft-replicated keys.
-const HEADROOM_DIVISOR: u64 = 64;
+/// Eviction starts when less than `maxmemory` divided by this is free. Thus the keys of eventually consistent databases
+/// are evicted before Raft-replicated keys.
+const EVICTION_HEADROOM_DIVISOR: u64 = 64;
 
 impl<H: Host> EventualRunner<'_, H> {
-    /// Does one bounded step of expiry, eviction and sync. Called once per event-loop iteration. Returns whether work
-    /// remains.
+    /// Does a bounded amount of expiry, eviction and pushing of changed keys. Called once per event-loop iteration.
+    /// Returns whether work remains.
     pub fn maintain(&mut self) -> bool {
         let now_ms = self.state.cluster_time_ms(self.now_ms);
         let (events, mut budget) = (self.host.wanted_events(), EXPIRE_SCAN_KEYS);
@@ -32,20 +33,21 @@ impl<H: Host> EventualRunner<'_, H> {
         changes.extend(swept);
         self.host.notify(&changes);
         let is_evicting = self.evict(now_ms);
-        let has_unsent = self.send_changes(now_ms);
+        let has_unsent = self.send_changed_keys(now_ms);
         budget == 0 || is_sweeping || is_evicting || has_unsent
     }
 
-    /// Evicts the oldest keys when memory is full, as `maxmemory-policy` allows.
+    /// Evicts the oldest keys when memory is nearly full, if `maxmemory-policy` allows it. Returns whether any memory
+    /// was freed.
     fn evict(&mut self, now_ms: u64) -> bool {
         let limit = self.config.memory_bytes_max(memory::total_bytes());
         let in_use = self.host.used_bytes(|| self.state.stats().bytes);
-        if limit == 0 || in_use <= limit - limit / HEADROOM_DIVISOR {
+        if limit == 0 || in_use <= limit - limit / EVICTION_HEADROOM_DIVISOR {
             self.state.is_memory_full = false;
             return false;
         }
-        let wanted = in_use - (limit - limit / HEADROOM_DIVISOR);
-        let share = wanted.min(limit / HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
+        let wanted = in_use - (limit - limit / EVICTION_HEADROOM_DIVISOR);
+        let share = wanted.min(limit / EVICTION_HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
         let (policy, events) = (self.catalog.eviction().policy, self.host.wanted_events());
         if let (Some(_), Some(replica)) = (policy, &self.state.replica)
             && replica.stats().bytes as u64
@@ -69,8 +71,9 @@ impl<H: Host> EventualRunner<'_, H> {
         freed > 0
     }
 
-    /// Sends the changed keys to the Raft core, every `eventual-sync-ms`. Returns whether unsent keys remain.
-    fn send_changes(&mut self, now_ms: u64) -> bool {
+    /// Once per `eventual-sync-ms`, sends the changed keys to the core that runs Raft, which pushes them to the other
+    /// nodes. Also purges old tombstones. Returns whether unsent keys remain.
+    fn send_changed_keys(&mut self, now_ms: u64) -> bool {
         let monotonic_ms = clock::monotonic_ms();
         let Some(replica) = &mut self.state.replica else {
             return false;
@@ -79,12 +82,12 @@ impl<H: Host> EventualRunner<'_, H> {
             return false;
         }
         let mut records = Vec::new();
-        let has_more = replica.encode_changes(EVENTUAL_FLUSH_BYTES, &mut records);
+        let has_more = replica.encode_changed_keys(EVENTUAL_FLUSH_BYTES, &mut records);
         if !has_more {
             let interval_ms = self.config.eventual_sync_ms();
             self.state.next_push_ms = monotonic_ms + interval_ms;
-            // Resend each database's floor (the stamp up to which it was flushed or evicted) once per heartbeat
-            // interval, for peers that missed them.
+            // Resend each database's floor (the timestamp up to which it was flushed or evicted) once per heartbeat
+            // interval, in case a peer has missed it.
             if monotonic_ms / EVENTUAL_HEARTBEAT_MS
                 != (monotonic_ms + interval_ms) / EVENTUAL_HEARTBEAT_MS
             {
@@ -112,11 +115,11 @@ impl<H: Host> EventualRunner<'_, H> {
             return response;
         };
         match request {
-            SyncRequest::List(slice, since) => {
+            SyncRequest::ListSummaries(slice, since) => {
                 replica.list_summaries(*slice, *since, now_ms, &mut response)
             }
-            SyncRequest::Fetch(positions) => replica.fetch(positions, &mut response),
-            SyncRequest::Merge(records) => match replica.merge_records(records, now_ms, events) {
+            SyncRequest::FetchRecords(positions) => replica.fetch_records(positions, &mut response),
+            SyncRequest::MergeRecords(records) => match replica.merge_records(records, now_ms, events) {
                 Ok(changes) => self.host.notify(&changes),
                 Err(error) => {
                     tracing::error!(
@@ -129,13 +132,13 @@ impl<H: Host> EventualRunner<'_, H> {
         response
     }
 
-    /// Raft core: scatters the requests of other nodes to all cores.
+    /// On the core that runs Raft: forwards the pending sync requests to all cores, and gathers their responses.
     pub fn serve_peers(&mut self) {
         let Some(sync) = &self.state.sync else { return };
         for (request, response) in sync.take_requests() {
-            let join = ResponseJoin::Peer(Rc::new(RefCell::new(Some(response))));
+            let join = ResponseJoin::PeerSync(Rc::new(RefCell::new(Some(response))));
             let requests = (0..self.state.layout.cores)
-                .map(|core| (core, ReplicaRequest::Peer(request.clone())));
+                .map(|core| (core, ReplicaRequest::PeerSync(request.clone())));
             self.host
                 .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
         }

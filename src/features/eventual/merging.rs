@@ -1,4 +1,8 @@
-//! Lists and encodes a replica's keys for other nodes, and merges their records.
+//! The replica's side of the synchronization of eventually consistent databases: it summarizes its keys for
+//! anti-entropy, encodes them for other nodes, and merges the records that those nodes send.
+//!
+//! A *record* is the serialized CRDT state of one key. A key's *scan position* is a 64-bit hash that identifies the key
+//! on all nodes. A database's *floor* is the timestamp up to which all its data was flushed or evicted.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -8,24 +12,25 @@ use crate::data::keyspace::{Change, EntryRef, EventSet, Hash64, ScanOrderRange, 
 use crate::data::value::{DeserializeError, Text, Value};
 
 use super::Stamp;
-use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
+use super::metadata::{Counter, KeyMeta, DatabaseMetadata, Tombstone};
 use super::record::{self, Record, RecordKey};
 use super::replica::{Replica, parse_counter_base};
 use super::state::{CrdtState, KeyStamps};
 
-/// A key's fingerprint covers this many leading bytes of its value, plus the length and the stamps.
+/// The number of leading value bytes that a key's fingerprint hashes, in addition to the value's length and the key's
+/// timestamps.
 const FINGERPRINT_PREFIX_BYTES: usize = 64;
 
-/// A request from the sync task to this node's replicas.
+/// A request from the task that synchronizes with other nodes to the replica on each of this node's cores.
 #[derive(Debug, Clone)]
 pub enum SyncRequest {
-    /// Lists summaries of the keys in a range of scan positions, and of the tombstones in it that are newer than the
-    /// given stamp, in the format of [`decode_summaries`].
-    List(ScanOrderRange, Stamp),
+    /// Lists summaries of the keys in a range of scan positions, and of the tombstones in that range that are newer
+    /// than the given timestamp. [`decode_summaries`] reads the response.
+    ListSummaries(ScanOrderRange, Stamp),
     /// Fetches the records of keys, each given as a database (1 byte) and a scan position (8 bytes).
-    Fetch(Bytes),
-    /// Merges these records.
-    Merge(Bytes),
+    FetchRecords(Bytes),
+    /// Merges the given encoded records from another node into the replica.
+    MergeRecords(Bytes),
 }
 
 /// The encoded size of a [`KeySummary`].
@@ -36,8 +41,8 @@ pub const KEY_SUMMARY_BYTES: usize = 29;
 pub struct KeySummary {
     pub db: u8,
     /// The key's scan position: [`Hash64::sort_key`].
-    pub position: u64,
-    /// The stamp of the key's last write, or `COUNTER_STAMP` for a counter.
+    pub scan_position: u64,
+    /// The timestamp of the key's last write, or `COUNTER_STAMP` for a counter.
     pub write_stamp: Stamp,
     /// A hash of the key's state.
     pub fingerprint: u64,
@@ -45,8 +50,8 @@ pub struct KeySummary {
     pub record_bytes: u32,
 }
 
-/// Stands in for the write stamp in a counter's summary. It makes both nodes send their version of the counter, since
-/// each may have increments that the other lacks.
+/// Stands in for the write timestamp in a counter's summary. It makes both nodes send their version of the counter,
+/// since each may have increments that the other lacks.
 const COUNTER_STAMP: Stamp = Stamp::INFINITY;
 
 impl KeySummary {
@@ -57,7 +62,7 @@ impl KeySummary {
 
     fn encode(self, out: &mut Vec<u8>) {
         out.push(self.db);
-        out.extend_from_slice(&self.position.to_le_bytes());
+        out.extend_from_slice(&self.scan_position.to_le_bytes());
         out.extend_from_slice(&self.write_stamp.0.to_le_bytes());
         out.extend_from_slice(&self.fingerprint.to_le_bytes());
         out.extend_from_slice(&self.record_bytes.to_le_bytes());
@@ -75,7 +80,7 @@ pub fn decode_summaries(list: &[u8]) -> impl Iterator<Item = KeySummary> {
         let bytes = item.last_chunk().copied().unwrap_or_default();
         KeySummary {
             db: item[0],
-            position: number(1),
+            scan_position: number(1),
             write_stamp: Stamp(number(9)),
             fingerprint: number(17),
             record_bytes: u32::from_le_bytes(bytes),
@@ -95,16 +100,17 @@ fn fingerprint(stamps: KeyStamps, counter: Option<&Counter>, text: &[u8]) -> u64
     ] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    for part in counter.iter().flat_map(|counter| &counter.parts) {
-        bytes.extend_from_slice(&part.id.to_le_bytes());
-        bytes.extend_from_slice(&part.increment_count.to_le_bytes());
+    for contribution in counter.iter().flat_map(|counter| &counter.contributions) {
+        bytes.extend_from_slice(&contribution.id.to_le_bytes());
+        bytes.extend_from_slice(&contribution.increment_count.to_le_bytes());
     }
     bytes.extend_from_slice(&text[..text.len().min(FINGERPRINT_PREFIX_BYTES)]);
     xxh3_64(&bytes)
 }
 
 impl Replica {
-    /// Appends a summary of each key in `slice`, and of each tombstone newer than `since`. O(keys of the slice).
+    /// Appends a summary of each key in the scan position range `slice`, and of each tombstone in that range that is
+    /// newer than `since`. Takes time linear in the number of those keys.
     pub fn list_summaries(
         &mut self,
         slice: ScanOrderRange,
@@ -129,13 +135,13 @@ impl Replica {
                 .and_then(|meta| meta.counter.as_deref());
             let text = entry.string().map(|text| text.as_bytes());
             let state_hash = match is_expired {
-                // An expired key must match its tombstone on another node.
+                // An expired key must have the same fingerprint as its tombstone on another node.
                 true => fingerprint(stamps, None, b""),
                 false => fingerprint(stamps, counter, &text.unwrap_or_default()),
             };
             let item = KeySummary {
                 db,
-                position: hash.sort_key(),
+                scan_position: hash.sort_key(),
                 write_stamp: counter.map_or(stamps.write_stamp, |_| COUNTER_STAMP),
                 fingerprint: state_hash,
                 record_bytes: entry.allocated_bytes() as u32,
@@ -145,12 +151,12 @@ impl Replica {
         let (first, last) = slice.bounds();
         for (db, metadata) in (0..).zip(metadata_by_db) {
             let tombstone = metadata.tombstones.range(first..=last);
-            for (position, tombstone) in
-                tombstone.filter(|(_, tombstone)| tombstone.newest() > since.max(metadata.floor))
+            for (scan_position, tombstone) in
+                tombstone.filter(|(_, tombstone)| tombstone.newest_stamp() > since.max(metadata.floor))
             {
                 let item = KeySummary {
                     db,
-                    position: *position,
+                    scan_position: *scan_position,
                     write_stamp: tombstone.write_stamp,
                     fingerprint: fingerprint(tombstone.stamps(), None, b""),
                     record_bytes: 64,
@@ -160,14 +166,14 @@ impl Replica {
         }
     }
 
-    /// Appends the records of the requested keys.
-    pub fn fetch(&self, positions: &[u8], out: &mut Vec<u8>) {
+    /// Appends the records of the keys in `positions`, which has the format of [`SyncRequest::FetchRecords`].
+    pub fn fetch_records(&self, positions: &[u8], out: &mut Vec<u8>) {
         let (positions, _) = positions.as_chunks::<9>();
-        for [db, position @ ..] in positions {
+        for [db, scan_position @ ..] in positions {
             if *db < 16 {
                 self.encode_key(
                     *db,
-                    Hash64::from_sort_key(u64::from_le_bytes(*position)),
+                    Hash64::from_sort_key(u64::from_le_bytes(*scan_position)),
                     out,
                 );
             }
@@ -182,11 +188,11 @@ impl Replica {
             return encode_entry(metadata, db, hash, entry, out);
         }
         if let Some(tombstone) = metadata.tombstone(hash) {
-            let name = RecordKey::Position(hash.sort_key());
+            let subject = RecordKey::ScanPosition(hash.sort_key());
             record::encode(
                 out,
                 (tombstone.slot, db),
-                name,
+                subject,
                 tombstone.stamps(),
                 (None, &[]),
             );
@@ -194,7 +200,7 @@ impl Replica {
     }
 
     /// Appends about `bytes_max` bytes of records for changed keys. Returns whether more remain.
-    pub fn encode_changes(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+    pub fn encode_changed_keys(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         if self.unsent_keys.is_empty() {
             for (db, metadata) in (0..).zip(&mut self.metadata_by_db) {
                 let changed = std::mem::take(&mut metadata.dirty_keys);
@@ -210,7 +216,7 @@ impl Replica {
         !self.unsent_keys.is_empty()
     }
 
-    /// Appends a record for each database that has a floor, the stamp up to which it was flushed or evicted.
+    /// Appends a record for each database that has a floor, the timestamp up to which it was flushed or evicted.
     pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
             if metadata.floor > Stamp::default() {
@@ -223,7 +229,7 @@ impl Replica {
         }
     }
 
-    /// Merges another node's records. Returns the local changes that match `events`.
+    /// Merges another node's records. Returns the resulting key changes whose event type is in `events`.
     ///
     /// # Errors
     /// The records are malformed. Nothing is changed.
@@ -233,17 +239,17 @@ impl Replica {
         now_ms: u64,
         events: EventSet,
     ) -> Result<Vec<Change>, DeserializeError> {
-        let ((shard, shards), databases) = (self.shard, self.database_mask);
+        let ((shard, shards), databases) = (self.shard_index_and_count, self.database_mask);
         let is_local = |slot, db| {
             let owns_slot = shards == 1 || shard_of(slot, shards) == shard;
             owns_slot && databases >> db & 1 != 0
         };
-        let records = record::decode_all(records, is_local)?;
+        let records = record::decode_records(records, is_local)?;
         self.sink.set_filter(events);
         for record in records {
-            let hash = match record.name {
+            let hash = match record.subject {
                 RecordKey::Key(key) => self.hasher.hash(key),
-                RecordKey::Position(position) => Hash64::from_sort_key(position),
+                RecordKey::ScanPosition(scan_position) => Hash64::from_sort_key(scan_position),
                 RecordKey::Floor if databases >> record.db & 1 != 0 => {
                     self.raise_floor(record.db, record.state.stamps.write_stamp);
                     continue;
@@ -271,7 +277,7 @@ impl Replica {
                 return;
             }
         }
-        let key = match (record.name, entry) {
+        let key = match (record.subject, entry) {
             (RecordKey::Key(key), _) => key.to_vec(),
             (_, entry) => entry.map_or_else(Vec::new, |entry| entry.key().to_vec()),
         };
@@ -284,26 +290,27 @@ impl Replica {
         };
         let mut merged = before.clone();
         if metadata.floor > Stamp::default() {
-            merged.merge(&CrdtState::deleted_before(metadata.floor.next()));
+            merged.merge(&CrdtState::from_deletion_stamp(metadata.floor.next()));
         }
         match tombstone {
-            // With a tombstone, a plain merge is safe. Without one, a delete may have been purged.
+            // If the key has a local tombstone, a plain merge is safe. Otherwise the key may have been deleted and its
+            // tombstone purged, and the merge must not resurrect it.
             Some(_) => merged.merge(&remote),
             None => merged.merge_after_purge(&remote, self.purged_up_to),
         }
         // If the merged state has updates that the sender lacks, queue the key to be pushed to the peers.
         let sender_is_stale =
-            merged.stamps.write_stamp > remote.stamps.write_stamp || merged.parts != remote.parts;
+            merged.stamps.write_stamp > remote.stamps.write_stamp || merged.contributions != remote.contributions;
         if sender_is_stale && self.has_peers {
             metadata.dirty_keys.insert(hash);
         }
         if merged != before {
-            self.store((db, record.slot), hash, &key, merged, now_ms);
+            self.store_state((db, record.slot), hash, &key, merged, now_ms);
         }
     }
 
     /// Writes a merged state to the keyspace and the metadata.
-    pub(super) fn store(
+    pub(super) fn store_state(
         &mut self,
         (db, slot): (u8, u16),
         hash: Hash64,
@@ -330,19 +337,19 @@ impl Replica {
         handle.set(key, value, stamps.expires_at_ms);
         metadata.tombstones.remove(&hash.sort_key());
         let before = metadata.key_meta.remove(&hash);
-        let local_id = before.and_then(|meta| Some(meta.counter?.local_id));
-        let is_counter = !state.parts.is_empty();
-        let base = state.value.as_deref().map(parse_counter_base);
-        let counter = match base {
+        let local_contribution_id = before.and_then(|meta| Some(meta.counter?.local_contribution_id));
+        let is_counter = !state.contributions.is_empty();
+        let base_value = state.value.as_deref().map(parse_counter_base);
+        let counter = match base_value {
             // A concurrent `SET` wrote a non-integer, so the key is not a counter.
             Some(None) => None,
-            base => is_counter.then(|| {
+            base_value => is_counter.then(|| {
                 Box::new(Counter {
-                    base: base.flatten(),
-                    local_id: local_id
-                        .filter(|local_id| has_counter_contribution(&state, *local_id))
+                    base_value: base_value.flatten(),
+                    local_contribution_id: local_contribution_id
+                        .filter(|local_contribution_id| has_counter_contribution(&state, *local_contribution_id))
                         .unwrap_or(0),
-                    parts: state.parts,
+                    contributions: state.contributions,
                 })
             }),
         };
@@ -360,14 +367,14 @@ impl Replica {
 }
 
 fn has_counter_contribution(state: &CrdtState, id: u64) -> bool {
-    let parts = &state.parts;
-    parts.binary_search_by_key(&id, |part| part.id).is_ok()
+    let contributions = &state.contributions;
+    contributions.binary_search_by_key(&id, |contribution| contribution.id).is_ok()
 }
 
 /// Appends the record of an existing key.
-fn encode_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
+fn encode_entry(metadata: &DatabaseMetadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
     let key = entry.key();
-    let (position, stamps) = ((slot_of(key), db), metadata.stamps_of(hash, entry));
+    let (slot_and_db, stamps) = ((slot_of(key), db), metadata.stamps_of(hash, entry));
     let counter = metadata
         .key_meta(hash)
         .and_then(|meta| meta.counter.as_deref());
@@ -377,19 +384,19 @@ fn encode_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, 
         .unwrap_or_default();
     match counter {
         Some(counter) => {
-            let base = counter.base.map(|base| base.to_string());
-            let value = base.as_ref().map(|base| base.as_bytes());
+            let base_value = counter.base_value.map(|base_value| base_value.to_string());
+            let value = base_value.as_ref().map(|base_value| base_value.as_bytes());
             record::encode(
                 out,
-                position,
+                slot_and_db,
                 RecordKey::Key(key),
                 stamps,
-                (value, &counter.parts),
+                (value, &counter.contributions),
             );
         }
         None => record::encode(
             out,
-            position,
+            slot_and_db,
             RecordKey::Key(key),
             stamps,
             (Some(&text), &[]),

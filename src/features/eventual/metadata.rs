@@ -1,4 +1,4 @@
-//! The CRDT metadata of one database: timestamps, counters and tombstones.
+//! The CRDT metadata of one eventually consistent database: timestamps ([`Stamp`]), counters and tombstones.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -7,9 +7,10 @@ use foldhash::fast::FixedState;
 use crate::data::keyspace::{EntryRef, Hash64};
 
 use super::Stamp;
-use super::state::{CounterPart, CrdtState, KeyStamps};
+use super::state::{CounterContribution, CrdtState, KeyStamps};
 
-/// Extra metadata of a key that was modified after its last `SET`. The entry's version is its newest stamp.
+/// Extra metadata for a key that was incremented, or whose expiry changed, after its last `SET`. The key's newest
+/// timestamp is not here: it is stored as the version of the keyspace entry.
 #[derive(Debug, Clone, Default)]
 pub struct KeyMeta {
     pub write_stamp: Stamp,
@@ -17,15 +18,16 @@ pub struct KeyMeta {
     pub counter: Option<Box<Counter>>,
 }
 
-/// A counter that several nodes may increment, each in its own *part*. The keyspace entry holds the sum.
+/// A counter that several nodes may increment concurrently. Each node's increments form a separate contribution, and
+/// the keyspace entry holds the total.
 #[derive(Debug, Clone, Default)]
 pub struct Counter {
     /// The value of the last `SET`; `None` if an increment created the key.
-    pub base: Option<i64>,
-    /// The id of the part that this replica increments, or 0 if it has none.
-    pub local_id: u64,
-    /// Sorted by id.
-    pub parts: Vec<CounterPart>,
+    pub base_value: Option<i64>,
+    /// The id of the contribution that this replica adds its increments to, or 0 if it has none yet.
+    pub local_contribution_id: u64,
+    /// The contributions of all nodes, sorted by id.
+    pub contributions: Vec<CounterContribution>,
 }
 
 /// The record of a deleted or expired key.
@@ -33,11 +35,11 @@ pub struct Counter {
 pub struct Tombstone {
     pub write_stamp: Stamp,
     pub expiry_stamp: Stamp,
-    /// Unix ms; 0 if the key was deleted explicitly.
+    /// The key's expiry time in Unix ms, or 0 if the key was deleted explicitly.
     pub expires_at_ms: u64,
     pub slot: u16,
     /// When this replica created the tombstone, in seconds on the monotonic clock.
-    pub created_s: u32,
+    pub created_at_s: u32,
 }
 
 impl Tombstone {
@@ -45,34 +47,35 @@ impl Tombstone {
         KeyStamps {
             write_stamp: self.write_stamp,
             expiry_stamp: self.expiry_stamp,
-            newest_stamp: self.newest(),
+            newest_stamp: self.newest_stamp(),
             expires_at_ms: self.expires_at_ms,
         }
     }
 
-    pub fn newest(&self) -> Stamp {
+    pub fn newest_stamp(&self) -> Stamp {
         self.write_stamp.max(self.expiry_stamp)
     }
 }
 
 /// The CRDT metadata of one database.
 #[derive(Default)]
-pub struct Metadata {
+pub struct DatabaseMetadata {
     pub key_meta: HashMap<Hash64, KeyMeta, FixedState>,
     /// Keyed by scan position ([`Hash64::sort_key`]).
     pub tombstones: BTreeMap<u64, Tombstone>,
-    /// The stamp up to which the database was flushed or evicted. Values written, and counter parts started, at or
-    /// before it count as deleted.
+    /// The timestamp up to which the database was flushed or evicted. A value that was written, or a counter
+    /// contribution that was started, at or before the floor counts as deleted.
     pub floor: Stamp,
-    /// The newest stamp seen.
+    /// The newest timestamp of any local or merged write to this database.
     pub newest_stamp: Stamp,
-    /// The scan cursor of the sweep that removes keys below the floor, while one is in progress.
+    /// The cursor of the background scan that removes keys older than `floor`, or `None` if no such scan is in
+    /// progress.
     pub sweep_cursor: Option<u64>,
-    /// Keys to push to the other nodes.
+    /// The hashes of the changed keys that have yet to be pushed to the other nodes.
     pub dirty_keys: HashSet<Hash64, FixedState>,
 }
 
-impl Metadata {
+impl DatabaseMetadata {
     #[inline]
     pub fn key_meta(&self, hash: Hash64) -> Option<&KeyMeta> {
         match self.key_meta.is_empty() {
@@ -89,7 +92,7 @@ impl Metadata {
         }
     }
 
-    /// The stamps and expiry of an existing key.
+    /// The timestamps and expiry of an existing key.
     #[inline]
     pub fn stamps_of(&self, hash: Hash64, entry: EntryRef<'_>) -> KeyStamps {
         let newest_stamp = Stamp(entry.version());
@@ -102,14 +105,14 @@ impl Metadata {
         }
     }
 
-    /// The newest of a key's write stamp and its counter parts' start stamps. A floor at this stamp deletes the whole
-    /// key.
+    /// The latest time at which any of a key's current data originated: the maximum of its write timestamp and the
+    /// start timestamps of its counter contributions. Raising the floor to this timestamp deletes the whole key.
     pub fn newest_start_stamp(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
         let meta = self.key_meta(hash);
         let counter = meta.and_then(|one| one.counter.as_deref());
-        let parts = counter.iter().flat_map(|counter| &counter.parts);
+        let contributions = counter.iter().flat_map(|counter| &counter.contributions);
         let written = meta.map_or(Stamp(entry.version()), |one| one.write_stamp);
-        parts.map(|part| part.start_stamp).fold(written, Stamp::max)
+        contributions.map(|contribution| contribution.start_stamp).fold(written, Stamp::max)
     }
 
     /// The full CRDT state of an existing key.
@@ -119,10 +122,10 @@ impl Metadata {
         CrdtState {
             stamps: self.stamps_of(hash, entry),
             value: match counter {
-                Some(counter) => counter.base.map(|base| base.to_string().into_bytes()),
+                Some(counter) => counter.base_value.map(|base_value| base_value.to_string().into_bytes()),
                 None => Some(text().unwrap_or_default()),
             },
-            parts: counter.map_or_else(Vec::new, |counter| counter.parts.clone()),
+            contributions: counter.map_or_else(Vec::new, |counter| counter.contributions.clone()),
         }
     }
 }

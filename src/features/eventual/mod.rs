@@ -5,7 +5,7 @@
 //! the ordinary keyspace and command handlers, and adds per-key CRDT metadata (`state.rs`). It reaches the rest of the
 //! node through [`Host`].
 //!
-//! | where | what |
+//! | file | responsibility |
 //! |---|---|
 //! | `databases.rs`, `host.rs` | one core's state, and its interface to the node |
 //! | `routing.rs`, `maintenance.rs` | routing of client commands to cores; background work |
@@ -14,10 +14,10 @@
 //!
 //! Invariants
 //! - Merging is commutative, associative and idempotent.
-//! - A deleted key stays deleted. Its tombstone is kept until every node has it; after that, records as old as the
-//!   tombstone are rejected.
+//! - A deleted key stays deleted. Its tombstone is kept until every node has it; after that, incoming data for the key
+//!   that is no newer than the purged tombstone is rejected.
 //! - A write's timestamp exceeds every timestamp that its node has seen for the key, despite clock skew.
-//! - Writes to an eventual database are never logged, and never wait for Raft.
+//! - Writes to an eventual database never enter the Raft log, and never wait for Raft.
 //!
 //! `command/eventual.rs` decides which commands are allowed, because scripts need that check too.
 

@@ -1,27 +1,29 @@
-//! The wire format of a key's CRDT state.
+//! The wire format in which nodes exchange the CRDT state of a key in an eventually consistent database.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 4 | length of the rest |
-//! | 2 | slot of the key |
-//! | 1 | database |
+//! | 4 | length of the remainder of the record |
+//! | 2 | hash slot of the key |
+//! | 1 | database number |
 //! | 1 | flags: `HAS_KEY` (1), `HAS_VALUE` (2), `IS_FLOOR` (4) |
-//! | 8 each | stamps of the last write, last expiry change and last change of any kind; expiry in Unix ms |
-//! | varies | `HAS_KEY`: key length (4 bytes), key. `IS_FLOOR`: nothing. Otherwise: scan position (8 bytes) |
-//! | 2 | number of counter parts (a part holds one node's increments) |
-//! | 32 each | a counter part: id, start stamp, number of increments, their sum |
-//! | rest | the value, if `HAS_VALUE` is set |
+//! | 8 each | timestamps of the last write, the last expiry change and the last change of any kind |
+//! | 8 | expiry time in Unix ms |
+//! | 4 + n | if `HAS_KEY` is set: the key's length n, and the key |
+//! | 8 | if neither `HAS_KEY` nor `IS_FLOOR` is set: the key's scan position |
+//! | 2 | number of counter contributions (a contribution holds one node's increments) |
+//! | 32 each | a counter contribution: id, start timestamp, number of increments, sum of the increments |
+//! | remainder | if `HAS_VALUE` is set: the value |
 //!
-//! All numbers are little-endian. A tombstone is identified by its scan position, a hash that no other key has. A
-//! record with `IS_FLOOR` describes no key: it gives the database's *floor*, the stamp up to which all its data is
-//! deleted.
+//! All numbers are little-endian. A tombstone does not store its key, so its record has the key's scan position
+//! instead, which is a hash that no other key has. A record with `IS_FLOOR` describes no key: it gives the database's
+//! *floor*, the timestamp up to which all its data is deleted.
 
 use crate::base::limits::DATABASES;
 use crate::base::slot::SLOTS;
 use crate::data::value::{ByteReader, DeserializeError};
 
 use super::Stamp;
-use super::state::{CounterPart, CrdtState, KeyStamps};
+use super::state::{CounterContribution, CrdtState, KeyStamps};
 
 const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;
@@ -32,8 +34,8 @@ const IS_FLOOR: u8 = 4;
 pub enum RecordKey<'r> {
     Key(&'r [u8]),
     /// The key's scan position: [`Hash64::sort_key`](crate::data::keyspace::Hash64::sort_key).
-    Position(u64),
-    /// The database's floor: all data up to the record's write stamp is deleted.
+    ScanPosition(u64),
+    /// The database's floor: all data up to the record's write timestamp is deleted.
     Floor,
 }
 
@@ -42,7 +44,7 @@ pub enum RecordKey<'r> {
 pub struct Record<'r> {
     pub slot: u16,
     pub db: u8,
-    pub name: RecordKey<'r>,
+    pub subject: RecordKey<'r>,
     pub state: CrdtState,
 }
 
@@ -50,16 +52,16 @@ pub struct Record<'r> {
 pub fn encode(
     out: &mut Vec<u8>,
     (slot, db): (u16, u8),
-    name: RecordKey<'_>,
+    subject: RecordKey<'_>,
     stamps: KeyStamps,
-    (value, parts): (Option<&[u8]>, &[CounterPart]),
+    (value, contributions): (Option<&[u8]>, &[CounterContribution]),
 ) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&slot.to_le_bytes());
-    let kind = match name {
+    let kind = match subject {
         RecordKey::Key(_) => HAS_KEY,
-        RecordKey::Position(_) => 0,
+        RecordKey::ScanPosition(_) => 0,
         RecordKey::Floor => IS_FLOOR,
     };
     out.extend_from_slice(&[db, kind | if value.is_some() { HAS_VALUE } else { 0 }]);
@@ -71,31 +73,31 @@ pub fn encode(
         out.extend_from_slice(&number.to_le_bytes());
     }
     out.extend_from_slice(&stamps.expires_at_ms.to_le_bytes());
-    match name {
+    match subject {
         RecordKey::Key(key) => {
             out.extend_from_slice(&(key.len() as u32).to_le_bytes());
             out.extend_from_slice(key);
         }
-        RecordKey::Position(position) => out.extend_from_slice(&position.to_le_bytes()),
+        RecordKey::ScanPosition(position) => out.extend_from_slice(&position.to_le_bytes()),
         RecordKey::Floor => {}
     }
-    out.extend_from_slice(&(parts.len() as u16).to_le_bytes());
-    for part in parts {
-        out.extend_from_slice(&part.id.to_le_bytes());
-        out.extend_from_slice(&part.start_stamp.0.to_le_bytes());
-        out.extend_from_slice(&part.increment_count.to_le_bytes());
-        out.extend_from_slice(&part.amount.to_le_bytes());
+    out.extend_from_slice(&(contributions.len() as u16).to_le_bytes());
+    for contribution in contributions {
+        out.extend_from_slice(&contribution.id.to_le_bytes());
+        out.extend_from_slice(&contribution.start_stamp.0.to_le_bytes());
+        out.extend_from_slice(&contribution.increment_count.to_le_bytes());
+        out.extend_from_slice(&contribution.increment_sum.to_le_bytes());
     }
     out.extend_from_slice(value.unwrap_or_default());
     let length = (out.len() - start - 4) as u32;
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Decodes the records whose slot and database satisfy `is_wanted`, and all floors.
+/// Decodes the key records whose slot and database satisfy `is_wanted`, and all floor records.
 ///
 /// # Errors
 /// The input is truncated or malformed.
-pub fn decode_all(
+pub fn decode_records(
     bytes: &[u8],
     is_wanted: impl Fn(u16, u8) -> bool,
 ) -> Result<Vec<Record<'_>>, DeserializeError> {
@@ -107,13 +109,13 @@ pub fn decode_all(
             return Err(DeserializeError("slot or database out of range"));
         }
         if is_wanted(slot, db) || flags & IS_FLOOR != 0 {
-            records.push(decode_one(&mut record, slot, db, flags)?);
+            records.push(decode_record_body(&mut record, slot, db, flags)?);
         }
     }
     Ok(records)
 }
 
-fn decode_one<'r>(
+fn decode_record_body<'r>(
     record: &mut ByteReader<'r>,
     slot: u16,
     db: u8,
@@ -130,26 +132,26 @@ fn decode_one<'r>(
         newest_stamp,
         expires_at_ms: record.u64()?,
     };
-    let name = match flags & !HAS_VALUE {
+    let subject = match flags & !HAS_VALUE {
         HAS_KEY => RecordKey::Key(record.field()?),
-        0 => RecordKey::Position(record.u64()?),
+        0 => RecordKey::ScanPosition(record.u64()?),
         IS_FLOOR => RecordKey::Floor,
         _ => return Err(DeserializeError("unknown flags")),
     };
-    let mut parts: Vec<CounterPart> = Vec::new();
+    let mut contributions: Vec<CounterContribution> = Vec::new();
     for _ in 0..record.u16()? {
-        let part = CounterPart {
+        let contribution = CounterContribution {
             id: record.u64()?,
             start_stamp: Stamp(record.u64()?),
             increment_count: record.u64()?,
-            amount: record.u64()? as i64,
+            increment_sum: record.u64()? as i64,
         };
-        if part.start_stamp >= Stamp::INFINITY
-            || parts.last().is_some_and(|last| last.id >= part.id)
+        if contribution.start_stamp >= Stamp::INFINITY
+            || contributions.last().is_some_and(|last| last.id >= contribution.id)
         {
-            return Err(DeserializeError("counter parts out of order"));
+            return Err(DeserializeError("counter contributions out of order"));
         }
-        parts.push(part);
+        contributions.push(contribution);
     }
     let has_value = flags & HAS_VALUE != 0;
     if !has_value && !record.rest().is_empty() {
@@ -159,12 +161,12 @@ fn decode_one<'r>(
     let state = CrdtState {
         stamps,
         value,
-        parts,
+        contributions,
     };
     Ok(Record {
         slot,
         db,
-        name,
+        subject,
         state,
     })
 }
@@ -181,40 +183,40 @@ mod tests {
             newest_stamp: Stamp(3),
             expires_at_ms: 4,
         };
-        let part = |id| CounterPart {
+        let contribution = |id| CounterContribution {
             id,
             start_stamp: Stamp(3),
             increment_count: 2,
-            amount: -3,
+            increment_sum: -3,
         };
         let mut bytes = Vec::new();
-        let parts = [part(1), part(9)];
-        let names = [
+        let contributions = [contribution(1), contribution(9)];
+        let subjects = [
             RecordKey::Key(b"key"),
-            RecordKey::Position(77),
+            RecordKey::ScanPosition(77),
             RecordKey::Floor,
         ];
-        for (name, value) in names.into_iter().zip([Some(&b"value"[..]), None, None]) {
-            encode(&mut bytes, (5, 14), name, stamps, (value, &parts));
+        for (subject, value) in subjects.into_iter().zip([Some(&b"value"[..]), None, None]) {
+            encode(&mut bytes, (5, 14), subject, stamps, (value, &contributions));
         }
-        let records = decode_all(&bytes, |_, _| true).unwrap();
+        let records = decode_records(&bytes, |_, _| true).unwrap();
         assert_eq!(
-            records.iter().map(|record| record.name).collect::<Vec<_>>(),
-            names
+            records.iter().map(|record| record.subject).collect::<Vec<_>>(),
+            subjects
         );
         assert_eq!(records[0].state.value, Some(b"value".to_vec()));
         assert!(records.iter().all(|record| record.state.stamps == stamps));
-        assert!(records.iter().all(|record| record.state.parts == parts));
-        // Floors bypass the slot filter.
-        assert_eq!(decode_all(&bytes, |_, _| false).unwrap().len(), 1);
+        assert!(records.iter().all(|record| record.state.contributions == contributions));
+        // A floor record is returned even if the filter rejects its slot.
+        assert_eq!(decode_records(&bytes, |_, _| false).unwrap().len(), 1);
         for cut in 1..bytes.len() {
-            let found = decode_all(&bytes[..cut], |_, _| true);
+            let found = decode_records(&bytes[..cut], |_, _| true);
             assert!(found.is_err() || found.unwrap().len() < 3, "{cut}");
         }
         for offset in [6, 7, 15, 50] {
             let mut bad = bytes.clone();
             bad[offset] ^= 0xF8;
-            assert!(decode_all(&bad, |_, _| true).is_err(), "{offset}");
+            assert!(decode_records(&bad, |_, _| true).is_err(), "{offset}");
         }
     }
 }

@@ -1,4 +1,8 @@
-//! One core's replica of the eventual databases. It runs commands and updates the CRDT metadata from their effects.
+//! One core's replica of the eventually consistent databases. It runs commands, and updates the CRDT metadata from the
+//! key events that they cause.
+//!
+//! Writes are ordered by timestamp ([`Stamp`]). A database's *floor* is the timestamp up to which all its data was
+//! flushed or evicted.
 
 use std::sync::Arc;
 
@@ -18,10 +22,10 @@ use crate::data::keyspace::{
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::Stamp;
-use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
-use super::state::{CounterPart, CrdtState, KeyStamps};
+use super::metadata::{Counter, KeyMeta, DatabaseMetadata, Tombstone};
+use super::state::{CounterContribution, CrdtState, KeyStamps};
 
-/// The events that update the CRDT metadata.
+/// The key events that require an update of the CRDT metadata.
 pub(super) const METADATA_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
     Event::Written,
@@ -35,31 +39,33 @@ pub(super) const METADATA_EVENTS: EventSet = EventSet::from_events(&[
 /// The keys of the eventual databases that fall in one shard's slots, with their CRDT metadata.
 pub struct Replica {
     pub(super) keyspace: Keyspace,
-    pub(super) metadata_by_db: Vec<Metadata>,
+    pub(super) metadata_by_db: Vec<DatabaseMetadata>,
     pub(super) sink: ChangeSink,
     pub(super) rng: Rng,
     /// This shard's index, and the shard count.
-    pub(super) shard: (usize, usize),
+    pub(super) shard_index_and_count: (usize, usize),
     /// An empty table with the keyspace's seed, used only to hash keys.
     pub(super) hasher: Table,
-    /// Tombstones up to this stamp are purged.
+    /// The timestamp up to which this node has purged tombstones.
     pub(super) purged_up_to: Stamp,
-    /// The highest stamp up to which any node has purged tombstones. New writes are stamped above it.
+    /// The highest timestamp up to which any node has purged tombstones. New writes get a later timestamp.
     pub(super) purge_horizon: Stamp,
     /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
     /// Where tombstone GC resumes: database and scan position.
     pub(super) purge_cursor: (usize, u64),
-    /// Keys taken from `Metadata::dirty_keys` and not yet pushed.
+    /// Keys taken from `DatabaseMetadata::dirty_keys` and not yet pushed.
     pub(super) unsent_keys: Vec<(u8, Hash64)>,
     /// Which databases are eventual: bit n for database n.
     pub(super) database_mask: u16,
-    /// The floor (the stamp up to which data is deleted) that the running `FLUSHDB` sets; 0 means above all existing
-    /// keys.
+    /// The floor that the running `FLUSHDB` sets. If it is 0, the flush uses a timestamp that covers all existing keys.
     flush_floor: Stamp,
+    /// Receives the catalog changes of a command, such as a newly cached script. They are discarded.
     changed_catalog: Option<Arc<Catalog>>,
-    events: Vec<KeyEvent>,
-    updates: Vec<KeyUpdate>,
+    /// The key events that the running command has caused.
+    recorded_events: Vec<KeyEvent>,
+    /// One item for each key that the running command may write.
+    key_updates: Vec<KeyUpdate>,
 }
 
 /// A command for the replica.
@@ -67,10 +73,10 @@ pub struct Request<'r> {
     pub spec: &'static Spec,
     pub db: u8,
     pub args: Args<'r>,
-    /// The cluster's time, Unix ms.
+    /// The current time in Unix ms, as the median of the nodes' clocks.
     pub now_ms: u64,
     pub resp3: bool,
-    /// The user whose ACL rules restrict a script's calls; `None` means unrestricted.
+    /// The user whose ACL rules restrict the commands that a script calls; `None` means unrestricted.
     pub user: Option<Arc<User>>,
     pub is_memory_full: bool,
 }
@@ -113,38 +119,39 @@ struct KeyEvent {
     increment: Option<i64>,
 }
 
-/// A key's state before the running command, updated by each of the command's events.
+/// The pending metadata update of one key. It starts as the key's state before the running command, and each of the
+/// command's events is applied to it.
 struct KeyUpdate {
     hash: Hash64,
     slot: u16,
     stamps: KeyStamps,
-    /// For a missing or expired key: all state older than this stamp is deleted.
-    deleted_before: Stamp,
+    /// For a missing or expired key: all state older than this timestamp is deleted.
+    deletion_cutoff: Stamp,
     exists: bool,
     is_changed: bool,
     creates_counter: bool,
     increment_count: u64,
-    amount: i64,
+    increment_sum: i64,
 }
 
 impl KeyUpdate {
-    /// Applies one event of the running command, whose stamp is `stamp`.
+    /// Applies one event of the running command, whose timestamp is `stamp`.
     fn apply(&mut self, event: &KeyEvent, stamp: Stamp) {
         let is_new = self.stamps.write_stamp == stamp;
         match (event.event, event.increment) {
             (Event::Created, Some(delta)) if !is_new => {
-                let start = self.deleted_before;
+                let start = self.deletion_cutoff;
                 (self.stamps.write_stamp, self.stamps.expiry_stamp) = (start, start);
-                (self.creates_counter, self.increment_count, self.amount) = (true, 1, delta);
+                (self.creates_counter, self.increment_count, self.increment_sum) = (true, 1, delta);
                 self.exists = true;
             }
             (Event::Written, Some(delta)) if !is_new => {
                 self.increment_count += 1;
-                self.amount = self.amount.wrapping_add(delta);
+                self.increment_sum = self.increment_sum.wrapping_add(delta);
             }
             (Event::Created | Event::Written, _) => {
                 (self.stamps.write_stamp, self.stamps.expiry_stamp) = (stamp, stamp);
-                (self.creates_counter, self.increment_count, self.amount) = (false, 0, 0);
+                (self.creates_counter, self.increment_count, self.increment_sum) = (false, 0, 0);
                 self.exists = true;
             }
             (Event::ExpirySet | Event::ExpiryRemoved, _) => self.stamps.expiry_stamp = stamp,
@@ -165,7 +172,7 @@ impl KeyUpdate {
 /// Wraps a listener and records a command's events for the CRDT metadata.
 struct EventRecorder<'e, L> {
     listener: &'e mut L,
-    events: &'e mut Vec<KeyEvent>,
+    recorded_events: &'e mut Vec<KeyEvent>,
     hasher: &'e Table,
 }
 
@@ -201,7 +208,7 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
         {
             let key = change.key.bytes().unwrap_or_default();
             let is_deleted = matches!(change.event, Event::Removed | Event::Expired);
-            self.events.push(KeyEvent {
+            self.recorded_events.push(KeyEvent {
                 hash: self.hasher.hash(key),
                 slot: if is_deleted { slot_of(key) } else { 0 },
                 event: change.event,
@@ -231,14 +238,15 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
 }
 
 impl Replica {
-    /// An empty replica for shard `shard.0` of `shard.1`. `seed` fixes the scan order, and is the same on all nodes.
-    pub fn new(shard: (usize, usize), seed: u64) -> Replica {
+    /// Creates an empty replica. `shard_index_and_count` is the shard's index and the shard count. `seed` is the hash
+    /// seed, which determines the scan order and is the same on all nodes.
+    pub fn new(shard_index_and_count: (usize, usize), seed: u64) -> Replica {
         Replica {
             keyspace: Keyspace::new(seed),
-            metadata_by_db: (0..DATABASES).map(|_| Metadata::default()).collect(),
+            metadata_by_db: (0..DATABASES).map(|_| DatabaseMetadata::default()).collect(),
             sink: ChangeSink::default(),
             rng: Rng::new(rand::random()),
-            shard,
+            shard_index_and_count,
             hasher: Table::new(seed),
             purged_up_to: Stamp::default(),
             purge_horizon: Stamp::default(),
@@ -248,8 +256,8 @@ impl Replica {
             database_mask: 0,
             flush_floor: Stamp::default(),
             changed_catalog: None,
-            events: Vec::new(),
-            updates: Vec::new(),
+            recorded_events: Vec::new(),
+            key_updates: Vec::new(),
         }
     }
 
@@ -283,15 +291,15 @@ impl Replica {
     pub fn set_databases(&mut self, databases: u16) {
         let changed = self.database_mask ^ databases;
         for db in (0..DATABASES).filter(|db| changed >> db & 1 != 0) {
-            self.metadata_by_db[db] = Metadata::default();
+            self.metadata_by_db[db] = DatabaseMetadata::default();
             WriteHandle::new(self.keyspace.db_mut(db), &mut self.sink, db, 0, 0).clear();
         }
         self.sink.take();
         self.database_mask = databases;
     }
 
-    /// Applies the sync status: this node has purged tombstones up to `purged_up_to`, and some node up to
-    /// `purge_horizon`.
+    /// Applies the status of the synchronization between nodes. This node has purged tombstones up to the timestamp
+    /// `purged_up_to`; `purge_horizon` is the highest such timestamp of any node.
     pub fn set_sync_status(&mut self, has_peers: bool, purged_up_to: Stamp, purge_horizon: Stamp) {
         if self.has_peers && !has_peers {
             for metadata in &mut self.metadata_by_db {
@@ -338,8 +346,8 @@ impl Replica {
             expiry_cutoff_ms: request.now_ms,
             version: stamp.0,
             rng: &mut self.rng,
-            shard: self.shard.0,
-            shard_count: self.shard.1,
+            shard: self.shard_index_and_count.0,
+            shard_count: self.shard_index_and_count.1,
             resp3: request.resp3,
             is_memory_full: request.is_memory_full,
             is_legacy: false,
@@ -350,7 +358,7 @@ impl Replica {
         };
         let mut recorder = EventRecorder {
             listener,
-            events: &mut self.events,
+            recorded_events: &mut self.recorded_events,
             hasher: &self.hasher,
         };
         run(
@@ -362,17 +370,18 @@ impl Replica {
                 on_reply(recorder.listener, reply);
             },
         );
-        // Discard catalog changes: the script cache may change only through the Raft log.
+        // Discard changes to the catalog (replicated state other than keys): the script cache may change only through
+        // the Raft log.
         self.changed_catalog = None;
-        if !self.events.is_empty() {
+        if !self.recorded_events.is_empty() {
             self.finish_write(db, stamp);
         }
     }
 
     /// The floor that all shards of this node use for a `FLUSHDB` at `now_ms`.
-    pub fn floor_at(&self, db: u8, now_ms: u64) -> Stamp {
+    pub fn choose_flush_floor(&self, db: u8, now_ms: u64) -> Stamp {
         let (now, newest) = (
-            Stamp::from_unix_ms(now_ms).last_of_ms(),
+            Stamp::from_unix_ms(now_ms).with_max_logical_counter(),
             self.metadata_by_db[usize::from(db)].newest_stamp,
         );
         match newest > now.plus_one_second() {
@@ -381,7 +390,7 @@ impl Replica {
         }
     }
 
-    /// [`Replica::run`] for a command that flushes a database up to `floor`.
+    /// Like [`Replica::run`], for a `FLUSHDB` that deletes all data up to the timestamp `floor`.
     pub fn run_flush<L: Listener>(
         &mut self,
         request: Request<'_>,
@@ -391,14 +400,15 @@ impl Replica {
         on_reply: impl FnOnce(&mut L, &Reply<'_>),
     ) {
         let db = request.db;
-        // Keys far above the floor were stamped by a clock that ran ahead, and need tombstones of their own.
+        // Keys with timestamps far above the floor were written by a node whose clock ran ahead. The floor does not
+        // cover them, so each needs a tombstone.
         let mut ahead = Vec::new();
         if self.has_peers
             && self.metadata_by_db[usize::from(db)].newest_stamp > floor.plus_one_second()
         {
             let entries = self.keyspace.db(db.into()).table().iter();
             for entry in entries.filter(|entry| entry.version() > floor.0) {
-                let deleted = CrdtState::deleted_before(Stamp(entry.version()).next());
+                let deleted = CrdtState::from_deletion_stamp(Stamp(entry.version()).next());
                 let key = entry.key();
                 ahead.push((self.hasher.hash(key), slot_of(key), deleted.stamps));
             }
@@ -416,8 +426,8 @@ impl Replica {
         }
     }
 
-    /// Saves the current state of the keys that a command may write. Returns the command's stamp, which is newer than
-    /// any stamp of those keys.
+    /// Saves the current state of the keys that a command may write. Returns the command's timestamp, which is newer
+    /// than any timestamp of those keys.
     #[inline]
     fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
         if self.metadata_by_db[usize::from(db)].sweep_cursor.is_some() {
@@ -430,13 +440,13 @@ impl Replica {
         let purge_horizon = self.purge_horizon.max(metadata.floor);
         let mut stamp = Stamp::from_unix_ms(now_ms).max(purge_horizon.next());
         if !spec.has_keys() {
-            // The stamp of a flush must be at least as new as the keys that it removes.
+            // The timestamp of a flush must be at least as new as the keys that it removes.
             return match self.flush_floor {
                 Stamp(0) => stamp.max(metadata.newest_stamp),
                 floor => floor,
             };
         }
-        let updates = &mut self.updates;
+        let updates = &mut self.key_updates;
         updates.clear();
         spec.for_each_key(args, |arg_index| {
             let key = args.get(arg_index);
@@ -450,31 +460,31 @@ impl Replica {
                     .unwrap_or_default(),
             };
             let is_absent = entry.is_none_or(|entry| entry.is_expired(now_ms));
-            let deleted_before = match is_absent {
+            let deletion_cutoff = match is_absent {
                 true => stamps.deletion_stamp(now_ms).max(metadata.floor).next(),
                 false => Stamp::default(),
             };
-            stamp = stamp.max(stamps.newest_stamp).max(deleted_before).next();
+            stamp = stamp.max(stamps.newest_stamp).max(deletion_cutoff).next();
             updates.push(KeyUpdate {
                 hash,
                 slot: 0,
                 stamps,
-                deleted_before,
+                deletion_cutoff,
                 exists: entry.is_some(),
                 is_changed: false,
                 creates_counter: false,
                 increment_count: 0,
-                amount: 0,
+                increment_sum: 0,
             });
         });
         stamp
     }
 
-    /// Updates the metadata from the events recorded for the command that just ran, whose stamp is `stamp`.
+    /// Updates the metadata from the events recorded for the command that just ran, whose timestamp is `stamp`.
     fn finish_write(&mut self, db: u8, stamp: Stamp) {
         let (mut events, mut updates) = (
-            std::mem::take(&mut self.events),
-            std::mem::take(&mut self.updates),
+            std::mem::take(&mut self.recorded_events),
+            std::mem::take(&mut self.key_updates),
         );
         let mut last_match = 0;
         for key_event in events.drain(..) {
@@ -492,7 +502,7 @@ impl Replica {
         for update in updates.drain(..).filter(|update| update.is_changed) {
             self.store_update(db, &update, stamp);
         }
-        (self.events, self.updates) = (events, updates);
+        (self.recorded_events, self.key_updates) = (events, updates);
     }
 
     fn store_update(&mut self, db: u8, update: &KeyUpdate, stamp: Stamp) {
@@ -526,13 +536,13 @@ impl Replica {
             let entry = table.find(update.hash, |_| true);
             let sum = entry.and_then(|entry| entry.string()?.as_int());
             let counter = meta.counter.get_or_insert_with(|| {
-                let base = sum.unwrap_or(0).wrapping_sub(update.amount);
+                let base_value = sum.unwrap_or(0).wrapping_sub(update.increment_sum);
                 Box::new(Counter {
-                    base: (!update.creates_counter).then_some(base),
+                    base_value: (!update.creates_counter).then_some(base_value),
                     ..Counter::default()
                 })
             });
-            counter.add(update, stamp, &mut self.rng);
+            counter.add_local_increments(update, stamp, &mut self.rng);
         }
         metadata.key_meta.insert(update.hash, meta);
     }
@@ -547,7 +557,7 @@ impl Replica {
             expiry_stamp: stamps.expiry_stamp,
             expires_at_ms: stamps.expires_at_ms,
             slot,
-            created_s: (clock::monotonic_ms() / 1000) as u32,
+            created_at_s: (clock::monotonic_ms() / 1000) as u32,
         };
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.tombstones.insert(hash.sort_key(), tombstone);
@@ -558,37 +568,37 @@ impl Replica {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let floor = floor.max(metadata.floor);
         let mut tombstones = std::mem::take(&mut metadata.tombstones);
-        tombstones.retain(|_, tombstones| tombstones.newest() > floor);
-        *metadata = Metadata {
+        tombstones.retain(|_, tombstones| tombstones.newest_stamp() > floor);
+        *metadata = DatabaseMetadata {
             floor,
             newest_stamp: floor,
             tombstones,
-            ..Metadata::default()
+            ..DatabaseMetadata::default()
         };
     }
 }
 
 impl Counter {
-    /// Adds a local command's increments to this replica's part.
-    fn add(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
-        if self.local_id == 0 {
-            self.local_id = rng.next_u64().max(1);
+    /// Adds a local command's increments to this replica's contribution.
+    fn add_local_increments(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
+        if self.local_contribution_id == 0 {
+            self.local_contribution_id = rng.next_u64().max(1);
         }
-        let local_id = self.local_id;
-        match self.parts.binary_search_by_key(&local_id, |part| part.id) {
+        let local_contribution_id = self.local_contribution_id;
+        match self.contributions.binary_search_by_key(&local_contribution_id, |contribution| contribution.id) {
             Ok(index) => {
-                let part = &mut self.parts[index];
-                part.increment_count += update.increment_count;
-                part.amount = part.amount.wrapping_add(update.amount);
+                let contribution = &mut self.contributions[index];
+                contribution.increment_count += update.increment_count;
+                contribution.increment_sum = contribution.increment_sum.wrapping_add(update.increment_sum);
             }
             Err(index) => {
-                let part = CounterPart {
-                    id: local_id,
+                let contribution = CounterContribution {
+                    id: local_contribution_id,
                     start_stamp: stamp,
                     increment_count: update.increment_count,
-                    amount: update.amount,
+                    increment_sum: update.increment_sum,
                 };
-                self.parts.insert(index, part);
+                self.contributions.insert(index, contribution);
             }
         }
     }

@@ -1,6 +1,6 @@
-//! Routes a command on an eventual database to the core that has its keys, bypassing the Raft log.
+//! Routes a command on an eventually consistent database to the core that owns its keys, bypassing the Raft log.
 //!
-//! A multi-shard command is scattered as one subrequest per core, and their responses are combined into one reply.
+//! A multi-shard command is sent to the cores as one subrequest each, and their responses are combined into one reply.
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Commands, Flow, INTERNAL_CLIENT, Request, write_command};
@@ -16,12 +16,13 @@ use super::replica;
 use super::stamp::Stamp;
 
 /// Which cores have the keys of a command.
-enum Target {
+enum TargetCores {
     Core(usize),
     /// Every shard runs the command.
-    All,
-    /// The core of each key.
+    AllShards,
+    /// The keys are on several cores. Holds the core of each key, in argument order.
     PerKey(Vec<usize>),
+    /// The keys are in different slots, which this command does not allow.
     CrossSlot,
 }
 
@@ -40,29 +41,29 @@ pub const DURABILITY_UNSUPPORTED: Error = Error::fixed(
      with a log",
 );
 
-/// Multi-key commands whose keys are independent, so they can be split across cores.
-const SPLITTABLE_COMMANDS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
+/// Multi-key commands that treat each key independently, so they can run as one subrequest per core.
+const MULTI_SHARD_COMMANDS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 impl<H: Host> EventualRunner<'_, H> {
-    /// Runs or forwards a command that has passed
+    /// Runs a command on this core, or forwards it to the cores that own its keys. The caller must have checked
     /// [`EventualState::admission_error`](super::EventualState::admission_error).
     ///
     /// # Errors
-    /// The command cannot be split across cores.
+    /// The command needs all its keys in one slot and they are not, or a multi-shard command has invalid arguments.
     #[inline]
     pub fn execute(&mut self, client: &mut Client, request: Request<'_>) -> Result<Flow, Error> {
         let Request { spec, args, .. } = request;
-        match self.target(spec, args) {
-            Target::Core(core) if core == self.state.core => self.run_local(client, request),
-            Target::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Wait),
-            Target::Core(core) => self.forward(client, request, core),
-            Target::CrossSlot => return Err(CROSS_SLOT),
+        match self.target_cores(spec, args) {
+            TargetCores::Core(core) if core == self.state.core => self.run_local(client, request),
+            TargetCores::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Wait),
+            TargetCores::Core(core) => self.forward(client, request, core),
+            TargetCores::CrossSlot => return Err(CROSS_SLOT),
             _ if client.has_remote_in_flight() => return Ok(Flow::Wait),
             several => {
                 // Only this core's subrequest is timed.
                 let timing = self.host.start_nested(spec, args);
                 let scattered = match several {
-                    Target::PerKey(cores) => self.scatter_by_key(client, request, cores),
+                    TargetCores::PerKey(cores) => self.scatter_by_key(client, request, cores),
                     _ => self.scatter_to_all(client, request),
                 };
                 let duration_us = timing.end().map(|(ns, _)| ns / 1000);
@@ -74,12 +75,12 @@ impl<H: Host> EventualRunner<'_, H> {
     }
 
     #[inline]
-    fn target(&self, spec: &Spec, args: Args<'_>) -> Target {
+    fn target_cores(&self, spec: &Spec, args: Args<'_>) -> TargetCores {
         let layout = self.state.layout;
         let shards = layout.shards;
         let core_of = |slot: u16| layout.core_of(shard_of(slot, shards));
         if spec.is_single_key() {
-            return Target::Core(match shards {
+            return TargetCores::Core(match shards {
                 1 => layout.core_of(0),
                 _ => core_of(slot_of(args.get(1))),
             });
@@ -88,30 +89,30 @@ impl<H: Host> EventualRunner<'_, H> {
             return match combine {
                 Combine::Cursor => {
                     let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
-                    Target::Core(layout.core_of(cursor_shard(cursor as u64, shards)))
+                    TargetCores::Core(layout.core_of(cursor_shard(cursor as u64, shards)))
                 }
-                _ if shards == 1 => Target::Core(layout.core_of(0)),
-                _ => Target::All,
+                _ if shards == 1 => TargetCores::Core(layout.core_of(0)),
+                _ => TargetCores::AllShards,
             };
         }
         let mut slots = Vec::new();
         spec.for_each_key(args, |index| slots.push(slot_of(args.get(index))));
         let Some(first) = slots.first().copied() else {
-            return Target::Core(layout.core_of(0));
+            return TargetCores::Core(layout.core_of(0));
         };
         if slots.iter().all(|slot| *slot == first) {
-            return Target::Core(core_of(first));
+            return TargetCores::Core(core_of(first));
         }
-        match SPLITTABLE_COMMANDS.contains(&spec.name) {
-            true if shards == 1 => Target::Core(layout.core_of(0)),
+        match MULTI_SHARD_COMMANDS.contains(&spec.name) {
+            true if shards == 1 => TargetCores::Core(layout.core_of(0)),
             true => {
                 let cores: Vec<usize> = slots.into_iter().map(core_of).collect();
                 match cores.iter().all(|core| *core == cores[0]) {
-                    true => Target::Core(cores[0]),
-                    false => Target::PerKey(cores),
+                    true => TargetCores::Core(cores[0]),
+                    false => TargetCores::PerKey(cores),
                 }
             }
-            false => Target::CrossSlot,
+            false => TargetCores::CrossSlot,
         }
     }
 
@@ -163,7 +164,8 @@ impl<H: Host> EventualRunner<'_, H> {
         out.callers.push(caller);
     }
 
-    /// Runs commands from other cores until `is_out_of_time`, but at least one. The rest wait for the next iteration.
+    /// Runs the commands that other cores have forwarded, at least one, until `is_out_of_time` returns true. The
+    /// remaining commands wait for the next event-loop iteration.
     pub fn run_inbox(
         &mut self,
         is_out_of_time: impl Fn(&H) -> bool,
@@ -188,14 +190,14 @@ impl<H: Host> EventualRunner<'_, H> {
         }
     }
 
-    /// Serves a request that a core has scattered.
+    /// Serves this core's subrequest of a scatter-gather request.
     pub fn serve(&mut self, request: &ReplicaRequest) -> ReplicaResponse {
         match request {
             ReplicaRequest::Command(command, caller) => {
                 ReplicaResponse::Command(self.state.core, self.run_encoded(command, caller, false))
             }
-            ReplicaRequest::Peer(sync_request) => {
-                ReplicaResponse::Peer(self.serve_sync_request(sync_request))
+            ReplicaRequest::PeerSync(sync_request) => {
+                ReplicaResponse::PeerSync(self.serve_sync_request(sync_request))
             }
         }
     }
@@ -266,8 +268,8 @@ impl<H: Host> EventualRunner<'_, H> {
             write_command(client, self.catalog, &mut command, header, args);
         }
         let layout = self.state.layout;
-        let parts = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
-        self.scatter(client, id, ResponseJoin::Combined(combine), parts.collect());
+        let subrequests = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
+        self.scatter(client, id, ResponseJoin::Combined(combine), subrequests.collect());
         Ok(())
     }
 
@@ -286,7 +288,7 @@ impl<H: Host> EventualRunner<'_, H> {
         let mut targets = cores.clone();
         targets.sort_unstable();
         targets.dedup();
-        let part = |core: &usize| {
+        let subrequest = |core: &usize| {
             let keys = cores
                 .iter()
                 .enumerate()
@@ -298,13 +300,13 @@ impl<H: Host> EventualRunner<'_, H> {
             mutation::write_slices(&mut command, spec.id, mutation::NO_SINGLE_SLOT, db, &words);
             (*core, command)
         };
-        let parts = targets.iter().map(part).collect();
+        let subrequests = targets.iter().map(subrequest).collect();
         let join = match spec.name {
             "mget" => ResponseJoin::ByKey(cores),
             "mset" => ResponseJoin::Combined(Combine::First),
             _ => ResponseJoin::Combined(Combine::Sum),
         };
-        self.scatter(client, id, join, parts);
+        self.scatter(client, id, join, subrequests);
         Ok(())
     }
 
@@ -315,12 +317,12 @@ impl<H: Host> EventualRunner<'_, H> {
         client: &mut Client,
         id: u64,
         join: ResponseJoin,
-        parts: Vec<(usize, Vec<u8>)>,
+        subrequests: Vec<(usize, Vec<u8>)>,
     ) {
         let seq = client.reserve_remote();
         let caller = client.caller(self.state.core, id, seq);
         let (mut local, mut requests) = (None, Vec::new());
-        for (core, command) in parts {
+        for (core, command) in subrequests {
             let request = ReplicaRequest::Command(command, caller);
             match core == self.state.core {
                 true => local = Some(request),
@@ -331,13 +333,13 @@ impl<H: Host> EventualRunner<'_, H> {
         self.host.scatter((id, seq), join, local, requests);
     }
 
-    /// Encodes a `FLUSHDB` with its floor (the stamp up to which data is deleted), so that all shards use the same
-    /// floor.
+    /// Encodes a `FLUSHDB` together with the timestamp up to which it deletes data (the database's new *floor*), so
+    /// that all shards use the same timestamp.
     fn encode_flush(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
         let now_ms = self.state.cluster_time_ms(self.now_ms);
         let floor = match &self.state.replica {
-            Some(replica) => replica.floor_at(db, now_ms),
-            None => Stamp::from_unix_ms(now_ms).last_of_ms(),
+            Some(replica) => replica.choose_flush_floor(db, now_ms),
+            None => Stamp::from_unix_ms(now_ms).with_max_logical_counter(),
         };
         let (mut command, floor) = (Vec::new(), floor.0.to_le_bytes());
         mutation::write_slices(
@@ -350,7 +352,8 @@ impl<H: Host> EventualRunner<'_, H> {
         command
     }
 
-    /// `FLUSHALL`: flushes the eventual databases on every shard. The other databases are flushed through the log.
+    /// Implements `FLUSHALL` for the eventually consistent databases, on every shard. The other databases are flushed
+    /// through the Raft log.
     pub fn flush_all(&mut self) {
         let flushdb = built_in("flushdb");
         let caller = Caller {
@@ -372,7 +375,7 @@ impl<H: Host> EventualRunner<'_, H> {
     }
 }
 
-/// The floor encoded in a scattered `FLUSHDB`.
+/// Reads the timestamp that `encode_flush` added to a `FLUSHDB`. Returns `None` for any other command.
 fn decode_floor(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
     if spec.has_keys() || spec.name != "flushdb" {
         return None;

@@ -1,40 +1,40 @@
-//! Stamps: hybrid timestamps that order writes the same way on all nodes.
+//! Hybrid logical clock timestamps, which order writes the same way on all nodes.
 
 /// 2020-01-01 in Unix ms. Earlier times are clamped to it.
 const EPOCH_MS: u64 = 1_577_836_800_000;
 
-/// Later times are clamped to this offset, about 270 years.
-const MS_MAX: u64 = (1 << 43) - 1;
+/// The maximum number of milliseconds since `EPOCH_MS`, about 270 years. Later times are clamped to it.
+const MS_SINCE_EPOCH_MAX: u64 = (1 << 43) - 1;
 
-/// Milliseconds and a logical counter: bits 24 and up hold `ms / 16`, bits 8-11 `ms % 16`, and bits 0-7 the counter. A
-/// stamp is stored as the entry's version, and the layout uses only those version bits that an entry stores inline
-/// (`data/keyspace/entry/shape.rs`). The stamps of a key that is written more than 256 times per ms run slightly ahead
-/// of the clock.
+/// A timestamp that consists of milliseconds and a logical counter: bits 24 and up hold `ms / 16`, bits 8-11 hold
+/// `ms % 16`, and bits 0-7 hold the counter. It is stored as the version of a keyspace entry, so this layout uses only
+/// those version bits that an entry stores inline (`data/keyspace/entry/shape.rs`). The timestamps of a key that is
+/// written more than 256 times per ms run slightly ahead of the clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// Greater than any stamp that a clock produces.
+    /// Greater than any timestamp that a clock produces.
     pub const INFINITY: Stamp = Stamp(1 << 63);
 
-    /// The first stamp of a Unix millisecond.
+    /// The first timestamp of a Unix millisecond.
     #[inline]
     pub fn from_unix_ms(ms: u64) -> Stamp {
-        let ms = ms.saturating_sub(EPOCH_MS).min(MS_MAX);
+        let ms = ms.saturating_sub(EPOCH_MS).min(MS_SINCE_EPOCH_MAX);
         Stamp((ms >> 4) << 24 | (ms & 15) << 8)
     }
 
-    /// This stamp with its 8-bit logical counter at the maximum.
-    pub fn last_of_ms(self) -> Stamp {
+    /// This timestamp with its 8-bit logical counter at the maximum.
+    pub fn with_max_logical_counter(self) -> Stamp {
         Stamp(self.0 | 255)
     }
 
-    /// A stamp about one second later.
+    /// A timestamp about one second later.
     pub fn plus_one_second(self) -> Stamp {
         Stamp(self.0 + ((1000 / 16) << 24))
     }
 
-    /// The next higher stamp.
+    /// The next higher timestamp.
     #[inline]
     pub fn next(self) -> Stamp {
         Stamp(self.0 + 1)
@@ -54,11 +54,11 @@ mod tests {
             assert!(stamp >= last && stamp.next() > stamp && stamp < Stamp::INFINITY);
             assert!(ms <= now_ms || stamp > last, "{ms}");
             assert!(
-                !(now_ms..MS_MAX).contains(&ms) || stamp.last_of_ms() < Stamp::from_unix_ms(ms + 1)
+                !(now_ms..MS_SINCE_EPOCH_MAX).contains(&ms) || stamp.with_max_logical_counter() < Stamp::from_unix_ms(ms + 1)
             );
             last = stamp;
         }
-        // One millisecond holds 256 stamps.
+        // One millisecond holds 256 timestamps.
         let many = (0..255).fold(Stamp::from_unix_ms(now_ms), |stamp, _| stamp.next());
         assert!(many < Stamp::from_unix_ms(now_ms + 1));
     }

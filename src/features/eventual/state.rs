@@ -1,9 +1,9 @@
 //! The CRDT state of one key, and its merge function.
 //!
-//! The newest `SET` or `DEL` wins. A counter has one *part* per incrementing node. The winning write discards the parts
-//! that started before it, and later parts are added to its value. The last expiry change wins. Each component only
-//! grows, so merging is commutative, associative and idempotent: nodes that receive the same updates, in any order and
-//! any number of times, reach the same state.
+//! The newest `SET` or `DEL` wins, by timestamp ([`Stamp`]). A counter has one *contribution* per incrementing node.
+//! The winning write discards the contributions that started before it, and later contributions are added to its value.
+//! The last expiry change wins. Each of these components is monotonic, so merging is commutative, associative and
+//! idempotent: nodes that receive the same updates, in any order and any number of times, reach the same state.
 
 use std::cmp::Ordering;
 
@@ -11,21 +11,21 @@ use crate::net::resp::parse_int;
 
 use super::Stamp;
 
-/// A key's stamps and expiry.
+/// A key's timestamps and expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyStamps {
-    /// The last `SET` or `DEL`. Counter parts that started earlier are discarded.
+    /// The timestamp of the last `SET` or `DEL`. Counter contributions that started earlier are discarded.
     pub write_stamp: Stamp,
-    /// The last expiry change; never before `write_stamp`.
+    /// The timestamp of the last expiry change; never before `write_stamp`.
     pub expiry_stamp: Stamp,
-    /// The last change of any kind.
+    /// The timestamp of the last change of any kind.
     pub newest_stamp: Stamp,
-    /// Unix ms, or 0 if the key does not expire.
+    /// The expiry time in Unix ms, or 0 if the key does not expire.
     pub expires_at_ms: u64,
 }
 
 impl KeyStamps {
-    /// When a key that no longer exists was deleted or expired.
+    /// For a key that no longer exists, the timestamp at which it was deleted or expired.
     pub fn deletion_stamp(&self, now_ms: u64) -> Stamp {
         let end = self.write_stamp.max(self.expiry_stamp);
         match self.expires_at_ms <= now_ms {
@@ -37,12 +37,13 @@ impl KeyStamps {
 
 /// One node's increments to a counter since the counter was last reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CounterPart {
-    /// Chosen at random by that node, and never reused.
+pub struct CounterContribution {
+    /// Chosen at random by the incrementing node, and never reused.
     pub id: u64,
+    /// The timestamp of the first of these increments.
     pub start_stamp: Stamp,
     pub increment_count: u64,
-    pub amount: i64,
+    pub increment_sum: i64,
 }
 
 /// The CRDT state of a key.
@@ -52,12 +53,12 @@ pub struct CrdtState {
     /// The value of the last `SET`. `None` if the key was deleted, or has expired and its value was dropped.
     pub value: Option<Vec<u8>>,
     /// Increments on top of `value` (or 0), sorted by id.
-    pub parts: Vec<CounterPart>,
+    pub contributions: Vec<CounterContribution>,
 }
 
 impl CrdtState {
-    /// A state that deletes everything that started before `stamp`.
-    pub fn deleted_before(stamp: Stamp) -> CrdtState {
+    /// A state that, when merged, deletes the value and all counter contributions that are older than `stamp`.
+    pub fn from_deletion_stamp(stamp: Stamp) -> CrdtState {
         CrdtState {
             stamps: KeyStamps {
                 write_stamp: stamp,
@@ -69,9 +70,9 @@ impl CrdtState {
         }
     }
 
-    /// Whether there is a value or a counter part, expired or not.
+    /// Whether there is a value or a counter contribution, expired or not.
     pub fn has_data(&self) -> bool {
-        self.value.is_some() || !self.parts.is_empty()
+        self.value.is_some() || !self.contributions.is_empty()
     }
 
     /// Whether the key has data and has not expired.
@@ -80,17 +81,18 @@ impl CrdtState {
         self.has_data() && (expires_at_ms == 0 || expires_at_ms > now_ms)
     }
 
-    /// The start stamps of the value and of each counter part.
+    /// The timestamp at which the value was written, if there is one, and the start timestamp of each counter
+    /// contribution.
     pub fn start_stamps(&self) -> impl Iterator<Item = Stamp> {
         let value = self.value.is_some().then_some(self.stamps.write_stamp);
         value
             .into_iter()
-            .chain(self.parts.iter().map(|part| part.start_stamp))
+            .chain(self.contributions.iter().map(|contribution| contribution.start_stamp))
     }
 
     /// The value that clients see. A sum saturates at the `i64` limits, identically on every node.
     pub fn visible_value(&self) -> Option<Vec<u8>> {
-        if self.parts.is_empty() {
+        if self.contributions.is_empty() {
             return self.value.clone();
         }
         let base = match &self.value {
@@ -100,7 +102,7 @@ impl CrdtState {
                 None => return Some(value.clone()),
             },
         };
-        let added: i128 = self.parts.iter().map(|part| i128::from(part.amount)).sum();
+        let added: i128 = self.contributions.iter().map(|contribution| i128::from(contribution.increment_sum)).sum();
         let sum = i128::from(base) + added;
         let sum = sum.clamp(i64::MIN.into(), i64::MAX.into());
         Some(sum.to_string().into_bytes())
@@ -108,7 +110,7 @@ impl CrdtState {
 
     /// Merges another node's state into this one.
     pub fn merge(&mut self, other: &CrdtState) {
-        // Two nodes that write in the same ms can produce equal stamps. The greater value breaks the tie.
+        // Two nodes that write in the same ms can produce equal timestamps. The greater value breaks the tie.
         let (ours, theirs) = (self.stamps.write_stamp, other.stamps.write_stamp);
         let order = (theirs, &other.value).cmp(&(ours, &self.value));
         let (written, stamps, others) = (ours.max(theirs), &mut self.stamps, &other.stamps);
@@ -127,28 +129,29 @@ impl CrdtState {
             stamps.write_stamp = written;
             self.value.clone_from(&other.value);
         }
-        for part in &other.parts {
+        for contribution in &other.contributions {
             match self
-                .parts
-                .binary_search_by_key(&part.id, |existing| existing.id)
+                .contributions
+                .binary_search_by_key(&contribution.id, |existing| existing.id)
             {
-                Ok(index) => self.parts[index] = self.parts[index].max(*part),
-                Err(index) => self.parts.insert(index, *part),
+                Ok(index) => self.contributions[index] = self.contributions[index].max(*contribution),
+                Err(index) => self.contributions.insert(index, *contribution),
             }
         }
-        self.parts.retain(|part| part.start_stamp >= written);
+        self.contributions.retain(|contribution| contribution.start_stamp >= written);
     }
 
-    /// Like [`Self::merge`], on a node that has purged tombstones up to `purged_up_to` and had received all data up to
-    /// that stamp. Incoming data from before that stamp that is missing locally must have been deleted, and is dropped.
-    /// The exception is a key that has even older data locally, which the delete would have removed too.
+    /// Like [`Self::merge`], for a node that has received all data up to the timestamp `purged_up_to` and has purged
+    /// the tombstones up to it. Incoming data from before that timestamp that is missing locally must have been
+    /// deleted, so it is dropped. The exception is a key that still has even older data locally: a delete would have
+    /// removed that data too, so there was no delete.
     pub fn merge_after_purge(&mut self, other: &CrdtState, purged_up_to: Stamp) {
         let first = self.start_stamps().min().unwrap_or(Stamp::INFINITY);
         let deleted = other
             .start_stamps()
             .filter(|start| *start <= purged_up_to && *start < first);
         if let Some(last) = deleted.max() {
-            self.merge(&CrdtState::deleted_before(last.next()));
+            self.merge(&CrdtState::from_deletion_stamp(last.next()));
         }
         self.merge(other);
     }
@@ -158,21 +161,21 @@ impl CrdtState {
 mod tests {
     use super::*;
 
-    /// A random state that a real history could produce: parts with the same id are consistent across states.
+    /// A random state that a real history could produce: contributions with the same id are consistent across states.
     fn random_state(random: &mut impl FnMut(u64) -> u64) -> CrdtState {
         let write_stamp = Stamp(random(4));
         let expiry_stamp = Stamp(write_stamp.0 + random(3));
-        // A part's id determines its start stamp.
-        let part = |id: u64, increment_count: u64| CounterPart {
+        // A contribution's id determines its start timestamp.
+        let contribution = |id: u64, increment_count: u64| CounterContribution {
             id,
             start_stamp: Stamp(id),
             increment_count,
-            amount: increment_count as i64 * (id as i64 - 2),
+            increment_sum: increment_count as i64 * (id as i64 - 2),
         };
-        let parts = (1..5).map(|id| part(id, random(4)));
-        let parts =
-            parts.filter(|part| part.increment_count > 0 && part.start_stamp >= write_stamp);
-        let parts: Vec<CounterPart> = parts.collect();
+        let contributions = (1..5).map(|id| contribution(id, random(4)));
+        let contributions =
+            contributions.filter(|contribution| contribution.increment_count > 0 && contribution.start_stamp >= write_stamp);
+        let contributions: Vec<CounterContribution> = contributions.collect();
         CrdtState {
             stamps: KeyStamps {
                 write_stamp,
@@ -180,7 +183,7 @@ mod tests {
                 newest_stamp: Stamp(expiry_stamp.0 + random(2)),
                 expires_at_ms: random(3) * 100,
             },
-            parts,
+            contributions,
             value: [None, Some(&b"7"[..]), Some(b"x")][random(3) as usize].map(Vec::from),
         }
     }
@@ -220,31 +223,31 @@ mod tests {
         }
     }
 
-    fn counter(started: u64, id: u64, amount: i64) -> CrdtState {
-        let part = CounterPart {
+    fn counter(started: u64, id: u64, increment_sum: i64) -> CrdtState {
+        let contribution = CounterContribution {
             id,
             start_stamp: Stamp(started),
             increment_count: 1,
-            amount,
+            increment_sum,
         };
         CrdtState {
-            parts: vec![part],
+            contributions: vec![contribution],
             ..CrdtState::default()
         }
     }
 
     #[test]
-    fn counter_parts_sum_and_a_delete_resets_them() {
+    fn counter_contributions_are_summed_and_a_delete_discards_older_ones() {
         let mut local = counter(5, 1, 3);
         local.merge(&counter(7, 2, 4));
         assert_eq!(local.visible_value(), Some(b"7".to_vec()));
         local.merge(&counter(7, 2, 4));
         assert_eq!(local.visible_value(), Some(b"7".to_vec()));
-        local.merge(&CrdtState::deleted_before(Stamp(6)));
+        local.merge(&CrdtState::from_deletion_stamp(Stamp(6)));
         assert_eq!(local.visible_value(), Some(b"4".to_vec()));
-        local.merge(&CrdtState::deleted_before(Stamp(8)));
+        local.merge(&CrdtState::from_deletion_stamp(Stamp(8)));
         assert!(!local.is_live(0));
-        // A part that started before the delete is ignored.
+        // A contribution that started before the delete is ignored.
         local.merge(&counter(7, 3, 9));
         assert_eq!(local.visible_value(), None);
         local.merge(&counter(9, 1, i64::MAX));
@@ -256,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn tied_sets_resolve_to_one_value_with_its_expiry() {
+    fn writes_with_equal_timestamps_merge_to_the_greater_value_and_its_expiry() {
         let set = |value: &str, expires_at_ms: u64| CrdtState {
             stamps: KeyStamps {
                 expires_at_ms,
-                ..CrdtState::deleted_before(Stamp(5)).stamps
+                ..CrdtState::from_deletion_stamp(Stamp(5)).stamps
             },
             value: Some(value.into()),
-            parts: Vec::new(),
+            contributions: Vec::new(),
         };
         for (mut local, other) in [
             (set("x", 900), set("y", 100)),
@@ -276,13 +279,14 @@ mod tests {
 
     #[test]
     fn deleted_data_stays_deleted_after_its_tombstone_is_purged() {
-        // (local part's start, incoming part's start, purged up to, expected value)
+        // Each case: the start timestamps of the local and the incoming contribution, the timestamp up to which
+        // tombstones are purged, and the expected value.
         for (ours, theirs, purged_up_to, sum) in [
             (None, 5, 9, None),
             (None, 5, 4, Some("1000")),
             (Some(20), 5, 9, Some("1")),
             (Some(20), 15, 9, Some("1001")),
-            // A delete of the newer part would also have removed the older one.
+            // A delete of the newer contribution would also have removed the older one.
             (Some(3), 5, 9, Some("1001")),
         ] {
             let mut local = ours.map_or_else(CrdtState::default, |started| counter(started, 1, 1));

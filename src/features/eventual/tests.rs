@@ -1,4 +1,5 @@
-//! Convergence tests: replicas with skewed clocks, whose messages are lost or delayed.
+//! Convergence tests for eventually consistent databases: replicas with skewed clocks, whose messages are lost or
+//! delayed.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -53,7 +54,7 @@ impl TestCluster {
         }
     }
 
-    fn clock_of(&self, node: usize) -> u64 {
+    fn node_time_ms(&self, node: usize) -> u64 {
         self.now_ms
             .saturating_add_signed(self.nodes[node].clock_skew_ms)
     }
@@ -70,7 +71,7 @@ impl TestCluster {
     ) -> String {
         let words = OwnedArgs::new(line.split(' '));
         let args = words.args();
-        let now_ms = self.clock_of(node);
+        let now_ms = self.node_time_ms(node);
         let replicas = &mut self.nodes[node].replicas;
         let key = args.try_get(1).unwrap_or_default();
         let shard = shard_of(slot_of(key), replicas.len());
@@ -99,8 +100,8 @@ impl TestCluster {
         text.map(String::from)
     }
 
-    fn deliver(&mut self, to: usize, records: &[u8]) {
-        let now_ms = self.clock_of(to);
+    fn merge_into_node(&mut self, to: usize, records: &[u8]) {
+        let now_ms = self.node_time_ms(to);
         for replica in &mut self.nodes[to].replicas {
             replica
                 .merge_records(records, now_ms, EventSet::NONE)
@@ -109,40 +110,40 @@ impl TestCluster {
     }
 
     /// Pushes each node's changes to the others, dropping a message when `is_lost` returns true.
-    fn push(&mut self, mut is_lost: impl FnMut() -> bool) {
+    fn push_changes(&mut self, mut is_lost: impl FnMut() -> bool) {
         for from in 0..self.nodes.len() {
             let mut records = Vec::new();
             for replica in &mut self.nodes[from].replicas {
                 replica.encode_floors(&mut records);
-                while replica.encode_changes(usize::MAX, &mut records) {}
+                while replica.encode_changed_keys(usize::MAX, &mut records) {}
             }
             for to in (0..self.nodes.len()).filter(|to| *to != from) {
                 if !is_lost() {
-                    self.deliver(to, &records);
+                    self.merge_into_node(to, &records);
                 }
             }
         }
     }
 
-    fn summaries_of(&mut self, node: usize, since: Stamp) -> BTreeMap<u64, KeySummary> {
-        let now_ms = self.clock_of(node);
+    fn key_summaries(&mut self, node: usize, since: Stamp) -> BTreeMap<u64, KeySummary> {
+        let now_ms = self.node_time_ms(node);
         let mut list = Vec::new();
         for replica in &mut self.nodes[node].replicas {
             replica.list_summaries(ScanOrderRange::ALL, since, now_ms, &mut list);
         }
         decode_summaries(&list)
-            .map(|item| (item.position, item))
+            .map(|item| (item.scan_position, item))
             .collect()
     }
 
-    fn fetch(&self, node: usize, positions: impl Iterator<Item = u64>) -> Vec<u8> {
+    fn fetch_records(&self, node: usize, positions: impl Iterator<Item = u64>) -> Vec<u8> {
         let (mut request, mut records) = (Vec::new(), Vec::new());
-        for position in positions {
+        for scan_position in positions {
             request.push(0);
-            request.extend_from_slice(&position.to_le_bytes());
+            request.extend_from_slice(&scan_position.to_le_bytes());
         }
         for replica in &self.nodes[node].replicas {
-            replica.fetch(&request, &mut records);
+            replica.fetch_records(&request, &mut records);
         }
         records
     }
@@ -153,42 +154,42 @@ impl TestCluster {
     }
 
     /// Runs anti-entropy between two nodes. Returns whether they differed.
-    fn compare(&mut self, node: usize, other: usize) -> bool {
+    fn run_anti_entropy(&mut self, node: usize, other: usize) -> bool {
         let since = self.purged_up_to(node).max(self.purged_up_to(other));
         let (ours, theirs) = (
-            self.summaries_of(node, since),
-            self.summaries_of(other, since),
+            self.key_summaries(node, since),
+            self.key_summaries(other, since),
         );
         let lacks = |mine: &BTreeMap<u64, KeySummary>, item: &KeySummary| {
-            let known = mine.get(&item.position);
+            let known = mine.get(&item.scan_position);
             known.is_none_or(|known| {
                 known.fingerprint != item.fingerprint && item.should_send(known)
             })
         };
         let to_send: Vec<u64> = { ours.values() }
             .filter(|item| lacks(&theirs, item))
-            .map(|item| item.position)
+            .map(|item| item.scan_position)
             .collect();
         let to_fetch: Vec<u64> = { theirs.values() }
             .filter(|item| lacks(&ours, item))
-            .map(|item| item.position)
+            .map(|item| item.scan_position)
             .collect();
         let differs = !to_send.is_empty() || !to_fetch.is_empty();
-        let records = self.fetch(node, to_send.into_iter());
-        self.deliver(other, &records);
-        let records = self.fetch(other, to_fetch.into_iter());
-        self.deliver(node, &records);
+        let records = self.fetch_records(node, to_send.into_iter());
+        self.merge_into_node(other, &records);
+        let records = self.fetch_records(other, to_fetch.into_iter());
+        self.merge_into_node(node, &records);
         differs
     }
 
     /// Runs anti-entropy between all pairs of nodes until they converge.
-    fn heal(&mut self) {
+    fn sync_until_converged(&mut self) {
         for _ in 0..20 {
-            self.push(|| false);
+            self.push_changes(|| false);
             let mut differs = false;
             for node in 0..self.nodes.len() {
                 for other in 0..node {
-                    differs |= self.compare(node, other);
+                    differs |= self.run_anti_entropy(node, other);
                 }
             }
             if !differs {
@@ -198,18 +199,18 @@ impl TestCluster {
         panic!("the replicas do not converge");
     }
 
-    /// Removes, on all nodes, the keys older than their database's floor (the stamp of the last flush or eviction).
+    /// Removes, on all nodes, the keys older than their database's floor (the timestamp of the last flush or eviction).
     fn sweep(&mut self) {
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
             while replica.sweep(self.now_ms, EventSet::NONE).1 {}
         }
     }
 
-    /// `FLUSHDB` on all shards of a node.
+    /// Runs `FLUSHDB` on all shards of a node.
     fn flush(&mut self, node: usize) {
-        let now_ms = self.clock_of(node);
+        let now_ms = self.node_time_ms(node);
         let replicas = &mut self.nodes[node].replicas;
-        let floor = replicas[0].floor_at(0, now_ms);
+        let floor = replicas[0].choose_flush_floor(0, now_ms);
         for replica in replicas {
             let request = Request {
                 spec: by_name(b"flushdb").unwrap(),
@@ -233,22 +234,22 @@ impl TestCluster {
             }
             assert_eq!(replica.stats().tombstones, 0);
         }
-        // All nodes learn the stamp up to which tombstones were purged, and stamp new writes above it.
+        // All nodes learn the timestamp up to which tombstones were purged, and give new writes a later one.
         let purge_horizon = self.purged_up_to(node);
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
             replica.set_sync_status(true, Stamp::default(), purge_horizon);
         }
     }
 
-    /// A key's write stamp on a node.
+    /// The timestamp of a key's last write, as a node knows it.
     fn write_stamp(&mut self, node: usize, key: &str) -> Stamp {
-        let position = self.nodes[0].replicas[0]
+        let scan_position = self.nodes[0].replicas[0]
             .hasher
             .hash(key.as_bytes())
             .sort_key();
-        let items = self.summaries_of(node, Stamp::default());
+        let items = self.key_summaries(node, Stamp::default());
         items
-            .get(&position)
+            .get(&scan_position)
             .map_or_else(Stamp::default, |item| item.write_stamp)
     }
 }
@@ -259,23 +260,23 @@ fn overwrites_and_deletes_win_despite_clock_skew() {
     cluster.nodes[0].clock_skew_ms = HOUR_MS;
     cluster.nodes[1].clock_skew_ms = -HOUR_MS;
     cluster.run(0, "set key ahead");
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.run(1, "set key behind");
-    cluster.heal();
+    cluster.sync_until_converged();
     assert!((0..3).all(|node| cluster.get(node, "key") == Some("behind".into())));
     for (key, is_purged) in [("known", false), ("forgotten", true)] {
         cluster.run(2, &format!("set {key} there"));
-        cluster.heal();
+        cluster.sync_until_converged();
         // Node 2 is partitioned, and keeps the key while the others delete it.
         cluster.run(1, &format!("del {key}"));
-        cluster.compare(0, 1);
+        cluster.run_anti_entropy(0, 1);
         assert_eq!(cluster.get(2, key), Some("there".into()));
         if is_purged {
             cluster.purge_tombstones(0);
             cluster.purge_tombstones(1);
         }
         cluster.run(2, &format!("set new:{key} here"));
-        cluster.heal();
+        cluster.sync_until_converged();
         for node in 0..3 {
             assert_eq!(cluster.get(node, key), None, "{key} on {node}");
             assert!(cluster.get(node, &format!("new:{key}")).is_some());
@@ -287,15 +288,15 @@ fn overwrites_and_deletes_win_despite_clock_skew() {
 fn flushdb_reaches_a_partitioned_node() {
     let mut cluster = TestCluster::new(&[2, 1]);
     (0..2000).for_each(|n| drop(cluster.run(n % 2, &format!("set k{n} v"))));
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.run(0, "set late v");
     cluster.now_ms += 10;
     cluster.nodes[1].clock_skew_ms = -HOUR_MS;
     assert_eq!(cluster.run(1, "flushdb"), "+OK\r\n");
     cluster.run(1, "set new v");
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.sweep();
-    cluster.heal();
+    cluster.sync_until_converged();
     for node in 0..2 {
         let present = (0..2000).filter(|n| cluster.get(node, &format!("k{n}")).is_some());
         assert_eq!(
@@ -305,15 +306,15 @@ fn flushdb_reaches_a_partitioned_node() {
     }
 }
 
-/// Writes after a flush survive, even if the shards' newest stamps differ widely.
+/// Writes after a flush survive, even if the shards' newest timestamps differ widely.
 #[test]
 fn counters_created_after_a_flush_survive() {
     for (from, to) in [(0, 1), (1, 0)] {
         let mut cluster = TestCluster::new(&[4, 1]);
-        // Stamp some keys far ahead of the clock.
+        // Give some keys timestamps far ahead of the real time.
         cluster.nodes[0].clock_skew_ms = HOUR_MS;
         (0..3).for_each(|n| drop(cluster.run(0, &format!("set ahead{n} v"))));
-        cluster.heal();
+        cluster.sync_until_converged();
         cluster.nodes[0].clock_skew_ms = 0;
         cluster.flush(from);
         for n in 0..50 {
@@ -323,7 +324,7 @@ fn counters_created_after_a_flush_survive() {
         cluster.now_ms += 1000;
         (0..50).for_each(|n| drop(cluster.run(to, &format!("incr k{n}"))));
         for _ in 0..2 {
-            cluster.heal();
+            cluster.sync_until_converged();
             cluster.sweep();
         }
         for node in 0..2 {
@@ -343,14 +344,14 @@ fn incr_of_a_flushed_key_starts_from_zero() {
     let mut cluster = TestCluster::new(&[1, 1]);
     cluster.run(0, "incrby count 7");
     cluster.run(0, "set key v");
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.now_ms += 10;
     cluster.flush(0);
-    cluster.push(|| false);
+    cluster.push_changes(|| false);
     assert_eq!(cluster.run(1, "expire key 100"), ":0\r\n");
     assert_eq!(cluster.run(1, "incr count"), ":1\r\n");
     cluster.sweep();
-    cluster.heal();
+    cluster.sync_until_converged();
     assert!((0..2).all(|node| cluster.get(node, "count") == Some("1".into())));
 }
 
@@ -360,18 +361,18 @@ fn a_stale_node_does_not_resurrect_purged_keys() {
     let mut cluster = TestCluster::new(&[1, 1, 1]);
     cluster.run(0, "set key v");
     cluster.run(0, "incrby hits 1000");
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.now_ms += 10;
     cluster.run(1, "del key");
     cluster.run(1, "del hits");
-    cluster.compare(0, 1);
+    cluster.run_anti_entropy(0, 1);
     cluster.purge_tombstones(0);
     cluster.purge_tombstones(1);
     cluster.now_ms += 10;
     cluster.run(2, "expire key 100");
     cluster.run(2, "incr hits");
     cluster.run(0, "incr hits");
-    cluster.heal();
+    cluster.sync_until_converged();
     for node in 0..3 {
         assert_eq!(cluster.get(node, "key"), None);
         // Only the two increments after the delete count.
@@ -379,17 +380,17 @@ fn a_stale_node_does_not_resurrect_purged_keys() {
     }
 }
 
-/// A node without peers keeps no tombstones, but its deletes still hold when a peer returns.
+/// A node without peers keeps no tombstones, but the keys that it deleted stay deleted when a peer rejoins.
 #[test]
-fn deletes_made_without_peers_survive_a_rejoin() {
+fn a_key_deleted_without_peers_stays_deleted_when_a_peer_rejoins() {
     let mut cluster = TestCluster::new(&[1, 1]);
     cluster.run(0, "set key v");
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.nodes[0].replicas[0].set_sync_status(false, Stamp::default(), Stamp::default());
     cluster.now_ms += 10;
     cluster.run(0, "del key");
     cluster.nodes[0].replicas[0].set_sync_status(true, Stamp::default(), Stamp::default());
-    cluster.heal();
+    cluster.sync_until_converged();
     assert!((0..2).all(|node| cluster.get(node, "key").is_none()));
 }
 
@@ -399,18 +400,18 @@ fn keys_expire_on_all_nodes_and_the_last_expiry_change_wins() {
     cluster.run(0, "set key v px 1000");
     cluster.run(0, "incr count");
     cluster.run(0, "pexpire count 1000");
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.run(1, "pexpire key 5000");
     cluster.now_ms += 2000;
     // Node 0 expires the key, while node 1 has extended it.
     let expired = cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, EventSet::ALL);
     assert_eq!(expired.len(), 2);
     assert_eq!(cluster.get(0, "key"), None);
-    cluster.heal();
+    cluster.sync_until_converged();
     assert!((0..2).all(|node| cluster.get(node, "key") == Some("v".into())));
     // After the expiry, both nodes restart the counter.
     (0..2).for_each(|node| drop(cluster.run(node, "incr count")));
-    cluster.heal();
+    cluster.sync_until_converged();
     assert!((0..2).all(|node| cluster.get(node, "count") == Some("2".into())));
 }
 
@@ -421,7 +422,7 @@ fn eviction_removes_the_oldest_keys_on_all_nodes() {
         cluster.now_ms += 1;
         cluster.run(n % 2, &format!("set k{n} v"));
     }
-    cluster.heal();
+    cluster.sync_until_converged();
     let replica = &mut cluster.nodes[0].replicas[0];
     let bytes = replica.stats().bytes as u64 / 8;
     let (changes, freed) = replica.evict(bytes, false, cluster.now_ms, EventSet::ALL);
@@ -430,7 +431,7 @@ fn eviction_removes_the_oldest_keys_on_all_nodes() {
         replica.evict(bytes, true, cluster.now_ms, EventSet::ALL).1,
         0
     );
-    cluster.heal();
+    cluster.sync_until_converged();
     cluster.sweep();
     let present = |cluster: &mut TestCluster, node: usize| {
         let keys = (0..2000).filter(|n| cluster.get(node, &format!("k{n}")).is_some());
@@ -441,10 +442,10 @@ fn eviction_removes_the_oldest_keys_on_all_nodes() {
     assert!(left.iter().filter(|n| **n > 1000).count() > left.len() / 2);
 }
 
-/// All nodes write while clocks jump and messages are lost. After healing, every node has each key's newest write and
-/// each counter's full sum.
+/// All nodes write while clocks jump and messages are lost. After anti-entropy, every node has each key's newest write
+/// and each counter's full sum.
 #[test]
-fn replicas_converge_after_random_writes_skew_and_loss() {
+fn replicas_converge_despite_random_writes_clock_skew_and_message_loss() {
     for seed in 0..60u64 {
         let mut rng_state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         let mut random = move |bound: u64| {
@@ -465,7 +466,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
                     sums.insert(key, 0);
                 }
             }
-            cluster.heal();
+            cluster.sync_until_converged();
             (0..3).for_each(|node| {
                 if random(2) == 0 {
                     cluster.purge_tombstones(node);
@@ -476,7 +477,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
                 let node = random(3) as usize;
                 match random(12) {
                     0 => cluster.nodes[node].clock_skew_ms = (random(3) as i64 - 1) * HOUR_MS,
-                    1 => cluster.push(|| random(2) == 0),
+                    1 => cluster.push_changes(|| random(2) == 0),
                     2..5 => {
                         let (key, by) = (format!("count{}", random(6)), random(9) as i64 - 4);
                         cluster.run(node, &format!("incrby {key} {by}"));
@@ -501,7 +502,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
                     }
                 }
             }
-            cluster.heal();
+            cluster.sync_until_converged();
             for node in 0..3 {
                 for (key, (_, value)) in &newest {
                     assert_eq!(
@@ -528,7 +529,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
     }
 }
 
-/// The listener of a node that has a Redis replica.
+/// The command listener of a node that propagates its writes to a Redis replica.
 struct PropagatingListener;
 
 impl Listener for PropagatingListener {

@@ -1,12 +1,13 @@
-//! Subscriber counts by channel, which `PUBSUB` collects from every core of every node.
+//! Subscriber counts by channel, which `PUBSUB` collects from every core of every node. A *name* is a channel name or a
+//! subscribed pattern.
 //!
 //! The encoding between nodes is little-endian:
 //!
 //! | request field | meaning |
 //! |---|---|
 //! | kind (u8) | 0: channels, 1: patterns, 2: shard channels |
-//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Matching`, 2 `Named`, 3 `ForScript` |
-//! | names | the filter's glob or channel names, each as a length (u32) and the bytes |
+//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Glob`, 2 `ChannelList`, 3 `ForScript` |
+//! | names | the filter's glob pattern or channel names, each as a length (u32) followed by its bytes |
 //!
 //! The response has, for each name: the subscriber count (u64), the name's length (u32), and the name.
 
@@ -26,16 +27,16 @@ pub struct CountsQuery {
     pub filter: NameFilter,
 }
 
-/// The names that a query covers.
+/// Selects the channels or patterns whose subscribers a query counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameFilter {
     All,
     /// The channels that match this glob. Not valid in a query for pattern subscriptions.
-    Matching(Vec<u8>),
+    Glob(Vec<u8>),
     /// The listed channels. Not valid in a query for pattern subscriptions.
-    Named(Vec<Vec<u8>>),
-    /// The listed channels, with all kinds of subscription, for a script. The response is keyed by
-    /// [`CountKind::key`](crate::command::subscriber_counts::CountKind::key).
+    ChannelList(Vec<Vec<u8>>),
+    /// The listed channels, to which a script may publish. All kinds of subscription are counted, and the keys of the
+    /// response are built by [`CountKind::key`](crate::command::subscriber_counts::CountKind::key).
     ForScript(Vec<Vec<u8>>),
 }
 
@@ -47,14 +48,15 @@ pub struct ChannelCounts(BTreeMap<Vec<u8>, u64>);
 #[derive(Debug, Default)]
 pub struct SubscriptionStats {
     pub clients: usize,
-    /// Name hashes by [`SubscriptionKind`], so that a name subscribed on several cores counts once.
+    /// The hashes of the subscribed channels and patterns, indexed by [`SubscriptionKind`]. They are sets so that a
+    /// name that is subscribed on several cores counts once.
     pub name_hashes: [HashSet<u64>; 3],
 }
 
 impl SubscriptionStats {
-    /// Adds a name.
+    /// Records that a channel or pattern has a subscriber.
     pub fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
-        // An unseeded hasher, so that all cores agree.
+        // The hasher has no random seed, so that all cores compute the same hash.
         let mut hasher = DefaultHasher::new();
         hasher.write(name);
         self.name_hashes[kind as usize].insert(hasher.finish());
@@ -69,12 +71,12 @@ impl SubscriptionStats {
     }
 }
 
-pub(super) fn put_name(out: &mut Vec<u8>, name: &[u8]) {
+pub(super) fn put_length_prefixed(out: &mut Vec<u8>, name: &[u8]) {
     out.put_u32_le(name.len() as u32);
     out.put_slice(name);
 }
 
-pub(super) fn take_name(bytes: &mut &[u8]) -> Option<Vec<u8>> {
+pub(super) fn take_length_prefixed(bytes: &mut &[u8]) -> Option<Vec<u8>> {
     let length = bytes.try_get_u32_le().ok()? as usize;
     let (name, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
@@ -86,13 +88,13 @@ impl CountsQuery {
         out.put_u8(self.kind as u8);
         match &self.filter {
             NameFilter::All => out.put_u8(0),
-            NameFilter::Matching(pattern) => {
+            NameFilter::Glob(pattern) => {
                 out.put_u8(1);
-                put_name(out, pattern);
+                put_length_prefixed(out, pattern);
             }
-            NameFilter::Named(names) | NameFilter::ForScript(names) => {
+            NameFilter::ChannelList(names) | NameFilter::ForScript(names) => {
                 out.put_u8(2 + u8::from(matches!(self.filter, NameFilter::ForScript(_))));
-                names.iter().for_each(|name| put_name(out, name));
+                names.iter().for_each(|name| put_length_prefixed(out, name));
             }
         }
     }
@@ -107,14 +109,14 @@ impl CountsQuery {
         };
         let filter = match bytes.try_get_u8().ok()? {
             0 => NameFilter::All,
-            1 => NameFilter::Matching(take_name(&mut bytes)?),
+            1 => NameFilter::Glob(take_length_prefixed(&mut bytes)?),
             code @ (2 | 3) => {
                 let mut names = Vec::new();
                 while !bytes.is_empty() {
-                    names.push(take_name(&mut bytes)?);
+                    names.push(take_length_prefixed(&mut bytes)?);
                 }
                 match code {
-                    2 => NameFilter::Named(names),
+                    2 => NameFilter::ChannelList(names),
                     _ => NameFilter::ForScript(names),
                 }
             }
@@ -125,7 +127,8 @@ impl CountsQuery {
 }
 
 impl ChannelCounts {
-    /// Sets a name's count on one core. It overwrites, since a query may list a name twice.
+    /// Sets the subscriber count of a channel or pattern. It overwrites rather than adds, since a query may list the
+    /// same channel twice.
     pub fn set(&mut self, name: &[u8], count: u64) {
         self.0.insert(name.to_vec(), count);
     }
@@ -153,8 +156,8 @@ impl ChannelCounts {
     pub fn to_reply(&self, query: &CountsQuery) -> Reply<'static> {
         match &query.filter {
             _ if query.kind == SubscriptionKind::Pattern => Reply::count(self.0.len()),
-            NameFilter::All | NameFilter::Matching(_) => Reply::bulks(self.0.keys().cloned()),
-            NameFilter::Named(names) | NameFilter::ForScript(names) => {
+            NameFilter::All | NameFilter::Glob(_) => Reply::bulks(self.0.keys().cloned()),
+            NameFilter::ChannelList(names) | NameFilter::ForScript(names) => {
                 let pairs = names.iter().flat_map(|name| {
                     let count = self.0.get(name).copied().unwrap_or(0);
                     [Reply::bulk_owned(name.clone()), Reply::Int(count as i64)]
@@ -167,7 +170,7 @@ impl ChannelCounts {
     pub fn encode(&self, out: &mut Vec<u8>) {
         for (name, count) in &self.0 {
             out.put_u64_le(*count);
-            put_name(out, name);
+            put_length_prefixed(out, name);
         }
     }
 
@@ -176,7 +179,7 @@ impl ChannelCounts {
         let mut counts = ChannelCounts::default();
         while !bytes.is_empty() {
             let count = bytes.try_get_u64_le().ok()?;
-            counts.add(&take_name(&mut bytes)?, count);
+            counts.add(&take_length_prefixed(&mut bytes)?, count);
         }
         Some(counts)
     }
@@ -194,9 +197,9 @@ mod tests {
             (SubscriptionKind::Pattern, NameFilter::All),
             (
                 SubscriptionKind::Shard,
-                NameFilter::Matching(b"a*".to_vec()),
+                NameFilter::Glob(b"a*".to_vec()),
             ),
-            (SubscriptionKind::Channel, NameFilter::Named(names.clone())),
+            (SubscriptionKind::Channel, NameFilter::ChannelList(names.clone())),
             (
                 SubscriptionKind::Channel,
                 NameFilter::ForScript(names.clone()),
@@ -218,7 +221,7 @@ mod tests {
         sum.merge(&counts);
         let named = CountsQuery {
             kind: SubscriptionKind::Channel,
-            filter: NameFilter::Named(vec![b"a".to_vec(), b"b".to_vec()]),
+            filter: NameFilter::ChannelList(vec![b"a".to_vec(), b"b".to_vec()]),
         };
         let expected = [
             Reply::bulk(b"a"),

@@ -21,7 +21,7 @@ impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
     pub fn publish_request(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if client.has_ordered_in_flight() || !self.has_capacity() {
+        if client.has_ordered_in_flight() || !self.has_publish_capacity() {
             return Flow::Wait;
         }
         let publisher = || Publisher::Client {
@@ -45,14 +45,14 @@ impl PubSub {
         request: Request<'_>,
         kind: SubscriptionKind,
     ) -> Result<Flow, Error> {
-        if !self.can_change_subscriptions(client) || self.awaits_replay_end(client) {
+        if !self.can_change_subscriptions(client) || self.must_wait_for_replay_end(client) {
             return Ok(Flow::Wait);
         }
         for name in request.args.iter_from(1) {
             if self.subscriptions.subscribe(request.id, kind, name)? {
-                update_usage(client, kind, name, true);
+                update_subscription_usage(client, kind, name, true);
             }
-            confirm(client, request, kind, Reply::bulk(name));
+            confirm_subscription_change(client, request, kind, Reply::bulk(name));
         }
         Ok(Flow::Continue)
     }
@@ -69,25 +69,25 @@ impl PubSub {
         }
         let Request { id, args, .. } = request;
         let all = match args.len() {
-            1 => self.subscriptions.names(id, kind),
+            1 => self.subscriptions.subscribed_names(id, kind),
             _ => Vec::new(),
         };
         let named = args.iter_from(1).chain(all.iter().map(|name| &**name));
         for name in named {
             if self.subscriptions.unsubscribe(id, kind, name) {
-                update_usage(client, kind, name, false);
+                update_subscription_usage(client, kind, name, false);
             }
-            confirm(client, request, kind, Reply::bulk(name));
+            confirm_subscription_change(client, request, kind, Reply::bulk(name));
         }
         if args.len() == 1 && all.is_empty() {
-            confirm(client, request, kind, Reply::Null);
+            confirm_subscription_change(client, request, kind, Reply::Null);
         }
         Flow::Continue
     }
 
-    /// Whether a subscription has to wait until this restarted node knows where its log replay ends, so that the
-    /// subscriber gets no messages from replayed entries.
-    fn awaits_replay_end(&self, client: &mut Client) -> bool {
+    /// Whether a `SUBSCRIBE` has to wait until this restarted node knows the index at which its Raft log replay ends,
+    /// so that the subscriber gets no messages from replayed entries.
+    fn must_wait_for_replay_end(&self, client: &mut Client) -> bool {
         let progress = &self.progress;
         if progress.knows_replay_end() {
             return false;
@@ -101,12 +101,13 @@ impl PubSub {
         waits
     }
 
-    /// Whether a connection may change its subscriptions: every reply and message for it is written.
+    /// Whether a connection may change its subscriptions now, which requires that all pending replies and messages have
+    /// been written to its output buffer.
     pub fn can_change_subscriptions(&self, client: &Client) -> bool {
         client.is_idle() && self.pushes.is_empty()
     }
 
-    /// Whether `user` may have all subscriptions of connection `id`.
+    /// Whether the ACL rules of `user` permit every current subscription of connection `id`.
     pub fn is_permitted(&self, id: u64, user: &User) -> bool {
         let kinds = [
             SubscriptionKind::Channel,
@@ -114,7 +115,7 @@ impl PubSub {
             SubscriptionKind::Shard,
         ];
         kinds.into_iter().all(|kind| {
-            self.subscriptions.names(id, kind).iter().all(|name| {
+            self.subscriptions.subscribed_names(id, kind).iter().all(|name| {
                 let mut selectors = user.selectors().iter();
                 selectors.any(|selector| {
                     selector.may_use_channel(name, kind == SubscriptionKind::Pattern)
@@ -137,7 +138,7 @@ impl CountsQuery {
             _ => SubscriptionKind::Channel,
         };
         let filter = if name.ends_with("numsub") {
-            NameFilter::Named(args.iter_from(2).map(<[u8]>::to_vec).collect())
+            NameFilter::ChannelList(args.iter_from(2).map(<[u8]>::to_vec).collect())
         } else if args.len() > 3 {
             let name = String::from_utf8_lossy(args.get(1));
             return Err(Error::new(format!(
@@ -145,7 +146,7 @@ impl CountsQuery {
             )));
         } else if let Some(pattern) = args.try_get(2) {
             Pattern::new(pattern, false)?;
-            NameFilter::Matching(pattern.to_vec())
+            NameFilter::Glob(pattern.to_vec())
         } else {
             NameFilter::All
         };
@@ -153,8 +154,9 @@ impl CountsQuery {
     }
 }
 
-/// Updates a connection's counts and role after a subscription was added or removed.
-fn update_usage(client: &mut Client, kind: SubscriptionKind, name: &[u8], is_added: bool) {
+/// Updates a connection's subscription counts, their memory use, and its role, after a subscription was added or
+/// removed.
+fn update_subscription_usage(client: &mut Client, kind: SubscriptionKind, name: &[u8], is_added: bool) {
     let session = &mut client.session;
     let usage = &mut session.subscriptions;
     let count = match kind {
@@ -178,8 +180,8 @@ fn update_usage(client: &mut Client, kind: SubscriptionKind, name: &[u8], is_add
     client.needs_cleanup = true;
 }
 
-/// Sends the confirmation of a subscription change, with the new count.
-fn confirm(client: &mut Client, request: Request<'_>, kind: SubscriptionKind, name: Reply<'_>) {
+/// Sends the confirmation of a subscription change, with the connection's new number of subscriptions.
+fn confirm_subscription_change(client: &mut Client, request: Request<'_>, kind: SubscriptionKind, name: Reply<'_>) {
     let usage = &client.session.subscriptions;
     let count = match kind {
         SubscriptionKind::Shard => usage.shard_channels,

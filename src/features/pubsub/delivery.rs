@@ -1,4 +1,7 @@
-//! Moves messages between cores, to and from other nodes (through the relay), and into the subscribers' output buffers.
+//! Moves pub/sub messages between cores, to and from other nodes, and into the subscribers' output buffers. Only the
+//! core that runs Raft (the *Raft core*) talks to other nodes, through its relay.
+//!
+//! A [`Gap`] lists the channels on which messages were dropped. Their subscribers are disconnected.
 
 use std::sync::Arc;
 
@@ -11,17 +14,17 @@ use super::channel_counts::CountsQuery;
 use super::exchange::{PubSub, take_if_nonempty};
 use super::gap::Gap;
 use super::pending::{PeerBatch, Publisher};
-use super::progress::EntryAge;
+use super::progress::ReplayStatus;
 use super::publish_batch::{PublishAck, PublishBatch};
 use super::relay::PeerResponder;
 
 /// Pub/sub traffic between two cores.
 pub enum Message {
-    /// Messages for the receiver's subscribers.
+    /// Published messages for the subscribers on the receiving core.
     Published(Box<PublishBatch>),
-    /// To the Raft core: messages for the other nodes.
+    /// Sent to the Raft core: published messages to relay to the other nodes.
     ForPeers(Box<PublishBatch>),
-    /// The receiver counts for the messages that the destination core published.
+    /// Acknowledges messages that the receiving core published, with the number of subscribers that each one reached.
     Ack(Box<PublishAck>),
     /// Some published messages were dropped. In the message order, the gap follows everything that the sending core has
     /// sent so far.
@@ -44,7 +47,7 @@ impl PubSub {
                     Message::Ack(self.receive_from_core(&published).into()),
                 );
             }
-            Message::ForPeers(published) => self.relay(from, *published, out),
+            Message::ForPeers(published) => self.relay_to_peers(from, *published, out),
             Message::Ack(ack) => self.on_ack(&ack, |publisher, count| match publisher {
                 Publisher::Client { id, seq } => {
                     if let Some(client) = clients.client(id) {
@@ -53,26 +56,26 @@ impl PubSub {
                 }
                 Publisher::Peer { batch, index } => batch.set_count(index, count),
             }),
-            Message::Gap(gap) => self.disconnect_affected(&gap),
+            Message::Gap(gap) => self.disconnect_affected_subscribers(&gap),
         }
     }
 
     /// On the Raft core, sends the messages of `core` to the other nodes.
-    fn relay(&mut self, core: usize, published: PublishBatch, out: &mut impl Outbox<Message>) {
+    fn relay_to_peers(&mut self, core: usize, published: PublishBatch, out: &mut impl Outbox<Message>) {
         if let Some(relay) = &self.relay {
             return relay.publish(core, published);
         }
         let sequences = published.sequences.iter().filter(|sequence| **sequence > 0);
         let ack = PublishAck {
             counts: sequences.map(|sequence| (*sequence, 0)).collect(),
-            peer_bytes: published.commands.len(),
+            acked_peer_bytes: published.commands.len(),
             ..PublishAck::default()
         };
         out.send(core, Message::Ack(ack.into()));
     }
 
-    /// Raft core: handles anything that other nodes have sent. Returns their `PUBSUB` queries, which need responses
-    /// from all cores.
+    /// On the Raft core, handles everything that the other nodes have sent. Returns their `PUBSUB` queries, which the
+    /// caller must pass to all cores.
     #[inline]
     pub fn receive_from_peers(
         &mut self,
@@ -86,11 +89,11 @@ impl PubSub {
         for (core, ack) in inbox.outcomes.acks {
             out.send(core, Message::Ack(ack.into()));
         }
-        self.dropped_count += inbox.outcomes.dropped;
+        self.dropped_count += inbox.outcomes.dropped_count;
         for gap in inbox.gaps {
             self.announce_gap(gap, out);
         }
-        for (commands, response) in inbox.published {
+        for (commands, response) in inbox.peer_batches {
             // A malformed batch gets no response: its sender uses a different protocol.
             if let Some(messages) = PeerBatch::count_messages(&commands) {
                 self.receive_peer_batch(&commands, &PeerBatch::new(messages, response));
@@ -99,32 +102,34 @@ impl PubSub {
         Some(inbox.queries)
     }
 
-    /// Sends what this iteration published for the other nodes.
+    /// Sends the messages published in this event-loop iteration to the other nodes, through the Raft core.
     #[inline]
     pub fn send_to_peers(&mut self, out: &mut impl Outbox<Message>) {
-        for published in self.take_for_peers().into_iter().flatten() {
+        for published in self.take_batches_for_peers().into_iter().flatten() {
             match self.core == self.raft_core {
-                true => self.relay(self.core, published, out),
+                true => self.relay_to_peers(self.core, published, out),
                 false => out.send(self.raft_core, Message::ForPeers(published.into())),
             }
         }
     }
 
-    /// Sends this iteration's messages to the other cores. The caller must then call [`PubSub::mark_flushed`].
+    /// Sends the messages published in this event-loop iteration to the other cores. The caller must then call
+    /// [`PubSub::mark_flushed`].
     pub fn send_to_cores(&mut self, out: &mut impl Outbox<Message>) {
-        if let Some(gap) = self.gap.take() {
+        if let Some(gap) = self.unannounced_gap.take() {
             self.announce_gap(gap, out);
         }
-        for (core, published) in self.for_cores.iter_mut().enumerate() {
+        for (core, published) in self.batches_for_cores.iter_mut().enumerate() {
             if let Some(published) = take_if_nonempty(published) {
                 out.send(core, Message::Published(published.into()));
             }
         }
     }
 
-    /// Announces a gap after a snapshot has replaced the entries up to `index`, whose messages this node never sees.
+    /// Called when a Raft snapshot installation has skipped the log entries up to `index`. This node never sees their
+    /// messages, so a gap on all channels is announced, unless the entries predate the node's start.
     pub fn on_entries_skipped(&mut self, index: u64, out: &mut impl Outbox<Message>) {
-        if self.progress.age(index, u64::MAX) != EntryAge::Replayed {
+        if self.progress.replay_status(index, u64::MAX) != ReplayStatus::Replayed {
             self.announce_gap(Gap::all_channels(), out);
         }
     }
@@ -132,17 +137,17 @@ impl PubSub {
     /// Makes every core disconnect the subscribers affected by `gap`, after delivering the messages that precede it.
     #[cold]
     fn announce_gap(&mut self, gap: Gap, out: &mut impl Outbox<Message>) {
-        self.disconnect_affected(&gap);
+        self.disconnect_affected_subscribers(&gap);
         let gap = Arc::new(gap);
-        for core in (0..self.for_cores.len()).filter(|core| *core != self.core) {
-            if let Some(published) = take_if_nonempty(&mut self.for_cores[core]) {
+        for core in (0..self.batches_for_cores.len()).filter(|core| *core != self.core) {
+            if let Some(published) = take_if_nonempty(&mut self.batches_for_cores[core]) {
                 out.send(core, Message::Published(published.into()));
             }
             out.send(core, Message::Gap(gap.clone()));
         }
     }
 
-    /// Queues encoded output for connections of this core, in order with their messages.
+    /// Queues already encoded bytes for the connections `ids` of this core, behind the messages queued for them so far.
     pub fn push_encoded(&mut self, bytes: &[u8], ids: impl Iterator<Item = u64>) {
         self.pushes.add_encoded(bytes, ids);
     }
@@ -151,7 +156,7 @@ impl PubSub {
     #[inline]
     pub fn deliver(&mut self, clients: &mut impl Clients, counters: &mut Counters) -> bool {
         counters.messages_dropped += std::mem::take(&mut self.dropped_count);
-        if self.pushes.is_empty() && self.to_disconnect.is_empty() {
+        if self.pushes.is_empty() && self.clients_to_disconnect.is_empty() {
             return false;
         }
         self.pushes.for_each(|id, message| {
@@ -160,7 +165,7 @@ impl PubSub {
             }
         });
         self.pushes.clear();
-        let affected = std::mem::take(&mut self.to_disconnect);
+        let affected = std::mem::take(&mut self.clients_to_disconnect);
         if !affected.is_empty() {
             let count = affected.len();
             tracing::warn!("disconnected {count} subscribers that have missed pub/sub messages");

@@ -1,6 +1,7 @@
 //! One core's pub/sub state, and the fan-out of a message to its subscribers, the other cores and the other nodes.
 //!
-//! A *gap* lists the channels on which messages were dropped. Their subscribers are disconnected.
+//! A *gap* lists the channels on which messages were dropped. Their subscribers are disconnected. A message's *receiver
+//! count* is the number of subscribers that it reached, which is the reply to `PUBLISH`.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -14,10 +15,10 @@ use crate::net::resp::Args;
 
 use super::channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 use super::gap::Gap;
-use super::notifications::Notifications;
+use super::notifications::NotificationSettings;
 use super::pending::{PeerBatch, PendingPublishes, Publisher};
-use super::progress::{EntryAge, PublishProgress};
-use super::publish_batch::{PublishAck, PublishBatch, each_command};
+use super::progress::{ReplayStatus, PublishProgress};
+use super::publish_batch::{PublishAck, PublishBatch, for_each_publish_command};
 use super::pushes::PushQueue;
 use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;
@@ -26,6 +27,7 @@ use super::subscriptions::Subscriptions;
 /// Where a message is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublishScope {
+    /// To the subscribers of all nodes.
     Cluster,
     /// Only to this node's subscribers.
     Node,
@@ -51,69 +53,72 @@ impl Shared {
 pub struct PubSub {
     pub(super) core: usize,
     pub(super) raft_core: usize,
-    /// The link to the other nodes. Only the Raft core of a cluster has one.
+    /// Exchanges messages with the other nodes. `None` except on the core that runs Raft, in a cluster.
     pub(super) relay: Option<Rc<Relay>>,
-    pub(super) notifications: Notifications,
+    pub(super) notifications: NotificationSettings,
     /// Detects which stored scripts and functions may publish.
-    pub(super) detector: PublishDetector,
+    pub(super) publish_detector: PublishDetector,
     pub(super) subscriptions: Subscriptions,
-    /// Messages for this core's connections, written once per iteration.
+    /// Messages for this core's connections, written to their output buffers once per event-loop iteration.
     pub(super) pushes: PushQueue,
     /// Outgoing messages for each other core.
-    pub(super) for_cores: Vec<PublishBatch>,
+    pub(super) batches_for_cores: Vec<PublishBatch>,
     /// Outgoing messages for the other nodes.
-    for_peers: PublishBatch,
-    /// Messages published by scripts of this node's clients. They go only to nodes that do not apply this node's log:
-    /// witnesses and the nodes of other Raft groups.
-    for_nodes_without_log: PublishBatch,
-    pending: PendingPublishes,
-    /// Bytes sent to other cores and not yet acknowledged. `peer_in_flight_bytes` is the same for other nodes.
-    in_flight_bytes: usize,
+    batch_for_peers: PublishBatch,
+    /// Messages published by scripts of this node's clients. Each replica runs the script itself, so these go only to
+    /// nodes that do not apply this node's Raft log: witnesses and the nodes of other Raft groups.
+    batch_for_non_replicas: PublishBatch,
+    pending_publishes: PendingPublishes,
+    /// Bytes sent to other cores and not yet acknowledged.
+    core_in_flight_bytes: usize,
+    /// Bytes sent to other nodes and not yet acknowledged.
     peer_in_flight_bytes: usize,
     has_peers: bool,
     pub(super) progress: PublishProgress,
-    /// Whether the log entry that the shard is applying is live or replayed.
-    entry_age: EntryAge,
+    /// Whether the Raft log entry that the shard is applying is new, or is replayed after a restart.
+    entry_replay_status: ReplayStatus,
     entry_index: u64,
-    /// Log index of the last script that published in this iteration, or 0.
-    script_index: u64,
+    /// The Raft log index of the last script that published a message in this event-loop iteration, or 0.
+    script_log_index: u64,
     /// The channels on which this core dropped messages in this iteration, and which other cores may have subscribers
     /// for.
-    pub(super) gap: Option<Gap>,
-    /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
-    pub(super) to_disconnect: Vec<u64>,
-    /// Messages that were dropped and are not in the metrics yet.
+    pub(super) unannounced_gap: Option<Gap>,
+    /// Subscribers that have missed a message. They receive the messages already in `pushes`, and are then
+    /// disconnected.
+    pub(super) clients_to_disconnect: Vec<u64>,
+    /// The number of dropped messages that have not yet been added to the metrics.
     pub(super) dropped_count: u64,
 }
 
 impl PubSub {
-    /// Creates the state of `core`, with no subscribers. `relay` is `Some` only on the Raft core of a cluster.
+    /// Creates the state of `core`, with no subscribers. `relay` is `Some` only in a cluster, on the core that runs
+    /// Raft.
     pub fn new(core: usize, layout: Layout, shared: Shared, relay: Option<Rc<Relay>>) -> PubSub {
         let Shared { filter, progress } = shared;
         if let Some(relay) = &relay {
-            relay.attach(filter.clone(), progress.clone());
+            relay.attach_shared_state(filter.clone(), progress.clone());
         }
         PubSub {
             core,
             raft_core: layout.raft_core,
             relay,
-            notifications: Notifications::default(),
-            detector: PublishDetector::default(),
+            notifications: NotificationSettings::default(),
+            publish_detector: PublishDetector::default(),
             subscriptions: Subscriptions::new(core, filter),
             pushes: PushQueue::default(),
-            for_cores: (0..layout.cores).map(|_| PublishBatch::default()).collect(),
-            for_peers: PublishBatch::default(),
-            for_nodes_without_log: PublishBatch::default(),
-            pending: PendingPublishes::default(),
-            in_flight_bytes: 0,
+            batches_for_cores: (0..layout.cores).map(|_| PublishBatch::default()).collect(),
+            batch_for_peers: PublishBatch::default(),
+            batch_for_non_replicas: PublishBatch::default(),
+            pending_publishes: PendingPublishes::default(),
+            core_in_flight_bytes: 0,
             peer_in_flight_bytes: 0,
             has_peers: false,
             progress,
-            entry_age: EntryAge::Live,
+            entry_replay_status: ReplayStatus::Live,
             entry_index: 0,
-            script_index: 0,
-            gap: None,
-            to_disconnect: Vec::new(),
+            script_log_index: 0,
+            unannounced_gap: None,
+            clients_to_disconnect: Vec::new(),
             dropped_count: 0,
         }
     }
@@ -125,28 +130,30 @@ impl PubSub {
 
     /// Whether connections may publish, because the bytes in flight are below the limit.
     #[inline]
-    pub(super) fn has_capacity(&self) -> bool {
+    pub(super) fn has_publish_capacity(&self) -> bool {
         self.has_local_capacity() && self.peer_in_flight_bytes < PUBSUB_IN_FLIGHT_BYTES_MAX
     }
 
-    /// Like `has_capacity`, for messages that stay on this node. False until a pending gap is announced, because no
-    /// later message may overtake the announcement.
+    /// Like `has_publish_capacity`, for messages that stay on this node. It is false while a gap has yet to be
+    /// announced to the other cores, because no later message may overtake that announcement.
     #[inline]
     fn has_local_capacity(&self) -> bool {
-        self.in_flight_bytes.max(self.pushes.queued_bytes()) < PUBSUB_IN_FLIGHT_BYTES_MAX
-            && self.gap.is_none()
+        self.core_in_flight_bytes.max(self.pushes.queued_bytes()) < PUBSUB_IN_FLIGHT_BYTES_MAX
+            && self.unannounced_gap.is_none()
     }
 
-    /// Sets the index and timestamp of the log entry that subsequent messages come from, if any.
+    /// Sets the index and Unix time (ms) of the Raft log entry that subsequent messages come from, or `None` if they
+    /// come from no entry.
     #[inline]
     pub fn set_entry(&mut self, entry: Option<(u64, u64)>) {
-        (self.entry_age, self.entry_index) = match entry {
-            Some((index, stamp_ms)) => (self.progress.age(index, stamp_ms), index),
-            None => (EntryAge::Live, 0),
+        (self.entry_replay_status, self.entry_index) = match entry {
+            Some((index, stamp_ms)) => (self.progress.replay_status(index, stamp_ms), index),
+            None => (ReplayStatus::Live, 0),
         };
     }
 
-    /// Marks the entries up to `index` as replayed. Their messages predate this node's start and are not delivered.
+    /// Marks the Raft log entries up to `index` as replayed. Their messages predate this node's start and are not
+    /// delivered.
     pub fn end_replay(&self, index: u64) {
         self.progress.end_replay(index);
     }
@@ -156,7 +163,7 @@ impl PubSub {
         self.subscriptions.remove_client(id);
     }
 
-    /// Removes all subscriptions of a connection that stays open, immediately.
+    /// Immediately removes all subscriptions of a connection that stays open.
     pub fn unsubscribe_all(&mut self, id: u64) {
         self.subscriptions.remove_client(id);
         self.subscriptions.clean_up(usize::MAX);
@@ -170,7 +177,7 @@ impl PubSub {
     /// Whether the next iteration has messages to write or subscriptions to remove.
     pub fn has_work(&self) -> bool {
         !self.pushes.is_empty()
-            || !self.to_disconnect.is_empty()
+            || !self.clients_to_disconnect.is_empty()
             || self.subscriptions.needs_cleanup()
     }
 
@@ -195,7 +202,7 @@ impl PubSub {
         publisher: Option<impl FnOnce() -> Publisher>,
     ) -> Option<u64> {
         let sequence = match publisher {
-            Some(_) => self.pending.next_sequence(),
+            Some(_) => self.pending_publishes.next_sequence(),
             None => 0,
         };
         let parts = (spec.id == SPUBLISH_ID, args.get(1), args.get(2));
@@ -204,7 +211,7 @@ impl PubSub {
         });
         match publisher {
             Some(publisher) if missing > 0 => {
-                self.pending.register(publisher(), receivers, missing);
+                self.pending_publishes.register(publisher(), receivers, missing);
                 None
             }
             _ => Some(receivers),
@@ -218,25 +225,26 @@ impl PubSub {
         });
     }
 
-    /// Executes a `PUBLISH` or `SPUBLISH` from a script or from the replication source.
+    /// Executes a `PUBLISH` or `SPUBLISH` that a script calls, or that comes from the Redis primary of `REPLICAOF`.
     pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
         let add = |published: &mut PublishBatch| published.add(0, spec, args);
         self.fan_out_or_drop((spec.id == SPUBLISH_ID, args.get(1), args.get(2)), add);
-        if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.entry_index {
-            self.script_index = self.entry_index;
-            self.progress.record_published(self.entry_index);
+        if matches!(fanout, Fanout::Replica { .. }) && self.script_log_index != self.entry_index {
+            self.script_log_index = self.entry_index;
+            self.progress.record_script_published(self.entry_index);
         }
         let is_for_peers = fanout != Fanout::Replica { is_origin: false };
         if !self.has_peers || !is_for_peers {
             return;
         }
         let published = match fanout {
-            Fanout::Cluster => &mut self.for_peers,
-            Fanout::Replica { .. } => &mut self.for_nodes_without_log,
+            Fanout::Cluster => &mut self.batch_for_peers,
+            Fanout::Replica { .. } => &mut self.batch_for_non_replicas,
         };
-        // Above the limit only the channel name is sent, so that the other nodes learn of the gap.
+        // With too many bytes in flight, the message is dropped. Only its channel name is sent, so that the other nodes
+        // learn of the gap.
         match self.peer_in_flight_bytes < 2 * PUBSUB_IN_FLIGHT_BYTES_MAX {
-            true => self.peer_in_flight_bytes += add_and_measure(published, add),
+            true => self.peer_in_flight_bytes += add_and_count_bytes(published, add),
             false => {
                 published.add_dropped(spec.id == SPUBLISH_ID, args.get(1));
                 self.dropped_count += 1;
@@ -247,45 +255,45 @@ impl PubSub {
     /// Like [`PubSub::fan_out`] within this node, for a publisher that cannot be throttled: the message is dropped if
     /// there is no capacity.
     fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut PublishBatch)) {
-        match self.entry_age {
-            EntryAge::Replayed => {}
-            EntryAge::Live if self.has_local_capacity() => {
+        match self.entry_replay_status {
+            ReplayStatus::Replayed => {}
+            ReplayStatus::Live if self.has_local_capacity() => {
                 self.fan_out(parts, PublishScope::Node, add);
             }
-            EntryAge::Live | EntryAge::Uncertain => self.drop_message(parts.0, parts.1),
+            ReplayStatus::Live | ReplayStatus::Uncertain => self.drop_message(parts.0, parts.1),
         }
     }
 
     #[cold]
-    fn drop_message(&mut self, is_shard: bool, channel: &[u8]) {
+    fn drop_message(&mut self, is_shard_channel: bool, channel: &[u8]) {
         let mut missing = Vec::new();
         self.subscriptions
-            .for_each_match(is_shard, channel, |_, ids| missing.extend(ids));
+            .for_each_match(is_shard_channel, channel, |_, ids| missing.extend(ids));
         let (filter, slot) = (self.subscriptions.filter(), slot_of(channel));
-        let is_subscribed = |core| core != self.core && filter.may_match(core, slot, is_shard);
-        let has_remote_subscribers = (0..self.for_cores.len()).any(is_subscribed);
+        let is_subscribed = |core| core != self.core && filter.may_match(core, slot, is_shard_channel);
+        let has_remote_subscribers = (0..self.batches_for_cores.len()).any(is_subscribed);
         if has_remote_subscribers {
             let now = Instant::now();
-            let gap = self.gap.get_or_insert_with(|| Gap::new(now));
-            gap.add(is_shard, channel, now);
+            let gap = self.unannounced_gap.get_or_insert_with(|| Gap::new(now));
+            gap.add(is_shard_channel, channel, now);
         }
         self.dropped_count += u64::from(has_remote_subscribers || !missing.is_empty());
         self.disconnect(missing);
     }
 
-    /// Disconnects this core's subscribers that have missed a message of `gap`.
-    pub(super) fn disconnect_affected(&mut self, gap: &Gap) {
-        self.disconnect(self.subscriptions.affected_by(gap));
+    /// Disconnects this core's subscribers that have missed one of the dropped messages that `gap` records.
+    pub(super) fn disconnect_affected_subscribers(&mut self, gap: &Gap) {
+        self.disconnect(self.subscriptions.subscribers_affected_by_gap(gap));
     }
 
     fn disconnect(&mut self, ids: impl IntoIterator<Item = u64>) {
         for id in ids {
             if self.subscriptions.is_subscribed(id) {
                 self.subscriptions.remove_client(id);
-                self.to_disconnect.push(id);
+                self.clients_to_disconnect.push(id);
             }
         }
-        if !self.to_disconnect.is_empty() {
+        if !self.clients_to_disconnect.is_empty() {
             self.subscriptions.clean_up(usize::MAX);
         }
     }
@@ -293,35 +301,36 @@ impl PubSub {
     /// Records that this iteration's messages have reached the other cores' queues.
     #[inline]
     pub fn mark_flushed(&mut self) {
-        if self.script_index != 0 {
+        if self.script_log_index != 0 {
             self.progress
-                .record_delivered(std::mem::take(&mut self.script_index));
+                .record_script_delivered(std::mem::take(&mut self.script_log_index));
         }
     }
 
-    /// Queues a message for this core's subscribers, and uses `add` to batch it for other cores and nodes that may have
-    /// subscribers. Returns the local receiver count and the number of other destinations.
+    /// Queues a message for this core's subscribers, and calls `add` to append it to the batch of each other core that
+    /// may have subscribers, and to the batch for other nodes. Returns this core's receiver count and the number of
+    /// batches that the message was added to.
     #[inline]
     fn fan_out(
         &mut self,
-        (is_shard, channel, message): (bool, &[u8], &[u8]),
+        (is_shard_channel, channel, message): (bool, &[u8], &[u8]),
         scope: PublishScope,
         add: impl Fn(&mut PublishBatch),
     ) -> (u64, usize) {
-        let receivers = self.queue_for_subscribers(is_shard, channel, message);
+        let receivers = self.queue_for_subscribers(is_shard_channel, channel, message);
         let mut others = 0;
-        if self.for_cores.len() > 1 {
+        if self.batches_for_cores.len() > 1 {
             let slot = slot_of(channel);
-            for core in 0..self.for_cores.len() {
-                if core != self.core && self.subscriptions.filter().may_match(core, slot, is_shard)
+            for core in 0..self.batches_for_cores.len() {
+                if core != self.core && self.subscriptions.filter().may_match(core, slot, is_shard_channel)
                 {
-                    self.in_flight_bytes += add_and_measure(&mut self.for_cores[core], &add);
+                    self.core_in_flight_bytes += add_and_count_bytes(&mut self.batches_for_cores[core], &add);
                     others += 1;
                 }
             }
         }
         if self.has_peers && scope == PublishScope::Cluster {
-            self.peer_in_flight_bytes += add_and_measure(&mut self.for_peers, &add);
+            self.peer_in_flight_bytes += add_and_count_bytes(&mut self.batch_for_peers, &add);
             others += 1;
         }
         (receivers, others)
@@ -329,15 +338,15 @@ impl PubSub {
 
     /// Queues a message for this core's subscribers, and returns their number.
     #[inline]
-    fn queue_for_subscribers(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
+    fn queue_for_subscribers(&mut self, is_shard_channel: bool, channel: &[u8], message: &[u8]) -> u64 {
         let (pushes, mut receivers) = (&mut self.pushes, 0);
         self.subscriptions
-            .for_each_match(is_shard, channel, |pattern, ids| {
+            .for_each_match(is_shard_channel, channel, |pattern, ids| {
                 receivers += ids.len() as u64;
                 let ids = ids.iter().copied();
                 match pattern {
                     Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
-                    None if is_shard => pushes.add(&[b"smessage", channel, message], ids),
+                    None if is_shard_channel => pushes.add(&[b"smessage", channel, message], ids),
                     None => pushes.add(&[b"message", channel, message], ids),
                 }
             });
@@ -347,11 +356,11 @@ impl PubSub {
     /// Delivers another core's messages, and returns the receiver counts.
     pub(super) fn receive_from_core(&mut self, published: &PublishBatch) -> PublishAck {
         let mut ack = PublishAck {
-            core_bytes: published.commands.len(),
+            acked_core_bytes: published.commands.len(),
             ..PublishAck::default()
         };
         let mut sequences = published.sequences.iter();
-        each_command(&published.commands, |spec, args| {
+        for_each_publish_command(&published.commands, |spec, args| {
             let count =
                 self.queue_for_subscribers(spec.id == SPUBLISH_ID, args.get(1), args.get(2));
             if let Some(sequence @ 1..) = sequences.next() {
@@ -361,10 +370,10 @@ impl PubSub {
         ack
     }
 
-    /// Delivers another node's messages to all cores.
+    /// Delivers another node's messages to the subscribers on all cores of this node.
     pub(super) fn receive_peer_batch(&mut self, commands: &[u8], batch: &Rc<PeerBatch>) {
         let mut index = 0;
-        each_command(commands, |spec, args| {
+        for_each_publish_command(commands, |spec, args| {
             let publisher = || Publisher::Peer {
                 batch: batch.clone(),
                 index,
@@ -379,10 +388,10 @@ impl PubSub {
     /// Handles the receiver counts from another core or from the other nodes. Calls `on_complete` for each message
     /// whose total is now known.
     pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.core_bytes);
-        self.peer_in_flight_bytes = self.peer_in_flight_bytes.saturating_sub(ack.peer_bytes);
+        self.core_in_flight_bytes = self.core_in_flight_bytes.saturating_sub(ack.acked_core_bytes);
+        self.peer_in_flight_bytes = self.peer_in_flight_bytes.saturating_sub(ack.acked_peer_bytes);
         for (sequence, count) in &ack.counts {
-            if let Some((publisher, count)) = self.pending.add_count(*sequence, *count) {
+            if let Some((publisher, count)) = self.pending_publishes.add_count(*sequence, *count) {
                 on_complete(publisher, count);
             }
         }
@@ -390,18 +399,18 @@ impl PubSub {
 
     /// Takes this iteration's batches for the other nodes, in sending order.
     #[inline]
-    pub(super) fn take_for_peers(&mut self) -> [Option<PublishBatch>; 2] {
+    pub(super) fn take_batches_for_peers(&mut self) -> [Option<PublishBatch>; 2] {
         let witnesses =
-            take_if_nonempty(&mut self.for_nodes_without_log).map(|published| PublishBatch {
-                is_for_nodes_without_log: true,
+            take_if_nonempty(&mut self.batch_for_non_replicas).map(|published| PublishBatch {
+                is_for_non_replicas: true,
                 ..published
             });
-        [witnesses, take_if_nonempty(&mut self.for_peers)]
+        [witnesses, take_if_nonempty(&mut self.batch_for_peers)]
     }
 }
 
 #[inline]
-fn add_and_measure(published: &mut PublishBatch, add: impl Fn(&mut PublishBatch)) -> usize {
+fn add_and_count_bytes(published: &mut PublishBatch, add: impl Fn(&mut PublishBatch)) -> usize {
     let before = published.commands.len();
     add(published);
     published.commands.len() - before

@@ -1,11 +1,13 @@
-//! A gap: the record of dropped pub/sub messages. Their subscribers are disconnected, as Redis does at its output
-//! buffer limit, so a subscriber that stays connected has missed nothing.
+//! A *gap* records the channels on which pub/sub messages were dropped. Their subscribers are disconnected, as Redis
+//! does at its output buffer limit, so a subscriber that stays connected has missed nothing.
 //!
-//! | bytes | meaning, in the encoding between nodes |
+//! Nodes send each other a gap in this format:
+//!
+//! | bytes | meaning |
 //! |---|---|
-//! | 8 | ms since the last dropped message was published |
-//! | 1 | 1 if all channels are affected, 0 if only those listed |
-//! | rest | per channel: a byte that is 1 for a shard channel and otherwise 0; name length (u32); name |
+//! | 8 | milliseconds since the last dropped message was published |
+//! | 1 | 1 if all channels are affected, 0 if only the listed ones are |
+//! | remainder | for each channel: 1 byte (1 for a shard channel, otherwise 0), the name's length (u32), the name |
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,15 +17,15 @@ use bytes::{Buf, BufMut};
 use crate::base::limits::DROPPED_CHANNEL_NAMES_BYTES_MAX;
 use crate::command::SPUBLISH_ID;
 
-use super::channel_counts::{put_name, take_name};
-use super::publish_batch::{PublishBatch, each_command};
+use super::channel_counts::{put_length_prefixed, take_length_prefixed};
+use super::publish_batch::{PublishBatch, for_each_publish_command};
 
 /// The channels on which messages were dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// Pairs of an is-shard-channel flag and a channel name. `None` means all channels.
+    /// The affected channels: whether each is a shard channel (`SPUBLISH`), and its name. `None` means all channels.
     channels: Option<BTreeSet<(bool, Vec<u8>)>>,
-    bytes: usize,
+    channel_name_bytes: usize,
     /// When the last dropped message was published. Clients that subscribed later have missed nothing.
     pub(super) last_published_at: Instant,
 }
@@ -33,12 +35,12 @@ impl Gap {
     pub fn new(last_published_at: Instant) -> Gap {
         Gap {
             channels: Some(BTreeSet::new()),
-            bytes: 0,
+            channel_name_bytes: 0,
             last_published_at,
         }
     }
 
-    /// A gap that affects all channels, up to now.
+    /// A gap that affects every current subscriber, on all channels.
     pub fn all_channels() -> Gap {
         Gap {
             channels: None,
@@ -50,21 +52,21 @@ impl Gap {
         self.channels.as_ref()
     }
 
-    pub(super) fn add(&mut self, is_shard: bool, channel: &[u8], published_at: Instant) {
+    pub(super) fn add(&mut self, is_shard_channel: bool, channel: &[u8], published_at: Instant) {
         self.last_published_at = self.last_published_at.max(published_at);
         if let Some(channels) = &mut self.channels
-            && channels.insert((is_shard, channel.to_vec()))
+            && channels.insert((is_shard_channel, channel.to_vec()))
         {
-            self.bytes += channel.len() + size_of::<(bool, Vec<u8>)>();
-            if self.bytes > DROPPED_CHANNEL_NAMES_BYTES_MAX {
+            self.channel_name_bytes += channel.len() + size_of::<(bool, Vec<u8>)>();
+            if self.channel_name_bytes > DROPPED_CHANNEL_NAMES_BYTES_MAX {
                 self.channels = None;
             }
         }
     }
 
     /// Adds the channels of all messages in a batch.
-    pub fn add_all(&mut self, published: &PublishBatch, published_at: Instant) {
-        each_command(&published.commands, |spec, args| {
+    pub fn add_batch_channels(&mut self, published: &PublishBatch, published_at: Instant) {
+        for_each_publish_command(&published.commands, |spec, args| {
             self.add(spec.id == SPUBLISH_ID, args.get(1), published_at);
         });
     }
@@ -74,17 +76,17 @@ impl Gap {
         let Some(channels) = other.channels else {
             return self.channels = None;
         };
-        for (is_shard, channel) in channels {
-            self.add(is_shard, &channel, other.last_published_at);
+        for (is_shard_channel, channel) in channels {
+            self.add(is_shard_channel, &channel, other.last_published_at);
         }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.last_published_at.elapsed().as_millis() as u64);
         out.put_u8(self.channels.is_none().into());
-        for (is_shard, channel) in self.channels.iter().flatten() {
-            out.put_u8((*is_shard).into());
-            put_name(out, channel);
+        for (is_shard_channel, channel) in self.channels.iter().flatten() {
+            out.put_u8((*is_shard_channel).into());
+            put_length_prefixed(out, channel);
         }
     }
 
@@ -97,7 +99,7 @@ impl Gap {
             gap.channels = None;
         }
         while let Ok(kind) = bytes.try_get_u8() {
-            gap.add(kind != 0, &take_name(&mut bytes)?, gap.last_published_at);
+            gap.add(kind != 0, &take_length_prefixed(&mut bytes)?, gap.last_published_at);
         }
         Some(gap)
     }
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gap_round_trips_and_overflows_to_all_channels() {
+    fn gap_encoding_round_trips_and_covers_all_channels_above_the_size_limit() {
         let published_at = Instant::now();
         let mut gap = Gap::new(published_at);
         gap.add(false, b"a", published_at);

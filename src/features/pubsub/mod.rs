@@ -1,5 +1,5 @@
-//! Pub/sub and keyspace notifications. Each core has one [`PubSub`]; the Raft core also has the [`Relay`] to other
-//! nodes.
+//! Pub/sub and keyspace notifications. Each core has one [`PubSub`]. The core that runs Raft (the *Raft core*) also has
+//! the [`Relay`], which exchanges messages with the other nodes.
 //!
 //! A message goes from the publishing core to every core that may have a subscriber, in one batch per event-loop
 //! iteration, and through the Raft core to the other nodes. Each core encodes it once for its own connections. Messages
@@ -7,12 +7,13 @@
 //! it applies the entry.
 //!
 //! Invariants
-//! - The messages of one publisher reach each subscriber in order: every path has one queue.
+//! - The messages of one publisher reach each subscriber in order, because every route between them is a single FIFO
+//!   queue.
 //! - A confirmed subscription gets every later message, published on any core.
 //! - No message follows the confirmation of `UNSUBSCRIBE`.
-//! - Nothing waits for a subscriber. A slow one is disconnected, even in the middle of a message.
-//! - Publishers wait for responsive cores and nodes. If a message is dropped nevertheless, its subscribers are
-//!   disconnected (`gap.rs`).
+//! - Nothing waits for a subscriber. A slow subscriber is disconnected, even in the middle of a message.
+//! - Publishers are throttled when a responsive core or node falls behind. If a message is dropped nevertheless, its
+//!   subscribers are disconnected (`gap.rs`).
 //! - Publishing examines only the channel's subscribers, and the patterns whose literal prefix matches the channel.
 //!
 //! Output buffer limits are enforced in `server`. Nodes do not exchange subscriptions: every message goes to every

@@ -1,7 +1,7 @@
 //! Keyspace notifications.
 //!
-//! Each node notifies its own subscribers when it applies a change. `data/keyspace/change_sink.rs` defines the events;
-//! this module gives them Redis' names, where those differ from the command's. The change feed uses the same names.
+//! Each node notifies its own subscribers when it applies a change. `data/keyspace/change_sink.rs` defines the internal
+//! events, and this module translates them to Redis' event names. The change feed uses the same names.
 //!
 //! With notifications off, this costs one flag test.
 
@@ -15,8 +15,8 @@ use crate::net::resp::Args;
 
 use super::PubSub;
 
-/// Events that the change sink always records, for statistics.
-const COUNTED_EVENTS: EventSet = EventSet::from_events(&[Event::Expired, Event::Evicted]);
+/// Events that are recorded even with notifications off, because the statistics count them.
+const STATISTICS_EVENTS: EventSet = EventSet::from_events(&[Event::Expired, Event::Evicted]);
 
 const NOTIFIED_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
@@ -29,10 +29,10 @@ const NOTIFIED_EVENTS: EventSet = EventSet::from_events(&[
     Event::Evicted,
 ]);
 
-const NOTIFIED_WITH_MISSES: EventSet = NOTIFIED_EVENTS.with(Event::Missed);
+const NOTIFIED_EVENTS_WITH_MISSES: EventSet = NOTIFIED_EVENTS.with(Event::Missed);
 
-/// Redis' event names that differ from the command's name.
-const EVENT_NAMES: &[(&str, &str)] = &[
+/// Pairs of a command name and its Redis event name, for the commands where the two differ.
+const EVENT_NAME_OVERRIDES: &[(&str, &str)] = &[
     ("bitfield", "setbit"),
     ("bitop", "set"),
     ("blpop", "lpop"),
@@ -70,7 +70,7 @@ const EVENT_NAMES: &[(&str, &str)] = &[
     ("zincrby", "zincr"),
 ];
 
-/// Commands for which setting an expiry is an `expire` event. Other commands only carry an expiry over.
+/// Commands that emit an `expire` event when they set an expiry. Other commands only copy or keep an existing expiry.
 const EXPIRE_COMMANDS: &[&str] = &[
     "expire",
     "expireat",
@@ -84,9 +84,9 @@ const EXPIRE_COMMANDS: &[&str] = &[
     "setex",
 ];
 
-/// Commands that delete a key in one step if they would empty it. They record only the removal, so the command's event
-/// must be inserted before `del`.
-const EMPTYING_COMMANDS: &[&str] = &[
+/// Commands that delete a key outright, instead of removing its elements, if no element would remain. They then record
+/// only the key's removal, so the command's own event must be inserted before the `del` event.
+const KEY_EMPTYING_COMMANDS: &[&str] = &[
     "lrem",
     "ltrim",
     "zremrangebylex",
@@ -94,9 +94,9 @@ const EMPTYING_COMMANDS: &[&str] = &[
     "zremrangebyscore",
 ];
 
-/// Commands whose write is not an event by itself: consumer group reads and claims, HyperLogLog re-encoding, and field
-/// expiry changes. They report any events explicitly.
-const SILENT_COMMANDS: &[&str] = &[
+/// Commands that emit no event merely for modifying a key: consumer group reads and claims, HyperLogLog re-encoding,
+/// and hash field expiry changes. They record any events explicitly, as `Event::Secondary`.
+const COMMANDS_WITHOUT_WRITE_EVENT: &[&str] = &[
     "__expire",
     "hexpire",
     "hexpireat",
@@ -118,22 +118,22 @@ const SILENT_COMMANDS: &[&str] = &[
 
 /// The `notify-keyspace-events` setting, precomputed for cheap checks on the request path.
 #[derive(Debug, Default)]
-pub(super) struct Notifications {
+pub(super) struct NotificationSettings {
     classes: KeyspaceEvents,
     events: EventSet,
     is_on: bool,
 }
 
-impl Notifications {
+impl NotificationSettings {
     /// Enables these event classes.
-    pub fn new(classes: KeyspaceEvents) -> Notifications {
+    pub fn new(classes: KeyspaceEvents) -> NotificationSettings {
         let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
         let events = match (is_on, classes.has(EventClass::Miss)) {
-            (false, _) => COUNTED_EVENTS,
+            (false, _) => STATISTICS_EVENTS,
             (true, false) => NOTIFIED_EVENTS,
-            (true, true) => NOTIFIED_WITH_MISSES,
+            (true, true) => NOTIFIED_EVENTS_WITH_MISSES,
         };
-        Notifications {
+        NotificationSettings {
             classes,
             events,
             is_on,
@@ -144,7 +144,7 @@ impl Notifications {
 impl PubSub {
     /// Applies `notify-keyspace-events`.
     pub fn configure(&mut self, config: &Config) {
-        self.notifications = Notifications::new(config.keyspace_events());
+        self.notifications = NotificationSettings::new(config.keyspace_events());
     }
 
     /// The keyspace events that commands have to report.
@@ -168,7 +168,7 @@ impl PubSub {
     pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
         if self.notifications.is_on {
             for (class, name, db, key) in redis_events(spec, args, changes) {
-                self.notify_one(class, name, db, &key.as_bytes());
+                self.publish_event(class, name, db, &key.as_bytes());
             }
         }
     }
@@ -176,11 +176,11 @@ impl PubSub {
     /// Sends `keymiss` events for keys that a read did not find.
     pub fn notify_misses(&mut self, db: u8, keys: &[Text]) {
         for key in keys {
-            self.notify_one(EventClass::Miss, "keymiss", db, &key.as_bytes());
+            self.publish_event(EventClass::Miss, "keymiss", db, &key.as_bytes());
         }
     }
 
-    fn notify_one(&mut self, class: EventClass, name: &str, db: u8, key: &[u8]) {
+    fn publish_event(&mut self, class: EventClass, name: &str, db: u8, key: &[u8]) {
         let classes = self.notifications.classes;
         if !classes.has(class) {
             return;
@@ -200,8 +200,9 @@ impl PubSub {
 /// A Redis keyspace event: class, name, database and key.
 type RedisEvent<'c> = (EventClass, &'static str, u8, &'c Text);
 
-/// Calls `each` with the change feed's records for a command: the event name, the database, and the key, or `None` for
-/// all keys. Skips `new` and `keymiss` events. A change for which Redis has no event is named after its command.
+/// Calls `each` for every record that a command adds to the change feed, with the event name, the database, and the key
+/// (`None` if all keys are affected). Skips `new` and `keymiss` events. A change for which Redis has no event is named
+/// after its command.
 pub fn each_change(
     spec: &Spec,
     args: Args<'_>,
@@ -214,8 +215,8 @@ pub fn each_change(
     for (_, name, db, key) in events.iter().filter(is_change) {
         each(name, *db, Some(&key.as_bytes()));
     }
-    // Only `SILENT_COMMANDS` make changes that have no Redis event.
-    let is_silent = SILENT_COMMANDS.contains(&spec.name);
+    // Only `COMMANDS_WITHOUT_WRITE_EVENT` make changes that have no Redis event.
+    let is_silent = COMMANDS_WITHOUT_WRITE_EVENT.contains(&spec.name);
     let silent = events.iter().filter(|_| is_silent);
     let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
     for change in changes {
@@ -250,7 +251,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
             .is_some_and(|last| (last.1, last.3) == (name, &change.key));
         let mut add = |class, name| events.push((class, name, change.db, &change.key));
         match change.event {
-            Event::Written if SILENT_COMMANDS.contains(&spec.name) => {}
+            Event::Written if COMMANDS_WITHOUT_WRITE_EVENT.contains(&spec.name) => {}
             Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
             Event::Secondary(name) => add(class, name),
             Event::Created | Event::Written => {
@@ -271,19 +272,19 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
             Event::ExpirySet => add(EventClass::Generic, "expire"),
             Event::ExpiryRemoved => add(EventClass::Generic, "persist"),
             Event::Removed => {
-                if EMPTYING_COMMANDS.contains(&spec.name) && !is_reported {
+                if KEY_EMPTYING_COMMANDS.contains(&spec.name) && !is_reported {
                     add(class, name);
                 }
                 add(EventClass::Generic, "del");
             }
-            _ => events.extend(common_event(change)),
+            _ => events.extend(command_independent_event(change)),
         }
     }
     events
 }
 
 /// The event for an expiry, eviction or miss, whose name does not depend on the command.
-fn common_event(change: &Change) -> Option<RedisEvent<'_>> {
+fn command_independent_event(change: &Change) -> Option<RedisEvent<'_>> {
     let (class, name) = match change.event {
         Event::Expired => (EventClass::Expired, "expired"),
         Event::Evicted => (EventClass::Evicted, "evicted"),
@@ -302,7 +303,7 @@ fn has_option(args: Args<'_>, word: &str) -> bool {
     (2..args.len()).any(|index| args.is(index, word))
 }
 
-/// The events of `RENAME` and `MOVE`. The destination's `new` precedes the source's event.
+/// The events of `RENAME` and `MOVE`. The destination key's `new` event precedes the source key's event.
 fn key_move_events<'c>(
     changes: &'c [Change],
     from: &'static str,
@@ -314,7 +315,7 @@ fn key_move_events<'c>(
         .find(|change| matches!(change.event, Event::Created | Event::Written));
     let source = changes.iter().find(|change| change.event == Event::Removed);
     let new = destination.map(|change| (EventClass::New, "new", change.db, &change.key));
-    let others = changes.iter().filter_map(common_event).chain(new);
+    let others = changes.iter().filter_map(command_independent_event).chain(new);
     others
         .chain(source.map(|change| generic(from, change)))
         .chain(destination.map(|change| generic(to, change)))
@@ -330,7 +331,7 @@ fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> V
             if args.is(4, "left") { "lpush" } else { "rpush" },
         ),
     };
-    let mut events: Vec<RedisEvent<'c>> = changes.iter().filter_map(common_event).collect();
+    let mut events: Vec<RedisEvent<'c>> = changes.iter().filter_map(command_independent_event).collect();
     let is_filled = |change: &&Change| matches!(change.event, Event::Created | Event::Written);
     for (index, name) in [(2, push), (1, pop)] {
         let mut filled = changes.iter().filter(is_filled);
@@ -372,7 +373,7 @@ fn event_name(spec: &Spec, args: Args<'_>) -> &'static str {
         "increx" => "incrby",
         "zadd" if has("incr") => "zincr",
         name => {
-            let found = EVENT_NAMES.iter().find(|(command, _)| *command == name);
+            let found = EVENT_NAME_OVERRIDES.iter().find(|(command, _)| *command == name);
             found.map_or(name, |(_, event)| event)
         }
     }

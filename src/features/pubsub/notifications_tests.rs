@@ -1,4 +1,5 @@
-//! Tests keyspace events, and compares those of random commands with a `redis-server`.
+//! Tests for keyspace notifications, including a comparison with the events of a real `redis-server` on random
+//! commands.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ use crate::command::{Rng, resolve};
 
 use super::*;
 
-/// Commands that the grammars omit because their replies are uninformative or depend on the time.
-const OTHER_WRITES: &[&str] = &[
+/// Templates of commands that the fuzzer's grammars omit because their replies are uninformative or depend on the time.
+const EXTRA_WRITE_TEMPLATES: &[&str] = &[
     "PSETEX k t v",
     "SETEX k 100 v",
     "EXPIRE k 100",
@@ -49,8 +50,8 @@ const OTHER_WRITES: &[&str] = &[
     "DEL k k k",
 ];
 
-/// The events that a Redis subscriber receives before the marker message.
-fn received_events(subscriber: &mut Connection) -> Vec<String> {
+/// Reads the events that a subscriber of the Redis server receives, up to the message on the channel `marker`.
+fn read_redis_events(subscriber: &mut Connection) -> Vec<String> {
     let mut events = Vec::new();
     loop {
         let message = String::from_utf8_lossy(&subscriber.read_reply()).into_owned();
@@ -70,8 +71,8 @@ fn received_events(subscriber: &mut Connection) -> Vec<String> {
     }
 }
 
-/// Our events for the last command, in the same format.
-fn our_events(fixture: &Fixture, words: &[String]) -> Vec<String> {
+/// The events that quorate emits for the last command, formatted like those of `read_redis_events`.
+fn quorate_events(fixture: &Fixture, words: &[String]) -> Vec<String> {
     with_args(words, |args| {
         let Ok(spec) = resolve(args) else {
             return Vec::new();
@@ -157,7 +158,7 @@ fn commands_emit_the_expected_event_names_and_classes() {
 }
 
 #[test]
-fn listed_event_differences_still_occur() {
+fn known_event_differences_from_redis_and_valkey_still_occur() {
     for (server, line) in [
         ("redis-8", "MSETEX 1 k v PXAT 1"),
         ("valkey-9", "EXPIRE k -1"),
@@ -179,8 +180,8 @@ fn listed_event_differences_still_occur() {
         fixture.run_line(line);
         let words: Vec<String> = line.split(' ').map(String::from).collect();
         let events = [
-            our_events(&fixture, &words),
-            received_events(&mut subscriber),
+            quorate_events(&fixture, &words),
+            read_redis_events(&mut subscriber),
         ];
         let [ours, theirs] = events.map(|events| format!("{events:?}"));
         let subject = format!("events of {line}");
@@ -219,7 +220,7 @@ fn redis_matches_on_keyspace_events() {
             true => REDIS_8,
             false => grammars[seed as usize % grammars.len()],
         };
-        let commands = [commands, OTHER_WRITES].concat();
+        let commands = [commands, EXTRA_WRITE_TEMPLATES].concat();
         let mut fixture = Fixture::new();
         redis.reset();
         let mut history = Vec::new();
@@ -229,13 +230,13 @@ fn redis_matches_on_keyspace_events() {
             fixture.now_ms = now_ms();
             with_args(&words, |args| redis.run(args));
             redis.run_line("PUBLISH marker x");
-            let theirs = received_events(&mut subscriber);
+            let theirs = read_redis_events(&mut subscriber);
             if words[0] == "SELECT" {
                 fixture.db = words[1].parse().unwrap();
                 continue;
             }
             with_args(&words, |args| fixture.run(args));
-            let (mut ours, mut theirs) = (our_events(&fixture, &words), theirs);
+            let (mut ours, mut theirs) = (quorate_events(&fixture, &words), theirs);
             // Since Redis 7.2, a consumer group read creates its consumer even if it returns nothing.
             let is_create_consumer = |event: &String| event.starts_with("xgroup-createconsumer");
             if !is_redis_8 && words[0] != "XGROUP" {
@@ -243,7 +244,7 @@ fn redis_matches_on_keyspace_events() {
                 theirs.retain(|event| !is_create_consumer(event));
             }
             match &words[0][..] {
-                // Redis looks each key up twice.
+                // Redis looks each key up twice, and so emits duplicate `keymiss` events.
                 "XREAD" => {
                     for events in [&mut ours, &mut theirs] {
                         events.sort();
@@ -259,7 +260,7 @@ fn redis_matches_on_keyspace_events() {
                 }
                 // We send one event for a key that is given twice.
                 "MSET" | "MSETNX" => theirs.dedup(),
-                // If every operation fails, Redis creates the key without a further event.
+                // If every `BITFIELD` operation fails, Redis still creates the key, but emits only `new`.
                 "BITFIELD" if words.iter().any(|word| word == "FAIL") => continue,
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! Pattern subscriptions, indexed by literal prefix.
+//! Pattern subscriptions (`PSUBSCRIBE`), indexed by each pattern's literal prefix.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ struct PatternEntry {
     subscribers: SubscriberIds,
 }
 
-/// The patterns of one core.
+/// The patterns that one core's connections are subscribed to.
 #[derive(Default)]
 pub(super) struct Patterns {
     /// Indexed by the text before the first `*`, `?` or `[`, then by the full pattern.
@@ -77,8 +77,8 @@ impl Patterns {
         all.map(|(name, entry)| (name, &entry.subscribers))
     }
 
-    /// The patterns that match a channel, with their subscribers. O(distinct prefix lengths + patterns with a matching
-    /// prefix).
+    /// The patterns that match a channel, with their subscribers. The time taken is linear in the number of distinct
+    /// prefix lengths plus the number of patterns with a matching prefix.
     pub fn matching<'p>(
         &'p self,
         channel: &'p [u8],
@@ -86,7 +86,7 @@ impl Patterns {
         let lengths = self.prefix_length_counts.range(..=channel.len());
         let found = lengths.filter_map(|(length, _)| self.by_prefix.get(&channel[..*length]));
         found.flatten().filter_map(move |(name, entry)| {
-            // A match that exceeds the work limit counts as a mismatch.
+            // A pattern that exceeds the glob matcher's work limit is treated as not matching.
             let matches = entry.pattern.matches(channel) == Ok(true);
             matches.then_some((&**name, &entry.subscribers))
         })

@@ -1,14 +1,15 @@
-//! The queue of pub/sub messages for one other node.
+//! The queue of pub/sub messages for one other node. What happens to a publisher and its messages depends on how the
+//! node responds. (A message's *receiver count* is the number of subscribers that it reached.)
 //!
-//! | if the node | `PUBLISH` waits for its receiver count | publishers are throttled | messages |
+//! | state of the node | `PUBLISH` waits for its receiver count | publishers are throttled | fate of the messages |
 //! |---|---|---|---|
-//! | responds | yes | yes | all arrive |
-//! | is silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
-//! | is silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBSUB_PEER_QUEUE_BYTES_MAX`] |
-//! | cannot be connected to | no | no | queued up to the same limit, for at most [`PUBLISH_RETRY_MS`] |
+//! | responds | yes | yes | all are delivered |
+//! | silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
+//! | silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBSUB_PEER_QUEUE_BYTES_MAX`], then dropped |
+//! | connecting fails | no | no | queued up to the same limit, and dropped after [`PUBLISH_RETRY_MS`] |
 //!
-//! An RPC ("call") that may have been delivered is never retried. Dropped messages are recorded in a [`Gap`], which the
-//! node gets before any further message.
+//! Messages whose RPC may have been delivered are never resent. The channels of dropped messages are recorded in a
+//! [`Gap`], which is sent to the node before any further message.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -27,53 +28,53 @@ use crate::rt::CoreInstant;
 use super::gap::Gap;
 use super::publish_batch::{PublishAck, PublishBatch};
 
-/// One core's messages of one iteration, shared by the queues of all other nodes.
-pub struct Batch {
+/// The messages that one core published in one event-loop iteration. The queues for all other nodes share it.
+pub struct SharedBatch {
     pub core: usize,
-    published: PublishBatch,
-    /// Log index of the last script that published on this node before this batch. The batch must not overtake that
-    /// script's messages.
-    script_index: u64,
+    messages: PublishBatch,
+    /// The Raft log index of the last script that published on this node before this batch. The batch must not overtake
+    /// that script's messages.
+    script_log_index: u64,
     published_at: Instant,
     receiver_counts: RefCell<Vec<u64>>,
     /// The number of queues whose receiver counts the publishers still wait for.
-    awaited_queues: Cell<usize>,
+    queues_awaiting_counts: Cell<usize>,
     /// The number of queues that still count the batch as in flight, which throttles its publishers.
     throttling_queues: Cell<usize>,
 }
 
 /// Acknowledgements for the publishing cores, and the number of dropped messages.
 #[derive(Default)]
-pub struct Outcomes {
+pub struct PublishOutcomes {
     pub acks: Vec<(usize, PublishAck)>,
-    pub dropped: u64,
+    pub dropped_count: u64,
 }
 
 struct QueuedBatch {
-    batch: Rc<Batch>,
+    batch: Rc<SharedBatch>,
     /// The publishers still wait for this node's receiver counts.
-    is_awaited: bool,
+    awaits_receiver_counts: bool,
     /// This queue still counts the batch as in flight.
-    throttles: bool,
+    throttles_publishers: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Health {
+enum PeerHealth {
     Responsive,
     Suspect,
     Down,
 }
 
-enum Call {
-    /// Reports dropped messages. With `None`, the call only probes whether the node responds.
+enum PeerRpc {
+    /// Reports dropped messages. With `None`, the RPC only probes whether the node responds.
     Gap(Option<Gap>),
-    /// Waits until the node has delivered the messages of scripts up to this log index.
+    /// Asks the node to respond once it has delivered the messages of all scripts up to this Raft log index.
     AfterScript(u64),
     /// Sends this many batches from the front of the queue.
     Batches(usize),
 }
 
-pub enum CallOutcome<'a> {
+pub enum RpcOutcome<'a> {
     /// The payload of a success response, or `None` for any other response.
     Response(Option<&'a [u8]>),
     NotSent,
@@ -81,128 +82,128 @@ pub enum CallOutcome<'a> {
     NoResponse,
 }
 
-pub struct MessageQueue {
-    lacks_log: bool,
+pub struct PeerMessageQueue {
+    is_non_replica: bool,
     queue: VecDeque<QueuedBatch>,
-    bytes: usize,
+    queued_bytes: usize,
     gap: Option<Gap>,
-    /// Log index of the last script that the node was asked to wait for.
-    script_index: u64,
-    /// The call in flight, its start time, and its size in bytes.
-    call: Option<(Call, CoreInstant, usize)>,
-    health: Health,
-    /// The time of the first of the consecutive failed calls.
+    /// The Raft log index of the last script whose messages the node was asked to deliver first.
+    script_log_index: u64,
+    /// The RPC in flight, its start time, and its size in bytes.
+    rpc_in_flight: Option<(PeerRpc, CoreInstant, usize)>,
+    health: PeerHealth,
+    /// When the current series of consecutive RPC failures began.
     failing_since: Option<Instant>,
 }
 
-impl Batch {
-    /// Creates a batch, whose publishers get no acknowledgement before [`Batch::release`].
-    pub fn new(core: usize, published: PublishBatch, script_index: u64) -> Rc<Batch> {
-        Rc::new(Batch {
+impl SharedBatch {
+    /// Creates a batch. Its publishers get no acknowledgement until [`SharedBatch::finish_enqueuing`] is called.
+    pub fn new(core: usize, messages: PublishBatch, script_log_index: u64) -> Rc<SharedBatch> {
+        Rc::new(SharedBatch {
             core,
-            receiver_counts: RefCell::new(vec![0; published.sequences.len()]),
-            published,
-            script_index,
+            receiver_counts: RefCell::new(vec![0; messages.sequences.len()]),
+            messages,
+            script_log_index,
             published_at: Instant::now(),
-            awaited_queues: Cell::new(1),
+            queues_awaiting_counts: Cell::new(1),
             throttling_queues: Cell::new(1),
         })
     }
 
     /// Allows the batch to be acknowledged. Called once it has been pushed to all queues.
-    pub fn release(self: Rc<Self>, outcomes: &mut Outcomes) {
+    pub fn finish_enqueuing(self: Rc<Self>, outcomes: &mut PublishOutcomes) {
         let mut queued = QueuedBatch {
             batch: self,
-            is_awaited: true,
-            throttles: true,
+            awaits_receiver_counts: true,
+            throttles_publishers: true,
         };
-        queued.release(Health::Down, outcomes);
+        queued.release_publishers(PeerHealth::Down, outcomes);
     }
 
     fn size_bytes(&self) -> usize {
-        self.published.commands.len()
+        self.messages.commands.len()
     }
 }
 
 impl QueuedBatch {
-    /// Stops waiting for this node's count if `health` is `Suspect` or worse, and stops throttling the publishers if it
-    /// is `Down`. The last queue to do so acknowledges the batch.
-    fn release(&mut self, health: Health, outcomes: &mut Outcomes) {
+    /// Stops waiting for the peer's receiver counts if `health` is `Suspect` or worse, and stops throttling the
+    /// publishers if it is `Down`. The last queue to do so acknowledges the batch.
+    fn release_publishers(&mut self, health: PeerHealth, outcomes: &mut PublishOutcomes) {
         let is_last = |holds: &mut bool, holders: &Cell<usize>| {
             std::mem::take(holds) && holders.replace(holders.get() - 1) == 1
         };
         let (batch, mut ack) = (&self.batch, PublishAck::default());
-        if health >= Health::Suspect && is_last(&mut self.is_awaited, &batch.awaited_queues) {
+        if health >= PeerHealth::Suspect && is_last(&mut self.awaits_receiver_counts, &batch.queues_awaiting_counts) {
             let counts = batch.receiver_counts.borrow();
-            let sequences = batch.published.sequences.iter().copied();
+            let sequences = batch.messages.sequences.iter().copied();
             let counts = sequences.zip(counts.iter().copied());
             ack.counts = counts.filter(|(sequence, _)| *sequence > 0).collect();
         }
-        if health >= Health::Down && is_last(&mut self.throttles, &batch.throttling_queues) {
-            ack.peer_bytes = batch.size_bytes();
+        if health >= PeerHealth::Down && is_last(&mut self.throttles_publishers, &batch.throttling_queues) {
+            ack.acked_peer_bytes = batch.size_bytes();
         }
-        if !ack.counts.is_empty() || ack.peer_bytes > 0 {
+        if !ack.counts.is_empty() || ack.acked_peer_bytes > 0 {
             outcomes.acks.push((batch.core, ack));
         }
     }
 }
 
-impl MessageQueue {
-    pub fn new(lacks_log: bool) -> MessageQueue {
-        MessageQueue {
-            lacks_log,
+impl PeerMessageQueue {
+    pub fn new(is_non_replica: bool) -> PeerMessageQueue {
+        PeerMessageQueue {
+            is_non_replica,
             queue: VecDeque::new(),
-            bytes: 0,
+            queued_bytes: 0,
             gap: None,
-            script_index: 0,
-            call: None,
-            health: Health::Responsive,
+            script_log_index: 0,
+            rpc_in_flight: None,
+            health: PeerHealth::Responsive,
             failing_since: None,
         }
     }
 
-    /// Sets whether the node does not apply this node's log, because it is a witness or is in another Raft group. Such
-    /// a node gets script messages from this queue instead.
-    pub fn set_lacks_log(&mut self, lacks_log: bool) {
-        self.lacks_log = lacks_log;
+    /// Sets whether the peer does not apply this node's Raft log, because it is a witness or is in another Raft group.
+    /// Such a peer does not run this node's scripts, so it gets their messages from this queue.
+    pub fn set_is_non_replica(&mut self, is_non_replica: bool) {
+        self.is_non_replica = is_non_replica;
     }
 
     pub fn is_responsive(&self) -> bool {
-        self.health == Health::Responsive
+        self.health == PeerHealth::Responsive
     }
 
-    /// Whether the last call failed, in which case the retry waits for the next tick.
+    /// Whether the last RPC failed, in which case it is retried on the next tick.
     pub fn is_failing(&self) -> bool {
         self.failing_since.is_some()
     }
 
-    pub fn push(&mut self, batch: &Rc<Batch>, outcomes: &mut Outcomes) {
-        let published = &batch.published;
-        if published.is_for_nodes_without_log && !self.lacks_log {
+    pub fn push(&mut self, batch: &Rc<SharedBatch>, outcomes: &mut PublishOutcomes) {
+        let messages = &batch.messages;
+        if messages.is_for_non_replicas && !self.is_non_replica {
             return;
         }
-        if let Some(dropped) = &published.dropped {
+        if let Some(dropped) = &messages.dropped_channels {
             self.add_gap(Gap::clone(dropped));
         }
-        if published.sequences.is_empty() {
+        if messages.sequences.is_empty() {
             return;
         }
-        let is_full = self.bytes + batch.size_bytes() > PUBSUB_PEER_QUEUE_BYTES_MAX;
-        if is_full && self.health == Health::Down && !self.queue.is_empty() {
+        let is_full = self.queued_bytes + batch.size_bytes() > PUBSUB_PEER_QUEUE_BYTES_MAX;
+        if is_full && self.health == PeerHealth::Down && !self.queue.is_empty() {
             return self.drop_batch(batch, outcomes);
         }
         let queued = QueuedBatch {
             batch: batch.clone(),
-            is_awaited: self.health < Health::Suspect,
-            throttles: self.health < Health::Down,
+            awaits_receiver_counts: self.health < PeerHealth::Suspect,
+            throttles_publishers: self.health < PeerHealth::Down,
         };
         batch
-            .awaited_queues
-            .update(|count| count + usize::from(queued.is_awaited));
+            .queues_awaiting_counts
+            .update(|count| count + usize::from(queued.awaits_receiver_counts));
         batch
             .throttling_queues
-            .update(|count| count + usize::from(queued.throttles));
-        self.bytes += batch.size_bytes();
+            .update(|count| count + usize::from(queued.throttles_publishers));
+        self.queued_bytes += batch.size_bytes();
         self.queue.push_back(queued);
     }
 
@@ -213,18 +214,19 @@ impl MessageQueue {
         }
     }
 
-    fn drop_batch(&mut self, batch: &Batch, outcomes: &mut Outcomes) {
+    fn drop_batch(&mut self, batch: &SharedBatch, outcomes: &mut PublishOutcomes) {
         let gap = self.gap.get_or_insert_with(|| Gap::new(batch.published_at));
-        gap.add_all(&batch.published, batch.published_at);
-        outcomes.dropped += batch.published.sequences.len() as u64;
+        gap.add_batch_channels(&batch.messages, batch.published_at);
+        outcomes.dropped_count += batch.messages.sequences.len() as u64;
     }
 
-    /// Removes the oldest batch. `counts` are the node's receiver counts, or `None` to drop the batch.
-    fn pop(&mut self, counts: Option<&mut &[u8]>, outcomes: &mut Outcomes) {
+    /// Removes the oldest batch. `counts` holds the node's receiver counts for it, or is `None` if the batch is
+    /// dropped.
+    fn pop(&mut self, counts: Option<&mut &[u8]>, outcomes: &mut PublishOutcomes) {
         let Some(mut queued) = self.queue.pop_front() else {
             return;
         };
-        self.bytes -= queued.batch.size_bytes();
+        self.queued_bytes -= queued.batch.size_bytes();
         match counts {
             Some(counts) => {
                 for receivers in queued.batch.receiver_counts.borrow_mut().iter_mut() {
@@ -233,78 +235,78 @@ impl MessageQueue {
             }
             None => self.drop_batch(&queued.batch, outcomes),
         }
-        queued.release(Health::Down, outcomes);
+        queued.release_publishers(PeerHealth::Down, outcomes);
     }
 
-    /// Starts the next call and returns its request, unless one is in flight or there is nothing to send.
-    pub fn start_call(&mut self) -> Option<Bytes> {
-        if self.call.is_some() {
+    /// Starts the next RPC and returns its request. Returns `None` if an RPC is in flight or there is nothing to send.
+    pub fn start_rpc(&mut self) -> Option<Bytes> {
+        if self.rpc_in_flight.is_some() {
             return None;
         }
-        let (call, request) = match self.gap.take() {
-            None if !self.queue.is_empty() => self.next_messages(),
+        let (rpc, request) = match self.gap.take() {
+            None if !self.queue.is_empty() => self.build_next_rpc(),
             None if self.is_responsive() => return None,
             gap => {
                 let mut request = vec![PeerCall::Gap as u8];
                 let none = Gap::new(Instant::now());
                 gap.as_ref().unwrap_or(&none).encode(&mut request);
-                (Call::Gap(gap), request.into())
+                (PeerRpc::Gap(gap), request.into())
             }
         };
-        self.call = Some((call, CoreInstant::now(), request.len()));
+        self.rpc_in_flight = Some((rpc, CoreInstant::now(), request.len()));
         Some(request)
     }
 
-    fn next_messages(&self) -> (Call, Bytes) {
-        let (mut count, mut bytes, mut script_index) = (0, 0, 0);
+    fn build_next_rpc(&self) -> (PeerRpc, Bytes) {
+        let (mut count, mut bytes, mut script_log_index) = (0, 0, 0);
         for QueuedBatch { batch, .. } in &self.queue {
             if count > 0 && bytes + batch.size_bytes() > PUBSUB_RPC_BYTES_SOFT {
                 break;
             }
             (count, bytes) = (count + 1, bytes + batch.size_bytes());
-            script_index = batch.script_index;
+            script_log_index = batch.script_log_index;
         }
-        if script_index > self.script_index && !self.lacks_log {
+        if script_log_index > self.script_log_index && !self.is_non_replica {
             let request = [
                 &[PeerCall::AfterScript as u8][..],
-                &script_index.to_le_bytes(),
+                &script_log_index.to_le_bytes(),
             ]
             .concat();
-            return (Call::AfterScript(script_index), request.into());
+            return (PeerRpc::AfterScript(script_log_index), request.into());
         }
         let mut request = BytesMut::with_capacity(1 + bytes);
         request.put_u8(PeerCall::Published as u8);
         for queued in self.queue.iter().take(count) {
-            request.put_slice(&queued.batch.published.commands);
+            request.put_slice(&queued.batch.messages.commands);
         }
-        (Call::Batches(count), request.freeze())
+        (PeerRpc::Batches(count), request.freeze())
     }
 
-    pub fn end_call(&mut self, result: CallOutcome<'_>, outcomes: &mut Outcomes) {
-        let Some((call, ..)) = self.call.take() else {
+    pub fn finish_rpc(&mut self, result: RpcOutcome<'_>, outcomes: &mut PublishOutcomes) {
+        let Some((rpc, ..)) = self.rpc_in_flight.take() else {
             return;
         };
-        let has_responded = matches!(result, CallOutcome::Response(_));
-        match (call, result) {
-            // Even an error response completes an `AfterScript` or `Gap` call, since an older release rejects both as
+        let has_responded = matches!(result, RpcOutcome::Response(_));
+        match (rpc, result) {
+            // Even an error response completes an `AfterScript` or `Gap` RPC, since an older release rejects both as
             // unknown.
-            (Call::AfterScript(index), CallOutcome::Response(_)) => self.script_index = index,
-            (Call::Gap(Some(gap)), CallOutcome::NotSent | CallOutcome::NoResponse) => {
+            (PeerRpc::AfterScript(index), RpcOutcome::Response(_)) => self.script_log_index = index,
+            (PeerRpc::Gap(Some(gap)), RpcOutcome::NotSent | RpcOutcome::NoResponse) => {
                 self.add_gap(gap)
             }
-            (Call::Batches(count), CallOutcome::Response(Some(mut counts))) => {
+            (PeerRpc::Batches(count), RpcOutcome::Response(Some(mut counts))) => {
                 (0..count).for_each(|_| self.pop(Some(&mut counts), outcomes));
             }
-            (Call::Batches(count), CallOutcome::Response(None) | CallOutcome::NoResponse) => {
+            (PeerRpc::Batches(count), RpcOutcome::Response(None) | RpcOutcome::NoResponse) => {
                 (0..count).for_each(|_| self.pop(None, outcomes));
             }
             _ => {}
         }
         if has_responded {
-            (self.health, self.failing_since) = (Health::Responsive, None);
+            (self.health, self.failing_since) = (PeerHealth::Responsive, None);
             return;
         }
-        self.degrade(Health::Down, outcomes);
+        self.degrade_health(PeerHealth::Down, outcomes);
         let retry = Duration::from_millis(PUBLISH_RETRY_MS);
         if self
             .failing_since
@@ -319,35 +321,35 @@ impl MessageQueue {
         }
     }
 
-    fn degrade(&mut self, health: Health, outcomes: &mut Outcomes) {
+    fn degrade_health(&mut self, health: PeerHealth, outcomes: &mut PublishOutcomes) {
         if health > self.health {
             self.health = health;
             for queued in &mut self.queue {
-                queued.release(health, outcomes);
+                queued.release_publishers(health, outcomes);
             }
         }
     }
 
-    /// Marks the node as suspect after an unrelated call timed out. The next tick probes it.
-    pub fn mark_suspect(&mut self, outcomes: &mut Outcomes) {
-        self.degrade(Health::Suspect, outcomes);
+    /// Marks the node as suspect after an RPC from outside this queue timed out. The next tick probes the node.
+    pub fn mark_suspect(&mut self, outcomes: &mut PublishOutcomes) {
+        self.degrade_health(PeerHealth::Suspect, outcomes);
     }
 
-    /// Releases all publishers and empties the queue, when the node leaves the cluster.
-    pub fn close(&mut self, outcomes: &mut Outcomes) {
-        self.degrade(Health::Down, outcomes);
-        *self = MessageQueue::new(self.lacks_log);
+    /// Stops all publishers from waiting for this node, and empties the queue. Called when the node leaves the cluster.
+    pub fn close(&mut self, outcomes: &mut PublishOutcomes) {
+        self.degrade_health(PeerHealth::Down, outcomes);
+        *self = PeerMessageQueue::new(self.is_non_replica);
     }
 
-    /// Degrades the node's health if the call in flight is overdue.
-    pub fn tick(&mut self, outcomes: &mut Outcomes) {
-        let Some((_, since, bytes)) = &self.call else {
+    /// Degrades the node's health if the RPC in flight is overdue.
+    pub fn tick(&mut self, outcomes: &mut PublishOutcomes) {
+        let Some((_, since, bytes)) = &self.rpc_in_flight else {
             return;
         };
         let transfer_ms = *bytes as u64 / LARGE_VALUE_BYTES_PER_MS;
         match (since.elapsed().as_millis() as u64).saturating_sub(transfer_ms) {
-            late_ms if late_ms > PUBLISH_THROTTLE_MS => self.degrade(Health::Down, outcomes),
-            late_ms if late_ms > PUBLISH_TIMEOUT_MS => self.degrade(Health::Suspect, outcomes),
+            late_ms if late_ms > PUBLISH_THROTTLE_MS => self.degrade_health(PeerHealth::Down, outcomes),
+            late_ms if late_ms > PUBLISH_TIMEOUT_MS => self.degrade_health(PeerHealth::Suspect, outcomes),
             _ => {}
         }
     }
@@ -357,36 +359,38 @@ impl MessageQueue {
 mod tests {
     use super::*;
 
-    /// Publishes one message whose publisher waits for the count. Returns the immediate outcomes.
-    fn publish(queue: &mut MessageQueue, bytes: usize, script_index: u64) -> Outcomes {
-        let (mut published, mut outcomes) = (PublishBatch::default(), Outcomes::default());
-        published.add_internal(b"channel", &vec![0; bytes]);
-        published.sequences[0] = 1;
-        let batch = Batch::new(0, published, script_index);
+    /// Publishes one message whose publisher waits for the receiver count. Returns the immediate acknowledgements and
+    /// drop count.
+    fn publish(queue: &mut PeerMessageQueue, bytes: usize, script_log_index: u64) -> PublishOutcomes {
+        let (mut messages, mut outcomes) = (PublishBatch::default(), PublishOutcomes::default());
+        messages.add_internal(b"channel", &vec![0; bytes]);
+        messages.sequences[0] = 1;
+        let batch = SharedBatch::new(0, messages, script_log_index);
         queue.push(&batch, &mut outcomes);
-        batch.release(&mut outcomes);
+        batch.finish_enqueuing(&mut outcomes);
         outcomes
     }
 
-    /// Makes the next call and ends it with `result`. Returns its kind and outcomes.
-    fn call(queue: &mut MessageQueue, result: CallOutcome<'_>) -> (PeerCall, Outcomes) {
-        let kind = PeerCall::from_request(&queue.start_call().unwrap()).unwrap();
-        let mut outcomes = Outcomes::default();
-        assert_eq!(queue.start_call(), None, "only one call is in flight");
-        queue.end_call(result, &mut outcomes);
+    /// Starts the next RPC and ends it with `result`. Returns the RPC's kind, and the resulting acknowledgements and
+    /// drop count.
+    fn run_rpc(queue: &mut PeerMessageQueue, result: RpcOutcome<'_>) -> (PeerCall, PublishOutcomes) {
+        let kind = PeerCall::from_request(&queue.start_rpc().unwrap()).unwrap();
+        let mut outcomes = PublishOutcomes::default();
+        assert_eq!(queue.start_rpc(), None, "only one call is in flight");
+        queue.finish_rpc(result, &mut outcomes);
         (kind, outcomes)
     }
 
-    const TWO_RECEIVERS: CallOutcome<'_> = CallOutcome::Response(Some(&[2, 0, 0, 0]));
+    const TWO_RECEIVERS: RpcOutcome<'_> = RpcOutcome::Response(Some(&[2, 0, 0, 0]));
     const HALF_QUEUE_BYTES: usize = PUBSUB_PEER_QUEUE_BYTES_MAX / 2;
 
     #[test]
-    fn nothing_is_dropped_for_a_responsive_or_suspect_node() {
-        let (mut queue, mut outcomes) = (MessageQueue::new(false), Outcomes::default());
+    fn queue_drops_no_messages_for_a_responsive_or_suspect_node() {
+        let (mut queue, mut outcomes) = (PeerMessageQueue::new(false), PublishOutcomes::default());
         assert!(publish(&mut queue, HALF_QUEUE_BYTES, 0).acks.is_empty());
-        let ack = &call(&mut queue, TWO_RECEIVERS).1.acks[0].1;
+        let ack = &run_rpc(&mut queue, TWO_RECEIVERS).1.acks[0].1;
         assert_eq!(
-            (&ack.counts[..], ack.peer_bytes > HALF_QUEUE_BYTES),
+            (&ack.counts[..], ack.acked_peer_bytes > HALF_QUEUE_BYTES),
             (&[(1, 2)][..], true)
         );
         queue.mark_suspect(&mut outcomes);
@@ -394,43 +398,43 @@ mod tests {
             let outcomes = publish(&mut queue, HALF_QUEUE_BYTES, 0);
             let ack = &outcomes.acks[0].1;
             assert_eq!(
-                (outcomes.dropped, ack.counts.len(), ack.peer_bytes),
+                (outcomes.dropped_count, ack.counts.len(), ack.acked_peer_bytes),
                 (0, 1, 0)
             );
         }
         for _ in 0..3 {
-            let (kind, outcomes) = call(&mut queue, TWO_RECEIVERS);
+            let (kind, outcomes) = run_rpc(&mut queue, TWO_RECEIVERS);
             assert!(
-                kind == PeerCall::Published && outcomes.acks[0].1.peer_bytes > HALF_QUEUE_BYTES
+                kind == PeerCall::Published && outcomes.acks[0].1.acked_peer_bytes > HALF_QUEUE_BYTES
             );
         }
-        assert!(queue.is_responsive() && queue.start_call().is_none());
+        assert!(queue.is_responsive() && queue.start_rpc().is_none());
     }
 
     #[test]
-    fn every_drop_is_announced_before_the_next_message() {
-        let mut queue = MessageQueue::new(false);
+    fn dropped_messages_are_reported_to_the_peer_before_the_next_message() {
+        let mut queue = PeerMessageQueue::new(false);
         publish(&mut queue, 1, 0);
         assert_eq!(
-            call(&mut queue, CallOutcome::NotSent).1.dropped,
+            run_rpc(&mut queue, RpcOutcome::NotSent).1.dropped_count,
             0,
             "an unsent batch is retried"
         );
-        assert_eq!(call(&mut queue, CallOutcome::NoResponse).1.dropped, 1);
-        assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped, 0);
-        assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped, 1);
-        assert_eq!(call(&mut queue, CallOutcome::NoResponse).0, PeerCall::Gap);
-        assert_eq!(call(&mut queue, TWO_RECEIVERS).0, PeerCall::Gap);
+        assert_eq!(run_rpc(&mut queue, RpcOutcome::NoResponse).1.dropped_count, 1);
+        assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped_count, 0);
+        assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped_count, 1);
+        assert_eq!(run_rpc(&mut queue, RpcOutcome::NoResponse).0, PeerCall::Gap);
+        assert_eq!(run_rpc(&mut queue, TWO_RECEIVERS).0, PeerCall::Gap);
         assert!(
             queue
-                .start_call()
+                .start_rpc()
                 .is_some_and(|request| request[0] == PeerCall::Published as u8)
         );
     }
 
     #[test]
-    fn a_message_follows_the_script_that_published_before_it() {
-        for (lacks_log, expected) in [
+    fn a_replica_is_asked_to_deliver_earlier_script_messages_before_the_next_message() {
+        for (is_non_replica, expected) in [
             (
                 false,
                 &[
@@ -441,11 +445,11 @@ mod tests {
             ),
             (true, &[PeerCall::Published, PeerCall::Published]),
         ] {
-            let (mut queue, mut kinds) = (MessageQueue::new(lacks_log), Vec::new());
+            let (mut queue, mut kinds) = (PeerMessageQueue::new(is_non_replica), Vec::new());
             for _ in 0..2 {
                 publish(&mut queue, 1, 7);
                 while !queue.queue.is_empty() {
-                    kinds.push(call(&mut queue, TWO_RECEIVERS).0);
+                    kinds.push(run_rpc(&mut queue, TWO_RECEIVERS).0);
                 }
             }
             assert_eq!(kinds, expected);

@@ -1,4 +1,5 @@
-//! `PUBLISH` replies that wait for the subscriber counts of other cores and nodes.
+//! `PUBLISH` replies that wait for the receiver counts of other cores and nodes. A message's *receiver count* is the
+//! number of subscribers that it reached.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -7,9 +8,9 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
 
-use super::publish_batch::each_command;
+use super::publish_batch::for_each_publish_command;
 
-/// The recipient of a message's receiver count.
+/// The publisher of a message, to which its total receiver count is reported.
 pub enum Publisher {
     /// A connection of this core, and the sequence number of its reply.
     Client { id: u64, seq: u32 },
@@ -47,7 +48,8 @@ impl PendingPublishes {
         self.messages.insert(self.last_sequence, pending);
     }
 
-    /// Adds a count. After a message's last count, returns its publisher and the total.
+    /// Adds one core's or the other nodes' receiver count to the message with this sequence number. If no more counts
+    /// are missing, returns the message's publisher and its total receiver count.
     pub fn add_count(&mut self, sequence: u64, count: u64) -> Option<(Publisher, u64)> {
         let pending = self.messages.get_mut(&sequence)?;
         pending.receivers += count;
@@ -60,7 +62,8 @@ impl PendingPublishes {
     }
 }
 
-/// A batch of messages from another node. Once all are counted, the response is a little-endian u32 for each.
+/// A batch of messages from another node. Once the receivers of all its messages are counted, that node gets a response
+/// with each message's receiver count, as a little-endian u32.
 pub struct PeerBatch {
     counts: RefCell<Vec<u64>>,
     missing_counts: Cell<usize>,
@@ -71,7 +74,7 @@ impl PeerBatch {
     /// The number of messages in `commands`. `None` if it is empty or malformed.
     pub fn count_messages(commands: &[u8]) -> Option<usize> {
         let mut count = 0;
-        let is_valid = each_command(commands, |_, _| count += 1);
+        let is_valid = for_each_publish_command(commands, |_, _| count += 1);
         (is_valid && count > 0).then_some(count)
     }
 

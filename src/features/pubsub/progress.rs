@@ -1,12 +1,13 @@
-//! A node's progress in delivering the messages that log entries produce: script messages and keyspace notifications.
-//! All cores share it.
+//! A node's progress in delivering the pub/sub messages that Raft log entries produce: messages that scripts publish,
+//! and keyspace notifications. All cores share this state.
 //!
 //! A starting node replays its log, and then catches up with the entries committed while it was down. The messages of
 //! all these entries are suppressed. The replay ends at the first read index that the node obtains, and `SUBSCRIBE`
 //! waits until that index is known.
 //!
-//! Without a leader, `SUBSCRIBE` is confirmed after a timeout. Such an *early subscriber* may miss the messages of a
-//! replayed entry written after the node started, so these messages count as dropped (a *gap*).
+//! If there is no leader, `SUBSCRIBE` is confirmed after a timeout anyway. Such an *early subscriber* may miss the
+//! messages of a replayed entry that was written after the node started, so these messages count as dropped, and their
+//! subscribers are disconnected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -15,13 +16,14 @@ use crate::base::clock;
 
 const UNKNOWN_INDEX: u64 = u64::MAX;
 
-/// Decides whether an entry's messages are delivered.
+/// Whether a log entry is new or replayed, which decides whether its messages are delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EntryAge {
+pub enum ReplayStatus {
+    /// The entry comes after the replay, so its messages are delivered.
     Live,
     /// The entry is older than every subscription, so its messages are skipped.
     Replayed,
-    /// The entry may be live or replayed, so its messages are dropped and count as a gap.
+    /// The entry may be live or replayed, so its messages are dropped and their subscribers are disconnected.
     Uncertain,
 }
 
@@ -32,22 +34,22 @@ pub struct PublishProgress(Arc<ProgressInner>);
 struct ProgressInner {
     /// The Unix time at which this node started.
     started_ms: u64,
-    replay_end: AtomicU64,
+    replay_end_index: AtomicU64,
     has_early_subscribers: AtomicBool,
     /// Log index of the last script that has published on this node.
-    published_index: AtomicU64,
+    published_script_index: AtomicU64,
     /// Log index of the last script whose messages have reached every core's queue.
-    delivered_index: AtomicU64,
+    delivered_script_index: AtomicU64,
 }
 
 impl Default for PublishProgress {
     fn default() -> Self {
         PublishProgress(Arc::new(ProgressInner {
             started_ms: clock::now_ms(),
-            replay_end: UNKNOWN_INDEX.into(),
+            replay_end_index: UNKNOWN_INDEX.into(),
             has_early_subscribers: false.into(),
-            published_index: 0.into(),
-            delivered_index: 0.into(),
+            published_script_index: 0.into(),
+            delivered_script_index: 0.into(),
         }))
     }
 }
@@ -55,11 +57,11 @@ impl Default for PublishProgress {
 impl PublishProgress {
     /// Sets the last replayed log index. Entries after `index` are live.
     pub fn end_replay(&self, index: u64) {
-        self.0.replay_end.store(index, SeqCst);
+        self.0.replay_end_index.store(index, SeqCst);
     }
 
     pub fn knows_replay_end(&self) -> bool {
-        self.0.replay_end.load(SeqCst) != UNKNOWN_INDEX
+        self.0.replay_end_index.load(SeqCst) != UNKNOWN_INDEX
     }
 
     /// Records that a subscription is about to be confirmed although the end of the replay is not known.
@@ -67,34 +69,34 @@ impl PublishProgress {
         self.0.has_early_subscribers.store(true, SeqCst);
     }
 
-    /// The age of the entry at `index`, which the leader stamped with Unix time `stamp_ms`.
+    /// Classifies the log entry at `index`, which the leader stamped with the Unix time `stamp_ms`.
     #[inline]
-    pub(super) fn age(&self, index: u64, stamp_ms: u64) -> EntryAge {
-        if index > self.0.replay_end.load(SeqCst) {
-            EntryAge::Live
+    pub(super) fn replay_status(&self, index: u64, stamp_ms: u64) -> ReplayStatus {
+        if index > self.0.replay_end_index.load(SeqCst) {
+            ReplayStatus::Live
         } else if stamp_ms >= self.0.started_ms && self.0.has_early_subscribers.load(SeqCst) {
-            EntryAge::Uncertain
+            ReplayStatus::Uncertain
         } else {
-            EntryAge::Replayed
+            ReplayStatus::Replayed
         }
     }
 
-    pub(super) fn record_published(&self, index: u64) {
-        self.0.published_index.fetch_max(index, SeqCst);
+    pub(super) fn record_script_published(&self, index: u64) {
+        self.0.published_script_index.fetch_max(index, SeqCst);
     }
 
-    pub(super) fn record_delivered(&self, index: u64) {
-        self.0.delivered_index.fetch_max(index, SeqCst);
+    pub(super) fn record_script_delivered(&self, index: u64) {
+        self.0.delivered_script_index.fetch_max(index, SeqCst);
     }
 
     /// The log index of the last script that published on this node. Another node must deliver that script's messages
     /// before any message that is published here from now on.
-    pub fn published_index(&self) -> u64 {
-        self.0.published_index.load(SeqCst)
+    pub fn published_script_index(&self) -> u64 {
+        self.0.published_script_index.load(SeqCst)
     }
 
-    pub fn delivered_index(&self) -> u64 {
-        self.0.delivered_index.load(SeqCst)
+    pub fn delivered_script_index(&self) -> u64 {
+        self.0.delivered_script_index.load(SeqCst)
     }
 }
 
@@ -106,15 +108,15 @@ mod tests {
     fn only_entries_after_the_replay_are_live() {
         let progress = PublishProgress::default();
         let (old, new) = (progress.0.started_ms - 1, progress.0.started_ms);
-        assert_eq!(progress.age(7, new), EntryAge::Replayed);
+        assert_eq!(progress.replay_status(7, new), ReplayStatus::Replayed);
         progress.admit_early_subscriber();
-        assert_eq!(progress.age(7, old), EntryAge::Replayed);
-        assert_eq!(progress.age(7, new), EntryAge::Uncertain);
+        assert_eq!(progress.replay_status(7, old), ReplayStatus::Replayed);
+        assert_eq!(progress.replay_status(7, new), ReplayStatus::Uncertain);
         progress.end_replay(7);
-        assert_eq!(progress.age(7, new), EntryAge::Uncertain);
+        assert_eq!(progress.replay_status(7, new), ReplayStatus::Uncertain);
         assert_eq!(
-            progress.age(8, old),
-            EntryAge::Live,
+            progress.replay_status(8, old),
+            ReplayStatus::Live,
             "regardless of the timestamp"
         );
     }

@@ -1,4 +1,5 @@
-//! A batch of messages for another core or node, and its acknowledgement, which carries the receiver counts.
+//! A batch of pub/sub messages for another core or node, and its acknowledgement, which carries each message's receiver
+//! count (the number of subscribers that it reached).
 
 use std::time::Instant;
 
@@ -7,19 +8,20 @@ use crate::net::resp::{Args, Span};
 
 use super::gap::Gap;
 
-/// Messages of one core, in order.
+/// Messages that one core has published, in order.
 #[derive(Debug, Default)]
 pub struct PublishBatch {
-    /// For each message, the sequence number under which its core awaits the receiver count, or 0 if it does not.
+    /// For each message, the sequence number by which the publishing core identifies its receiver count, or 0 if that
+    /// core does not wait for the count.
     pub sequences: Vec<u64>,
-    /// The `PUBLISH` and `SPUBLISH` commands, as `command::mutation` lays them out.
+    /// The `PUBLISH` and `SPUBLISH` commands, encoded like commands in the Raft log (`command::mutation`).
     pub commands: Vec<u8>,
-    /// The messages come from a logged script, so only nodes that do not apply this node's log need this batch:
-    /// witnesses and the nodes of other Raft groups.
-    pub is_for_nodes_without_log: bool,
-    /// The channels of messages that came after those in `commands`, and were dropped at the limit of bytes in flight
-    /// to other nodes.
-    pub dropped: Option<Box<Gap>>,
+    /// The messages come from a script replicated through the Raft log, which each replica runs itself. So only
+    /// witnesses and the nodes of other Raft groups need this batch.
+    pub is_for_non_replicas: bool,
+    /// The channels of messages that were dropped because too many bytes were in flight to other nodes. They were
+    /// published after the messages in `commands`.
+    pub dropped_channels: Option<Box<Gap>>,
 }
 
 impl PublishBatch {
@@ -35,19 +37,19 @@ impl PublishBatch {
     }
 
     #[cold]
-    pub fn add_dropped(&mut self, is_shard: bool, channel: &[u8]) {
+    pub fn add_dropped(&mut self, is_shard_channel: bool, channel: &[u8]) {
         let now = Instant::now();
-        let gap = self.dropped.get_or_insert_with(|| Gap::new(now).into());
-        gap.add(is_shard, channel, now);
+        let gap = self.dropped_channels.get_or_insert_with(|| Gap::new(now).into());
+        gap.add(is_shard_channel, channel, now);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.sequences.is_empty() && self.dropped.is_none()
+        self.sequences.is_empty() && self.dropped_channels.is_none()
     }
 }
 
 /// Calls `each` with every command in `bytes`. Returns false if they are malformed.
-pub(super) fn each_command(
+pub(super) fn for_each_publish_command(
     mut bytes: &[u8],
     mut each: impl FnMut(&'static Spec, Args<'_>),
 ) -> bool {
@@ -77,7 +79,7 @@ pub struct PublishAck {
     /// Pairs of a message's sequence number and its receiver count.
     pub counts: Vec<(u64, u64)>,
     /// Bytes sent to another core that are no longer in flight.
-    pub core_bytes: usize,
+    pub acked_core_bytes: usize,
     /// Bytes sent to other nodes that are no longer in flight.
-    pub peer_bytes: usize,
+    pub acked_peer_bytes: usize,
 }

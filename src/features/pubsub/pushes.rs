@@ -1,8 +1,9 @@
-//! Messages queued for one core's connections: each encoded once, with its recipients.
+//! The pub/sub messages queued for one core's connections. Each message is encoded once, and stored with the ids of the
+//! clients that receive it.
 
 use crate::net::resp::encode_bulk;
 
-/// Buffer capacity retained between iterations.
+/// The buffer capacity that is kept for the next event-loop iteration when the queue is cleared.
 const RETAINED_BYTES: usize = 1024 * 1024;
 
 /// A queue of encoded messages, oldest first.
@@ -12,11 +13,11 @@ pub struct PushQueue {
     bytes: Vec<u8>,
     clients: Vec<u64>,
     /// Each message's end offsets in `bytes` and `clients`.
-    ends: Vec<(usize, usize)>,
+    end_offsets: Vec<(usize, usize)>,
 }
 
 impl PushQueue {
-    /// Adds a message of these parts for `clients`.
+    /// Encodes a message as a RESP array of the bulk strings `parts`, and queues it for `clients`.
     pub fn add(&mut self, parts: &[&[u8]], clients: impl IntoIterator<Item = u64>) {
         self.bytes
             .extend_from_slice(&[b'*', b'0' + parts.len() as u8]);
@@ -35,12 +36,12 @@ impl PushQueue {
 
     fn finish_message(&mut self, clients: impl IntoIterator<Item = u64>) {
         self.clients.extend(clients);
-        self.ends.push((self.bytes.len(), self.clients.len()));
+        self.end_offsets.push((self.bytes.len(), self.clients.len()));
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.ends.is_empty()
+        self.end_offsets.is_empty()
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -50,7 +51,7 @@ impl PushQueue {
     /// Calls `push` with each message and each of its clients.
     pub fn for_each(&self, mut push: impl FnMut(u64, &[u8])) {
         let (mut byte, mut client) = (0, 0);
-        for (bytes_end, clients_end) in &self.ends {
+        for (bytes_end, clients_end) in &self.end_offsets {
             let message = &self.bytes[byte..*bytes_end];
             for id in &self.clients[client..*clients_end] {
                 push(*id, message);
@@ -64,7 +65,7 @@ impl PushQueue {
         self.bytes.shrink_to(RETAINED_BYTES);
         self.clients.clear();
         self.clients.shrink_to(RETAINED_BYTES / size_of::<u64>());
-        self.ends.clear();
+        self.end_offsets.clear();
     }
 }
 

@@ -1,21 +1,22 @@
-//! The cluster pub/sub relay: messages to and from the other nodes, on the Raft core.
+//! The cluster pub/sub relay, which exchanges messages with the other nodes. It runs on the core that runs Raft.
 //!
-//! The first byte of an RPC ("call") gives its kind. A successful response is a 0 byte followed by its payload.
+//! The first byte of an RPC request gives its kind. A successful response is a 0 byte followed by its payload.
 //!
 //! | kind | request payload | response payload |
 //! |---|---|---|
-//! | 10 published | `PUBLISH` and `SPUBLISH` commands, in the log's encoding | each one's receiver count (u32) |
+//! | 10 published | `PUBLISH` and `SPUBLISH` commands, encoded as in the Raft log | each one's receiver count (u32) |
 //! | 11 channel counts | a query, see `channel_counts.rs` | the subscriber counts |
-//! | 14 gap | the channels on which messages for the receiver were dropped, see `gap.rs` | none |
-//! | 15 after script | a log index (u64) | none; sent once script messages up to that index are delivered |
+//! | 14 gap | the channels on which messages for the receiver were dropped, see `gap.rs` | empty |
+//! | 15 after script | a Raft log index (u64) | empty; sent once the scripts' messages up to that index are delivered |
 //!
-//! One call per node is in flight; messages published meanwhile go into the next. `peer_queue.rs` defines when
-//! publishers wait and when messages are dropped.
+//! At most one RPC per node is in flight; messages published meanwhile go into the next RPC. `peer_queue.rs` defines
+//! when publishers wait and when messages are dropped.
 //!
 //! Invariants
-//! - Each node gets the messages in order, or learns of a gap. None is repeated.
-//! - A message does not overtake those that a script published earlier on this node, unless the other node's log lags
-//!   by [`PUBLISH_REORDER_TIMEOUT_MS`].
+//! - Each node gets the messages in order, or is told on which channels it has missed some (a *gap*). No message is
+//!   delivered twice.
+//! - A message does not overtake those that a script published earlier on this node, unless the other node lags in
+//!   applying the Raft log by more than [`PUBLISH_REORDER_TIMEOUT_MS`].
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -37,12 +38,12 @@ use crate::rt::{self, Parker, net};
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::gap::Gap;
-use super::peer_queue::{Batch, CallOutcome, MessageQueue, Outcomes};
+use super::peer_queue::{SharedBatch, RpcOutcome, PeerMessageQueue, PublishOutcomes};
 use super::progress::PublishProgress;
 use super::publish_batch::PublishBatch;
 use super::subscriber_filter::SubscriberFilter;
 
-/// Relays pub/sub messages between this node and the others. Runs on the Raft core.
+/// Relays pub/sub messages between this node and the others. Runs on the core that runs Raft.
 pub struct Relay {
     group: Group,
     transport: Transport,
@@ -59,15 +60,15 @@ pub struct Relay {
     inbox: RefCell<Inbox>,
 }
 
-/// Work for the core's main task.
+/// Work that the relay's background tasks hand to the core's event loop.
 #[derive(Default)]
 pub struct Inbox {
-    /// The outcomes of messages that this node's cores published.
-    pub outcomes: Outcomes,
+    /// The acknowledgements and the drop count for messages that this node's cores published.
+    pub outcomes: PublishOutcomes,
     /// Gaps that other nodes reported. They must be handled before `published`.
     pub gaps: Vec<Gap>,
     /// Batches from other nodes, each with its response channel.
-    pub published: Vec<(Bytes, oneshot::Sender<Bytes>)>,
+    pub peer_batches: Vec<(Bytes, oneshot::Sender<Bytes>)>,
     /// `PUBSUB` queries from other nodes.
     pub queries: Vec<(CountsQuery, PeerResponder)>,
 }
@@ -76,10 +77,10 @@ pub struct Inbox {
 #[derive(Debug, Clone)]
 pub struct PeerResponder(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
 
-/// Another member.
+/// Another node of the cluster, and the messages queued for it.
 struct Peer {
     address: NodeAddress,
-    queue: RefCell<MessageQueue>,
+    queue: RefCell<PeerMessageQueue>,
 }
 
 impl Relay {
@@ -97,41 +98,45 @@ impl Relay {
         }
     }
 
-    /// Attaches the cores' shared state. Called before they serve; only the first call has an effect.
-    pub(super) fn attach(&self, filter: SubscriberFilter, progress: PublishProgress) {
+    /// Gives the relay the state that the cores share. Called before they serve clients; only the first call has an
+    /// effect.
+    pub(super) fn attach_shared_state(&self, filter: SubscriberFilter, progress: PublishProgress) {
         self.shared_state.get_or_init(|| (filter, progress));
     }
 
-    /// Takes the pending work for the main task.
+    /// Takes the pending work for the event loop.
     pub fn take_inbox(&self) -> Inbox {
         self.inbox.take()
     }
 
     pub fn has_work(&self) -> bool {
         let inbox = self.inbox.borrow();
-        let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped > 0;
-        let has_messages = !inbox.published.is_empty() || !inbox.gaps.is_empty();
+        let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped_count > 0;
+        let has_messages = !inbox.peer_batches.is_empty() || !inbox.gaps.is_empty();
         has_outcomes || has_messages || !inbox.queries.is_empty()
     }
 
-    /// Sets the nodes of all groups, by group, id and address, so that messages reach them too.
+    /// Sets the nodes of all Raft groups, each as its group, node id and address, so that messages reach the other
+    /// groups too.
     pub fn set_groups(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
         self.group_nodes.replace(nodes);
         self.membership_index.set(None);
     }
 
-    /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
+    /// The other nodes by id: the address of each, and whether it is a non-replica, which does not apply this node's
+    /// Raft log.
     ///
-    /// Each address appears once, and this node's never. An outdated `group_nodes` or membership can list a wiped node
-    /// under both its old and new id, and that node must not get each message twice.
+    /// Each address appears at most once, and this node's address is excluded. An outdated `group_nodes` or membership
+    /// can list a node that rejoined with an empty disk under both its old and its new id, and that node must not get
+    /// each message twice.
     fn other_nodes(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
         let (state, local_group) = (self.group.state(), self.group.id());
         let groups = self.group_nodes.borrow();
         let other_groups = groups.iter().filter(|(group, ..)| *group != local_group);
         let mut others = BTreeMap::new();
-        let mut add = |id: u64, address: NodeAddress, lacks_log: bool| {
+        let mut add = |id: u64, address: NodeAddress, is_non_replica: bool| {
             others.retain(|_, (known, _)| *known != address);
-            others.insert(id, (address, lacks_log));
+            others.insert(id, (address, is_non_replica));
         };
         other_groups
             .clone()
@@ -156,7 +161,7 @@ impl Relay {
             return;
         }
         let (others, local_group) = (self.other_nodes(), self.group.id());
-        // Just after a group split, the old group's nodes are neither in the membership nor in `group_nodes`.
+        // Just after a Raft group split, the old group's nodes are neither in the membership nor in `group_nodes`.
         let has_just_split = local_group != 0
             && self
                 .group_nodes
@@ -171,14 +176,14 @@ impl Relay {
                 None => has_just_split && !is_replaced(),
             };
             if !stays {
-                self.with_queue(peer, MessageQueue::close);
+                self.with_queue(peer, PeerMessageQueue::close);
             }
             stays
         });
-        for (id, (address, lacks_log)) in others {
-            let queue = MessageQueue::new(lacks_log).into();
+        for (id, (address, is_non_replica)) in others {
+            let queue = PeerMessageQueue::new(is_non_replica).into();
             let peer = peers.entry(id).or_insert(Peer { address, queue }.into());
-            peer.queue.borrow_mut().set_lacks_log(lacks_log);
+            peer.queue.borrow_mut().set_is_non_replica(is_non_replica);
         }
     }
 
@@ -187,8 +192,8 @@ impl Relay {
         self.peers.borrow().values().cloned().collect()
     }
 
-    /// Changes a node's queue, and wakes the main task if that produced work.
-    fn with_queue(&self, peer: &Peer, change: impl FnOnce(&mut MessageQueue, &mut Outcomes)) {
+    /// Applies `change` to a node's queue, and wakes the event loop if that produced work for it.
+    fn with_queue(&self, peer: &Peer, change: impl FnOnce(&mut PeerMessageQueue, &mut PublishOutcomes)) {
         change(
             &mut peer.queue.borrow_mut(),
             &mut self.inbox.borrow_mut().outcomes,
@@ -201,16 +206,16 @@ impl Relay {
     /// Sends what `core` published to all other nodes.
     pub fn publish(self: &Rc<Self>, core: usize, published: PublishBatch) {
         let progress = self.shared_state.get().map(|(_, progress)| progress);
-        let batch = Batch::new(
+        let batch = SharedBatch::new(
             core,
             published,
-            progress.map_or(0, PublishProgress::published_index),
+            progress.map_or(0, PublishProgress::published_script_index),
         );
         let peers = self.peers();
         for peer in &peers {
             self.with_queue(peer, |queue, outcomes| queue.push(&batch, outcomes));
         }
-        batch.release(&mut self.inbox.borrow_mut().outcomes);
+        batch.finish_enqueuing(&mut self.inbox.borrow_mut().outcomes);
         for peer in peers {
             if !peer.queue.borrow().is_failing() {
                 self.drain_queue(peer);
@@ -218,9 +223,9 @@ impl Relay {
         }
     }
 
-    /// Sends calls to one node until its queue is empty or a call fails.
+    /// Spawns a task that sends RPCs to one node until its queue is empty or an RPC fails.
     fn drain_queue(self: &Rc<Self>, peer: Rc<Peer>) {
-        let mut next = peer.queue.borrow_mut().start_call();
+        let mut next = peer.queue.borrow_mut().start_rpc();
         if next.is_none() {
             return;
         }
@@ -229,23 +234,23 @@ impl Relay {
             while let Some(request) = next {
                 let response = relay.transport.call(&peer.address, request).await;
                 let outcome = match &response {
-                    Ok(response) => CallOutcome::Response(parse_ok(response)),
-                    Err(CallError::NotSent(_)) => CallOutcome::NotSent,
-                    Err(_) => CallOutcome::NoResponse,
+                    Ok(response) => RpcOutcome::Response(parse_ok(response)),
+                    Err(CallError::NotSent(_)) => RpcOutcome::NotSent,
+                    Err(_) => RpcOutcome::NoResponse,
                 };
-                relay.with_queue(&peer, |queue, outcomes| queue.end_call(outcome, outcomes));
+                relay.with_queue(&peer, |queue, outcomes| queue.finish_rpc(outcome, outcomes));
                 if let Err(error) = response {
                     return tracing::debug!("messages for {}: {error}", peer.address);
                 }
-                next = peer.queue.borrow_mut().start_call();
+                next = peer.queue.borrow_mut().start_rpc();
             }
         });
     }
 
-    /// Stops waiting for unresponsive nodes, and retries failed calls. Called about ten times a second.
+    /// Stops waiting for unresponsive nodes, and retries failed RPCs. Called about ten times a second.
     pub fn tick(self: &Rc<Self>) {
         for peer in self.peers() {
-            self.with_queue(&peer, MessageQueue::tick);
+            self.with_queue(&peer, PeerMessageQueue::tick);
             self.drain_queue(peer);
         }
     }
@@ -257,14 +262,14 @@ impl Relay {
         Some(ok())
     }
 
-    /// Responds once script messages up to a log index are delivered here, there is no subscriber, or the wait times
-    /// out.
+    /// Handles another node's request to wait for scripts. Responds once this node has delivered the messages of all
+    /// scripts up to the given Raft log index, has no subscribers, or the wait times out.
     pub fn handle_after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
         let index = u64::from_le_bytes(index.try_into().ok()?);
         let (filter, progress) = self.shared_state.get()?.clone();
         let deadline = Instant::now() + Duration::from_millis(PUBLISH_REORDER_TIMEOUT_MS);
         Some(Box::pin(async move {
-            while progress.delivered_index() < index
+            while progress.delivered_script_index() < index
                 && filter.subscribed_cores().next().is_some()
                 && Instant::now() < deadline
             {
@@ -277,7 +282,7 @@ impl Relay {
     /// Handles another node's messages. Responds once their receivers are counted.
     pub fn handle_published(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
         let (response, counted) = oneshot::channel();
-        self.inbox.borrow_mut().published.push((commands, response));
+        self.inbox.borrow_mut().peer_batches.push((commands, response));
         self.parker.notify();
         await_response(counted)
     }
@@ -310,7 +315,7 @@ impl Relay {
             let call = self.transport.call(&peer.address, request.clone());
             let response = net::with_timeout(timeout, call).await;
             if is_for_script && response.is_none() {
-                self.with_queue(&peer, MessageQueue::mark_suspect);
+                self.with_queue(&peer, PeerMessageQueue::mark_suspect);
             }
             ChannelCounts::decode(parse_ok(&response?.ok()?)?)
         };
@@ -326,7 +331,7 @@ impl Relay {
     }
 }
 
-/// Waits for the main task's payload and prefixes it with the success code.
+/// Waits for the event loop to produce a response payload, and prefixes it with the success code.
 fn await_response(result: oneshot::Receiver<Bytes>) -> LocalBoxFuture<'static, Bytes> {
     Box::pin(async move {
         match result.await {

@@ -1,8 +1,8 @@
-//! Counts subscribers before a script that may publish is proposed. See [`subscriber_counts`] for how the counts are
-//! used.
+//! Counts subscribers before a script that may publish is proposed to Raft. See [`subscriber_counts`] for how the
+//! counts are used.
 //!
-//! The request stays in its connection's input until the other cores and nodes have answered, so the counts
-//! cover every subscription that was confirmed before it was sent.
+//! The request stays in its connection's input buffer until the other cores and nodes have answered, so the counts
+//! cover every subscription that was confirmed before the client sent the request.
 
 use crate::catalog::{Catalog, version};
 use crate::client::{Client, PendingCounts};
@@ -14,11 +14,12 @@ use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::exchange::PubSub;
 use super::subscriptions::SubscriptionKind;
 
-/// The scripts of a request.
+/// The script calls that a client request contains.
 #[derive(Clone, Copy)]
 pub enum Scripts<'s> {
     One(&'s Spec, Args<'s>),
-    /// The scripts in a transaction, except those in eventually consistent databases, which wait for no other node.
+    /// The script calls queued in a transaction. Those in eventually consistent databases are skipped, because commands
+    /// there never wait for other nodes.
     Queued(&'s Transaction),
 }
 
@@ -45,8 +46,8 @@ impl PubSub {
     /// Collects the subscriber counts that `scripts` need, if any, into [`Client::subscriber_counts`]. Returns false
     /// while the counts are pending.
     ///
-    /// `send_query` sends a query to the given cores and to the other nodes, and returns its id for
-    /// [`ChannelCounts::complete_script_counts`].
+    /// `send_query` sends a query to the given cores and to the other nodes. It returns the query's id, which is later
+    /// passed to [`ChannelCounts::complete_script_counts`].
     pub fn collect_script_counts(
         &mut self,
         client: &mut Client,
@@ -62,7 +63,7 @@ impl PubSub {
         }
         let mut is_needed = false;
         scripts.for_each(catalog, |spec, args| {
-            is_needed |= self.detector.needs_counts(catalog, spec, args);
+            is_needed |= self.publish_detector.needs_counts(catalog, spec, args);
         });
         if !is_needed {
             return true;
@@ -94,12 +95,12 @@ impl PubSub {
 
     /// Clears the cache of which scripts publish, after the stored scripts or functions may have changed.
     pub fn clear_script_cache(&mut self) {
-        self.detector.invalidate();
+        self.publish_detector.invalidate();
     }
 }
 
 impl ChannelCounts {
-    /// Gives these counts to the client if it waits for the response to `query_id`.
+    /// Stores these subscriber counts in the client, if the client's script is waiting for the response to `query_id`.
     pub fn complete_script_counts(&self, client: &mut Client, query_id: u64) {
         if let Some(pending) = client
             .subscriber_counts

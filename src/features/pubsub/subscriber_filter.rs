@@ -1,7 +1,7 @@
-//! The subscriber filter: lets a publisher skip cores without a possible subscriber.
+//! The subscriber filter lets a publisher skip the cores that cannot have a subscriber for its channel.
 //!
-//! The filter is in shared memory, because all cores must see an update by the time that `SUBSCRIBE` is confirmed.
-//! Channels are counted by hash slot, so there are false positives.
+//! The filter is in shared memory, because all cores must see an update by the time that `SUBSCRIBE` is confirmed. It
+//! has one bit per hash slot rather than per channel, so there are false positives.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,10 +42,10 @@ impl SubscriberFilter {
 
     /// Whether `core` may have a subscriber for a channel in this slot. Patterns never match shard channels.
     #[inline]
-    pub(super) fn may_match(&self, core: usize, slot: u16, is_shard: bool) -> bool {
+    pub(super) fn may_match(&self, core: usize, slot: u16, is_shard_channel: bool) -> bool {
         let filter = &self.0[core];
         let slots = filter.slots[usize::from(slot / 64)].load(Ordering::SeqCst);
-        slots >> (slot % 64) & 1 == 1 || (!is_shard && filter.has_patterns.load(Ordering::SeqCst))
+        slots >> (slot % 64) & 1 == 1 || (!is_shard_channel && filter.has_patterns.load(Ordering::SeqCst))
     }
 
     /// The cores that have a subscriber.
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_matches_until_its_last_channel_is_removed() {
+    fn filter_matches_a_slot_until_its_last_channel_is_removed() {
         let filter = SubscriberFilter::new(2);
         let mut writer = filter.clone().writer(1);
         for slot in [0, 63, 64, 16383] {

@@ -1,4 +1,4 @@
-//! One core's subscriptions.
+//! The pub/sub subscriptions of one core's connections. A *name* is a channel name or a subscribed pattern.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub enum SubscriptionKind {
     Shard,
 }
 
-/// One connection's subscriptions, by [`SubscriptionKind`].
+/// The channels and patterns that one connection is subscribed to, indexed by [`SubscriptionKind`].
 type SubscribedNames = [IndexSet<Arc<[u8]>>; 3];
 
 pub(super) struct Subscriptions {
@@ -47,7 +47,7 @@ pub(super) struct Subscriptions {
 }
 
 /// Whether a subscription may match a channel of the keyspace notifications.
-fn may_be_notified(kind: SubscriptionKind, name: &[u8]) -> bool {
+fn may_match_keyspace_notifications(kind: SubscriptionKind, name: &[u8]) -> bool {
     let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
     let wildcard = wildcard.filter(|_| kind == SubscriptionKind::Pattern);
     let matches = |prefix: &[u8]| {
@@ -109,7 +109,7 @@ impl Subscriptions {
                 self.filter.add_channel(slot_of(&name));
             }
         }
-        self.notification_subscriptions += usize::from(may_be_notified(kind, &name));
+        self.notification_subscriptions += usize::from(may_match_keyspace_notifications(kind, &name));
         self.names_by_client.entry(id).or_default()[kind as usize].insert(name);
         self.subscribed_at.entry(id).or_insert_with(Instant::now);
         Ok(true)
@@ -132,7 +132,7 @@ impl Subscriptions {
     }
 
     fn remove_from_index(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
-        self.notification_subscriptions -= usize::from(may_be_notified(kind, name));
+        self.notification_subscriptions -= usize::from(may_match_keyspace_notifications(kind, name));
         if kind == SubscriptionKind::Pattern {
             self.patterns.unsubscribe(name, id);
             self.filter.set_has_patterns(!self.patterns.is_empty());
@@ -185,7 +185,7 @@ impl Subscriptions {
     }
 
     /// The names that connection `id` is subscribed to.
-    pub fn names(&self, id: u64, kind: SubscriptionKind) -> Vec<Arc<[u8]>> {
+    pub fn subscribed_names(&self, id: u64, kind: SubscriptionKind) -> Vec<Arc<[u8]>> {
         let names = self
             .names_by_client
             .get(&id)
@@ -197,11 +197,11 @@ impl Subscriptions {
     #[inline]
     pub fn for_each_match(
         &self,
-        is_shard: bool,
+        is_shard_channel: bool,
         channel: &[u8],
         mut found: impl FnMut(Option<&[u8]>, &SubscriberIds),
     ) {
-        let exact = if is_shard {
+        let exact = if is_shard_channel {
             &self.shard_channels
         } else {
             &self.channels
@@ -209,7 +209,7 @@ impl Subscriptions {
         if let Some(ids) = exact.get(channel) {
             found(None, ids);
         }
-        if !is_shard && !self.patterns.is_empty() {
+        if !is_shard_channel && !self.patterns.is_empty() {
             for (pattern, ids) in self.patterns.matching(channel) {
                 found(Some(pattern), ids);
             }
@@ -217,13 +217,13 @@ impl Subscriptions {
     }
 
     /// The connections that have missed one of the dropped messages that `gap` records.
-    pub fn affected_by(&self, gap: &Gap) -> SubscriberIds {
+    pub fn subscribers_affected_by_gap(&self, gap: &Gap) -> SubscriberIds {
         let mut found = SubscriberIds::new();
         match gap.channels() {
             None => found.extend(self.subscribed_at.keys()),
             Some(channels) => {
-                for (is_shard, channel) in channels {
-                    self.for_each_match(*is_shard, channel, |_, ids| found.extend(ids));
+                for (is_shard_channel, channel) in channels {
+                    self.for_each_match(*is_shard_channel, channel, |_, ids| found.extend(ids));
                 }
             }
         }
@@ -235,8 +235,9 @@ impl Subscriptions {
         found
     }
 
-    /// Counts the subscribers of `channels`, which must be distinct, and records whether other subscriptions exist.
-    fn script_counts(&self, channels: &[Vec<u8>]) -> ChannelCounts {
+    /// Counts the subscribers of `channels`, to which a script may publish, and records whether there are subscriptions
+    /// to any other channel or pattern. `channels` must not contain duplicates.
+    fn counts_for_script(&self, channels: &[Vec<u8>]) -> ChannelCounts {
         let mut counts = ChannelCounts::default();
         let mut add = |kind: CountKind, channel: &[u8], count: usize| {
             if count > 0 {
@@ -300,9 +301,9 @@ impl Subscriptions {
             SubscriptionKind::Channel => &self.channels,
         };
         match &query.filter {
-            NameFilter::ForScript(channels) => return self.script_counts(channels),
+            NameFilter::ForScript(channels) => return self.counts_for_script(channels),
             NameFilter::All => exact.iter().for_each(|(name, ids)| add(name, ids)),
-            NameFilter::Matching(pattern) => {
+            NameFilter::Glob(pattern) => {
                 let Ok(pattern) = glob::Pattern::new(pattern, false) else {
                     return counts;
                 };
@@ -311,7 +312,7 @@ impl Subscriptions {
                     .filter(|(name, _)| pattern.matches(name) == Ok(true));
                 matching.for_each(|(name, ids)| add(name, ids));
             }
-            NameFilter::Named(names) => {
+            NameFilter::ChannelList(names) => {
                 for name in names {
                     if let Some(ids) = exact.get(&name[..]) {
                         add(name, ids);
@@ -329,11 +330,11 @@ mod tests {
 
     fn receivers(
         subscriptions: &Subscriptions,
-        is_shard: bool,
+        is_shard_channel: bool,
         channel: &str,
     ) -> Vec<(String, Vec<u64>)> {
         let mut found = Vec::new();
-        subscriptions.for_each_match(is_shard, channel.as_bytes(), |pattern, ids| {
+        subscriptions.for_each_match(is_shard_channel, channel.as_bytes(), |pattern, ids| {
             let pattern = pattern.map(|text| text.escape_ascii().to_string());
             found.push((pattern.unwrap_or_default(), ids.iter().copied().collect()));
         });

@@ -1,26 +1,27 @@
-//! A batch of commands from the replication source, logged as one entry, with a count of the source's writes that could
-//! not be applied ("dropped").
+//! A batch of commands from the *source* (the Redis server that `REPLICAOF` replicates), written to the Raft log as one
+//! entry. It also counts the source's *dropped writes*: those that this cluster cannot apply.
 
 use crate::catalog::{DroppedWrites, Source, SourcePosition};
 use crate::command::encode_dropped_writes;
 
 use super::Cluster;
 
-/// The arguments before the commands: the session number, and the positions before and after the batch.
-const HEADER_ARGUMENTS: usize = 3;
+/// The number of arguments of the batch's log entry that precede the commands: the replication session id, and the
+/// replication positions before and after the batch.
+const HEADER_ARGUMENT_COUNT: usize = 3;
 
 pub struct Batch {
     arguments: Vec<Vec<u8>>,
     pub bytes: usize,
-    dropped: DroppedWrites,
+    dropped_writes: DroppedWrites,
 }
 
 impl Default for Batch {
     fn default() -> Batch {
         Batch {
-            arguments: vec![Vec::new(); HEADER_ARGUMENTS],
+            arguments: vec![Vec::new(); HEADER_ARGUMENT_COUNT],
             bytes: 0,
-            dropped: DroppedWrites::default(),
+            dropped_writes: DroppedWrites::default(),
         }
     }
 }
@@ -31,22 +32,22 @@ impl Batch {
         self.arguments.push(command);
     }
 
-    /// Counts a write that cannot be logged.
-    pub fn drop_write(&mut self, reason: &str) {
+    /// Counts a write of the source as dropped, because it cannot be written to the Raft log.
+    pub fn count_dropped_write(&mut self, reason: &str) {
         // Pass 0 as the replication offset; the real one is determined when the batch is applied.
-        self.dropped.add(reason, 1, 0);
+        self.dropped_writes.add(reason, 1, 0);
     }
 
     pub fn command_count(&self) -> usize {
-        self.arguments.len() - HEADER_ARGUMENTS
+        self.arguments.len() - HEADER_ARGUMENT_COUNT
     }
 
     pub fn is_empty(&self) -> bool {
-        self.bytes == 0 && self.dropped.reasons().is_empty()
+        self.bytes == 0 && self.dropped_writes.reasons().is_empty()
     }
 
-    /// Logs the batch, which advances the replication position from `from` to `to`. Returns all writes that were
-    /// dropped up to `to`, if they are known.
+    /// Commits the batch through Raft, which advances the replication position from `from` to `to`. Returns the counts
+    /// of all writes that were dropped up to `to`, if they are known.
     ///
     /// # Errors
     /// The batch was not applied, or its outcome is unknown.
@@ -61,7 +62,7 @@ impl Batch {
         self.arguments[0] = source.session_id.to_string().into_bytes();
         self.arguments[1] = from.to_string().into_bytes();
         self.arguments[2] = to.to_string().into_bytes();
-        for (reason, count) in self.dropped.reasons() {
+        for (reason, count) in self.dropped_writes.reasons() {
             self.arguments.push(encode_dropped_writes(reason, *count));
         }
         let applied = cluster.log_batch(&self.arguments, is_durable)?;

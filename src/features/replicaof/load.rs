@@ -1,4 +1,5 @@
-//! The full sync: loads the source's snapshot, which replaces all keys.
+//! The full sync: loads the RDB snapshot of the *source* (the Redis server that `REPLICAOF` replicates), which replaces
+//! all keys.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -33,11 +34,12 @@ impl Read for SharedReader<'_> {
 }
 
 /// Loads the snapshot. Returns `to`, the replication position after the snapshot, with its selected database filled in.
-/// Also returns the counts of keys that could not be loaded, if the cluster version records them.
+/// Also returns the counts of keys that could not be loaded, if the cluster's protocol version records them.
 ///
 /// # Errors
-/// The transfer or a batch failed. If any keys were loaded, the next attempt is a full sync again.
-pub fn load(
+/// The transfer failed, or a batch could not be committed. If any keys were loaded, the next attempt is a full sync
+/// again.
+pub fn load_snapshot(
     cluster: &impl Cluster,
     source: &Source,
     remote: &mut RespClient,
@@ -62,7 +64,8 @@ pub fn load(
     Ok((to, dropped))
 }
 
-/// Logs all items of the snapshot. Returns the bytes read past its end, and the dropped keys.
+/// Writes all items of the snapshot to the Raft log. Returns the bytes read past the snapshot's end, and the counts of
+/// keys that could not be loaded.
 fn load_items<'r>(
     cluster: &impl Cluster,
     source: &Source,
@@ -70,7 +73,7 @@ fn load_items<'r>(
     remote: &'r RefCell<&'r mut RespClient>,
     to: &mut SourcePosition,
 ) -> Result<(Vec<u8>, Option<DroppedWrites>), String> {
-    // A random id fences off batches of an earlier attempt that may still reach the log.
+    // The random replication id invalidates any batches of an earlier attempt that may still reach the Raft log.
     let loading = SourcePosition {
         phase: SourcePhase::Loading,
         replication_id: rand::random::<u64>().to_string(),
@@ -94,13 +97,13 @@ fn load_items<'r>(
                 }
                 has_more_databases = true;
                 if !entry.is_continuation {
-                    batch.drop_write(&missing_database_reason(clamp_db_index(entry.db as i64)));
+                    batch.count_dropped_write(&missing_database_reason(clamp_db_index(entry.db as i64)));
                 }
             }
             Item::Entry(entry) => {
-                if let Err(reason) = add_entry(&entry, dialect, &mut batch) {
+                if let Err(reason) = add_commands_for_key(&entry, dialect, &mut batch) {
                     tracing::warn!("full sync skipped a key: {reason}");
-                    batch.drop_write("unreadable value in the snapshot");
+                    batch.count_dropped_write("unreadable value in the snapshot");
                 }
             }
             Item::Library(code) => batch.push(encode_mutation(
@@ -116,7 +119,7 @@ fn load_items<'r>(
                         tracing::warn!("full sync skipped key '{key}': {description}")
                     }
                 }
-                batch.drop_write(&format!(
+                batch.count_dropped_write(&format!(
                     "unsupported in the snapshot: {}",
                     skipped.description
                 ));
@@ -153,8 +156,9 @@ fn load_items<'r>(
     Ok((reader.into_rest().0, dropped))
 }
 
-/// Adds the commands that create one key, whose database must exist here.
-fn add_entry(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
+/// Adds the commands that recreate one key of the snapshot to `batch`. The key's database number must be below
+/// `DATABASES`.
+fn add_commands_for_key(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
     let db = entry.db as u8;
     let limits = EncodingLimits::default();
     let value = || {

@@ -1,14 +1,15 @@
 //! `REPLICAOF`: replicates a Redis or Valkey server into the Raft log, first its snapshot and then its writes.
 //!
-//! The leader connects as a replica, on a thread of its own. It logs what it receives in batches, each with the
-//! replication offset after it (`command/replicaof.rs`). The next leader resumes from that offset.
+//! The Raft leader connects to that server as a replica, on a dedicated thread. It writes what it receives to the Raft
+//! log in batches, each with the replication offset at its end (`command/replicaof.rs`). The next leader resumes from
+//! that offset.
 //!
 //! ```text
 //! session.rs   one connection to the source: handshake and PSYNC
 //! load.rs      the full sync, which replaces all keys
 //! stream.rs    the writes, in batches that never split a transaction
 //! reader.rs    splits the stream into commands
-//! batch.rs     commands that are logged together
+//! batch.rs     commands that form one Raft log entry
 //! translate.rs converts the source's commands to the log's encoding
 //! ```
 //!
@@ -16,14 +17,14 @@
 //! apply, such as a module's command.
 //!
 //! Invariants
-//! - An offset is acknowledged once a quorum has everything before it on disk, so `WAIT` at the source implies
-//!   durability here.
-//! - No offset past a dropped write is acknowledged. The catalog stores the count of dropped writes together with the
-//!   offset. Only a full sync resets the count.
-//! - The count is unknown after a full sync below cluster version 2. While it is unknown no offset is acknowledged, and
-//!   the first connection at version 2 asks for a full sync.
+//! - A replication offset is acknowledged to the source once a quorum has everything before it on disk, so `WAIT` at
+//!   the source implies durability here.
+//! - No offset past a dropped write is acknowledged. The catalog (replicated state other than keys) stores the count of
+//!   dropped writes together with the offset. Only a full sync resets the count.
+//! - That count is unknown if the full sync ran before the cluster was upgraded to cluster version 2. While it is
+//!   unknown, no offset is acknowledged, and the first connection after the upgrade asks for a full sync.
 //! - A batch from a deposed leader changes nothing.
-//! - No key is deleted before the source has begun to send a snapshot of a version that this build reads.
+//! - No key is deleted until the source has begun to send a snapshot whose RDB version this build can read.
 //!
 //! `node/` rejects client writes while replication is active.
 
@@ -63,10 +64,10 @@ pub trait Cluster {
     /// the node is stopping.
     fn await_source(&self, min_delay: Duration) -> Option<Arc<Source>>;
 
-    /// Whether this node still leads and still replicates from `source`.
+    /// Whether this node is still the Raft leader, and `source` is still the configured source.
     fn should_replicate(&self, source: &Source) -> bool;
 
-    /// The cluster version.
+    /// The cluster version: the protocol version that all nodes support.
     fn version(&self) -> u16;
 
     /// The source's address, credentials and TLS settings.
@@ -75,14 +76,15 @@ pub trait Cluster {
     /// The host is invalid, or the TLS files cannot be loaded.
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String>;
 
-    /// Logs a batch and waits until a quorum has it, on disk if `is_durable`.
+    /// Appends a batch to the Raft log and waits until a quorum has it. With `is_durable`, the quorum must have it on
+    /// disk.
     fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<BatchResult, String>;
 
     /// Applies `change` to the link status that `INFO replication` reports.
     fn update_link_status(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));
 }
 
-/// Replicates from the configured source whenever this node leads, until the node stops.
+/// Replicates from the configured source whenever this node is the Raft leader, until the node stops.
 pub fn run_replication(cluster: &impl Cluster) {
     let (mut backoff, mut last_error) = (Duration::ZERO, String::new());
     while let Some(source) = cluster.await_source(backoff) {
@@ -92,7 +94,8 @@ pub fn run_replication(cluster: &impl Cluster) {
             (backoff, last_error) = (BACKOFF_MIN, String::new());
             continue;
         };
-        // Another leader or a `REPLICAOF` changed the position first. That is not a failure, so just retry.
+        // Another leader or a `REPLICAOF` command changed the replication position first. That is not a failure, so
+        // just retry.
         let is_superseded = error.message.starts_with(STALE_BATCH_CODE);
         // Log a repeated error only once.
         if error.message != last_error && !is_superseded {

@@ -1,14 +1,14 @@
-//! Splits the replication stream into commands.
+//! Splits the replication stream of the *source* (the Redis server that `REPLICAOF` replicates) into commands.
 //!
 //! Unlike a client, a source cannot be disconnected for a request that is too large: it would send the same request
-//! again. Such a command is skipped in constant memory, and its bytes still count towards the offset.
+//! again. Such a command is skipped in constant memory, and its bytes still count towards the replication offset.
 
 use crate::base::limits::{
     BULK_BYTES_MAX, INLINE_BYTES_MAX, RDB_PART_BYTES, SOURCE_COMMAND_BYTES_MAX,
 };
 use crate::net::resp::parse_int;
 
-/// Bytes of the line end after an argument.
+/// The length of the CRLF that follows each argument.
 const CRLF_BYTES: usize = 2;
 
 /// Why the arguments of a command were not kept.
@@ -19,14 +19,15 @@ pub enum SkipReason {
     Inline,
 }
 
-/// Reads one command at a time, from input that may be split anywhere. O(bytes).
+/// An incremental parser that reads one command at a time, in linear time. The input may arrive in chunks of any size.
 #[derive(Debug)]
 pub struct CommandReader {
     argument_bytes_max: usize,
     command_bytes_max: u64,
-    /// The arguments read so far, each with its CRLF. `ends` has the offset at which each one ends, before its CRLF.
+    /// The arguments read so far, each followed by its CRLF.
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    /// The offset in `bytes` at which each argument ends, before its CRLF.
+    argument_ends: Vec<usize>,
     /// The number of arguments not yet started. `None` before the array header.
     remaining_arguments: Option<u64>,
     /// Bytes of the current argument that are still to be read.
@@ -41,7 +42,7 @@ impl Default for CommandReader {
             argument_bytes_max: BULK_BYTES_MAX,
             command_bytes_max: SOURCE_COMMAND_BYTES_MAX as u64,
             bytes: Vec::new(),
-            ends: Vec::new(),
+            argument_ends: Vec::new(),
             remaining_arguments: None,
             remaining_argument_bytes: 0,
             wire_bytes: 0,
@@ -102,7 +103,7 @@ impl CommandReader {
                     self.skip_reason = Some(SkipReason::TooLarge);
                 }
                 if self.skip_reason.is_none() {
-                    self.ends.push(self.bytes.len() + length as usize);
+                    self.argument_ends.push(self.bytes.len() + length as usize);
                 }
             }
             (Some(_), _) => return Err("expected '$'".into()),
@@ -123,20 +124,20 @@ impl CommandReader {
         self.skip_reason
     }
 
-    /// The arguments of a complete command. For a skipped command, only those before the limit.
+    /// The arguments of a complete command. For a skipped command, only those read before the size limit was exceeded.
     pub fn arguments(&self) -> Vec<&[u8]> {
         let mut start = 0;
         let argument =
             |&end: &usize| &self.bytes[std::mem::replace(&mut start, end + CRLF_BYTES)..end];
-        self.ends.iter().map(argument).collect()
+        self.argument_ends.iter().map(argument).collect()
     }
 
     /// Prepares for the next command.
     pub fn reset(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(RDB_PART_BYTES);
-        self.ends.clear();
-        self.ends.shrink_to(RDB_PART_BYTES / size_of::<usize>());
+        self.argument_ends.clear();
+        self.argument_ends.shrink_to(RDB_PART_BYTES / size_of::<usize>());
         (self.remaining_arguments, self.wire_bytes, self.skip_reason) = (None, 0, None);
     }
 }
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_commands_are_skipped_at_any_input_split() {
+    fn oversized_commands_are_skipped_however_the_input_is_chunked() {
         let mut stream = b"\nSET k v\r\n".to_vec();
         encode_command(&["SET", "k", "eleven\r\n*1\n", "NX"], &mut stream);
         encode_command(

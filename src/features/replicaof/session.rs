@@ -1,4 +1,5 @@
-//! One connection to the source: handshake, `PSYNC`, then a full or partial sync.
+//! One connection to the *source* (the Redis server that `REPLICAOF` replicates): handshake, `PSYNC`, then a full or
+//! partial sync.
 
 use std::time::Duration;
 
@@ -7,32 +8,32 @@ use crate::catalog::{Source, SourcePhase, SourcePosition, version};
 use crate::net::resp_client::{Info, Reply, RespClient, await_rdb_header};
 
 use super::batch::Batch;
-use super::load::load;
+use super::load::load_snapshot;
 use super::stream::StreamApplier;
 use super::{Cluster, LinkError};
 
 /// The idle timeout. A source pings every 10 seconds by default, and sends keepalives while it prepares a snapshot.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The Valkey release whose RDB version is the newest that `rdb/` reads. Valkey sends a replica only what its
-/// version can load, and refuses the sync if the data does not fit.
-const VALKEY_VERSION: &str = "9.2.0";
+/// The Valkey version that this node announces: the release whose RDB version is the newest that `data/rdb/` reads.
+/// Valkey sends a replica only what the replica's version can load, and refuses the sync if that excludes some data.
+const ANNOUNCED_VALKEY_VERSION: &str = "9.2.0";
 
 /// The source's reply to `PSYNC`.
 enum Resync {
-    /// A snapshot follows, then the stream from this offset.
+    /// An RDB snapshot follows, and then the command stream from this position.
     Full(SourcePosition),
-    /// The stream continues from this offset.
+    /// The command stream continues from this position.
     Partial(SourcePosition),
 }
 
-/// Replicates over one connection, until the source or the leadership changes.
+/// Replicates over one connection, until the configured source or the Raft leader changes.
 ///
 /// # Errors
-/// The connection, the sync or a batch failed.
+/// The connection or the sync failed, or a batch of commands could not be committed.
 pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkError> {
     let endpoint = cluster.endpoint(source)?;
-    let mut remote = endpoint.connect(TIMEOUT)?;
+    let mut remote = endpoint.connect(IDLE_TIMEOUT)?;
     handshake(&mut remote)?;
     let is_cluster_node = is_cluster_node(&mut remote)?;
     cluster.update_link_status(&mut |status| status.is_cluster_node = is_cluster_node);
@@ -41,13 +42,14 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
     let is_counted = source.dropped_writes.is_some();
     let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
     if !can_resume {
-        // A new leader's position may be outdated. An empty batch verifies it, which avoids a needless full sync.
+        // A new leader's replication position may be outdated. Committing an empty batch fails in that case, which
+        // avoids a needless full sync.
         Batch::default().commit(cluster, source, current, current, false)?;
     }
     let (position, dropped) = match send_psync(&mut remote, current, can_resume)? {
         Resync::Partial(position) => {
             if position != *current {
-                // Log the new replication id, since the next batch must start at the logged position.
+                // Commit the source's new replication id, since each batch must start at the last committed position.
                 Batch::default().commit(cluster, source, current, &position, false)?;
             }
             (position, source.dropped_writes.clone())
@@ -66,7 +68,7 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
             }
             tracing::info!("full sync from {endpoint} started");
             let trailer = await_rdb_header(&mut remote)?;
-            let loaded = load(cluster, source, &mut remote, &trailer, to)?;
+            let loaded = load_snapshot(cluster, source, &mut remote, &trailer, to)?;
             tracing::info!(
                 "full sync from {endpoint} finished at offset {}",
                 loaded.0.offset
@@ -87,15 +89,15 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
     StreamApplier::new(cluster, source, position, dropped).replicate(&mut remote)
 }
 
-/// Announces capabilities, but no listening port: a Sentinel would treat this node as a replica that it may
-/// reconfigure.
+/// Announces this node's capabilities to the source. It announces no listening port, because a Sentinel would then
+/// treat this node as a replica that it may reconfigure.
 fn handshake(remote: &mut RespClient) -> Result<(), String> {
     let requests: [&[&str]; 3] = [
         &["PING"],
         &[
             "REPLCONF", "capa", "eof", "capa", "psync2", "capa", "quorate",
         ],
-        &["REPLCONF", "version", VALKEY_VERSION],
+        &["REPLCONF", "version", ANNOUNCED_VALKEY_VERSION],
     ];
     for words in requests {
         let reply = remote.call(words).map_err(|error| error.to_string())?;

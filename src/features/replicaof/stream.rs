@@ -1,4 +1,5 @@
-//! Applies the source's replication stream in batches, and acknowledges offsets.
+//! Applies the replication stream of the *source* (the Redis server that `REPLICAOF` replicates) in batches, and
+//! acknowledges replication offsets. A *dropped write* is a write of the source that this cluster cannot apply.
 
 use std::collections::HashSet;
 use std::io;
@@ -22,7 +23,7 @@ use super::translate::{
 };
 use super::{Cluster, LinkError};
 
-/// How often the offset is acknowledged, as by a Redis replica.
+/// How often the replication offset is acknowledged. A Redis replica uses the same interval.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The read timeout, so that acknowledgements are sent while the source is idle.
@@ -31,23 +32,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum number of distinct reasons for dropped writes that one connection warns about.
-const LOGGED_REASONS_MAX: usize = 1000;
+const WARNED_DROP_REASONS_MAX: usize = 1000;
 
 /// The state of applying one connection's command stream.
 pub struct StreamApplier<'c, C> {
     cluster: &'c C,
     source: &'c Source,
-    /// The committed position. `next_position` is the position after the pending batch.
-    position: SourcePosition,
+    /// The replication position after the last committed batch.
+    committed_position: SourcePosition,
+    /// The replication position after the batch that is being built.
     next_position: SourcePosition,
-    /// The writes that were dropped up to `position`. `None` if unknown.
+    /// The writes that were dropped up to `committed_position`. `None` if unknown.
     dropped_writes: Option<DroppedWrites>,
     batch: Batch,
     last_commit_at: Instant,
     in_transaction: bool,
     /// The source has sent `REPLCONF GETACK`.
     ack_requested: bool,
-    logged_reasons: HashSet<String>,
+    warned_drop_reasons: HashSet<String>,
 }
 
 /// Wraps an I/O error as transient, because a reconnect is likely to help.
@@ -62,32 +64,32 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
     pub fn new(
         cluster: &'c C,
         source: &'c Source,
-        position: SourcePosition,
+        committed_position: SourcePosition,
         dropped_writes: Option<DroppedWrites>,
     ) -> Self {
         StreamApplier {
             cluster,
             source,
-            next_position: position.clone(),
-            position,
+            next_position: committed_position.clone(),
+            committed_position,
             dropped_writes,
             batch: Batch::default(),
             last_commit_at: Instant::now(),
             in_transaction: false,
             ack_requested: false,
-            logged_reasons: HashSet::new(),
+            warned_drop_reasons: HashSet::new(),
         }
     }
 
-    /// Applies the stream until the source or the leadership changes, or a full sync is needed.
+    /// Applies the stream until the configured source or the Raft leader changes, or a full sync is needed.
     ///
     /// # Errors
-    /// The connection or a batch failed.
+    /// The connection failed, or a batch could not be committed.
     pub fn replicate(mut self, remote: &mut RespClient) -> Result<(), LinkError> {
-        let first_offset = self.position.offset;
+        let first_offset = self.committed_position.offset;
         self.run(remote).map_err(|mut error| {
             // Skip the backoff if the offset advanced. If it did not, a retry would fail on the same bytes.
-            error.is_transient |= self.position.offset > first_offset;
+            error.is_transient |= self.committed_position.offset > first_offset;
             error
         })
     }
@@ -101,7 +103,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
         self.acknowledge(remote)?;
         loop {
             self.read_commands(&mut reader, remote)?;
-            if !self.in_transaction && self.next_position != self.position {
+            if !self.in_transaction && self.next_position != self.committed_position {
                 self.commit()?;
             }
             if self.ack_requested || last_ack.elapsed() >= ACK_INTERVAL {
@@ -143,9 +145,9 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             let words = reader.arguments();
             match reader.skip_reason() {
                 None => self.handle_command(&words)?,
-                Some(SkipReason::Inline) => self.drop_write("inline command".into()),
+                Some(SkipReason::Inline) => self.count_dropped_write("inline command".into()),
                 Some(SkipReason::TooLarge) => {
-                    self.drop_write(format!("'{}' is too large", display_name(&words)));
+                    self.count_dropped_write(format!("'{}' is too large", display_name(&words)));
                 }
             }
             self.next_position.offset += reader.wire_bytes();
@@ -190,7 +192,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             {
                 self.add_to_batch(words, 0)?;
             }
-            _ => self.drop_write(missing_database_reason(self.next_position.db)),
+            _ => self.count_dropped_write(missing_database_reason(self.next_position.db)),
         }
         Ok(())
     }
@@ -204,7 +206,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
         let command = match encode_mutation_for_version(words, db, || self.cluster.version()) {
             Ok(command) => command,
             Err(reason) => {
-                self.drop_write(reason);
+                self.count_dropped_write(reason);
                 return Ok(());
             }
         };
@@ -221,27 +223,27 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
 
     /// Skips and counts an unsupported write, such as a module's command, so that replication can continue.
     #[cold]
-    fn drop_write(&mut self, reason: String) {
-        self.batch.drop_write(&reason);
-        if self.logged_reasons.len() < LOGGED_REASONS_MAX && !self.logged_reasons.contains(&reason)
+    fn count_dropped_write(&mut self, reason: String) {
+        self.batch.count_dropped_write(&reason);
+        if self.warned_drop_reasons.len() < WARNED_DROP_REASONS_MAX && !self.warned_drop_reasons.contains(&reason)
         {
             tracing::warn!("dropped a write of the source: {reason}");
-            self.logged_reasons.insert(reason);
+            self.warned_drop_reasons.insert(reason);
         }
     }
 
     fn commit(&mut self) -> Result<(), String> {
         let batch = std::mem::take(&mut self.batch);
         let is_empty = batch.is_empty();
-        // A batch without writes (only pings) serves only to advance the logged offset, so log at most one per
-        // `ACK_INTERVAL`.
+        // A batch without writes (only pings) merely advances the committed offset, so commit at most one such batch
+        // per `ACK_INTERVAL`.
         if is_empty && self.last_commit_at.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
-        let (from, to) = (&self.position, &self.next_position);
+        let (from, to) = (&self.committed_position, &self.next_position);
         self.dropped_writes = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
         self.last_commit_at = Instant::now();
-        self.position = self.next_position.clone();
+        self.committed_position = self.next_position.clone();
         Ok(())
     }
 
@@ -259,7 +261,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             Some(None) if self.batch.is_empty() && !self.in_transaction => {
                 self.next_position.offset
             }
-            Some(None) => self.position.offset,
+            Some(None) => self.committed_position.offset,
         };
         let mut request = Vec::new();
         encode_command(&["REPLCONF", "ACK", &offset.to_string()], &mut request);

@@ -1,4 +1,5 @@
-//! Translates the source's commands into log entries.
+//! Translates the commands of the *source* (the Redis server that `REPLICAOF` replicates) into the Raft log's command
+//! encoding.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -10,12 +11,12 @@ use crate::data::value::{Value, ValueRef};
 use crate::net::resp::parse_int;
 
 /// The approximate size limit of each command that [`emit_append_commands`] generates.
-const COMMAND_BYTES: usize = 256 * 1024;
+const APPEND_COMMAND_BYTES_SOFT: usize = 256 * 1024;
 
-/// The length to which a command name is truncated in messages.
-const NAME_BYTES_MAX: usize = 64;
+/// The length to which a command name is truncated in error messages.
+const DISPLAY_NAME_BYTES_MAX: usize = 64;
 
-/// Receives the words of a generated command.
+/// A callback that receives each generated command, as its name followed by its arguments.
 type CommandSink<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
 
 /// Every command by its original name, regardless of `rename-command`.
@@ -39,10 +40,10 @@ pub fn find_command(words: &[&[u8]]) -> Option<&'static Spec> {
         .copied()
 }
 
-/// The name of a command, for a message.
+/// The name of a command, truncated and escaped for use in an error message.
 pub fn display_name(words: &[&[u8]]) -> String {
     let name = words.first().copied().unwrap_or_default();
-    let name = name[..name.len().min(NAME_BYTES_MAX)].to_ascii_lowercase();
+    let name = name[..name.len().min(DISPLAY_NAME_BYTES_MAX)].to_ascii_lowercase();
     name.escape_ascii().to_string()
 }
 
@@ -51,7 +52,7 @@ pub fn clamp_db_index(number: i64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
-/// The reason for dropping a write to a database above the last.
+/// The reason to report when a write is dropped because its database number is too high for this server.
 pub fn missing_database_reason(db: u8) -> String {
     let more = if db == u8::MAX { " or above" } else { "" };
     format!(
@@ -60,16 +61,17 @@ pub fn missing_database_reason(db: u8) -> String {
     )
 }
 
-/// Like [`encode_mutation_for_version`], for a command that every cluster version has.
+/// Like [`encode_mutation_for_version`], for a command that every cluster version supports.
 pub fn encode_mutation(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
     encode_mutation_for_version(words, db, || version::FIRST)
 }
 
-/// Encodes a command for the log. `cluster_version` is called only if cluster version 1 cannot apply the command.
+/// Encodes a command for the Raft log. `cluster_version` returns the protocol version that all nodes support; it is
+/// called only if version 1 cannot apply the command.
 ///
 /// # Errors
-/// The command is unknown, does not act on keys, or is administrative: a source controls the data, not the cluster. Or
-/// the cluster version does not have it yet, so some node could not apply it.
+/// The command is unknown, does not act on keys, or is administrative (a source may change the data, but not the
+/// cluster). Or the cluster version does not support the command yet, so some node could not apply it.
 pub fn encode_mutation_for_version(
     words: &[&[u8]],
     db: u8,
@@ -106,8 +108,8 @@ pub fn encode_mutation_for_version(
     Ok(bytes)
 }
 
-/// The position of `EX`, `PX`, `EXAT` or `PXAT` in a string command. Skips keys and values, which may have the same
-/// spelling.
+/// The index of the `EX`, `PX`, `EXAT` or `PXAT` option in a string command such as `SET`. Skips keys and values, which
+/// may have the same spelling.
 fn find_expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
     let is = |index: usize, names: &[&str]| {
         let word = words.get(index).map_or(&[][..], AsRef::as_ref);
@@ -130,7 +132,8 @@ fn find_expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
     (index < words.len()).then_some(index)
 }
 
-/// Rewrites a relative expiry, which servers before Redis 7 still send, as an absolute one. `None` if nothing changes.
+/// Rewrites a command with a relative expiry, which servers before Redis 7 still send, to use an absolute one. Returns
+/// `None` if the command needs no rewriting.
 pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let is = |index: usize, name: &str| {
         let word = words.get(index);
@@ -174,7 +177,7 @@ pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>
 /// Calls `each` with the commands that add a value's elements to an existing collection.
 ///
 /// # Errors
-/// `each` fails, or values of this type cannot be split into parts.
+/// `each` fails, or the value is not a list, set, hash or sorted set.
 pub fn emit_append_commands(
     key: &[u8],
     value: &Value,
@@ -234,7 +237,7 @@ fn emit_chunked<'e, const N: usize>(
     for element in elements {
         bytes += element.iter().map(|part| part.len() + 16).sum::<usize>();
         words.extend(element);
-        if bytes > COMMAND_BYTES {
+        if bytes > APPEND_COMMAND_BYTES_SOFT {
             each(&words)?;
             words.truncate(2);
             bytes = 0;
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_not_logged_before_its_cluster_version() {
+    fn a_command_is_rejected_until_the_cluster_version_supports_it() {
         let words: [&[u8]; 4] = [b"MSETEX", b"1", b"k", b"v"];
         let refused = encode_mutation_for_version(&words, 0, || version::FIRST).unwrap_err();
         assert!(refused.contains("needs cluster version 2"), "{refused}");

@@ -10,7 +10,7 @@ use super::exchange::Tracking;
 
 /// The options of `CLIENT TRACKING`.
 #[derive(Default)]
-struct Options<'a> {
+struct TrackingOptions<'a> {
     is_bcast: bool,
     is_optin: bool,
     is_optout: bool,
@@ -19,10 +19,10 @@ struct Options<'a> {
     prefixes: Vec<&'a [u8]>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> TrackingOptions<'a> {
     /// Reads `[REDIRECT id] [PREFIX p ..] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
-    fn parse(args: Args<'a>) -> Result<Options<'a>, Error> {
-        let mut options = Options::default();
+    fn parse(args: Args<'a>) -> Result<TrackingOptions<'a>, Error> {
+        let mut options = TrackingOptions::default();
         let mut index = 3;
         while index < args.len() {
             let value = args.try_get(index + 1);
@@ -80,11 +80,11 @@ impl<'a> Options<'a> {
 }
 
 impl Tracking {
-    /// `CLIENT TRACKING ON|OFF [option ..]`. With `REDIRECT`, calls `find_target` with the target's id, and waits until
-    /// every core has responded.
+    /// Handles `CLIENT TRACKING ON|OFF [option ..]`. With `REDIRECT`, it calls `find_target` to look up the target
+    /// client id on all cores, and returns `Flow::Wait` until every core has responded.
     ///
     /// # Errors
-    /// The user may not read all keys with the prefixes.
+    /// With `BCAST`, the user's ACL rules do not allow reading every key that starts with the given prefixes.
     pub fn handle_tracking_command(
         &mut self,
         client: &mut Client,
@@ -92,7 +92,7 @@ impl Tracking {
         find_target: impl FnOnce(u64),
     ) -> Result<Flow, Error> {
         let Request { id, args, .. } = request;
-        let options = match Options::parse(args) {
+        let options = match TrackingOptions::parse(args) {
             Ok(options) => options,
             Err(error) => return Ok(reply_now(client, Err(error))),
         };
@@ -134,7 +134,7 @@ impl Tracking {
         &mut self,
         client: &mut Client,
         id: u64,
-        options: &Options<'_>,
+        options: &TrackingOptions<'_>,
         redirect: Option<Redirect>,
     ) -> Result<(), Error> {
         let tracking = &mut client.session.tracking;
@@ -166,7 +166,7 @@ impl Tracking {
         }
     }
 
-    /// The connection of this core with this `CLIENT ID`.
+    /// Finds the connection of this core whose `CLIENT ID` is `session_id`, as a target for `REDIRECT`.
     pub fn find_client(&self, session_id: u64, clients: &mut impl Clients) -> Option<Redirect> {
         let mut found = None;
         clients.for_each(&mut |view| {
@@ -181,12 +181,12 @@ impl Tracking {
         found
     }
 
-    /// `CLIENT TRACKINGINFO` of connection `id`.
+    /// The reply to `CLIENT TRACKINGINFO` for connection `id`.
     pub fn info(&self, client: &Client, id: u64) -> Reply<'static> {
         let prefixes = self.prefixes.client_prefixes(id).into_iter().flatten();
         Reply::Map(vec![
             Reply::bulk(b"flags"),
-            Reply::Set(flags(&client.session.tracking)),
+            Reply::Set(tracking_info_flags(&client.session.tracking)),
             Reply::bulk(b"redirect"),
             Reply::Int(client.session.tracking.redirect_client_id()),
             Reply::bulk(b"prefixes"),
@@ -194,7 +194,7 @@ impl Tracking {
         ])
     }
 
-    /// Whether `user` may read all keys with the prefixes of connection `id`.
+    /// Whether `user` may read every key that starts with one of the `BCAST` prefixes that connection `id` tracks.
     pub fn is_permitted(&self, id: u64, user: &User) -> bool {
         let mut prefixes = self.prefixes.client_prefixes(id).into_iter().flatten();
         prefixes.all(|prefix| may_read_prefix(user, prefix))
@@ -224,7 +224,8 @@ fn prefix_memory_bytes(prefix: &[u8]) -> usize {
 /// `CLIENT CACHING YES|NO`
 ///
 /// # Errors
-/// The tracking mode does not allow it.
+/// The argument is invalid, or the connection is not tracking in the required mode (`OPTIN` for `YES`, `OPTOUT` for
+/// `NO`).
 pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(), Error> {
     let message = if !tracking.is_on() {
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT \
@@ -242,8 +243,8 @@ pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) ->
     Err(Error::fixed(message))
 }
 
-/// Clears the `CLIENT CACHING` override after a request. It lasts for a whole transaction, and `CLIENT` subcommands do
-/// not consume it.
+/// Clears the `CLIENT CACHING` override after a request. The override lasts for a whole transaction, and `CLIENT`
+/// subcommands do not consume it.
 #[cold]
 pub fn clear_caching_override(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
     let is_client_command = spec.is_some_and(|spec| spec.name.starts_with("client|"));
@@ -252,7 +253,7 @@ pub fn clear_caching_override(client: &mut Client, spec: Option<&Spec>, flow: Fl
     }
 }
 
-fn flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
+fn tracking_info_flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
     let mode = tracking.mode();
     let has_override = tracking.has_override();
     let names = [

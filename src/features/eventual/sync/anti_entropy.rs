@@ -1,5 +1,5 @@
-//! Anti-entropy: two nodes compare their keys one slice (a range of scan positions) at a time, and exchange the keys
-//! that differ.
+//! Anti-entropy: two nodes compare their keys one slice at a time, and exchange the keys that differ. A *slice* is a
+//! range of scan positions, and a key's *scan position* is a 64-bit hash that is the same on all nodes.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -17,14 +17,14 @@ use crate::data::keyspace::ScanOrderRange;
 use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
 use crate::rt;
 
-use super::exchange::{COMPARE, COMPARE_DONE, FETCH, MERGE, PeerSync, put_position};
+use super::exchange::{COMPARE_REQUEST, COMPARE_DONE_REQUEST, FETCH_REQUEST, MERGE_REQUEST, PeerSync, put_scan_position};
 use super::peer::Peer;
 
-/// A slice is the set of scan positions with a common prefix. At this longest prefix there are 2^20 slices, of only a
-/// key or two each.
-const PREFIX_BITS_MAX: u8 = 20;
+/// The maximum length of the bit prefix that all scan positions in a slice share. It gives the smallest slices: there
+/// are 2^20 of them, with only a key or two each.
+const SLICE_PREFIX_BITS_MAX: u8 = 20;
 
-/// Diffs two sorted lists. Returns the keys to fetch from the peer and the keys to send to it.
+/// Compares two sorted lists of key summaries. Returns the keys to fetch from the peer and the keys to send to it.
 fn diff_summaries(
     ours: &[KeySummary],
     theirs: &[KeySummary],
@@ -37,7 +37,7 @@ fn diff_summaries(
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
             (Some(local), Some(remote)) => {
-                (local.db, local.position).cmp(&(remote.db, remote.position))
+                (local.db, local.scan_position).cmp(&(remote.db, remote.scan_position))
             }
         };
         match order {
@@ -47,7 +47,7 @@ fn diff_summaries(
                 if let (Some(local), Some(remote)) = (ours.next(), theirs.next())
                     && local.fingerprint != remote.fingerprint
                 {
-                    // With equal write stamps, or a counter, each side may have changes that the other lacks.
+                    // With equal write timestamps, or a counter, each side may have changes that the other lacks.
                     to_send.extend(local.should_send(remote).then_some(local));
                     to_fetch.extend(remote.should_send(local).then_some(remote));
                 }
@@ -56,20 +56,21 @@ fn diff_summaries(
     }
 }
 
-/// Takes as many items as fit in one request. Returns their encoded positions and their records' total size.
-fn next_positions(items: &mut &[KeySummary]) -> Option<(Bytes, usize)> {
+/// Removes from the front of `items` as many keys as fit in one request. Returns their encoded scan positions and the
+/// total size of their records.
+fn take_keys_for_request(items: &mut &[KeySummary]) -> Option<(Bytes, usize)> {
     let (mut positions, mut bytes) = (BytesMut::new(), 0);
     while let Some((item, rest)) = items.split_first()
         && (positions.is_empty() || bytes + item.record_bytes as usize <= EVENTUAL_RPC_BYTES_SOFT)
     {
-        put_position(&mut positions, item.db, item.position);
+        put_scan_position(&mut positions, item.db, item.scan_position);
         bytes += item.record_bytes as usize;
         *items = rest;
     }
     (!positions.is_empty()).then(|| (positions.freeze(), bytes))
 }
 
-/// Merges the cores' lists into one sorted list, and computes its digest.
+/// Merges the encoded key summaries from all cores into one sorted list, and computes a hash of that list.
 fn sort_and_digest(lists: &[Vec<u8>]) -> (Vec<KeySummary>, u64) {
     let mut all: Vec<KeySummary> = lists
         .iter()
@@ -78,7 +79,7 @@ fn sort_and_digest(lists: &[Vec<u8>]) -> (Vec<KeySummary>, u64) {
     all.sort_unstable();
     let mut fingerprints = Vec::with_capacity(all.len() * 16);
     for item in &all {
-        fingerprints.extend_from_slice(&item.position.to_le_bytes());
+        fingerprints.extend_from_slice(&item.scan_position.to_le_bytes());
         fingerprints.extend_from_slice(&item.fingerprint.to_le_bytes());
     }
     (all, xxh3_64(&fingerprints))
@@ -86,20 +87,20 @@ fn sort_and_digest(lists: &[Vec<u8>]) -> (Vec<KeySummary>, u64) {
 
 impl PeerSync {
     /// Starts anti-entropy with the least recently compared peer that is due, if any.
-    pub(super) fn compare_when_due(self: &Rc<Self>, peers: &[Rc<Peer>], now_ms: u64) {
+    pub(super) fn start_anti_entropy_if_due(self: &Rc<Self>, peers: &[Rc<Peer>], now_ms: u64) {
         let since = |ms: u64| now_ms.saturating_sub(ms);
         let is_due = |peer: &&Rc<Peer>| {
             // During the initial sync, only a peer that has the data can help.
             let may_help = !self.is_loading.get() || !peer.is_loading.get();
-            let is_overdue = since(peer.compared_ms.get()) >= EVENTUAL_ANTI_ENTROPY_MS;
-            let is_needed = peer.has_gap.get() || is_overdue || peer.compared_ms.get() == 0;
+            let is_overdue = since(peer.last_comparison_start_ms.get()) >= EVENTUAL_ANTI_ENTROPY_MS;
+            let is_needed = peer.may_have_missed_records.get() || is_overdue || peer.last_comparison_start_ms.get() == 0;
             peer.is_reachable(now_ms)
                 && may_help
                 && is_needed
-                && since(peer.compare_attempt_ms.get()) >= EVENTUAL_ANTI_ENTROPY_RETRY_MS
+                && since(peer.last_comparison_attempt_ms.get()) >= EVENTUAL_ANTI_ENTROPY_RETRY_MS
         };
         let next = peers.iter().filter(is_due);
-        let Some(peer) = next.min_by_key(|peer| peer.compared_ms.get()).cloned() else {
+        let Some(peer) = next.min_by_key(|peer| peer.last_comparison_start_ms.get()).cloned() else {
             return;
         };
         if self.is_comparing.replace(true) {
@@ -107,27 +108,28 @@ impl PeerSync {
         }
         let exchange = self.clone();
         rt::spawn(async move {
-            peer.compare_attempt_ms.set(clock::monotonic_ms());
-            let is_urgent = peer.has_gap.replace(false) || exchange.is_loading.get();
-            if exchange.compare(&peer, is_urgent).await.is_none() {
-                peer.has_gap.set(true);
+            peer.last_comparison_attempt_ms.set(clock::monotonic_ms());
+            let is_urgent = peer.may_have_missed_records.replace(false) || exchange.is_loading.get();
+            if exchange.compare_all_keys(&peer, is_urgent).await.is_none() {
+                peer.may_have_missed_records.set(true);
             }
             exchange.is_comparing.set(false);
         });
     }
 
-    /// Compares all keys with a peer. Returns `None` if the comparison did not complete.
-    async fn compare(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
+    /// Compares all keys with a peer and exchanges those that differ. Unless `is_urgent`, it pauses between slices.
+    /// Returns `None` if the comparison did not complete.
+    async fn compare_all_keys(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
         let (started_ms, theirs) = (clock::monotonic_ms(), peer.purged_up_to.get());
         let since = self.purged_up_to.get().max(theirs);
         // Start with the smallest slices, and adapt their size to the key counts found.
-        let (mut start, mut prefix_bits) = (Some(0), PREFIX_BITS_MAX);
-        while let Some(position) = start {
-            let slice = ScanOrderRange::starting_at(position, prefix_bits);
+        let (mut start, mut prefix_bits) = (Some(0), SLICE_PREFIX_BITS_MAX);
+        while let Some(scan_position) = start {
+            let slice = ScanOrderRange::starting_at(scan_position, prefix_bits);
             let (keys, bytes) = self.compare_slice(peer, slice, since).await?;
             start = slice.end();
             if keys > 2 * EVENTUAL_SLICE_KEYS {
-                prefix_bits = (prefix_bits + 1).min(PREFIX_BITS_MAX);
+                prefix_bits = (prefix_bits + 1).min(SLICE_PREFIX_BITS_MAX);
             } else if keys < EVENTUAL_SLICE_KEYS / 2 {
                 prefix_bits = prefix_bits.saturating_sub(1);
             }
@@ -138,10 +140,10 @@ impl PeerSync {
             throttle(pause_ms, bytes).await;
         }
         let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
-        self.call(peer, COMPARE_DONE, &elapsed_ms.to_le_bytes())
+        self.call_peer(peer, COMPARE_DONE_REQUEST, &elapsed_ms.to_le_bytes())
             .await?;
-        peer.compared_ms.set(started_ms);
-        // This node now has all of the peer's data, so it can adopt the stamp up to which the peer has purged
+        peer.last_comparison_start_ms.set(started_ms);
+        // This node now has all of the peer's data, so it can adopt the timestamp up to which the peer has purged
         // tombstones.
         self.purged_up_to.set(self.purged_up_to.get().max(theirs));
         if self.is_loading.replace(false) {
@@ -162,12 +164,12 @@ impl PeerSync {
         since: Stamp,
     ) -> Option<(usize, usize)> {
         let (ours, digest) =
-            sort_and_digest(&self.query_cores(SyncRequest::List(slice, since)).await?);
+            sort_and_digest(&self.query_cores(SyncRequest::ListSummaries(slice, since)).await?);
         let mut request = Vec::new();
         for number in [slice.to_code(), since.0, digest] {
             request.extend_from_slice(&number.to_le_bytes());
         }
-        let response = self.call(peer, COMPARE, &request).await?;
+        let response = self.call_peer(peer, COMPARE_REQUEST, &request).await?;
         let Some((1, list)) = response.split_first() else {
             return Some((ours.len(), 0));
         };
@@ -175,30 +177,31 @@ impl PeerSync {
         let (to_fetch, to_send) = diff_summaries(&ours, &theirs);
         let (mut to_fetch, mut to_send, mut all) = (&to_fetch[..], &to_send[..], 0);
         // Send first, because merging the peer's records may change the local ones.
-        while let Some((positions, bytes)) = next_positions(&mut to_send) {
+        while let Some((positions, bytes)) = take_keys_for_request(&mut to_send) {
             let records = self
-                .query_cores(SyncRequest::Fetch(positions))
+                .query_cores(SyncRequest::FetchRecords(positions))
                 .await?
                 .concat();
-            self.call(peer, MERGE, &records).await?;
+            self.call_peer(peer, MERGE_REQUEST, &records).await?;
             throttle(0, bytes).await;
             all += bytes;
         }
-        while let Some((positions, bytes)) = next_positions(&mut to_fetch) {
-            let records = self.call(peer, FETCH, &positions).await?;
-            self.query_cores(SyncRequest::Merge(records)).await?;
+        while let Some((positions, bytes)) = take_keys_for_request(&mut to_fetch) {
+            let records = self.call_peer(peer, FETCH_REQUEST, &positions).await?;
+            self.query_cores(SyncRequest::MergeRecords(records)).await?;
             throttle(0, bytes).await;
             all += bytes;
         }
         Some((ours.len().max(theirs.len()), all + list.len()))
     }
 
-    /// Serves `COMPARE`: lists the local slice if its digest differs from the peer's.
+    /// Serves `COMPARE_REQUEST`: responds with this node's key summaries for the requested slice, if their digest
+    /// differs from the peer's.
     pub(super) async fn serve_compare(&self, mut request: Bytes) -> Option<Vec<u8>> {
         let slice = ScanOrderRange::from_code(request.try_get_u64_le().ok()?)?;
         let since = Stamp(request.try_get_u64_le().ok()?);
         let theirs = request.try_get_u64_le().ok()?;
-        let lists = self.query_cores(SyncRequest::List(slice, since)).await?;
+        let lists = self.query_cores(SyncRequest::ListSummaries(slice, since)).await?;
         let (_, digest) = sort_and_digest(&lists);
         if digest == theirs {
             return Some(vec![0]);
@@ -210,12 +213,12 @@ impl PeerSync {
         Some(response)
     }
 
-    /// Serves `COMPARE_DONE`: records that a peer has completed a comparison with this node.
+    /// Serves `COMPARE_DONE_REQUEST`: records that a peer has completed a comparison with this node.
     pub(super) fn serve_compare_done(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
         let elapsed_ms = u64::from_le_bytes(*took.first_chunk()?);
         if let Some(peer) = peer {
             let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
-            peer.compared_ms.set(peer.compared_ms.get().max(started_ms));
+            peer.last_comparison_start_ms.set(peer.last_comparison_start_ms.get().max(started_ms));
         }
         Some(Vec::new())
     }
@@ -235,9 +238,9 @@ mod tests {
 
     #[test]
     fn differing_keys_are_sent_to_the_side_that_lacks_them() {
-        let item = |position: u64, written: u64, fingerprint: u64| KeySummary {
+        let item = |scan_position: u64, written: u64, fingerprint: u64| KeySummary {
             db: 14,
-            position,
+            scan_position,
             write_stamp: Stamp(written),
             fingerprint,
             record_bytes: 200_000,
@@ -246,13 +249,13 @@ mod tests {
         let theirs = [item(2, 1, 1), item(3, 4, 1), item(4, 5, 2), item(9, 1, 1)];
         let (to_fetch, to_send) = diff_summaries(&ours, &theirs);
         let positions =
-            |items: &[KeySummary]| items.iter().map(|local| local.position).collect::<Vec<_>>();
+            |items: &[KeySummary]| items.iter().map(|local| local.scan_position).collect::<Vec<_>>();
         assert_eq!(
             (positions(&to_fetch), positions(&to_send)),
             (vec![4, 9], vec![1, 3, 4])
         );
         let mut rest = &to_send[..];
-        let calls = std::iter::from_fn(|| next_positions(&mut rest));
+        let calls = std::iter::from_fn(|| take_keys_for_request(&mut rest));
         assert_eq!(calls.count(), 3);
     }
 }

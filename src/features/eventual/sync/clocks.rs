@@ -1,11 +1,12 @@
-//! The cluster's time: the median of the nodes' clocks, advanced by this node's monotonic clock.
+//! The clock of the eventually consistent databases: the median of the nodes' wall clocks. It is kept as an offset from
+//! this node's monotonic clock.
 //!
 //! With two nodes, both use the clock that shows the earlier time.
 
 /// A node's Unix time minus this node's monotonic clock, in ms.
 pub type ClockOffset = i64;
 
-/// The lower median, or 0 without offsets.
+/// The median of the offsets (the lower one for an even count), or 0 if there are none.
 pub fn median(mut offsets: Vec<ClockOffset>) -> ClockOffset {
     offsets.sort_unstable();
     let middle = offsets.len().saturating_sub(1) / 2;

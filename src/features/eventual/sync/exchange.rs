@@ -1,5 +1,5 @@
-//! This node's side of the sync of eventual databases: it pushes changes to peers, tracks the peers' clocks, and
-//! decides when the initial sync is done.
+//! This node's side of the synchronization of eventually consistent databases. It pushes changed keys to peers, tracks
+//! the peers' clocks, and decides when the initial sync (fetching the existing data from a peer) is complete.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,31 +21,34 @@ use crate::rt::{self, Parker};
 use super::clocks::{ClockOffset, median};
 use super::peer::{Peer, SyncHeader};
 
-pub(super) const MERGE: u8 = 1;
-pub(super) const COMPARE: u8 = 2;
-pub(super) const FETCH: u8 = 3;
-pub(super) const COMPARE_DONE: u8 = 4;
+/// The request kinds. `sync/mod.rs` describes their payloads.
+pub(super) const MERGE_REQUEST: u8 = 1;
+pub(super) const COMPARE_REQUEST: u8 = 2;
+pub(super) const FETCH_REQUEST: u8 = 3;
+pub(super) const COMPARE_DONE_REQUEST: u8 = 4;
 
-/// Requests for all local cores, each with a channel that takes one response per core.
+/// Requests to forward to every core of this node, each with the sender that receives all the cores' responses.
 pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
 
-/// The sync state that the Raft core broadcasts to all cores.
+/// The synchronization status, which the core that runs Raft broadcasts to all cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncStatus {
-    /// The cluster's time minus the monotonic clock, in ms.
+    /// The median of the nodes' wall clocks minus this node's monotonic clock, in ms.
     pub clock_offset_ms: ClockOffset,
     pub has_peers: bool,
-    /// The initial sync is not complete.
+    /// This node has not yet fetched the existing data from a peer.
     pub is_loading: bool,
     /// A peer is out of memory.
     pub is_peer_memory_full: bool,
-    /// This node has purged tombstones up to `purged_up_to`, and some node up to `purge_horizon`.
+    /// The timestamp up to which this node has purged tombstones.
     pub purged_up_to: Stamp,
+    /// The highest timestamp up to which any node has purged tombstones.
     pub purge_horizon: Stamp,
     /// Tombstones created before this monotonic time may be purged.
     pub purge_before_ms: u64,
 }
 
+/// Synchronizes this node's eventually consistent databases with the other members of its Raft group.
 pub struct PeerSync {
     pub(super) group: Group,
     pub(super) transport: Transport,
@@ -53,18 +56,18 @@ pub struct PeerSync {
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// The log index of the membership that `peers` reflects.
     membership_index: Cell<Option<u64>>,
-    requests: RefCell<PendingRequests>,
+    pending_core_requests: RefCell<PendingRequests>,
     is_enabled: Cell<bool>,
     /// When `is_enabled` last changed, on the monotonic clock.
-    enabled_ms: Cell<u64>,
+    enabled_changed_at_ms: Cell<u64>,
     pub(super) is_loading: Cell<bool>,
     pub(super) is_comparing: Cell<bool>,
     pub(super) purged_up_to: Cell<Stamp>,
     /// For each core: its tombstone count, and whether it is out of memory.
     core_stats: RefCell<BTreeMap<usize, (usize, bool)>>,
-    /// Tombstones created before this monotonic time are purged even if a peer has missed them. The time advances while
-    /// there are too many tombstones.
-    forced_purge_ms: Cell<u64>,
+    /// Tombstones created before this monotonic time are purged even if a peer has not received them. This cutoff
+    /// advances while the node has more than `EVENTUAL_TOMBSTONES_MAX` tombstones.
+    forced_purge_cutoff_ms: Cell<u64>,
     skew_logged: Cell<bool>,
 }
 
@@ -76,45 +79,45 @@ impl PeerSync {
             parker,
             peers: RefCell::default(),
             membership_index: Cell::new(None),
-            requests: RefCell::default(),
+            pending_core_requests: RefCell::default(),
             is_enabled: Cell::new(false),
-            enabled_ms: Cell::new(0),
+            enabled_changed_at_ms: Cell::new(0),
             is_loading: Cell::new(true),
             is_comparing: Cell::new(false),
             purged_up_to: Cell::default(),
             core_stats: RefCell::default(),
-            forced_purge_ms: Cell::new(0),
+            forced_purge_cutoff_ms: Cell::new(0),
             skew_logged: Cell::new(false),
         }
     }
 
-    /// Sets whether any database is eventual. A change restarts the initial sync.
+    /// Sets whether any database is eventually consistent. Changing the value restarts the initial sync.
     pub fn set_enabled(&self, is_enabled: bool) {
         if self.is_enabled.replace(is_enabled) != is_enabled {
-            self.enabled_ms.set(clock::monotonic_ms());
+            self.enabled_changed_at_ms.set(clock::monotonic_ms());
             self.is_loading.set(true);
         }
     }
 
-    /// Takes the pending requests for the local cores. Queuing one wakes the main task.
+    /// Takes the pending requests for this node's cores. The event loop is woken whenever such a request is queued.
     pub fn take_requests(&self) -> PendingRequests {
-        self.requests.take()
+        self.pending_core_requests.take()
     }
 
     pub fn has_requests(&self) -> bool {
-        !self.requests.borrow().is_empty()
+        !self.pending_core_requests.borrow().is_empty()
     }
 
-    /// Sends a request to every core. Returns `None` if the node is shutting down.
+    /// Sends a request to every core and returns their responses, or `None` if the node is shutting down.
     pub(super) async fn query_cores(&self, request: SyncRequest) -> Option<Vec<Vec<u8>>> {
         let (sender, receiver) = oneshot::channel();
-        self.requests.borrow_mut().push((request, sender));
+        self.pending_core_requests.borrow_mut().push((request, sender));
         self.parker.notify();
         receiver.await.ok()
     }
 
-    /// Records the stamp up to which a core has purged tombstones, and its `stats`: tombstone count and whether it is
-    /// out of memory.
+    /// Records the timestamp up to which a core has purged tombstones, and its `stats`: tombstone count and whether it
+    /// is out of memory.
     pub fn record_core_status(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
         self.purged_up_to
             .set(self.purged_up_to.get().max(purged_up_to));
@@ -146,7 +149,7 @@ impl PeerSync {
         self.peers.borrow().values().cloned().collect()
     }
 
-    /// Sends records to all members.
+    /// Queues encoded key records for every peer, and starts sending them.
     pub fn push(self: &Rc<Self>, records: &Bytes) {
         for peer in self.peer_list() {
             peer.enqueue(records.clone());
@@ -165,7 +168,7 @@ impl PeerSync {
         let mut records = Vec::new();
         while peer.dequeue_batch(&mut records).is_some() {
             peer.last_sent_ms.set(clock::monotonic_ms());
-            let sent = self.call(&peer, MERGE, &records).await;
+            let sent = self.call_peer(&peer, MERGE_REQUEST, &records).await;
             records.clear();
             if sent.is_none() {
                 peer.clear_queue();
@@ -175,7 +178,7 @@ impl PeerSync {
         peer.is_sending.set(false);
     }
 
-    fn header(&self, kind: u8) -> SyncHeader {
+    fn build_header(&self, kind: u8) -> SyncHeader {
         SyncHeader {
             kind,
             now_ms: clock::now_ms(),
@@ -190,9 +193,9 @@ impl PeerSync {
     }
 
     /// Sends a request to a peer. Returns `None` if it fails or is rejected.
-    pub(super) async fn call(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
+    pub(super) async fn call_peer(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
         let mut request = vec![PeerCall::Eventual as u8];
-        self.header(kind).encode(&mut request);
+        self.build_header(kind).encode(&mut request);
         request.extend_from_slice(payload);
         let response = self
             .transport
@@ -202,7 +205,7 @@ impl PeerSync {
         });
         let mut response = response.ok()?;
         let header = SyncHeader::decode(&mut response).filter(|header| header.kind == 0)?;
-        peer.observe(&header);
+        peer.record_status(&header);
         Some(response)
     }
 
@@ -212,26 +215,26 @@ impl PeerSync {
             let header = SyncHeader::decode(&mut call);
             let peer = self.peers.borrow().get(&from).cloned();
             if let (Some(peer), Some(header)) = (&peer, &header) {
-                peer.observe(header);
+                peer.record_status(header);
             }
             let served = match header
                 .map(|header| header.kind)
                 .filter(|_| self.is_enabled.get())
             {
-                Some(MERGE) => {
-                    let merged = self.query_cores(SyncRequest::Merge(call)).await;
+                Some(MERGE_REQUEST) => {
+                    let merged = self.query_cores(SyncRequest::MergeRecords(call)).await;
                     merged.map(|_| Vec::new())
                 }
-                Some(COMPARE) => self.serve_compare(call).await,
-                Some(FETCH) => {
-                    { self.query_cores(SyncRequest::Fetch(call)).await }.map(|all| all.concat())
+                Some(COMPARE_REQUEST) => self.serve_compare(call).await,
+                Some(FETCH_REQUEST) => {
+                    { self.query_cores(SyncRequest::FetchRecords(call)).await }.map(|all| all.concat())
                 }
-                Some(COMPARE_DONE) => self.serve_compare_done(peer.as_deref(), &call),
+                Some(COMPARE_DONE_REQUEST) => self.serve_compare_done(peer.as_deref(), &call),
                 _ => None,
             };
             let mut response = Vec::new();
             // A nonzero kind means that the request was rejected.
-            self.header(if served.is_some() { 0 } else { u8::MAX })
+            self.build_header(if served.is_some() { 0 } else { u8::MAX })
                 .encode(&mut response);
             response.extend(served.unwrap_or_default());
             response.into()
@@ -252,8 +255,8 @@ impl PeerSync {
                 self.start_sender(peer);
             }
         }
-        self.check_initial_sync(&peers, now_ms);
-        self.compare_when_due(&peers, now_ms);
+        self.end_initial_sync_if_no_source(&peers, now_ms);
+        self.start_anti_entropy_if_due(&peers, now_ms);
         let purge_stamps = peers.iter().map(|peer| peer.purged_up_to.get());
         SyncStatus {
             clock_offset_ms: self.median_clock_offset(&peers, now_ms),
@@ -268,7 +271,8 @@ impl PeerSync {
         }
     }
 
-    /// Returns the median of all clocks, and warns about skewed ones.
+    /// Returns the median clock offset of this node and its peers, and logs a warning for each clock that is far from
+    /// it.
     fn median_clock_offset(&self, peers: &[Rc<Peer>], now_ms: u64) -> ClockOffset {
         let local = clock::now_ms() as ClockOffset - now_ms as ClockOffset;
         let clocks = peers.iter().filter_map(|peer| peer.clock_offset.get());
@@ -293,13 +297,14 @@ impl PeerSync {
         median_offset
     }
 
-    /// Ends the initial sync if no peer has data, or none is reachable in time. Otherwise the first completed
-    /// comparison ends it ([`PeerSync::compare_when_due`]).
-    fn check_initial_sync(&self, peers: &[Rc<Peer>], now_ms: u64) {
+    /// Ends the initial sync if there is no peer to fetch data from: none has data, or none is reachable before the
+    /// timeout. Otherwise the first completed anti-entropy comparison ends it
+    /// ([`PeerSync::start_anti_entropy_if_due`]).
+    fn end_initial_sync_if_no_source(&self, peers: &[Rc<Peer>], now_ms: u64) {
         if !self.is_loading.get() {
             return;
         }
-        let waited_ms = now_ms.saturating_sub(self.enabled_ms.get());
+        let waited_ms = now_ms.saturating_sub(self.enabled_changed_at_ms.get());
         let has_no_data = |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_loading.get();
         let all_loading = !peers.is_empty() && peers.iter().all(has_no_data);
         let has_timed_out =
@@ -309,12 +314,12 @@ impl PeerSync {
         }
     }
 
-    /// The monotonic time before which tombstones may be purged.
+    /// Returns a monotonic time such that all tombstones created before it may be purged.
     fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
         if self.is_loading.get() {
             return 0;
         }
-        let compared = peers.iter().map(|peer| peer.compared_ms.get()).min();
+        let compared = peers.iter().map(|peer| peer.last_comparison_start_ms.get()).min();
         let all_synced_ms = compared.unwrap_or(now_ms);
         if !self.group.status().has_quorum {
             return all_synced_ms;
@@ -322,10 +327,10 @@ impl PeerSync {
         let retention_start_ms = now_ms.saturating_sub(EVENTUAL_UNREACHABLE_MS_MAX);
         let before_ms = all_synced_ms
             .max(retention_start_ms)
-            .max(self.forced_purge_ms.get());
+            .max(self.forced_purge_cutoff_ms.get());
         if self.tombstone_count() > EVENTUAL_TOMBSTONES_MAX {
             let forced_ms = before_ms + now_ms.saturating_sub(before_ms) / 100;
-            self.forced_purge_ms.set(forced_ms);
+            self.forced_purge_cutoff_ms.set(forced_ms);
         }
         before_ms
     }
@@ -362,10 +367,10 @@ impl PeerSync {
                 peer.id,
                 peer.address,
                 peer.queued_bytes(),
-                u8::from(!peer.has_gap.get()),
+                u8::from(!peer.may_have_missed_records.get()),
                 u8::from(peer.is_memory_full.get()),
                 ago_s(peer.last_seen_ms.get()),
-                ago_s(peer.compared_ms.get()),
+                ago_s(peer.last_comparison_start_ms.get()),
             );
             fields.push((format!("eventual_member{index}"), value));
         }
@@ -373,8 +378,8 @@ impl PeerSync {
     }
 }
 
-/// Appends a key's position in the format of [`SyncRequest::Fetch`].
-pub(super) fn put_position(out: &mut BytesMut, db: u8, position: u64) {
+/// Appends a key's database and scan position, in the format of [`SyncRequest::FetchRecords`].
+pub(super) fn put_scan_position(out: &mut BytesMut, db: u8, position: u64) {
     out.put_u8(db);
     out.put_u64_le(position);
 }

@@ -1,4 +1,4 @@
-//! The sync state of one other member.
+//! The state that this node keeps about one peer in order to synchronize the eventually consistent databases with it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,8 +18,11 @@ use super::clocks::ClockOffset;
 /// The sender's status, at the start of every request and response.
 #[derive(Debug, Clone, Copy)]
 pub struct SyncHeader {
+    /// The request kind. In a response, 0 means success.
     pub kind: u8,
+    /// The sender's wall clock, in Unix ms.
     pub now_ms: u64,
+    /// The timestamp up to which the sender has purged tombstones.
     pub purged_up_to: Stamp,
     pub is_loading: bool,
     /// The sender is out of memory and can evict nothing.
@@ -49,7 +52,7 @@ impl SyncHeader {
     }
 }
 
-/// Another member. Times are in ms on the monotonic clock; 0 means never.
+/// Another member of the Raft group. Times are in ms on the monotonic clock; 0 means never.
 pub struct Peer {
     pub id: u64,
     pub address: NodeAddress,
@@ -58,18 +61,19 @@ pub struct Peer {
     /// A task is sending the queued records.
     pub is_sending: Cell<bool>,
     /// The peer may have missed records, and needs anti-entropy.
-    pub has_gap: Cell<bool>,
+    pub may_have_missed_records: Cell<bool>,
     pub last_sent_ms: Cell<u64>,
     pub last_seen_ms: Cell<u64>,
     pub clock_offset: Cell<Option<ClockOffset>>,
     pub skew_logged: Cell<bool>,
+    /// The timestamp up to which the peer has purged tombstones.
     pub purged_up_to: Cell<Stamp>,
-    /// The peer has not completed its initial sync.
+    /// The peer has not yet fetched the existing data from another node.
     pub is_loading: Cell<bool>,
     pub is_memory_full: Cell<bool>,
-    /// The start time of the last completed comparison.
-    pub compared_ms: Cell<u64>,
-    pub compare_attempt_ms: Cell<u64>,
+    /// The start time of the last completed anti-entropy comparison with the peer.
+    pub last_comparison_start_ms: Cell<u64>,
+    pub last_comparison_attempt_ms: Cell<u64>,
 }
 
 impl Peer {
@@ -80,7 +84,7 @@ impl Peer {
             send_queue: RefCell::default(),
             queued_bytes: Cell::new(0),
             is_sending: Cell::new(false),
-            has_gap: Cell::new(true),
+            may_have_missed_records: Cell::new(true),
             last_sent_ms: Cell::new(0),
             last_seen_ms: Cell::new(0),
             clock_offset: Cell::new(None),
@@ -88,16 +92,16 @@ impl Peer {
             purged_up_to: Cell::default(),
             is_loading: Cell::new(true),
             is_memory_full: Cell::new(false),
-            compared_ms: Cell::new(0),
-            compare_attempt_ms: Cell::new(0),
+            last_comparison_start_ms: Cell::new(0),
+            last_comparison_attempt_ms: Cell::new(0),
         }
     }
 
     /// Records the status in a header from this peer.
-    pub fn observe(&self, header: &SyncHeader) {
+    pub fn record_status(&self, header: &SyncHeader) {
         let now_ms = clock::monotonic_ms();
         self.last_seen_ms.set(now_ms);
-        self.update_clock(header.now_ms as ClockOffset - now_ms as ClockOffset);
+        self.update_clock_offset(header.now_ms as ClockOffset - now_ms as ClockOffset);
         self.purged_up_to.set(header.purged_up_to);
         self.is_loading.set(header.is_loading);
         self.is_memory_full.set(header.is_memory_full);
@@ -109,9 +113,9 @@ impl Peer {
         last_seen_ms > 0 && now_ms.saturating_sub(last_seen_ms) < 4 * EVENTUAL_HEARTBEAT_MS
     }
 
-    /// Updates the peer's clock offset. Network delay makes a clock look slow, so a slightly lower sample is averaged
-    /// in. Any other sample replaces the estimate.
-    fn update_clock(&self, sample: ClockOffset) {
+    /// Updates the estimate of the peer's clock offset. Network delay makes a clock look slow, so a sample slightly
+    /// below the estimate only enters a moving average. Any other sample replaces the estimate.
+    fn update_clock_offset(&self, sample: ClockOffset) {
         let known = self.clock_offset.get().unwrap_or(sample);
         let is_delayed = (0..EVENTUAL_SKEW_WARN_MS as ClockOffset).contains(&(known - sample));
         self.clock_offset.set(Some(match is_delayed {
@@ -120,11 +124,12 @@ impl Peer {
         }));
     }
 
-    /// Queues records. If the queue is full, they are dropped and left to anti-entropy.
+    /// Queues encoded key records for sending. If the queue is full, they are dropped, and anti-entropy repairs the
+    /// loss.
     pub fn enqueue(&self, records: Bytes) {
         let bytes = self.queued_bytes.get() + records.len();
         if bytes > EVENTUAL_PEER_QUEUE_BYTES_MAX && self.queued_bytes.get() > 0 {
-            return self.has_gap.set(true);
+            return self.may_have_missed_records.set(true);
         }
         self.queued_bytes.set(bytes);
         self.send_queue.borrow_mut().push_back(records);
@@ -150,7 +155,7 @@ impl Peer {
     pub fn clear_queue(&self) {
         self.send_queue.take();
         self.queued_bytes.set(0);
-        self.has_gap.set(true);
+        self.may_have_missed_records.set(true);
     }
 
     pub fn queued_bytes(&self) -> usize {
