@@ -1,4 +1,5 @@
-//! Maps each [`PeerCall`], a request from another node outside Raft's own protocol, to its handler on the Raft core.
+//! Maps each [`PeerCall`], a request from another node outside Raft's own protocol, to its handler on the core that
+//! runs Raft.
 //!
 //! Calls are dispatched in arrival order. A handler that depends on that order queues its work before it returns its
 //! future.
@@ -17,7 +18,7 @@ use crate::raft::{PeerCall, PeerHandler};
 
 type Response = LocalBoxFuture<'static, Bytes>;
 
-/// Serves the calls of other nodes.
+/// Serves RPCs from other nodes.
 pub struct PeerDispatcher {
     cluster: Rc<Cluster>,
     /// The reference is weak, because [`Groups`] holds the dispatcher.
@@ -25,7 +26,7 @@ pub struct PeerDispatcher {
 }
 
 impl PeerDispatcher {
-    /// Starts `cluster` with a new dispatcher as its handler.
+    /// Starts `cluster` with a new dispatcher as its RPC handler.
     pub fn start(cluster: Rc<Cluster>, mode: BootstrapMode, withholds_vote: bool) -> Rc<Self> {
         let dispatcher = Rc::new(PeerDispatcher {
             cluster: cluster.clone(),
@@ -39,7 +40,8 @@ impl PeerDispatcher {
         self.cluster.clone()
     }
 
-    /// Starts partitioning (several Raft groups). Calls between groups are served only while the returned value lives.
+    /// Starts the service that coordinates this Raft group with the other groups. RPCs between groups are served only
+    /// while the returned value is alive.
     pub fn start_groups(self: Rc<Self>) -> Rc<Groups> {
         let groups = Groups::start(self.cluster.clone(), self.clone());
         self.groups.get_or_init(|| Rc::downgrade(&groups));
@@ -74,42 +76,42 @@ impl PeerDispatcher {
             PeerCall::Promise => Box::pin(cluster.clone().handle_promise(request)),
 
             PeerCall::Published => rpc.relay.handle_published(request.slice(1..)),
-            PeerCall::ChannelCounts => or_truncated(rpc.relay.handle_query(&request[1..])),
-            PeerCall::Gap => or_truncated(rpc.relay.handle_gap(&request[1..]).map(ready)),
-            PeerCall::AfterScript => or_truncated(rpc.relay.handle_after_script(&request[1..])),
+            PeerCall::ChannelCounts => or_truncated_request_error(rpc.relay.handle_query(&request[1..])),
+            PeerCall::Gap => or_truncated_request_error(rpc.relay.handle_gap(&request[1..]).map(ready)),
+            PeerCall::AfterScript => or_truncated_request_error(rpc.relay.handle_after_script(&request[1..])),
             PeerCall::Eventual => rpc.eventual.clone().serve(from, request.slice(1..)),
 
-            PeerCall::GroupReports => self.with_groups(&request, |groups, body| {
+            PeerCall::GroupReports => self.dispatch_group_call(&request, |groups, body| {
                 ready(groups.serve_gossip(&request, &body))
             }),
-            PeerCall::GroupRun => self.with_groups(&request, |groups, body| groups.serve(&body)),
+            PeerCall::GroupRun => self.dispatch_group_call(&request, |groups, body| groups.serve(&body)),
             PeerCall::GroupAcks => {
-                self.with_groups(&request, |groups, body| Box::pin(groups.serve_acks(body)))
+                self.dispatch_group_call(&request, |groups, body| Box::pin(groups.serve_acks(body)))
             }
-            PeerCall::CatalogDifference => self.with_groups(&request, |groups, body| {
+            PeerCall::CatalogDifference => self.dispatch_group_call(&request, |groups, body| {
                 ready(groups.serve_catalog_difference(&body))
             }),
-            PeerCall::MirrorCatalog => self.with_groups(&request, |groups, body| {
+            PeerCall::MirrorCatalog => self.dispatch_group_call(&request, |groups, body| {
                 Box::pin(groups.serve_mirror_catalog(body))
             }),
             PeerCall::SplitObjections => {
-                self.with_groups(&request, |groups, _| ready(groups.serve_objections()))
+                self.dispatch_group_call(&request, |groups, _| ready(groups.serve_objections()))
             }
             PeerCall::CleanSlots => {
-                self.with_groups(&request, |groups, _| ready(groups.serve_clean_slots()))
+                self.dispatch_group_call(&request, |groups, _| ready(groups.serve_clean_slots()))
             }
-            PeerCall::DecideSplit => self.with_groups(&request, |groups, body| {
+            PeerCall::DecideSplit => self.dispatch_group_call(&request, |groups, body| {
                 Box::pin(groups.serve_decision(body))
             }),
             PeerCall::SharedCatalog => {
-                self.with_groups(&request, |groups, _| ready(groups.serve_shared_catalog()))
+                self.dispatch_group_call(&request, |groups, _| ready(groups.serve_shared_catalog()))
             }
-            PeerCall::GroupReserved => self.with_groups(&request, |_, _| ready(unsupported())),
+            PeerCall::GroupReserved => self.dispatch_group_call(&request, |_, _| ready(unsupported())),
         }
     }
 
-    /// Checks the header of a partitioning call, and passes the body to `handler`.
-    fn with_groups(
+    /// Checks the header of an RPC between Raft groups, and passes the body to `handler`.
+    fn dispatch_group_call(
         &self,
         request: &Bytes,
         handler: impl FnOnce(Rc<Groups>, Bytes) -> Response,
@@ -131,6 +133,6 @@ impl PeerHandler for PeerDispatcher {
     }
 }
 
-fn or_truncated(response: Option<Response>) -> Response {
+fn or_truncated_request_error(response: Option<Response>) -> Response {
     response.unwrap_or_else(|| ready(error("truncated request")))
 }

@@ -1,4 +1,4 @@
-//! A node's Raft status, and its interface for proposals.
+//! A node's Raft status, and the interface through which it proposes log entries.
 
 use std::sync::Arc;
 
@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use crate::base::error::Unavailable;
 
-/// Accepts proposals for the group.
+/// Accepts proposals for this node's Raft group.
 pub trait Proposer {
     fn raft_status(&self) -> RaftStatus;
 
     /// Index of the last entry that the group has appended to its log.
     fn last_index(&self) -> u64;
 
-    /// Proposes an entry, to be logged in `term` or not at all. Its outcome is reported with `tag`.
+    /// Proposes an entry, to be logged in `term` or not at all. `tag` identifies the proposal when its outcome is
+    /// reported.
     ///
     /// # Errors
     /// If the proposal was not accepted.
@@ -27,11 +28,11 @@ pub struct RaftStatus {
     pub role: RaftRole,
 }
 
-/// The part of the status that every core sees.
+/// The node status that is broadcast to every core.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
     pub raft: RaftStatus,
-    /// The monotonic time as of which this node's state is known to be current; 0 if unknown.
+    /// The monotonic time at which this node was last known to be up to date, which bounds its staleness; 0 if unknown.
     pub fresh_as_of_ms: u64,
     pub degraded: Degradation,
     /// On a follower: the leader's client address.
@@ -45,11 +46,11 @@ pub struct Degradation {
     pub voters_missing: bool,
     /// Writes that need memory are rejected.
     pub is_memory_full: bool,
-    /// The smallest `maxmemory` of all voters; 0: none has one.
+    /// The smallest `maxmemory` of all voters; 0 if no voter has a limit.
     pub memory_limit_bytes: u64,
     /// By how much this node's wall clock is ahead of the leader's.
     pub clock_skew_ms: i64,
-    /// This node does not vote, because a machine crash may have lost entries here.
+    /// This node does not vote, because a machine crash may have lost entries from its log.
     pub withholds_vote: bool,
     /// There is no leader, and this node or a peer withholds its vote.
     pub are_votes_withheld: bool,
@@ -57,7 +58,7 @@ pub struct Degradation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RaftRole {
-    /// The only member, with every acknowledged entry applied.
+    /// This node is the only member of its group, and has applied every acknowledged entry.
     Standalone,
     Leader {
         /// A quorum has responded recently.
@@ -69,7 +70,7 @@ pub enum RaftRole {
     Follower {
         leader: u64,
     },
-    /// The log can no longer be written here.
+    /// This node can no longer write its log.
     Down,
 }
 
@@ -88,8 +89,8 @@ impl NodeStatus {
         self.raft.role != RaftRole::Standalone
     }
 
-    /// Updates the status. On a follower, `address_of` looks up the leader's client address. It is retried until it
-    /// succeeds, because the leader's id may be known before its membership entry.
+    /// Updates the status. On a follower, `address_of` looks up the leader's client address. Later updates repeat the
+    /// lookup until it succeeds, because the leader's id may be known before its membership entry.
     pub fn update(
         &mut self,
         raft_status: RaftStatus,
@@ -119,6 +120,7 @@ impl NodeStatus {
 }
 
 impl RaftStatus {
+    /// Whether this node is standalone, or a leader that is in contact with a quorum.
     pub fn leads(&self) -> bool {
         matches!(
             self.role,

@@ -1,4 +1,4 @@
-//! The unit in which a core submits commands to the sequencer.
+//! The unit in which a core submits commands to the sequencer, which puts them in Raft log order.
 
 use crate::client::INTERNAL_CLIENT;
 use crate::net::resp::Protocol;
@@ -6,20 +6,23 @@ use crate::shard::{BatchOrigin, Caller, Plan, PlanOptions};
 
 use super::entry::RESERVED_HEADER_BYTES;
 
-/// One core's commands from one iteration.
+/// The commands that one core has collected during one event loop iteration.
 #[derive(Default)]
 pub struct Submission {
-    /// Space for the entry's header (`entry::RESERVED_HEADER_BYTES`), then the writes. Empty if there are none.
+    /// Space for the log entry's header (`entry::RESERVED_HEADER_BYTES`), then the encoded writes. Empty if there are
+    /// no writes.
     pub commands: Vec<u8>,
+    /// The data that is not replicated: the reads, and the recipients of the replies.
     pub local: BatchOrigin,
     /// Whether the writes must be on disk before they are acknowledged.
     pub sync: bool,
-    /// The submission has only reads that follow no write of their connection. They run at the current log position.
+    /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
+    /// current log position.
     pub is_immediate: bool,
 }
 
 impl Submission {
-    /// Routes the commands to the shards, so that the Raft core need not.
+    /// Computes which shard runs each command, to take that work off the core that runs Raft.
     pub fn plan(&mut self, routing: PlanOptions) {
         if routing.layout.shards > 1 {
             let commands = self
@@ -30,13 +33,13 @@ impl Submission {
         }
     }
 
-    /// Whether all writes are internal, such as expiry.
+    /// Whether all writes come from the server itself, such as the deletion of expired keys, rather than from clients.
     pub fn is_internal(&self) -> bool {
         let mut callers = self.local.callers.iter();
         callers.all(|caller| caller.is_read || caller.client == INTERNAL_CLIENT)
     }
 
-    /// The size of the writes and reads.
+    /// The total size of the encoded writes and reads.
     pub fn bytes(&self) -> usize {
         self.commands.len() + self.local.reads.len()
     }

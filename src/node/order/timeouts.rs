@@ -1,4 +1,6 @@
-//! Timeouts of queued batches, and the errors that their clients get.
+//! Timeouts of the command batches that wait to be committed or read, and the errors that their clients get.
+//!
+//! A batch is *in doubt* if it was sent, and this node does not know whether it has reached the Raft log.
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
@@ -11,20 +13,21 @@ use super::output::Output;
 use super::proxy::must_proxy;
 use super::queue::{Batch, BatchState, Queue};
 
-/// A longer gap between two ticks means that a script has blocked this core.
-const PREEMPTED_MS: u64 = 1000;
+/// A longer gap between two timeout checks means that a script has blocked this core.
+const CORE_BLOCKED_GAP_MS: u64 = 1000;
 
 /// Tracks the delays that extend timeouts: long scripts and large entries.
 #[derive(Default)]
 pub(super) struct Timeouts {
     /// When timeouts were last checked.
-    last_tick_ms: u64,
-    /// When the last fragment of a large entry was applied.
+    last_check_ms: u64,
+    /// When a fragment of a large log entry was last applied. A large entry is replicated in several fragments.
     last_fragment_ms: u64,
-    /// When the leader was last asked whether it runs a long script.
+    /// When the leader was last asked whether it is running a long script.
     leader_polled_ms: u64,
+    /// Until this time, the leader is assumed to be running a long script.
     leader_busy_until_ms: u64,
-    /// No leader can be elected, because a voter withholds its vote after a machine crash.
+    /// No leader can be elected, because a voter refuses to vote after a machine crash that may have lost log entries.
     are_votes_withheld: bool,
 }
 
@@ -41,8 +44,8 @@ impl Timeouts {
         self.are_votes_withheld = are_withheld;
     }
 
-    /// Excludes the time since the last call from the timeouts if a long script ran here (`is_busy`) or on the leader.
-    /// Without a quorum, the time is excluded only if the script has blocked this core.
+    /// Does not count the time since the last call towards the timeouts if a long script ran on this node (`is_busy`)
+    /// or on the leader. Without a quorum, that time is exempt only if the script has blocked this core.
     pub fn discount_script_time(
         &mut self,
         queue: &mut Queue,
@@ -50,18 +53,19 @@ impl Timeouts {
         is_busy: bool,
         now_ms: u64,
     ) {
-        let elapsed_ms = now_ms - std::mem::replace(&mut self.last_tick_ms, now_ms);
+        let elapsed_ms = now_ms - std::mem::replace(&mut self.last_check_ms, now_ms);
         let is_script_wait = match role {
             RaftRole::Follower { .. } => is_busy || now_ms < self.leader_busy_until_ms,
             RaftRole::Leader { has_quorum: true } => is_busy,
-            _ => is_busy && elapsed_ms > PREEMPTED_MS,
+            _ => is_busy && elapsed_ms > CORE_BLOCKED_GAP_MS,
         };
         for batch in queue.iter_mut().filter(|_| is_script_wait) {
             batch.script_wait_ms += elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
         }
     }
 
-    /// Returns the leader once a request has waited long enough to check whether a script delays it.
+    /// Returns the leader's id if the oldest batch has waited so long that this node should ask the leader whether it
+    /// is running a long script.
     pub fn leader_due_for_busy_check(
         &mut self,
         queue: &Queue,
@@ -109,8 +113,8 @@ impl Timeouts {
                 BatchState::Proxied { .. } => BATCH_TIMEOUT_MS,
                 _ => sent_timeout_ms,
             };
-            // A batch in doubt may never be in the log, and blocks the queue, so other nodes' large writes must not
-            // extend its timeout.
+            // A batch in doubt may never appear in the log, and it blocks the batches queued after it. So other nodes'
+            // large writes must not extend its timeout.
             let since_ms = match batch.state {
                 BatchState::InDoubt { .. } => {
                     batch.submitted_ms + batch.script_wait_ms.min(SCRIPT_IN_DOUBT_GRACE_MS_MAX)

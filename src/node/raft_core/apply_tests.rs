@@ -1,4 +1,4 @@
-//! Back-pressure and index order between the state machine and the shards.
+//! Tests of the Raft state machine: back-pressure from the shards, and the order in which log entries are applied.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,7 +36,8 @@ fn position_at(index: u64) -> Position {
     }
 }
 
-/// Applies entries until back-pressure begins, and holds their deliveries as a stalled shard does.
+/// Applies entries until back-pressure begins. Returns the messages for the shards: keeping them alive simulates a
+/// stalled shard.
 fn fill_backlog(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoing> {
     let (payload, mut held) = (Bytes::from(vec![0xFF; entry_bytes]), Vec::new());
     while state_machine.has_capacity() {
@@ -51,7 +52,7 @@ fn fill_backlog(state_machine: &StateMachine, entry_bytes: usize) -> Vec<Outgoin
     held
 }
 
-fn install(state_machine: &StateMachine, index: u64) {
+fn install_empty_checkpoint(state_machine: &StateMachine, index: u64) {
     let meta = CheckpointMeta {
         position: position_at(index),
         membership: Bytes::new(),
@@ -95,7 +96,7 @@ fn wait_for_capacity_ends_when_a_shard_catches_up_or_the_node_stops() {
 
 #[test]
 #[should_panic(expected = "log index 3 applied after 3")]
-fn an_index_is_not_applied_twice() {
+fn applying_a_log_index_twice_panics() {
     let (_dir, state_machine) = state_machine();
     state_machine.skip(position_at(2), None);
     state_machine.on_fragment(position_at(3));
@@ -104,18 +105,18 @@ fn an_index_is_not_applied_twice() {
 
 #[test]
 #[should_panic(expected = "log index 12 applied after 10")]
-fn only_a_checkpoint_install_skips_indexes() {
+fn skipping_a_log_index_panics_unless_a_checkpoint_was_installed() {
     let (_dir, state_machine) = state_machine();
     state_machine.skip(position_at(0), None);
-    install(&state_machine, 9);
+    install_empty_checkpoint(&state_machine, 9);
     state_machine.skip(position_at(10), None);
     state_machine.skip(position_at(12), None);
 }
 
 #[test]
 #[should_panic(expected = "checkpoint at log index 4 installed after 5")]
-fn an_older_checkpoint_is_not_installed() {
+fn installing_a_checkpoint_older_than_the_applied_index_panics() {
     let (_dir, state_machine) = state_machine();
     state_machine.skip(position_at(5), None);
-    install(&state_machine, 4);
+    install_empty_checkpoint(&state_machine, 4);
 }

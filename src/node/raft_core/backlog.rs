@@ -1,10 +1,12 @@
 //! Back-pressure from the shards to the log.
 //!
-//! A committed entry counts towards the backlog from the moment the state machine hands it over until the last shard
-//! drops it, whichever queue it is in. While the backlog is full, further entries stay in the log.
+//! A committed entry counts towards the backlog from the moment the state machine passes it to the shards until the
+//! last shard drops its payload, whichever queue it waits in. While the backlog is full, further entries stay in the
+//! log.
 //!
 //! This cannot deadlock: every shard gets every admitted entry, and no entry needs a later one to finish. Reads,
-//! checkpoints and checkpoint installs do not count. An entry of any size is admitted unless the backlog is full.
+//! checkpoints and checkpoint installs do not count towards the backlog. An entry of any size is admitted unless the
+//! backlog is full.
 
 use std::future::poll_fn;
 use std::io;
@@ -20,22 +22,22 @@ use crate::base::limits::{
 };
 use crate::rt;
 
-/// Committed entries that some shard has not applied.
+/// Tracks the total size of the committed entries that at least one shard has not applied yet.
 #[derive(Default)]
-pub struct Backlog(Arc<Shared>);
+pub struct Backlog(Arc<BacklogState>);
 
 #[derive(Default)]
-struct Shared {
+struct BacklogState {
     bytes: AtomicUsize,
     is_closed: AtomicBool,
     waker: AtomicWaker,
 }
 
-/// A payload that leaves the backlog when it is dropped, on any thread.
+/// A log entry's payload, whose size is subtracted from the backlog when it is dropped, on any thread.
 struct TrackedPayload {
     payload: Bytes,
     bytes: usize,
-    shared: Arc<Shared>,
+    shared: Arc<BacklogState>,
 }
 
 impl AsRef<[u8]> for TrackedPayload {
@@ -89,7 +91,7 @@ impl Backlog {
         .await
     }
 
-    /// Makes all waits fail from now on. Called once the shards have stopped.
+    /// Makes [`Backlog::wait_for_capacity`] fail from now on. Called once the shards have stopped.
     pub fn close(&self) {
         self.0.is_closed.store(true, SeqCst);
         self.0.waker.wake();

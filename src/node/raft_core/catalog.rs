@@ -1,10 +1,10 @@
 //! The changes that a node proposes on its own initiative to the *catalog*: the replicated state other than keys, such
 //! as settings, users and the cluster version.
 //!
-//! The leader initializes the catalog with the cluster-wide settings and users from its configuration. While a newer
-//! cluster version is possible, it polls the members, and raises the version once all support it. After initialization,
-//! a standalone node applies its configuration at each start, as Redis does; a cluster member only warns about
-//! differences.
+//! The leader initializes the catalog with the cluster-wide settings and users from its configuration. While the
+//! cluster version is lower than the leader supports, the leader polls the members for their supported versions, and
+//! raises the cluster version once all support a newer one. After initialization, a standalone node applies its
+//! configuration at each start, as Redis does; a cluster member only warns about differences.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -32,21 +32,21 @@ pub struct CatalogProposer {
     settings: RefCell<Vec<(String, String)>>,
     /// The users in this node's configuration, until they are applied or discarded.
     users: RefCell<Option<ConfiguredUsers>>,
-    /// With `reset-default-user`: the configured users, until the default user is restored.
-    pending_reset: RefCell<Option<ConfiguredUsers>>,
-    /// The number of groups that a new cluster starts with.
+    /// With `reset-default-user`: the configured users, kept until the default user's permissions are restored.
+    pending_default_user_reset: RefCell<Option<ConfiguredUsers>>,
+    /// The number of Raft groups that a new cluster starts with.
     initial_groups: u16,
     /// The cluster version, as far as this core knows.
     version: Cell<u16>,
     /// The version that [`save_version`] has yet to persist.
     unsaved_version: Rc<Cell<Option<u16>>>,
     /// When the members were last polled for their supported versions.
-    polled_ms: Cell<u64>,
+    versions_polled_ms: Cell<u64>,
     /// The result of the last poll: the newest version that all members support, or version 1 if a member did not
     /// respond.
     common_version: Rc<Cell<Option<u16>>>,
-    /// When this node last proposed a change. Cleared when the catalog changes.
-    proposed_ms: Cell<Option<u64>>,
+    /// When this node last proposed a catalog change. Cleared when the catalog changes.
+    last_proposal_ms: Cell<Option<u64>>,
 }
 
 impl CatalogProposer {
@@ -57,18 +57,18 @@ impl CatalogProposer {
         Ok(CatalogProposer {
             directory: config.dir().to_path_buf(),
             settings: RefCell::new(config.lines_for_all().to_vec()),
-            pending_reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
+            pending_default_user_reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
             users: RefCell::new(Some(users)),
             initial_groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
             unsaved_version: Rc::default(),
-            polled_ms: Cell::new(0),
+            versions_polled_ms: Cell::new(0),
             common_version: Rc::default(),
-            proposed_ms: Cell::new(None),
+            last_proposal_ms: Cell::new(None),
         })
     }
 
-    /// The cluster's version.
+    /// The cluster version: the feature level that all nodes support.
     pub fn version(&self) -> u16 {
         self.version.get()
     }
@@ -85,14 +85,15 @@ impl CatalogProposer {
     }
 
     /// The change that would apply the configured users, if they differ from the catalog's.
-    fn users_change(&self, catalog: &Catalog) -> Option<Change> {
+    fn change_for_configured_users(&self, catalog: &Catalog) -> Option<Change> {
         let users = self.users.borrow();
         users.as_ref().and_then(|users| users.plan_sync(catalog))
     }
 
-    /// The change that restores the default user's permissions, until it has taken effect.
+    /// The change that restores the default user's permissions; `None` if no reset was requested or it has taken
+    /// effect.
     fn default_user_reset(&self, catalog: &Catalog) -> Option<Change> {
-        let mut pending = self.pending_reset.borrow_mut();
+        let mut pending = self.pending_default_user_reset.borrow_mut();
         let change = pending.as_ref()?.plan_default_reset(catalog);
         match change {
             Some(_) => tracing::warn!(
@@ -108,7 +109,8 @@ impl CatalogProposer {
         !self.settings.borrow().is_empty() || self.users.borrow().is_some()
     }
 
-    /// The change that this node should propose as the leader. `supported` is the members' common version, if known.
+    /// The change that this node should propose as the leader. `supported` is the newest cluster version that all
+    /// members support, if known.
     fn leader_proposal(
         &self,
         catalog: &Catalog,
@@ -118,7 +120,7 @@ impl CatalogProposer {
         let initializes = !catalog.is_initialized();
         let (mut settings, users) = match initializes || is_standalone && !catalog.is_partitioned()
         {
-            true => (self.differing_settings(catalog), self.users_change(catalog)),
+            true => (self.differing_settings(catalog), self.change_for_configured_users(catalog)),
             false => (Vec::new(), None),
         };
         let version = supported.filter(|supported| *supported > catalog.version());
@@ -132,7 +134,7 @@ impl CatalogProposer {
             .rows
             .extend(users.into_iter().flat_map(|users| users.rows));
         if initializes && self.initial_groups > 1 && !is_standalone {
-            // A cluster can start partitioned only at version 2 or later.
+            // A cluster can start with several Raft groups only at cluster version 2 or later.
             version.filter(|version| *version >= version::SECOND)?;
             change
                 .rows
@@ -154,7 +156,7 @@ impl CatalogProposer {
             );
         }
         self.settings.borrow_mut().clear();
-        if self.users_change(catalog).is_some() {
+        if self.change_for_configured_users(catalog).is_some() {
             tracing::warn!(
                 "ignoring the users in this node's configuration: the cluster-wide users win; use ACL SETUSER, \
                  ACL LOAD or CONFIG SET requirepass"
@@ -164,8 +166,8 @@ impl CatalogProposer {
     }
 }
 
-/// Builds a witness's private catalog. A witness receives no entry payloads, so its users come from its own
-/// configuration.
+/// Builds the local catalog of a witness, a voter that stores no data. A witness receives no log entry payloads, so its
+/// users come from its own configuration.
 ///
 /// # Errors
 /// If the configured users are invalid.
@@ -181,8 +183,8 @@ pub fn catalog_of_witness(config: &Config) -> Result<Catalog, Fatal> {
     Ok(catalog)
 }
 
-/// Whether the retry interval has passed since `since_ms`.
-fn is_due(since_ms: u64) -> bool {
+/// Whether `VERSION_POLL_MS` has passed since `since_ms`.
+fn has_poll_interval_passed(since_ms: u64) -> bool {
     clock::monotonic_ms().saturating_sub(since_ms) >= VERSION_POLL_MS
 }
 
@@ -217,7 +219,7 @@ impl RaftCore {
             catalog.eviction().policy.is_some() && !catalog.has_active_source(),
         );
         let (proposer, version) = (&self.catalog_proposer, catalog.version());
-        proposer.proposed_ms.set(None);
+        proposer.last_proposal_ms.set(None);
         if proposer.version.replace(version) == version {
             return;
         }
@@ -235,16 +237,16 @@ impl RaftCore {
         }
     }
 
-    /// Whether this node is the only member, and leads.
+    /// Whether this node is the only member of its Raft group, and its leader.
     pub fn is_standalone(&self) -> bool {
         Proposer::raft_status(&self.group).role == RaftRole::Standalone
     }
 
-    /// Whether a node that has replayed its log may serve. A standalone node first upgrades to its newest version and
-    /// applies its configured cluster-wide settings.
+    /// Whether a node that has replayed its log may serve clients. A standalone node first raises the cluster version
+    /// to the newest that it supports, and applies its configured cluster-wide settings.
     pub fn is_ready_to_serve(&self, catalog: &Catalog) -> bool {
-        // In a partitioned cluster, even a group's only member must not apply its configuration to the catalog that all
-        // groups share.
+        // In a cluster of several Raft groups, even a group's only member must not apply its configuration to the
+        // catalog that all groups share.
         if !self.is_standalone() || catalog.is_partitioned() {
             return true;
         }
@@ -253,12 +255,12 @@ impl RaftCore {
             |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
         let is_ready = catalog.version() >= version::supported()
             && proposer.differing_settings(catalog).iter().all(is_too_new)
-            && proposer.users_change(catalog).is_none()
+            && proposer.change_for_configured_users(catalog).is_none()
             && self.has_reported_script_memory(catalog);
         if is_ready {
             // From now on, clients' changes take precedence over the configuration.
             proposer.discard_config(catalog);
-            proposer.pending_reset.take();
+            proposer.pending_default_user_reset.take();
         }
         is_ready
     }
@@ -268,7 +270,7 @@ impl RaftCore {
         let proposer = &self.catalog_proposer;
         let raft_status = Proposer::raft_status(&self.group);
         // Do not repeat a proposal until it may have been lost.
-        let is_in_flight = proposer.proposed_ms.get().is_some_and(|at| !is_due(at));
+        let is_in_flight = proposer.last_proposal_ms.get().is_some_and(|at| !has_poll_interval_passed(at));
         if !raft_status.leads() {
             proposer.common_version.take();
             let is_caught_up = catalog.is_initialized() && self.has_caught_up();
@@ -280,7 +282,7 @@ impl RaftCore {
                 .then(|| proposer.default_user_reset(catalog))
                 .flatten();
             if reset.is_some() {
-                proposer.proposed_ms.set(Some(clock::monotonic_ms()));
+                proposer.last_proposal_ms.set(Some(clock::monotonic_ms()));
             }
             return reset;
         }
@@ -293,8 +295,8 @@ impl RaftCore {
         let is_partitioned =
             catalog.slots() != SlotRange::ALL || !self.state_machine.group_map.borrow().is_empty();
         let has_others = !is_standalone || is_partitioned;
-        if current < version::supported() && (!has_others || is_due(proposer.polled_ms.get())) {
-            proposer.polled_ms.set(clock::monotonic_ms());
+        if current < version::supported() && (!has_others || has_poll_interval_passed(proposer.versions_polled_ms.get())) {
+            proposer.versions_polled_ms.set(clock::monotonic_ms());
             match &self.cluster {
                 Some(cluster) if has_others => {
                     let (cluster, common_version) =
@@ -307,7 +309,8 @@ impl RaftCore {
                 _ => common_version = Some(version::supported()),
             }
         }
-        // Clients are admitted once the catalog is initialized, so a new cluster must start at its members' version.
+        // Clients are admitted once the catalog is initialized, so a new cluster must already start at the newest
+        // version that all members support. Wait for the poll's result.
         if common_version.is_none()
             && !catalog.is_initialized()
             && catalog.version() < version::supported()
@@ -317,14 +320,14 @@ impl RaftCore {
         let change = proposer.leader_proposal(catalog, is_standalone, common_version);
         let change = change.or_else(|| proposer.default_user_reset(catalog));
         match change {
-            Some(_) => proposer.proposed_ms.set(Some(clock::monotonic_ms())),
+            Some(_) => proposer.last_proposal_ms.set(Some(clock::monotonic_ms())),
             None if catalog.is_initialized() => proposer.discard_config(catalog),
             None => {}
         }
         change
     }
 
-    /// Whether a follower has applied all that its log holds.
+    /// Whether a follower has applied every entry in its log.
     fn has_caught_up(&self) -> bool {
         let state = self.group.state();
         state.leader.is_some() && state.applied_index == state.last_index

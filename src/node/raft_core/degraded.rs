@@ -1,9 +1,9 @@
-//! Degraded states, in which a node cannot serve every request, and its response to each.
+//! Degraded states, in which a node cannot serve every request, and how the node handles each state.
 //!
-//! - Disk full. The log waits for space, then resumes. Meanwhile the node transfers leadership. It applies only
-//!   what it has logged, so it proxies its clients to the leader: see `order::proxy`.
-//! - Disk stalled. A cluster member responds as to a full disk; a single node just waits.
-//! - Catching up after downtime or a full disk. The node proxies its clients to the leader.
+//! - Disk full. The log waits for space, then resumes. Meanwhile the node transfers leadership. It cannot apply entries
+//!   that it cannot append to its own log, so it proxies its clients' requests to the leader: see `order::proxy`.
+//! - Disk stalled. A cluster member handles this like a full disk; a single node just waits.
+//! - Catching up after downtime or a full disk. The node proxies its clients' requests to the leader.
 //! - Log failure: see [`Group::failure`].
 
 use std::cell::Cell;
@@ -19,8 +19,8 @@ use crate::rt;
 
 use super::RaftCore;
 
-/// A node counts as lagging if it takes longer than this to apply a read index.
-const LAGGING_AFTER: Duration = Duration::from_millis(500);
+/// A node counts as lagging if it takes longer than this to apply the log up to a read index.
+const LAG_THRESHOLD: Duration = Duration::from_millis(500);
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between checks for a leader, and for replay progress.
@@ -36,11 +36,11 @@ pub struct NodeHealth {
     /// [`Cluster::are_votes_withheld`] at the last tick.
     pub(super) are_votes_withheld: Cell<bool>,
     /// A leadership transfer is in progress.
-    is_transferring: Rc<Cell<bool>>,
+    is_transferring_leadership: Rc<Cell<bool>>,
     /// The first read index since startup, until `take_replay_end` takes it. Entries up to that index are treated as a
     /// replay of old writes.
-    replay_end: Rc<Cell<Option<u64>>>,
-    /// The index taken from `replay_end`, until its entry has been delivered.
+    replay_end_index: Rc<Cell<Option<u64>>>,
+    /// The index taken from `replay_end_index`, until the entry at that index has been passed to the shards.
     first_read_index: Cell<Option<u64>>,
 }
 
@@ -50,13 +50,13 @@ impl NodeHealth {
         let health = NodeHealth::default();
         let Some(cluster) = cluster else {
             // A standalone node serves no clients before it has replayed its log.
-            health.replay_end.set(Some(0));
+            health.replay_end_index.set(Some(0));
             return health;
         };
         let (rpc, is_lagging) = (cluster.rpc.clone(), health.is_lagging.clone());
-        let replay_end = Some(health.replay_end.clone());
+        let replay_end_index = Some(health.replay_end_index.clone());
         rt::spawn(async move {
-            if catch_up(rpc, is_lagging, replay_end).await {
+            if catch_up(rpc, is_lagging, replay_end_index).await {
                 tracing::info!("ready to accept connections");
             }
         });
@@ -66,12 +66,13 @@ impl NodeHealth {
     /// Takes the index at which the replay of old entries ends, once it is known.
     #[inline]
     pub fn take_replay_end(&self) -> Option<u64> {
-        let index = self.replay_end.take()?;
+        let index = self.replay_end_index.take()?;
         self.first_read_index.set(Some(index));
         Some(index)
     }
 
-    /// Returns true exactly once, when `delivered_index` has reached the first read index.
+    /// Returns true exactly once, when `delivered_index`, the last log index passed to the shards, has reached the
+    /// first read index since startup.
     #[inline]
     pub fn take_caught_up(&self, delivered_index: u64) -> bool {
         let is_reached = self.is_caught_up_at(delivered_index);
@@ -89,7 +90,8 @@ impl NodeHealth {
     }
 }
 
-/// Waits until the node has caught up. Returns false if it stops first. `first_index` gets the first read index.
+/// Waits until the node has caught up. Returns false if it stops first. Stores the first read index that it obtains in
+/// `first_index`.
 async fn catch_up(
     rpc: Rc<Rpc>,
     is_lagging: Rc<Cell<bool>>,
@@ -105,7 +107,7 @@ async fn catch_up(
             first_index.set(Some(index));
             rpc.sequencer.parker().notify();
         }
-        let deadline = Instant::now() + LAGGING_AFTER;
+        let deadline = Instant::now() + LAG_THRESHOLD;
         if rpc.group.wait_applied(index, deadline).await.is_ok() {
             is_lagging.set(false);
             return true;
@@ -170,10 +172,10 @@ impl RaftCore {
             _ => {}
         }
         let leads = self.group.is_leader() && !self.is_standalone();
-        if !is_degraded || !leads || self.health.is_transferring.replace(true) {
+        if !is_degraded || !leads || self.health.is_transferring_leadership.replace(true) {
             return;
         }
-        let (group, is_transferring) = (self.group.clone(), self.health.is_transferring.clone());
+        let (group, is_transferring_leadership) = (self.group.clone(), self.health.is_transferring_leadership.clone());
         rt::spawn(async move {
             match group.transfer(None).await {
                 Ok(leader) if is_disk_full => {
@@ -182,7 +184,7 @@ impl RaftCore {
                 Ok(leader) => tracing::info!("leadership transferred to {}", leader.address),
                 Err(reason) => tracing::debug!("leadership transfer failed: {reason}"),
             }
-            is_transferring.set(false);
+            is_transferring_leadership.set(false);
         });
     }
 

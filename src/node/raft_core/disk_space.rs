@@ -1,11 +1,13 @@
 //! Keeps the log from filling the disk.
 //!
-//! Only a checkpoint lets the log be purged, and it needs space first. So when free space is low:
+//! Only a checkpoint lets the log be purged, and writing that checkpoint needs free space. So when free space is low:
 //! - A checkpoint starts early, while it still fits.
-//! - The log may grow only into the space that the checkpoint will not need. Then writes wait.
+//! - The log may grow only into the space that the checkpoint will not need. Once the log reaches that limit, writes
+//!   wait.
 //! - The log is purged up to the checkpoint, even if a follower still needs those entries.
 //!
-//! If the checkpoint does not fit anyway, the log may take the rest of the disk: clients may yet delete keys.
+//! If the checkpoint does not fit even then, the log may use the rest of the disk, so that clients can still delete
+//! keys.
 
 use std::cell::Cell;
 
@@ -15,15 +17,15 @@ use crate::base::limits::{
 };
 
 use super::RaftCore;
-use super::growth::RETRY_MS;
+use super::growth::CHECKPOINT_RETRY_DELAY_MS;
 
 /// The state that the disk space checks keep between ticks.
 #[derive(Default)]
 pub struct DiskSpace {
     /// The log's last index and its size at startup.
     log_at_startup: Cell<Option<(u64, u64)>>,
-    /// The last tick at which a checkpoint was running or was started.
-    checkpoint_ms: Cell<u64>,
+    /// When a checkpoint was last started, or last seen running.
+    last_checkpoint_activity_ms: Cell<u64>,
 }
 
 /// Used and free disk space.
@@ -37,29 +39,29 @@ struct DiskUsage {
 
 impl DiskUsage {
     /// Estimates the next checkpoint's size, assuming a full checkpoint and that every write has added data.
-    fn needed_bytes(self) -> u64 {
+    fn next_checkpoint_bytes(self) -> u64 {
         self.checkpoint_bytes + self.uncovered_bytes
     }
 
-    /// The least growth of the log that is worth a checkpoint.
+    /// The minimum growth of the log that justifies another checkpoint.
     fn min_growth_bytes(self) -> u64 {
         (self.free_bytes / LOG_STEP_FREE_DIVISOR).max(LOG_STEP_BYTES_MIN)
     }
 
     fn is_checkpoint_due(self) -> bool {
-        self.needed_bytes() > self.free_bytes / 2 && self.uncovered_bytes >= self.min_growth_bytes()
+        self.next_checkpoint_bytes() > self.free_bytes / 2 && self.uncovered_bytes >= self.min_growth_bytes()
     }
 
     /// How much the log may grow while the next checkpoint, which may grow by the same amount, still fits.
-    fn spare_bytes(self) -> u64 {
-        let reserved_bytes = self.needed_bytes() + LOG_RESERVE_BYTES;
+    fn allowed_log_growth_bytes(self) -> u64 {
+        let reserved_bytes = self.next_checkpoint_bytes() + LOG_RESERVE_BYTES;
         self.free_bytes.saturating_sub(reserved_bytes) / 2
     }
 }
 
 impl RaftCore {
-    /// Limits and purges the log according to the free space. Returns whether to start a checkpoint. Called about ten
-    /// times a second.
+    /// Limits the log's growth and purges the log, according to the free disk space. Returns whether to start a
+    /// checkpoint. Called about ten times a second.
     pub(super) fn manage_disk_space(&self, now_ms: u64) -> bool {
         let Some(space) = self.log.space() else {
             return false;
@@ -69,9 +71,9 @@ impl RaftCore {
         if (space.is_waiting || self.log.bytes() > space.free_bytes) && !is_receiving {
             self.group.reclaim_log();
         }
-        if machine.is_writing() {
+        if machine.is_writing_checkpoint() {
             // The running checkpoint has already used some of the free space, so keep the log's previous growth limit.
-            state.checkpoint_ms.set(now_ms);
+            state.last_checkpoint_activity_ms.set(now_ms);
             return false;
         }
         let usage = self.disk_usage(space.free_bytes);
@@ -86,22 +88,22 @@ impl RaftCore {
             && space.free_bytes >= 2 * CHECKPOINT_RESERVE_BYTES;
         // If checkpoints fail for a reason other than space, keep enough space free for the next one. Otherwise always
         // let the log grow by a minimum amount.
-        let fits = !is_too_large && usage.needed_bytes() <= usage.free_bytes;
+        let fits = !is_too_large && usage.next_checkpoint_bytes() <= usage.free_bytes;
         self.log
             .limit_growth(match has_failed && fits && is_possible {
-                true => usage.spare_bytes(),
-                false => usage.spare_bytes().max(usage.min_growth_bytes()),
+                true => usage.allowed_log_growth_bytes(),
+                false => usage.allowed_log_growth_bytes().max(usage.min_growth_bytes()),
             });
         let pause_ms = match (has_failed, is_too_large) {
             (false, _) => 0,
-            (true, false) => RETRY_MS,
+            (true, false) => CHECKPOINT_RETRY_DELAY_MS,
             (true, true) => CHECKPOINT_NO_SPACE_RETRY_MS,
         };
         let starts = is_possible
             && (space.is_waiting || usage.is_checkpoint_due())
-            && now_ms >= state.checkpoint_ms.get() + pause_ms;
+            && now_ms >= state.last_checkpoint_activity_ms.get() + pause_ms;
         if starts {
-            state.checkpoint_ms.set(now_ms);
+            state.last_checkpoint_activity_ms.set(now_ms);
         }
         starts
     }
@@ -114,7 +116,7 @@ impl RaftCore {
         self.disk_space.log_at_startup.set(Some(at_start));
         let status = self.state_machine.status.borrow();
         // A checkpoint that is taken during the replay at startup resets the growth counter, but covers only a part of
-        // the log. So count the whole replayed log until a checkpoint covers it.
+        // the log. So count the whole replayed log as uncovered until a checkpoint covers it.
         let replayed_bytes = match status.last_index < at_start.0 {
             true => at_start.1.min(self.log.bytes()),
             false => 0,
@@ -135,7 +137,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// Grows the log by 1 MiB at a time until a checkpoint is due.
-    fn usage_when_due(disk_bytes: u64, checkpoint_bytes: u64) -> DiskUsage {
+    fn usage_when_checkpoint_is_due(disk_bytes: u64, checkpoint_bytes: u64) -> DiskUsage {
         let usage = |uncovered_bytes| DiskUsage {
             free_bytes: disk_bytes - checkpoint_bytes - uncovered_bytes,
             checkpoint_bytes,
@@ -149,17 +151,17 @@ mod tests {
     fn checkpoint_starts_while_there_is_space_for_it_and_for_log_growth() {
         for disk_bytes in [16 * MIB, 300 * MIB, 100_000 * MIB] {
             for percent in [0, 10, 25, 40] {
-                let usage = usage_when_due(disk_bytes, disk_bytes * percent / 100);
-                let allowance_bytes = usage.spare_bytes().max(usage.min_growth_bytes());
-                let peak_bytes = usage.needed_bytes() + allowance_bytes;
+                let usage = usage_when_checkpoint_is_due(disk_bytes, disk_bytes * percent / 100);
+                let allowance_bytes = usage.allowed_log_growth_bytes().max(usage.min_growth_bytes());
+                let peak_bytes = usage.next_checkpoint_bytes() + allowance_bytes;
                 assert!(peak_bytes < usage.free_bytes, "{usage:?}");
             }
         }
     }
 
     #[test]
-    fn a_large_disk_starts_no_checkpoint_early() {
-        let usage = usage_when_due(100_000 * MIB, 10_000 * MIB);
+    fn checkpoint_is_not_started_early_on_a_large_disk() {
+        let usage = usage_when_checkpoint_is_due(100_000 * MIB, 10_000 * MIB);
         assert!(usage.uncovered_bytes > usage.checkpoint_bytes, "{usage:?}");
     }
 }

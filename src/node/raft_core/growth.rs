@@ -1,18 +1,20 @@
-//! The trigger for automatic checkpoints: since the last one started, the log has grown by more than a threshold and
-//! more than the next checkpoint will write. So checkpoints never write more than the log did.
+//! The trigger for automatic checkpoints. One is due when, since the last one started, the log has grown by more than
+//! both a threshold and the estimated cost of the next checkpoint in bytes. So checkpoints never write more than the
+//! log did.
 //!
-//! If a checkpoint fails, the growth that it would have covered counts again, and it is retried a second later.
+//! If a checkpoint fails, the log growth that it would have covered is added back to the counter, and the checkpoint is
+//! retried a second later.
 
 use super::state_machine::StateMachine;
 
-/// The minimum time between two attempts.
-pub(super) const RETRY_MS: u64 = 1000;
+/// The minimum time between two checkpoint attempts.
+pub(super) const CHECKPOINT_RETRY_DELAY_MS: u64 = 1000;
 
-/// Tracks the log's growth and the time of the next attempt.
+/// Tracks the log's growth and the earliest time for the next checkpoint attempt.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogGrowth {
-    /// The log's size at the last sample. Growth is summed separately, because entries may stay in the log for a while
-    /// after a checkpoint covers them.
+    /// The log's size at the last sample. Growth is accumulated in `grown_bytes` rather than derived from this size,
+    /// because entries may stay in the log for a while after a checkpoint covers them.
     log_bytes: u64,
     grown_bytes: u64,
     next_attempt_ms: u64,
@@ -24,7 +26,7 @@ impl LogGrowth {
         self.log_bytes = log_bytes;
     }
 
-    /// Resets the growth when a checkpoint starts. Returns the covered bytes, for [`LogGrowth::restore`].
+    /// Resets the growth counter when a checkpoint starts. Returns its previous value, for [`LogGrowth::restore`].
     pub fn take(&mut self) -> u64 {
         std::mem::take(&mut self.grown_bytes)
     }
@@ -32,7 +34,7 @@ impl LogGrowth {
     /// Adds the log growth that a failed checkpoint would have covered back to the counter, and delays the retry.
     pub fn restore(&mut self, covered_bytes: u64, now_ms: u64) {
         self.grown_bytes += covered_bytes;
-        self.next_attempt_ms = now_ms + RETRY_MS;
+        self.next_attempt_ms = now_ms + CHECKPOINT_RETRY_DELAY_MS;
     }
 
     /// By how much the log has grown since the last checkpoint started.
@@ -47,18 +49,18 @@ impl LogGrowth {
 }
 
 impl StateMachine {
-    /// Whether to start a checkpoint, given the log's size. A true result counts as an attempt. Call it about ten times
-    /// a second.
-    pub fn take_checkpoint_due(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
+    /// Whether to start a checkpoint, given the log's size. Returning true also delays the next attempt. Call it about
+    /// ten times a second.
+    pub fn should_start_checkpoint(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
         let next_bytes = self.store.newest().map_or(0, |meta| meta.next_cost_bytes());
         let mut status = self.status.borrow_mut();
         status.growth.sample(log_bytes);
-        let is_idle = !self.is_writing() && !self.incoming.is_in_progress();
+        let is_idle = !self.is_writing_checkpoint() && !self.incoming.is_in_progress();
         let is_due = status.growth.grown_bytes > log_bytes_max.max(next_bytes)
             && self.sequencer.position().index > status.last_index
             && now_ms >= status.growth.next_attempt_ms;
         if is_idle && is_due {
-            status.growth.next_attempt_ms = now_ms + RETRY_MS;
+            status.growth.next_attempt_ms = now_ms + CHECKPOINT_RETRY_DELAY_MS;
         }
         is_idle && is_due
     }
@@ -126,7 +128,7 @@ mod tests {
         result.is_ok()
     }
 
-    /// Requested and installed checkpoints reset the growth just as automatic ones do.
+    /// Also checks that client-requested and installed checkpoints reset the growth counter just as automatic ones do.
     #[test]
     fn failed_checkpoint_is_retried_without_further_log_growth() {
         let dir = tempfile::tempdir().unwrap();
@@ -135,7 +137,7 @@ mod tests {
             let state_machine = state_machine(store);
             let mut log_bytes = LOG_BYTES_MAX;
             let due = |log_bytes, in_ms| {
-                state_machine.take_checkpoint_due(
+                state_machine.should_start_checkpoint(
                     log_bytes,
                     LOG_BYTES_MAX,
                     clock::monotonic_ms() + in_ms,
@@ -148,7 +150,7 @@ mod tests {
             assert!(!due(log_bytes, 0));
             log_bytes += 1;
             assert!(due(log_bytes, 0));
-            assert!(!due(log_bytes, 0), "an attempt has just started");
+            assert!(!due(log_bytes, 0), "a checkpoint attempt has just started");
             assert!(!checkpoint(&state_machine, 2, true).await);
             assert!(!due(log_bytes, 100), "the retry delay has not passed");
             assert!(due(log_bytes, 2000));

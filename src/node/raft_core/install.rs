@@ -2,13 +2,14 @@
 //!
 //! 1. Receive: the checkpoint is written next to the local one, verified and synced. The node's state is unchanged, so
 //!    a corrupt or interrupted transfer does no harm.
-//! 2. Install: the manifest names the checkpoint and marks it as received, so that a log that ends before it does not
-//!    count as a gap.
-//! 3. Load: at the same point in log order, every shard drops its old keyspace and then loads its part of the new one,
-//!    because both might not fit into memory. Reads wait until every shard has its part. Later commits are applied
+//! 2. Install: the manifest is updated to point to the checkpoint, and marks it as received from another node. Startup
+//!    then does not treat a log that ends before the checkpoint as corrupt.
+//! 3. Load: at the same point in log order, every shard drops its old keys before it loads the new ones, because both
+//!    might not fit into memory. Reads wait until every shard has finished loading. Entries committed later are applied
 //!    after that.
 //!
-//! A write that this node had sent but not yet applied gets `-UNCERTAIN`.
+//! A write that this node had sent to the leader but not yet applied gets `-UNCERTAIN`: the checkpoint may or may not
+//! contain it.
 //!
 //! An incoming checkpoint aborts a running local one, which would be older. No local checkpoint starts until the
 //! incoming one is installed or dropped.
@@ -40,10 +41,10 @@ pub struct IncomingCheckpoint {
     staged: Rc<StagedCheckpoint>,
     next_token_id: Cell<u64>,
     /// Tasks that wait for the local checkpoint to end.
-    waiters: RefCell<Vec<oneshot::Sender<()>>>,
+    local_checkpoint_waiters: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
-/// A completely received checkpoint, with the id of its [`StagedToken`].
+/// A completely received checkpoint, with the id of its [`StagedCheckpointToken`].
 #[derive(Default)]
 struct StagedCheckpoint(RefCell<Option<(u64, Import)>>);
 
@@ -59,15 +60,15 @@ impl StagedCheckpoint {
     }
 }
 
-/// A handle to a received checkpoint, in the form of a chunk stream that yields only the checkpoint's id. Dropping it
-/// before the install discards the checkpoint.
-struct StagedToken {
+/// A handle to a checkpoint that is received but not yet installed. `Applier` passes checkpoints as chunk streams, so
+/// this is a stream that yields only the token's id. Dropping it before the install discards the checkpoint.
+struct StagedCheckpointToken {
     id: u64,
     has_yielded: bool,
     staged: Rc<StagedCheckpoint>,
 }
 
-impl Stream for StagedToken {
+impl Stream for StagedCheckpointToken {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -76,13 +77,13 @@ impl Stream for StagedToken {
     }
 }
 
-impl Drop for StagedToken {
+impl Drop for StagedCheckpointToken {
     fn drop(&mut self) {
         drop(self.staged.claim(&self.id.to_le_bytes()));
     }
 }
 
-/// A guard that excludes concurrent receives.
+/// A guard that allows only one checkpoint to be received or installed at a time.
 struct ReceiveGuard<'j>(&'j IncomingCheckpoint);
 
 impl Drop for ReceiveGuard<'_> {
@@ -106,7 +107,7 @@ impl IncomingCheckpoint {
 
     /// Wakes the tasks that wait for the local checkpoint to end.
     pub fn on_local_checkpoint_done(&self) {
-        for waiter in self.waiters.take() {
+        for waiter in self.local_checkpoint_waiters.take() {
             // The waiter may have been cancelled.
             let _ = waiter.send(());
         }
@@ -119,11 +120,11 @@ fn busy_error() -> io::Error {
 }
 
 impl StateMachine {
-    /// Waits until the store is free for a local checkpoint.
+    /// Waits until the checkpoint store is idle, so that a local checkpoint can be written.
     ///
     /// # Errors
     /// If an incoming checkpoint is in progress.
-    pub async fn wait_for_store(&self) -> io::Result<()> {
+    pub async fn wait_for_idle_store(&self) -> io::Result<()> {
         if self.incoming.is_in_progress() {
             return Err(busy_error());
         }
@@ -144,15 +145,16 @@ impl StateMachine {
 
     /// Waits until no local checkpoint is running.
     pub async fn wait_for_local_checkpoint(&self) {
-        while self.is_writing() {
+        while self.is_writing_checkpoint() {
             let (sender, receiver) = oneshot::channel();
-            self.incoming.waiters.borrow_mut().push(sender);
+            self.incoming.local_checkpoint_waiters.borrow_mut().push(sender);
             // The sender is dropped only with the node.
             let _ = receiver.await;
         }
     }
 
-    /// Stores an incoming checkpoint next to the local one. Returns a token for [`StateMachine::install_received`].
+    /// Stores an incoming checkpoint next to the local one. Returns a token for
+    /// [`StateMachine::install_received_checkpoint`].
     pub async fn receive_chunks(&self, meta: CheckpointMeta, chunks: Chunks) -> io::Result<Chunks> {
         if self.incoming.staged.0.borrow().is_some() {
             return Err(busy_error());
@@ -166,7 +168,7 @@ impl StateMachine {
         self.incoming.next_token_id.set(token_id + 1);
         let staged = self.incoming.staged.clone();
         *staged.0.borrow_mut() = Some((token_id, import));
-        let token = StagedToken {
+        let token = StagedCheckpointToken {
             id: token_id,
             has_yielded: false,
             staged,
@@ -193,16 +195,16 @@ impl StateMachine {
         }
     }
 
-    /// On a witness: adopts the log position of another node's checkpoint by writing an empty local one. Waits while
-    /// the disk is full.
+    /// On a witness (a voter that stores no data): adopts the log position of another node's checkpoint by writing an
+    /// empty local one. Waits while the disk is full.
     ///
     /// # Errors
     /// If the node stops meanwhile.
-    pub async fn install_position(&self, meta: CheckpointMeta) -> io::Result<()> {
+    pub async fn install_on_witness(&self, meta: CheckpointMeta) -> io::Result<()> {
         self.abort_local_checkpoint().await;
         *self.membership.borrow_mut() = meta.membership;
         self.sequencer.on_empty_entry(meta.position);
-        // An error would stop the group until a restart. Each failure is logged.
+        // Retry, because returning an error would stop the Raft group until a restart. Each failure is logged.
         while self.build_checkpoint(meta.position).await.is_err() {
             self.back_off().await?;
         }
@@ -210,11 +212,12 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Replaces the state by a checkpoint that was received, or is received now.
+    /// Replaces this node's state with another node's checkpoint. `chunks` is either the token from
+    /// [`StateMachine::receive_chunks`], or the checkpoint's data, which is then received first.
     ///
     /// # Errors
     /// If the install fails. The state may be partly replaced, so the node must stop.
-    pub async fn install_received(
+    pub async fn install_received_checkpoint(
         &self,
         meta: CheckpointMeta,
         mut chunks: Chunks,
@@ -234,7 +237,8 @@ impl StateMachine {
                     .ok_or_else(busy_error)?
             }
         };
-        // Hold the lock until the shards have loaded it, or a checkpoint of their old state could supersede this one.
+        // Hold the lock until the shards have loaded the checkpoint. Otherwise a local checkpoint of their old state
+        // could supersede this one.
         let _receiving = self.incoming.lock()?;
         import.finish().await?;
         *self.membership.borrow_mut() = meta.membership;

@@ -1,5 +1,6 @@
-//! A follower returns after the log that it needs was purged. Three nodes run on one executor, each with a Raft group,
-//! a sequencer, checkpoints and two shards.
+//! Tests a follower that restarts after the leader has purged the log entries that it needs. Three nodes run on one
+//! executor, each with a Raft group, a sequencer (which passes committed entries to the shards), checkpoints and two
+//! shards.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -29,7 +30,7 @@ use super::state_machine::StateMachine;
 const SHARDS: usize = 2;
 const SEED: u64 = 5;
 
-/// A host that discards replies. No command here spans shards.
+/// A shard [`Host`] that discards replies. These tests send no multi-shard commands.
 struct NullHost;
 
 impl Listener for NullHost {}
@@ -91,7 +92,7 @@ impl TestNode {
     async fn start(lan: &Rc<Lan>, disk: &NodeDisk) -> TestNode {
         let parker = Parker::new(Doorbell::new().unwrap());
         let sequencer = Rc::new(Sequencer::new(disk.id, parker));
-        // Start from a copy, as after a crash: the previous run still has its files open.
+        // Start from a copy, as after a crash: the stopped instance of this node still has its files open.
         let left = tempfile::tempdir().unwrap();
         while crash_copy(disk.dir.borrow().path(), left.path()).is_none() {}
         let store = Arc::new(Store::open(left.path()).unwrap());
@@ -150,7 +151,7 @@ impl TestNode {
     }
 
     /// Runs one command for each of `keys`, and waits until they are applied here.
-    async fn write(&self, name: &str, keys: std::ops::Range<usize>, value: &[&[u8]]) {
+    async fn write_keys(&self, name: &str, keys: std::ops::Range<usize>, value: &[&[u8]]) {
         let before = self.sequencer.position().index;
         let mut submission = Submission {
             commands: vec![0; RESERVED_HEADER_BYTES],
@@ -172,7 +173,7 @@ impl TestNode {
         .await;
     }
 
-    /// The digest of all shards, unless one has a backlog.
+    /// The combined checksum of all shards' data; `None` while a shard has entries left to apply.
     fn digest(&self) -> Option<Digest> {
         let mut sum = Digest::default();
         for shard in self.shards.borrow().iter() {
@@ -255,7 +256,7 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
             .iter()
             .position(|other| other.group.is_leader())
             .unwrap();
-        nodes[leader_index].write("set", 0..500, &[b"first"]).await;
+        nodes[leader_index].write_keys("set", 0..500, &[b"first"]).await;
         wait_for_equal_digests(&nodes.iter().collect::<Vec<_>>()).await;
 
         // One node is down while keys are written and deleted, and those entries are purged.
@@ -269,14 +270,14 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
             .position(|other| other.group.is_leader())
             .unwrap();
         let leader = &nodes[leader_index];
-        leader.write("set", 300..4000, &[&[7; 200]]).await;
-        leader.write("del", 0..100, &[]).await;
-        leader.write("expire", 100..200, &[b"1000000"]).await;
+        leader.write_keys("set", 300..4000, &[&[7; 200]]).await;
+        leader.write_keys("del", 0..100, &[]).await;
+        leader.write_keys("expire", 100..200, &[b"1000000"]).await;
         let meta = leader.group.checkpoint().await.unwrap();
         let purged = || leader.group.state().purged_index == Some(meta.position.index);
         wait_until("the log to be purged", purged).await;
         leader
-            .write("set", 4000..4100, &[b"behind the checkpoint"])
+            .write_keys("set", 4000..4100, &[b"behind the checkpoint"])
             .await;
 
         let returned = TestNode::start(&lan, &disk[lagging]).await;
@@ -285,7 +286,7 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         assert_ne!(returned.digest(), old);
         let newest = returned.store.newest().unwrap();
         assert!(newest.is_ahead_of_log && newest.origin.index == meta.position.index);
-        leader.write("set", 0..50, &[b"later"]).await;
+        leader.write_keys("set", 0..50, &[b"later"]).await;
         wait_for_equal_digests(&[&nodes[0], &nodes[1], &returned]).await;
 
         // The node restarts from the installed checkpoint.

@@ -1,8 +1,8 @@
-//! The effective `maxmemory` of a group, and how the nodes agree on it.
+//! The effective `maxmemory` of a Raft group, and how the nodes agree on it.
 //!
 //! Each data node publishes its `maxmemory` in the catalog (the replicated state other than keys). The leader enforces
-//! the smallest among the voters, so that none exceeds its own. A witness stores no data and does not count. The leader
-//! decides whether memory is full, and followers learn that from the catalog.
+//! the smallest of the voters' limits, so that no voter exceeds its own. A witness stores no data, so it has no limit
+//! here. The leader decides whether memory is full, and followers learn that from the catalog.
 
 use std::cell::Cell;
 
@@ -24,7 +24,8 @@ pub struct MemoryLimits {
     effective_limit: Cell<(u64, u64)>,
     /// The leader has reported that memory is full.
     pub is_full: Cell<bool>,
-    proposed_ms: Cell<Option<u64>>,
+    /// When this node last proposed a change of the catalog's memory state. Cleared when the catalog changes.
+    last_proposal_ms: Cell<Option<u64>>,
     has_advised_split: Cell<bool>,
 }
 
@@ -34,7 +35,7 @@ impl MemoryLimits {
         self.local_bytes.get()
     }
 
-    /// The effective limit in bytes, and the id of the node that sets it; 0 if there is none.
+    /// The effective limit in bytes, and the id of the node that sets it; `(0, 0)` if there is no limit.
     pub fn limit(&self) -> (u64, u64) {
         self.effective_limit.get()
     }
@@ -44,10 +45,11 @@ impl RaftCore {
     pub fn apply_maxmemory(&self, config: &Config) {
         let bytes = config.memory_bytes_max(memory::total_bytes());
         self.memory_limits.local_bytes.set(bytes);
-        self.update_limit(None);
+        self.update_effective_limit(None);
     }
 
-    /// On the leader of a cluster that does not evict: warns when the dataset's size, `bytes`, approaches the limit.
+    /// On the leader of a cluster that does not evict: warns when the dataset's size, `bytes`, approaches the limit,
+    /// and suggests `RAFT SPLIT`.
     pub fn advise_split(&self, catalog: &Catalog, bytes: u64) {
         let percent = (bytes * 100)
             .checked_div(self.memory_limits.limit().0)
@@ -71,14 +73,14 @@ impl RaftCore {
 
     /// Adopts the catalog's memory limits and its memory-full flag.
     pub(super) fn apply_catalog_memory(&self, catalog: &Catalog) {
-        self.memory_limits.proposed_ms.set(None);
+        self.memory_limits.last_proposal_ms.set(None);
         self.memory_limits.is_full.set(catalog.is_memory_full());
-        self.update_limit(Some(catalog));
+        self.update_effective_limit(Some(catalog));
     }
 
-    /// Recomputes the smallest limit among the voters. Without a `catalog`, the current effective limit stands in for
-    /// the other nodes' limits.
-    fn update_limit(&self, catalog: Option<&Catalog>) {
+    /// Recomputes the smallest limit among the voters. Without a `catalog`, the current effective limit is used in
+    /// place of the other nodes' limits.
+    fn update_effective_limit(&self, catalog: Option<&Catalog>) {
         let state = self.group.state();
         let local = (self.memory_limits.local_bytes.get(), state.node_id);
         let is_voter = |node: u64| {
@@ -104,11 +106,11 @@ impl RaftCore {
 
     /// The catalog change that publishes this node's memory state, if needed. Called about ten times a second.
     pub fn memory_change(&self, catalog: &Catalog) -> Option<Change> {
-        self.update_limit(Some(catalog));
+        self.update_effective_limit(Some(catalog));
         let memory = &self.memory_limits;
         let now_ms = clock::monotonic_ms();
         let is_in_flight = |at: u64| now_ms.saturating_sub(at) < VERSION_POLL_MS;
-        if memory.proposed_ms.get().is_some_and(is_in_flight) {
+        if memory.last_proposal_ms.get().is_some_and(is_in_flight) {
             return None;
         }
         let state = self.group.state();
@@ -140,7 +142,7 @@ impl RaftCore {
         if change.rows.is_empty() {
             return None;
         }
-        memory.proposed_ms.set(Some(now_ms));
+        memory.last_proposal_ms.set(Some(now_ms));
         Some(change)
     }
 }

@@ -1,8 +1,8 @@
-//! Opens a log that starts with legacy records ([`crate::base::legacy`]).
+//! Opens a log that starts with records in the format of an earlier, *legacy* release ([`crate::base::legacy`]).
 //!
-//! The log is not rewritten. The meta store records where the legacy records end, and they are converted
-//! when read. That end is recorded before the vote is converted: the legacy release refuses the new
-//! vote, so it cannot append after the end is final.
+//! The log is not rewritten. The meta store records the index at which the legacy records end, and they are converted
+//! when read. That index is recorded before the stored Raft vote is converted. The legacy release refuses to start with
+//! a converted vote, so it cannot append more records once the index is final.
 
 use std::cell::Cell;
 use std::io;
@@ -20,10 +20,10 @@ use crate::rt::failpoint;
 use crate::storage::log::meta::Meta;
 use crate::storage::log::{AppendCallback, Log, Position, Record, forward_to_log};
 
-/// Migrates the vote, and wraps `log` if it holds legacy records.
+/// Converts the stored Raft vote. If `log` holds legacy records, returns a wrapper that converts them when read.
 ///
 /// # Errors
-/// If the disk fails. The next start resumes.
+/// If the disk fails. The next start resumes the migration.
 pub(super) async fn migrate(
     log: Rc<dyn Log>,
     meta: &Rc<Meta>,
@@ -36,7 +36,7 @@ pub(super) async fn migrate(
     if converted.is_some() || (vote.is_none() && !is_versioned) {
         tracing::info!("migrating the log of release 1d47c92");
         failpoint("log-opened");
-        let saved = save_end(meta, index_after(log.last()));
+        let saved = save_legacy_end(meta, index_after(log.last()));
         saved.await.map_err(failed)?;
         failpoint("log-end-saved");
     }
@@ -75,7 +75,7 @@ fn index_after(position: Option<Position>) -> u64 {
     position.map_or(0, |position| position.index + 1)
 }
 
-async fn save_end(meta: &Meta, end: u64) -> io::Result<()> {
+async fn save_legacy_end(meta: &Meta, end: u64) -> io::Result<()> {
     meta.put(LOG_END_KEY, end.to_le_bytes().to_vec()).await
 }
 
@@ -87,11 +87,11 @@ struct LegacyLog {
 }
 
 impl LegacyLog {
-    /// Records that nothing after `last` is legacy. Must complete before the next append.
+    /// Persists that no record after `last` is in the legacy format. Must complete before the next append.
     async fn lower_legacy_end(&self, last: Option<Position>) -> io::Result<()> {
         let end = index_after(last);
         if end < self.end.get() {
-            save_end(&self.meta, end).await?;
+            save_legacy_end(&self.meta, end).await?;
             self.end.set(end);
         }
         Ok(())
@@ -165,7 +165,7 @@ mod tests {
         log.sync().await.unwrap();
     }
 
-    async fn legacy_flags(log: &dyn Log) -> Vec<bool> {
+    async fn which_records_are_legacy(log: &dyn Log) -> Vec<bool> {
         let records = log.read(0..9, usize::MAX).await.unwrap();
         records
             .iter()
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_replace_a_legacy_tail_are_not_legacy() {
+    fn entries_appended_after_truncating_legacy_records_are_not_converted() {
         run_test(async {
             let home = tempfile::tempdir().unwrap();
             let dir = home.path();
@@ -191,19 +191,19 @@ mod tests {
             append(&*disk, 0..3).await;
 
             let log = restart().await;
-            assert_eq!(legacy_flags(&*log).await, [true; 3]);
+            assert_eq!(which_records_are_legacy(&*log).await, [true; 3]);
             log.truncate_after(Some(position(1))).await.unwrap();
             append(&*log, 2..4).await;
-            assert_eq!(legacy_flags(&*log).await, [true, true, false, false]);
+            assert_eq!(which_records_are_legacy(&*log).await, [true, true, false, false]);
             assert_eq!(
-                legacy_flags(&*restart().await).await,
+                which_records_are_legacy(&*restart().await).await,
                 [true, true, false, false]
             );
 
             // A crash between a truncation and the update of the meta store.
             disk.truncate_after(Some(position(0))).await.unwrap();
             append(&*restart().await, 1..2).await;
-            assert_eq!(legacy_flags(&*restart().await).await, [true, false]);
+            assert_eq!(which_records_are_legacy(&*restart().await).await, [true, false]);
             disk.close().await.unwrap();
         });
     }

@@ -1,4 +1,6 @@
-//! The state that only the Raft core has: the Raft group and its log, the sequencer, the cluster, and checkpoints.
+//! The state of the *Raft core*, the one CPU core of a node that runs Raft: the Raft group and its log, the sequencer,
+//! the cluster membership, and checkpoints. The *sequencer* batches commands into proposals, and hands committed writes
+//! and ordered reads (*deliveries*) to the shards.
 //!
 //! ```text
 //! group --Applier--> state machine -> sequencer -> deliveries to the shards
@@ -100,13 +102,14 @@ pub struct RaftCore {
     pub catalog_proposer: CatalogProposer,
     pub memory_limits: MemoryLimits,
     script_memory: ScriptMemory,
-    pub reports: OperatorWarnings,
+    pub operator_warnings: OperatorWarnings,
     pub acks: Rc<Acks>,
-    /// Set once when everything in the log was applied and a leader is known.
+    /// Set once, when the node may start serving: after the log replay on a standalone node, and immediately on a
+    /// cluster member.
     pub is_replay_done: Rc<Cell<bool>>,
     pub log_backend: &'static str,
     pub timers: Rc<StageTimers>,
-    /// Shards that are still applying the replayed log.
+    /// The number of shards that are still applying the replayed log.
     pub shards_recovering: Cell<usize>,
     /// The value of `NodeStatus::fresh_as_of_ms` that was last broadcast to the other cores.
     pub fresh_broadcast_ms: Cell<u64>,
@@ -156,7 +159,7 @@ impl RaftCore {
         self.apply_maxmemory(config);
         lua::set_warn_after_ms(config.slow_script_ms());
         let slow_ms_min = config.latency_ms_min().unwrap_or(0);
-        self.timers.slow_ms_min.set(slow_ms_min);
+        self.timers.latency_threshold_ms.set(slow_ms_min);
         if let Some(cluster) = &self.cluster {
             let bytes_per_second = config.checkpoint_send_bytes_per_second();
             let transport = &cluster.rpc.transport;
@@ -166,7 +169,7 @@ impl RaftCore {
         }
     }
 
-    /// Proposes the waiting batches, or sends them to the leader. Returns whether it proposed.
+    /// Proposes the waiting command batches, or sends them to the leader. Returns whether it proposed any.
     pub fn flush_proposals(&self) -> bool {
         let proposed = self.sequencer.propose(&self.group, clock::monotonic_ms());
         for (Position { index, term, .. }, local) in self.sequencer.take_awaiting_all_voters() {
@@ -175,8 +178,8 @@ impl RaftCore {
                 let required = AckRequirement::AllVoters;
                 let timeout = Duration::from_millis(ALL_VOTERS_TIMEOUT_MS);
                 let outcome = acks.wait(AckTarget { index, required }, timeout).await;
-                // After a split, acknowledgements from the new group's voters do not count for an entry of the old
-                // group.
+                // After a split of the Raft group, acknowledgements from the new group's voters do not confirm an entry
+                // of the old group.
                 sequencer.release_replies(
                     local,
                     outcome.is_satisfied && outcome.group == group_of(term),
@@ -204,10 +207,10 @@ impl RaftCore {
         self.health.are_votes_withheld.set(are_votes_withheld);
         self.sequencer
             .check_timeouts(self.degraded_reason(), are_votes_withheld);
-        self.log.set_cache_limit(self.recent_log_bytes());
+        self.log.set_cache_limit(self.log_cache_limit_bytes());
         self.poll_digests();
         self.acks.check_voters(self.sequencer.raft_status().0);
-        self.log_events();
+        self.log_cluster_events();
         if let Some(cluster) = &self.cluster {
             cluster.rpc.relay.tick();
             cluster.rpc.poll_leader_busy();
@@ -215,8 +218,8 @@ impl RaftCore {
         }
     }
 
-    /// How much of the log's tail is kept in memory.
-    fn recent_log_bytes(&self) -> usize {
+    /// How many bytes of the log's tail are cached in memory.
+    fn log_cache_limit_bytes(&self) -> usize {
         let is_standalone = self.sequencer.raft_status().0.role == RaftRole::Standalone;
         let share = match self.memory_limits.limit().0 {
             0 => usize::MAX,
@@ -261,7 +264,7 @@ impl RaftCore {
         })
     }
 
-    /// Whether the main task has something to send.
+    /// Whether this core's event loop has work to do or messages to send.
     pub fn has_work(&self) -> bool {
         let has_mail = || {
             let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
@@ -272,7 +275,8 @@ impl RaftCore {
         self.sequencer.has_work() || self.is_replay_done.get() || has_caught_up || has_mail()
     }
 
-    /// On a leader with followers: requests and compares digests when they are due.
+    /// On a leader with followers: requests and compares checksums of the replicas' data when they are due, to detect
+    /// divergence.
     fn poll_digests(&self) {
         let now_ms = clock::monotonic_ms();
         let (raft_status, _) = self.sequencer.raft_status();
@@ -284,7 +288,7 @@ impl RaftCore {
         else {
             return;
         };
-        // During a split, the split task compares the digests itself, at a higher rate.
+        // During a split of the Raft group, the split task compares the digests itself, at a higher rate.
         if self
             .groups
             .as_ref()
@@ -311,7 +315,7 @@ impl RaftCore {
         let has_grown = !self.state_machine.is_splitting()
             && self
                 .state_machine
-                .take_checkpoint_due(self.log.bytes(), log_bytes_max, now_ms);
+                .should_start_checkpoint(self.log.bytes(), log_bytes_max, now_ms);
         let needs_space = self.manage_disk_space(now_ms);
         if !has_grown && !needs_space {
             return;
@@ -352,9 +356,9 @@ impl RaftCore {
                 .index
                 .saturating_sub(status.last_index),
             checkpoint_started_ms: status.started_ms,
-            rewriting: self.state_machine.saves.is_rewriting(),
+            rewriting: self.state_machine.saves.is_aof_rewrite_running(),
             checkpoint_scheduled: self.state_machine.saves.is_scheduled(),
-            checkpoint_last_ms: status.last_ms,
+            checkpoint_last_ms: status.last_completed_ms,
             checkpoint_last_duration_ms: status.last_duration_ms,
             checkpoint_last_failed: status.last_failed,
             checkpoint_count: status.completed_count,

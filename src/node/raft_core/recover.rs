@@ -1,12 +1,13 @@
 //! `--cluster-recover`: forces a new cluster from one stopped node's data, after a majority is permanently lost.
 //!
-//! The node first probes the other voters. If a quorum is reachable, it can elect a leader without losing data, and the
-//! recovery is rejected. If a reachable node has a longer log, the recovery must run there.
+//! The node first probes the other voters. If a quorum is reachable, those nodes can elect a leader without losing
+//! data, and the recovery is rejected. If a reachable node has a longer log, the recovery must run on that node
+//! instead.
 //!
-//! In a partitioned cluster, the other groups are queried too: see `recover_group.rs`.
+//! In a cluster of several Raft groups, the other groups are queried too: see `recover_group.rs`.
 //!
-//! A witness stores log ids but no payloads. If its log is ahead of every reachable data node's, even a quorum elects
-//! no leader: the missing entries were acknowledged by the witness and a lost node.
+//! A witness is a voter that stores log ids but no payloads. If its log is ahead of every reachable data node's log,
+//! even a quorum cannot elect a leader: only the witness and a lost node acknowledged the missing entries.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -41,8 +42,8 @@ use super::start::{
     listen, open_log,
 };
 
-/// Reports a stopped node's log and the reachable members. If confirmed, makes the node the first of a new cluster.
-/// Returns the text for the operator.
+/// Reports a stopped node's log and the reachable members. With `--yes`, makes the node the first member of a new
+/// cluster. Returns the text for the operator.
 ///
 /// # Errors
 /// If the node is running, a quorum responds, or another node has a longer log; nothing is changed then. Also on a disk
@@ -79,7 +80,8 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     })
 }
 
-/// The slot range whose keys `restore` has written to the directory; all slots if there is no record of a restore.
+/// The slot range whose keys the `restore` tool has written to the directory; all slots if there is no record of a
+/// restore.
 fn restored_slots(directory: &Path) -> Result<SlotRange, Fatal> {
     let path = directory.join(catalog::directory::RESTORED_SLOTS_FILE);
     match std::fs::read(&path) {
@@ -98,8 +100,8 @@ fn no_data_error(config: &Config) -> Fatal {
     ))
 }
 
-/// Like [`recover`], on opened storage. `version` is its cluster version, and `restored` the slot range whose keys it
-/// holds.
+/// Like [`recover`], on opened storage. `version` is the cluster version of that storage, and `restored` is the slot
+/// range whose keys it holds.
 ///
 /// # Errors
 /// As [`recover`].
@@ -166,7 +168,7 @@ pub async fn recover_on(
     if !recovery.is_confirmed {
         log.close().await.map_err(failed)?;
         let missing = missing.map_or(String::new(), |reason| reason + "\n");
-        return Ok(format!("{report}\n\n{missing}{DRY_RUN}"));
+        return Ok(format!("{report}\n\n{missing}{DRY_RUN_NOTICE}"));
     }
     let member = Member {
         id: generate_id(),
@@ -191,12 +193,12 @@ pub async fn recover_on(
     write.await.map_err(failed)?;
     clear_loss_marker(&*log)?;
     log.close().await.map_err(failed)?;
-    let steps = next_steps(group.slots(), &address.to_string());
+    let steps = operator_instructions(group.slots(), &address.to_string());
     Ok(format!("{report}\n\n{steps}"))
 }
 
-/// What the operator does once the node at `address` has been recovered with `slots`.
-fn next_steps(slots: SlotRange, address: &str) -> String {
+/// Instructions for the operator, shown once the node at `address` has been recovered with `slots`.
+fn operator_instructions(slots: SlotRange, address: &str) -> String {
     let (what, options) = match slots == SlotRange::ALL {
         true => (
             "a single-node cluster",
@@ -212,7 +214,7 @@ fn next_steps(slots: SlotRange, address: &str) -> String {
     )
 }
 
-const DRY_RUN: &str = "\
+const DRY_RUN_NOTICE: &str = "\
 Acknowledged writes that this node lacks will be lost, and their number is unknown. If another node or its disk can be \
 restored, do that instead: it loses nothing.
 Nothing was changed. To force a new cluster from this node's data, repeat the command with --yes after --cluster-recover.";
@@ -230,7 +232,8 @@ struct VoterSurvey {
     is_sole_voter: bool,
     /// The reachable voters form a quorum.
     has_quorum: bool,
-    /// The reachable voters that withhold their votes, if the rest do not form a quorum.
+    /// The addresses of the reachable voters that refuse to vote because a crash may have lost entries from their logs.
+    /// Empty unless a data node is unreachable and the remaining voters do not form a quorum.
     withholding_voters: Vec<String>,
 }
 
@@ -280,12 +283,12 @@ impl VoterSurvey {
             last_entry_ms: payload.map(|payload| entry::time_and_seed(payload).0),
             other_voters,
         };
-        survey_result.has_quorum &= survey_result.witness_ahead().is_none();
+        survey_result.has_quorum &= survey_result.witness_log_end_if_ahead().is_none();
         survey_result
     }
 
-    /// The end of a witness's log, if it is ahead of every reachable data node's.
-    fn witness_ahead(&self) -> Option<Position> {
+    /// The last position in a witness's log, if that log is ahead of every reachable data node's log.
+    fn witness_log_end_if_ahead(&self) -> Option<Position> {
         let end_of = |is_witness: bool| {
             let reachable = self.other_voters.iter();
             let reachable = reachable.filter(move |(member, _)| member.is_witness == is_witness);
@@ -296,7 +299,7 @@ impl VoterSurvey {
         end_of(true).filter(|end| Some(*end) > end_of(false).max(Some(self.end)))
     }
 
-    /// The reason to reject the recovery, if it is unnecessary or would lose more data than it must.
+    /// The reason to reject the recovery, if it is unnecessary or would lose more data than necessary.
     fn rejection_reason(&self, recovery: &Recovery) -> Option<String> {
         if self.is_sole_voter {
             let reason = "This node is already a single-node cluster: start it normally.";
@@ -353,7 +356,7 @@ impl std::fmt::Display for VoterSurvey {
                 Err(reason) => write!(f, "is unreachable: {reason}")?,
             }
         }
-        if let Some(Position { index, .. }) = self.witness_ahead() {
+        if let Some(Position { index, .. }) = self.witness_log_end_if_ahead() {
             let lost = index.saturating_sub(self.end.index);
             write!(
                 f,

@@ -1,9 +1,13 @@
-//! `--cluster-recover` in a partitioned cluster: reconciles the recovered group with the others.
+//! `--cluster-recover` in a *partitioned* cluster, whose slots are divided among several Raft groups: reconciles the
+//! recovered group with the others.
 //!
-//! The log of the surviving node may lack splits and changes of the shared catalog, and a backup may lack more. So the
-//! recovery queries the other groups, and appends an entry that gives up the slots that they own and adopts their copy
-//! of the shared catalog (settings, users and scripts). The group continues in a new epoch, which permanently stops any
-//! of its old nodes that return.
+//! The log of the surviving node may lack splits (which move slots to a new group) and changes of the *shared catalog*
+//! (the settings, users and scripts common to all groups), and a backup may lack even more. So the recovery queries the
+//! other groups. It then appends a log entry that gives up the slots that those groups own, and adopts their copy of
+//! the shared catalog.
+//!
+//! A group's id is its first slot. Its *epoch* increases with each attempted split and each forced recovery. The
+//! recovered group continues in a new epoch, which permanently fences any of its old nodes that return.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -34,21 +38,22 @@ use crate::raft::{
 };
 use crate::storage::log::meta::Meta;
 
-/// A group that is being recovered, and the other groups' reports.
+/// The state of the group that is being recovered, and the other groups' responses to its queries.
 pub struct GroupRecovery {
     pub survey: Survey,
     group: u16,
-    /// The epoch of the survivor's log.
+    /// The epoch of the last entry in the surviving node's log.
     epoch: u32,
-    /// The directory holds an unpartitioned cluster, such as a restored backup.
+    /// The data directory holds an unpartitioned cluster's data, such as a restored backup, which `--as-group` turns
+    /// into the data of this group.
     is_restored: bool,
-    /// The directory's cluster version.
+    /// The cluster version stored in the data directory.
     version: u16,
     learners: Vec<(Member, Option<SplitTarget>)>,
     shared_catalog: Option<Bytes>,
     /// See [`GroupRecovery::epoch_offset_for`].
     epoch_offset: u32,
-    /// `--assume-down`
+    /// The groups that the operator has listed in `--assume-down`.
     assumed_down: BTreeSet<u16>,
 }
 
@@ -108,9 +113,9 @@ impl GroupRecovery {
         self.epoch_offset = self.epoch_offset_for(local);
     }
 
-    /// The offset that the node at `address` adds to the new epoch. Two nodes that are recovered before either starts
-    /// cannot know of each other, and with equal epochs neither would fence the other. The offsets of former members
-    /// always differ.
+    /// The offset that the node at `address` adds to the new epoch. Two nodes that are both recovered before either one
+    /// starts cannot know of each other, and with equal epochs neither would fence the other. Former members of the
+    /// group always get distinct offsets.
     fn epoch_offset_for(&self, address: &NodeAddress) -> u32 {
         let members: BTreeSet<&NodeAddress> = self.data_nodes().map(|one| &one.address).collect();
         let hash = xxh3_64(address.to_string().as_bytes());
@@ -126,7 +131,8 @@ impl GroupRecovery {
             .filter(|one| one.group != self.group)
     }
 
-    /// The split with which the log ends, unless its new group is known to exist.
+    /// The new group of a split that is still in progress at the end of the log; `None` if there is no such split, or
+    /// its new group is known to exist.
     fn undecided_split(&self) -> Option<SplitTarget> {
         let to = self.learners.iter().find_map(|(_, to)| *to)?;
         self.survey.map.epoch(to.group).is_none().then_some(to)
@@ -148,14 +154,14 @@ impl GroupRecovery {
     /// so that this group gives up their slots once it learns of them.
     pub fn cluster_id(&self) -> Option<u64> {
         let may_have_split = self.supports_version_3()
-            && (!self.unreachable_learners().is_empty() || self.missing_groups().next().is_some());
+            && (!self.unreachable_learners().is_empty() || self.unknown_assumed_down_groups().next().is_some());
         self.survey
             .cluster_id
             .filter(|_| self.is_partitioned() || may_have_split)
     }
 
-    /// The groups that have not answered.
-    fn down_groups(&self) -> BTreeSet<u16> {
+    /// The other groups that have not responded.
+    fn unresponsive_groups(&self) -> BTreeSet<u16> {
         let ids = self.other_groups().map(|one| one.group);
         let mut down: BTreeSet<u16> = ids.filter(|id| self.survey.leader(*id).is_none()).collect();
         let leaving = self.learners.iter().filter(|(_, to)| to.is_some());
@@ -168,28 +174,29 @@ impl GroupRecovery {
         down
     }
 
-    /// The groups in `--assume-down` that lie within this group's slots. No responding node knows them.
-    fn missing_groups(&self) -> impl Iterator<Item = u16> {
+    /// The groups in `--assume-down` whose ids (first slots) lie within this group's slots. No responding node knows
+    /// them.
+    fn unknown_assumed_down_groups(&self) -> impl Iterator<Item = u16> {
         let inside = self.group + 1..self.slots().end;
         self.assumed_down.range(inside).copied()
     }
 
-    /// Whether the group can continue at cluster version 3: it has reached that, or all groups have responded and
-    /// support it.
+    /// Whether the group can continue at cluster version 3: it is at that version already, or all groups have responded
+    /// and support it.
     fn supports_version_3(&self) -> bool {
         let is_supported = self.survey.common_version() >= Some(version::THIRD)
             && version::supported() >= version::THIRD;
         self.version >= version::THIRD
-            || is_supported && self.is_partitioned() && self.down_groups().is_empty()
+            || is_supported && self.is_partitioned() && self.unresponsive_groups().is_empty()
     }
 
-    /// The group's members with data, according to the group map.
+    /// The group's members other than witnesses, according to the group map.
     fn data_nodes(&self) -> impl Iterator<Item = &MemberView> {
         let members = self.survey.map.members();
         members.filter_map(|(id, one)| (id == self.group && !one.is_witness).then_some(one))
     }
 
-    /// Whether the group has continued in a later epoch than the survivor's.
+    /// Whether the group has continued in a later epoch than that of the surviving node's log.
     fn is_superseded(&self) -> bool {
         !self.is_restored && self.survey.map.epoch(self.group) > Some(self.epoch)
     }
@@ -241,7 +248,7 @@ impl GroupRecovery {
 
     /// The message to show if `--assume-down` does not list every unresponsive group.
     pub fn assume_down_error(&self) -> Option<String> {
-        let down = self.down_groups();
+        let down = self.unresponsive_groups();
         let ids: Vec<String> = down.iter().map(u16::to_string).collect();
         (!down.is_subset(&self.assumed_down)).then(|| {
             format!(
@@ -264,7 +271,7 @@ impl GroupRecovery {
         }
     }
 
-    fn next_group(&self) -> Option<SplitAttempt> {
+    fn next_group_in_slot_order(&self) -> Option<SplitAttempt> {
         self.other_groups().find(|one| one.group > self.group)
     }
 
@@ -273,12 +280,12 @@ impl GroupRecovery {
         SlotRange {
             start: self.group,
             end: self
-                .next_group()
+                .next_group_in_slot_order()
                 .map_or(SlotRange::ALL.end, |next| next.group),
         }
     }
 
-    /// The group's id, epoch and first entry after the recovery. `written_ms` is the time of the log's last entry.
+    /// The group's id, epoch and first log entry after the recovery. `written_ms` is the time of the log's last entry.
     pub fn recovery_plan(&self, written_ms: Option<u64>) -> RecoveryPlan {
         let commands = self.encode_recovery_commands();
         let mut writer = EntryWriter::new(commands.len(), 1);
@@ -286,7 +293,7 @@ impl GroupRecovery {
         RecoveryPlan {
             group: self.group,
             epoch: self.next_epoch(),
-            // The commands read neither the time nor the seed.
+            // The recovery commands use neither the entry's timestamp nor its random seed.
             payload: (!commands.is_empty())
                 .then(|| writer.seal(written_ms.unwrap_or_else(clock::now_ms), 0)),
         }
@@ -298,7 +305,7 @@ impl GroupRecovery {
             mutation::write_slices(&mut commands, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         };
         let digits = |number: u64| number.to_string().into_bytes();
-        let (next, revision) = (self.next_group(), self.survey.map.highest_revision());
+        let (next, revision) = (self.next_group_in_slot_order(), self.survey.map.highest_revision());
         let shares_catalog = self.group == 0 && self.is_partitioned();
         if !self.supports_version_3() {
             if let Some(next) = next {
@@ -325,8 +332,9 @@ impl GroupRecovery {
                 &[&digits(next.group.into()), &digits(next.epoch.into())],
             );
         }
-        // The log may end before the group took its slots. If the other groups list this group, it did take them.
-        // Otherwise it requests them from its parent group, as after any split.
+        // The log may end before this group took ownership of its slots after a split. If the other groups list this
+        // group, it did take ownership. Otherwise it requests the slots from the group that it was split from, as after
+        // any split.
         if self.survey.map.epoch(self.group).is_some() {
             push(OWN_SLOTS_ID, &[&digits(self.group.into())]);
         }
@@ -336,10 +344,10 @@ impl GroupRecovery {
         if shares_catalog {
             push(BUMP_REVISION_ID, &[&digits(revision)]);
         }
-        // The recovery generation is derived from the epoch, which the other groups remember even if this one has lost
-        // its log.
+        // The recovery generation, a number that each forced recovery raises, is derived from the epoch. The other
+        // groups remember the epoch even if this group has lost its log.
         let generation = self.next_epoch() / RECOVERY_EPOCH_STEP;
-        let missing = self.missing_groups().map(|group| digits(group.into()));
+        let missing = self.unknown_assumed_down_groups().map(|group| digits(group.into()));
         let arguments: Vec<Vec<u8>> = once(digits(generation.into())).chain(missing).collect();
         push(
             RECORD_RECOVERY_ID,
@@ -349,7 +357,7 @@ impl GroupRecovery {
     }
 }
 
-/// Lines for the operator, each after a newline.
+/// Formats the report for the operator. Each line is preceded by a newline.
 impl fmt::Display for GroupRecovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_partitioned() {
@@ -391,7 +399,7 @@ impl fmt::Display for GroupRecovery {
                 unreachable.join(", ")
             )?;
         }
-        for group in self.missing_groups() {
+        for group in self.unknown_assumed_down_groups() {
             let outcome = match self.supports_version_3() && self.cluster_id().is_some() {
                 true => "If it returns as their owner, what was written to them here is lost.",
                 false => "It must not return.",

@@ -1,4 +1,4 @@
-//! Periodic checks on the Raft core that log cluster events and warnings for operators.
+//! Periodic checks that log cluster events and warnings for operators.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,22 +13,23 @@ use crate::raft::Role;
 use super::RaftCore;
 use super::stall_detector::StallDetector;
 
-/// Remembers what was logged, to avoid repeating it.
+/// Remembers which events and warnings were logged, to avoid repeating them.
 pub struct OperatorWarnings {
     event_log: RefCell<EventLog>,
     stall_detector: RefCell<StallDetector>,
-    /// While withheld votes block an election: when to log that, or `u64::MAX` once it is logged.
-    withheld_warning_ms: Cell<Option<u64>>,
+    /// While no leader can be elected because nodes refuse to vote after a crash: the time at which to log a warning,
+    /// or `u64::MAX` once it is logged.
+    withheld_votes_warning_due_ms: Cell<Option<u64>>,
     clock_skew: RefCell<Conditions<()>>,
 }
 
 impl OperatorWarnings {
-    /// Must be called on the Raft core's thread.
+    /// Must be called on the thread that runs Raft, whose stalls it detects.
     pub fn new(config: &Config) -> OperatorWarnings {
         OperatorWarnings {
             event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
             stall_detector: RefCell::new(StallDetector::new(config.cluster_election())),
-            withheld_warning_ms: Cell::new(None),
+            withheld_votes_warning_due_ms: Cell::new(None),
             clock_skew: RefCell::default(),
         }
     }
@@ -36,7 +37,7 @@ impl OperatorWarnings {
 
 impl RaftCore {
     /// Logs cluster events. Called about ten times a second.
-    pub(super) fn log_events(&self) {
+    pub(super) fn log_cluster_events(&self) {
         let Some(cluster) = &self.cluster else {
             return;
         };
@@ -52,9 +53,9 @@ impl RaftCore {
             is_connected: &|id| transport.is_connected(id),
             now_ms,
         };
-        let mut lines = self.reports.event_log.borrow_mut().update(&sample);
+        let mut lines = self.operator_warnings.event_log.borrow_mut().update(&sample);
         if state.members.len() > 1 {
-            lines.extend(self.reports.stall_detector.borrow_mut().poll(now_ms));
+            lines.extend(self.operator_warnings.stall_detector.borrow_mut().poll(now_ms));
         }
         for line in lines {
             match line.is_warning {
@@ -71,7 +72,7 @@ impl RaftCore {
     fn report_clock_skew(&self, now_ms: u64) {
         let skew_ms = self.sequencer.clock_skew_ms();
         let is_skewed = skew_ms.unsigned_abs() >= CLOCK_SKEW_WARN_MS;
-        let mut condition = self.reports.clock_skew.borrow_mut();
+        let mut condition = self.operator_warnings.clock_skew.borrow_mut();
         match condition.update((), is_skewed, now_ms) {
             Some(Transition::Started { .. }) => {
                 tracing::warn!("clock skew detected: {}", clock::describe_skew(skew_ms));
@@ -84,7 +85,7 @@ impl RaftCore {
     }
 
     fn report_withheld_votes(&self, now_ms: u64) {
-        let due = &self.reports.withheld_warning_ms;
+        let due = &self.operator_warnings.withheld_votes_warning_due_ms;
         match due.get() {
             _ if !self.health.are_votes_withheld.get() => due.set(None),
             None => due.set(Some(now_ms + WITHHELD_VOTE_WARN_MS)),

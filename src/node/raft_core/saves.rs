@@ -1,5 +1,6 @@
-//! Checkpoints that clients request, one at a time. A request that may wait gets a new checkpoint after the running
-//! one, so that it covers all writes acknowledged before the request.
+//! Checkpoints that clients request with `SAVE`, `BGSAVE` and similar commands. Only one runs at a time. A request that
+//! is allowed to wait gets a new checkpoint after the running one, so that its checkpoint covers all writes
+//! acknowledged before the request.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -29,11 +30,11 @@ type SaveCallback = Box<dyn FnOnce(Result<(), String>)>;
 /// The state of the checkpoints that clients have requested. Lives on the Raft core.
 #[derive(Default)]
 pub struct SaveRequests {
-    /// Callbacks that share the next checkpoint.
+    /// The callbacks that all wait for the next checkpoint.
     callbacks: RefCell<Vec<SaveCallback>>,
     /// The kind of the running checkpoint, if a client requested it.
     running: Cell<Option<SaveKind>>,
-    /// Another checkpoint is scheduled. Further requests do not add more.
+    /// Another checkpoint is scheduled. Further requests share that checkpoint.
     is_scheduled: Cell<bool>,
 }
 
@@ -42,8 +43,8 @@ impl SaveRequests {
         self.running.set(None);
     }
 
-    /// Whether the log is being rewritten because a client asked for that.
-    pub fn is_rewriting(&self) -> bool {
+    /// Whether the running checkpoint was requested by `BGREWRITEAOF`.
+    pub fn is_aof_rewrite_running(&self) -> bool {
         self.running.get() == Some(SaveKind::Rewrite)
     }
 
@@ -52,15 +53,15 @@ impl SaveRequests {
         self.is_scheduled.get()
     }
 
-    /// Returns the immediate reply, if any, and whether to start a checkpoint. `is_writing` says that one is running;
-    /// an automatic checkpoint counts as an AOF rewrite.
+    /// Returns the immediate reply, if any, and whether to start a checkpoint. `is_writing_checkpoint` is true if a
+    /// checkpoint is already running; an automatic checkpoint counts as an AOF rewrite.
     fn admit(
         &self,
         kind: SaveKind,
-        is_writing: bool,
+        is_writing_checkpoint: bool,
     ) -> Result<(Option<&'static str>, bool), &'static str> {
         let running = match self.running.get() {
-            None if is_writing => Some(SaveKind::Rewrite),
+            None if is_writing_checkpoint => Some(SaveKind::Rewrite),
             running => running,
         };
         let scheduled = match (kind, running) {
@@ -103,7 +104,7 @@ impl RaftCore {
         respond: impl FnOnce(Result<Option<&'static str>, String>) + 'static,
     ) {
         let saves = &self.state_machine.saves;
-        let (status, starts) = match saves.admit(kind, self.state_machine.is_writing()) {
+        let (status, starts) = match saves.admit(kind, self.state_machine.is_writing_checkpoint()) {
             Ok(started) => started,
             Err(reason) => return respond(Err(reason.to_string())),
         };
@@ -116,7 +117,7 @@ impl RaftCore {
         if !starts {
             return;
         }
-        if !self.state_machine.is_writing() {
+        if !self.state_machine.is_writing_checkpoint() {
             saves.running.set(Some(kind));
         }
         let is_awaited = respond.is_some();
@@ -133,8 +134,8 @@ impl RaftCore {
         });
     }
 
-    /// Takes a checkpoint once the running one has ended. Calls `on_start` right before, and afterwards `on_done` with
-    /// its return value and the result.
+    /// Takes a checkpoint once the running one has ended. Calls `on_start` just before it starts. When it ends, calls
+    /// `on_done` with the return value of `on_start` and the checkpoint's result.
     fn spawn_checkpoint<T>(
         &self,
         kind: SaveKind,
@@ -148,7 +149,7 @@ impl RaftCore {
             let started = on_start(saves);
             saves.running.set(Some(kind));
             let result = group.checkpoint().await;
-            if !state_machine.is_writing() {
+            if !state_machine.is_writing_checkpoint() {
                 // The checkpoint may have failed before it started.
                 saves.on_checkpoint_done();
             }
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_during_a_checkpoint_is_started_scheduled_or_rejected_as_in_redis() {
+    fn save_request_during_a_checkpoint_is_started_scheduled_or_rejected_as_in_redis() {
         let background = SaveKind::Background { schedule: false };
         let schedule = SaveKind::Background { schedule: true };
         // The running checkpoint, the request, a prefix of the immediate reply (empty if none), and whether a

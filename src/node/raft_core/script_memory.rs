@@ -1,7 +1,9 @@
-//! How much memory this node has for a script, which it reports through the log.
+//! Computes how much memory this node can give a Lua script, and publishes that limit through the Raft log in the
+//! catalog (the replicated state other than keys).
 //!
 //! Every replica runs every script, and must stop it at the same instruction. So no node applies its own limit: at each
-//! log position, the smallest limit of all members in the catalog applies. Learners count; witnesses run no scripts.
+//! log position, the smallest limit of all members in the catalog applies. That includes learners, but not witnesses,
+//! which run no scripts.
 
 use std::cell::Cell;
 
@@ -22,7 +24,7 @@ const MIB: u64 = 1024 * 1024;
 struct HostResources {
     /// The memory of the machine or the cgroup; 0 if unknown.
     memory: u64,
-    /// 0 if there is none.
+    /// This node's `maxmemory`; 0 means no limit.
     maxmemory: u64,
     /// The address space that the process's resource limits leave for the Lua VMs; `None` if unlimited.
     address_space: Option<u64>,
@@ -30,8 +32,9 @@ struct HostResources {
 }
 
 impl HostResources {
-    /// Bytes of Lua heap for one script; 0 if the default of `script-max-memory` fits.
-    fn script_bytes(self) -> u64 {
+    /// The Lua heap limit for one script, in bytes; 0 if the host has enough memory for the default
+    /// `script-max-memory`.
+    fn script_heap_limit_bytes(self) -> u64 {
         let parts = SCRIPT_SPARE_MEMORY_DIVISOR * self.shards;
         let spare = match (self.memory, self.maxmemory) {
             (0, _) => u64::MAX,
@@ -70,7 +73,7 @@ impl ScriptMemory {
         }
     }
 
-    /// Computes [`HostResources::script_bytes`] from current readings.
+    /// Computes [`HostResources::script_heap_limit_bytes`] from current readings.
     fn limit_bytes(&self, maxmemory: u64) -> u64 {
         if cfg!(feature = "sim") {
             // A simulation must not depend on the host machine.
@@ -90,13 +93,13 @@ impl ScriptMemory {
             address_space: self.address_space.get(),
             shards: self.shards as u64,
         };
-        host.script_bytes()
+        host.script_heap_limit_bytes()
     }
 }
 
 impl RaftCore {
-    /// Adds this node's script memory limit to `change`, if the catalog's differs. A change that raises the cluster to
-    /// version 3 includes it, so that no script runs in between.
+    /// Adds this node's script memory limit to `change`, if the catalog has a different value. A change that raises the
+    /// cluster version to 3 includes the limit, so that no script runs at version 3 before the limit applies.
     pub fn report_script_memory(&self, catalog: &Catalog, change: &mut Change) {
         if change.version().unwrap_or(catalog.version()) < version::THIRD {
             return;
@@ -113,7 +116,8 @@ impl RaftCore {
         }
     }
 
-    /// Whether the catalog has this node's script memory limit, or cannot get it now because the disk is full.
+    /// Whether the catalog has this node's script memory limit, or the limit cannot be published now because the disk
+    /// is full.
     pub(super) fn has_reported_script_memory(&self, catalog: &Catalog) -> bool {
         let mut change = Change::default();
         self.report_script_memory(catalog, &mut change);
@@ -125,33 +129,33 @@ impl RaftCore {
 mod tests {
     use super::*;
 
-    fn script_mib(memory: u64, maxmemory: u64, address_space: Option<u64>, shards: u64) -> u64 {
+    fn script_limit_mib(memory: u64, maxmemory: u64, address_space: Option<u64>, shards: u64) -> u64 {
         let host = HostResources {
             memory: memory * MIB,
             maxmemory: maxmemory * MIB,
             address_space: address_space.map(|free| free * MIB),
             shards,
         };
-        host.script_bytes() / MIB
+        host.script_heap_limit_bytes() / MIB
     }
 
     #[test]
-    fn script_limit_is_a_share_of_the_memory_beyond_maxmemory() {
-        assert_eq!(script_mib(2048, 0, None, 1), 256);
-        assert_eq!(script_mib(2048, 0, None, 4), 64);
+    fn script_limit_is_a_fraction_of_the_memory_beyond_maxmemory() {
+        assert_eq!(script_limit_mib(2048, 0, None, 1), 256);
+        assert_eq!(script_limit_mib(2048, 0, None, 4), 64);
         // The sizes in the Kubernetes manifest.
-        assert_eq!(script_mib(2048, 1433, None, 1), 153);
-        assert_eq!(script_mib(2048, 4096, None, 1), 64);
-        assert_eq!(script_mib(64, 0, None, 8), 32);
+        assert_eq!(script_limit_mib(2048, 1433, None, 1), 153);
+        assert_eq!(script_limit_mib(2048, 4096, None, 1), 64);
+        assert_eq!(script_limit_mib(64, 0, None, 8), 32);
     }
 
     #[test]
     fn script_limit_on_a_large_host_is_capped_by_maxmemory_and_address_space() {
-        assert_eq!(script_mib(65_536, 0, None, 2), 0);
-        assert_eq!(script_mib(0, 0, None, 2), 0);
-        assert_eq!(script_mib(65_536, 100, None, 2), 256);
-        assert_eq!(script_mib(65_536, 1000, None, 2), 1000);
-        assert_eq!(script_mib(65_536, 0, Some(300), 1), 64);
-        assert_eq!(script_mib(65_536, 0, Some(0), 1), 32);
+        assert_eq!(script_limit_mib(65_536, 0, None, 2), 0);
+        assert_eq!(script_limit_mib(0, 0, None, 2), 0);
+        assert_eq!(script_limit_mib(65_536, 100, None, 2), 256);
+        assert_eq!(script_limit_mib(65_536, 1000, None, 2), 1000);
+        assert_eq!(script_limit_mib(65_536, 0, Some(300), 1), 64);
+        assert_eq!(script_limit_mib(65_536, 0, Some(0), 1), 32);
     }
 }

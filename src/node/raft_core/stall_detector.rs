@@ -13,8 +13,9 @@ use crate::node::cluster::event_log::{LogLine, format_duration};
 /// The calling thread's run time in ns, its time waiting for a CPU in ns, and its number of time slices.
 const SCHEDSTAT_PATH: &str = "/proc/thread-self/schedstat";
 
-/// A mostly idle gap this long between two ticks means that the process was halted.
-const HALTED_MS_MIN: u64 = 1000;
+/// If at least this much time passes between two samples, and the thread was neither running nor runnable for most of
+/// it, the process was paused.
+const PROCESS_PAUSE_MS_MIN: u64 = 1000;
 
 /// A thread's cumulative scheduler times at one instant.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,15 +27,15 @@ struct SchedSample {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stall {
-    Starved,
-    Halted,
+    CpuStarvation,
+    ProcessPause,
 }
 
-/// Detects stalls of the Raft core's thread.
+/// Detects stalls of the thread that runs Raft.
 pub struct StallDetector {
     /// `None` if the kernel does not provide the file.
     schedstat: Option<File>,
-    election_ms: u64,
+    election_timeout_ms: u64,
     last_sample: Option<SchedSample>,
     conditions: Conditions<Stall>,
 }
@@ -43,11 +44,11 @@ impl StallDetector {
     /// Monitors the calling thread. `election` is the minimum election timeout.
     pub fn new(election: Duration) -> StallDetector {
         StallDetector {
-            // Threads are not simulated.
+            // The simulator has no real threads to measure.
             schedstat: File::open(SCHEDSTAT_PATH)
                 .ok()
                 .filter(|_| !cfg!(feature = "sim")),
-            election_ms: election.as_millis() as u64,
+            election_timeout_ms: election.as_millis() as u64,
             last_sample: None,
             conditions: Conditions::default(),
         }
@@ -69,16 +70,16 @@ impl StallDetector {
         let elapsed_ms = now.at_ms.saturating_sub(last.at_ms);
         let waited_ms = now.waited_ms.saturating_sub(last.waited_ms);
         let ran_ms = now.ran_ms.saturating_sub(last.ran_ms);
-        let election_ms = self.election_ms;
-        let is_starved = waited_ms >= election_ms / 2;
-        let is_halted = elapsed_ms >= HALTED_MS_MIN && ran_ms + waited_ms < elapsed_ms / 2;
+        let election_timeout_ms = self.election_timeout_ms;
+        let is_starved = waited_ms >= election_timeout_ms / 2;
+        let is_halted = elapsed_ms >= PROCESS_PAUSE_MS_MIN && ran_ms + waited_ms < elapsed_ms / 2;
         let starved = match self
             .conditions
-            .update(Stall::Starved, is_starved, now.at_ms)
+            .update(Stall::CpuStarvation, is_starved, now.at_ms)
         {
             Some(Transition::Started { .. }) => Some(format!(
                 "CPU starvation: this node waited {waited_ms} ms to be scheduled. Followers start an election \
-                 after {election_ms} ms without a heartbeat: give the node more CPU, or raise \
+                 after {election_timeout_ms} ms without a heartbeat: give the node more CPU, or raise \
                  cluster-election-ms on every node"
             )),
             Some(Transition::Repeated { times }) => Some(format!(
@@ -87,7 +88,7 @@ impl StallDetector {
             )),
             _ => None,
         };
-        let halted = match self.conditions.update(Stall::Halted, is_halted, now.at_ms) {
+        let halted = match self.conditions.update(Stall::ProcessPause, is_halted, now.at_ms) {
             Some(Transition::Started { .. }) => Some(format!(
                 "this node stalled for {}: its process or machine was paused, or a disk did not respond",
                 format_duration(elapsed_ms)
@@ -135,7 +136,7 @@ mod tests {
         };
         assert_eq!(after(100, 1, 0), "");
         assert_eq!(after(100, 1, 5), "");
-        // One long command.
+        // A long-running command keeps the thread busy, which is not a stall.
         assert_eq!(after(3000, 2990, 10), "");
         let starved = after(250, 40, 200);
         assert!(

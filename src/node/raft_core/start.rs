@@ -1,4 +1,7 @@
-//! Starts and stops a node's Raft core: its storage, its Raft group and its cluster membership.
+//! Starts and stops a node's Raft core (the CPU core that runs Raft): its storage, its Raft group and its cluster
+//! membership.
+//!
+//! The *meta store* is a small durable key-value store for the node id, the Raft vote and similar values.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::Path;
@@ -51,13 +54,14 @@ use super::step_down::StepDown;
 use super::timed_log::{StageTimers, TimedLog};
 use super::{RaftCore, degraded};
 
-/// Hash seed, which determines the scan order of the keys. It is the same on all nodes, so that `SCAN` cursors and
-/// digest slices are too.
+/// Hash seed, which determines the scan order of the keys. It is the same on all nodes, so that `SCAN` cursors, and the
+/// key hash ranges whose checksums replicas compare, mean the same on every node.
 pub const SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
 
 /// Checks that the log and the checkpoint leave no gap: the log must start at or before the checkpoint's index, and
-/// reach it. After a received checkpoint, the log `may_be_shorter` until it is purged.
-fn check_contiguous(
+/// reach it. With `may_be_shorter`, the log may end before the checkpoint, as it does between the install of a received
+/// checkpoint and the next purge.
+fn check_log_and_checkpoint_contiguous(
     log: &dyn Log,
     checkpoint_index: u64,
     may_be_shorter: bool,
@@ -116,10 +120,11 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     let checkpoint_index = newest.as_ref().map_or(0, |meta| meta.origin.index);
     // Only a machine crash can lose the tail of a log.
     let received = newest.is_some_and(|meta| meta.is_ahead_of_log);
-    // A witness stores an installed position as a local checkpoint, which is not marked as received.
+    // A witness stores no data, and installs another node's checkpoint by writing an empty local one at that log
+    // position. Such a checkpoint is not marked as received.
     let is_ahead = received || config.is_witness();
     let may_be_shorter = (recovery.boot_changed || is_ahead) && !log_is_new;
-    check_contiguous(&*log, checkpoint_index, may_be_shorter, config.dir())?;
+    check_log_and_checkpoint_contiguous(&*log, checkpoint_index, may_be_shorter, config.dir())?;
     Ok((log, recovery.acknowledged_may_be_lost))
 }
 
@@ -136,7 +141,7 @@ pub(super) fn check_meta_complete(
     let missing = match last_term {
         Some(_) if meta.get(membership::NODE_ID_KEY).is_none() => "this node's id",
         // The initial membership is logged in term 0, before the first vote.
-        Some(1..) if meta.get(VOTE).is_none() => "the vote",
+        Some(1..) if meta.get(VOTE_KEY).is_none() => "the vote",
         _ => return Ok(()),
     };
     let what = format!("{}: {missing} is missing", directory.join("meta").display());
@@ -153,6 +158,7 @@ pub struct PersistentState {
     pub log_backend: &'static str,
 }
 
+/// Opens the node's storage, and starts the Raft core on it.
 pub async fn start_raft(
     config: &Config,
     layout: Layout,
@@ -177,7 +183,7 @@ pub async fn start_raft(
 }
 
 impl PersistentState {
-    /// Checks that a node may start from this state. Returns whether it is empty.
+    /// Checks that a node may start from this state. Returns whether the state is empty, as on a new node.
     fn check_startable(&self, config: &Config) -> Result<bool, Fatal> {
         let (log, store) = (&*self.log, &self.store);
         check_meta_complete(&self.meta, log, store, config.dir())?;
@@ -206,10 +212,10 @@ pub async fn start_raft_on(
     let timers = Rc::new(StageTimers::default());
     let (log, shared_timers) = (with_timers(log, timers.clone()), timers.clone());
     let machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, shared_timers);
-    let state_machine = Rc::new(machine.for_member(&log, local.is_witness));
+    let state_machine = Rc::new(machine.with_log(&log, local.is_witness));
     state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
-    let transport = listen(config, local.id, address.is_some(), is_core_shared(layout)).await?;
+    let transport = listen(config, local.id, address.is_some(), raft_core_serves_clients(layout)).await?;
     let votes = Rc::new(MetaVoteStore(meta.clone()));
     let (entries, network) = (log.clone(), transport.clone());
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
@@ -243,7 +249,7 @@ pub async fn start_raft_on(
     let raft = RaftCore {
         health: NodeHealth::start(cluster.as_ref().filter(|_| !is_sole_member(&group))),
         sequencer,
-        is_replay_done: recovered_flag(&group, &parker),
+        is_replay_done: watch_log_replay(&group, &parker),
         group,
         log,
         state_machine,
@@ -254,7 +260,7 @@ pub async fn start_raft_on(
         catalog_proposer,
         memory_limits: MemoryLimits::default(),
         script_memory: ScriptMemory::new(layout.shards),
-        reports: OperatorWarnings::new(config),
+        operator_warnings: OperatorWarnings::new(config),
         acks,
         log_backend: storage.log_backend,
         timers,
@@ -269,8 +275,8 @@ pub async fn start_raft_on(
     Ok(raft.finish_startup(config))
 }
 
-/// Records a possible loss of entries in the meta store, then clears the log's marker. Returns whether this node
-/// withholds its vote.
+/// Records in the meta store that a crash may have lost log entries, then clears the log's own marker of that loss.
+/// Returns whether this node must refuse to vote because of it.
 async fn record_log_loss(
     config: &Config,
     meta: &Meta,
@@ -283,7 +289,7 @@ async fn record_log_loss(
 }
 
 impl RaftCore {
-    /// Applies the settings and starts the periodic sync.
+    /// Applies the settings and starts the periodic fsync of the log.
     fn finish_startup(self, config: &Config) -> RaftCore {
         self.configure(config);
         self.spawn_periodic_sync();
@@ -292,11 +298,11 @@ impl RaftCore {
 }
 
 /// Whether the Raft core also serves clients, and so needs a heartbeat thread. The simulator has no such thread.
-fn is_core_shared(layout: Layout) -> bool {
+fn raft_core_serves_clients(layout: Layout) -> bool {
     !layout.dedicated && !cfg!(feature = "sim")
 }
 
-/// Creates the state for peer calls, including the services that bypass the log: the pub/sub relay and the
+/// Creates the state for RPCs between nodes, including the services that bypass the log: the pub/sub relay and the
 /// synchronization of eventually consistent databases.
 fn new_rpc(
     sequencer: &Rc<Sequencer>,
@@ -337,7 +343,7 @@ fn with_timers(log: Rc<dyn Log>, timers: Rc<StageTimers>) -> Rc<dyn Log> {
     Rc::new(TimedLog { log, timers })
 }
 
-/// Clears the log's marker of a possible loss, once the meta store has recorded that loss.
+/// Clears the log's marker that a crash may have lost entries. Call it once the meta store has recorded that loss.
 pub(super) fn clear_loss_marker(log: &dyn Log) -> Result<(), Fatal> {
     let marked = log.acknowledge_loss();
     marked.map_err(|error| Fatal::Setup(format!("cannot write the shutdown marker: {error}")))
@@ -421,9 +427,9 @@ fn is_sole_member(group: &Group) -> bool {
     matches!(&state.members[..], [only] if only.member.id == state.node_id)
 }
 
-/// Returns a flag that is set once the node may serve. A standalone node must first apply its whole log. A cluster
-/// member may serve at once, because its linearizable reads get a read index.
-fn recovered_flag(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
+/// Returns a flag that is set once the node may serve clients. A standalone node must first apply its whole log. A
+/// cluster member may serve at once, because its linearizable reads wait until the log is applied up to a read index.
+fn watch_log_replay(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
     let recovered = Rc::new(Cell::new(false));
     if !is_sole_member(group) {
         recovered.set(true);
@@ -479,20 +485,20 @@ pub async fn release_store(state_machine: Weak<StateMachine>) {
 pub(super) struct MetaVoteStore(pub Rc<Meta>);
 
 /// Key of the vote in the meta store.
-const VOTE: &str = "vote";
+const VOTE_KEY: &str = "vote";
 
 impl VoteStore for MetaVoteStore {
     fn save(&self, vote: Bytes) -> LocalBoxFuture<'_, std::io::Result<()>> {
-        Box::pin(self.0.put(VOTE, vote.to_vec()))
+        Box::pin(self.0.put(VOTE_KEY, vote.to_vec()))
     }
 
     fn read(&self) -> LocalBoxFuture<'_, std::io::Result<Option<Bytes>>> {
-        let vote = self.0.get(VOTE).map(Bytes::from);
+        let vote = self.0.get(VOTE_KEY).map(Bytes::from);
         Box::pin(async move { Ok(vote) })
     }
 }
 
-/// The I/O backend that the settings ask for; `None`: the best that the kernel allows.
+/// The configured I/O backend; `None` selects the best one that the kernel supports.
 pub fn configured_backend(config: &Config) -> Option<crate::rt::Backend> {
     use crate::rt::Backend::{Epoll, Uring};
     [Uring, Epoll]

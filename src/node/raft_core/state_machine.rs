@@ -40,29 +40,31 @@ pub struct StateMachine {
     applied_index: Cell<Option<u64>>,
     /// The latest applied membership, in encoded form.
     pub membership: RefCell<Bytes>,
-    /// The groups of the cluster. A split in the log adds to them.
+    /// The cluster's Raft groups. Applying a split, which moves slots to a new group, adds that group.
     pub group_map: Rc<RefCell<GroupMap>>,
     /// The meta store, in which the group map is kept across restarts.
     meta: RefCell<Weak<Meta>>,
     /// Set while the shards write their copy-on-write snapshots for the running checkpoint.
     snapshot: RefCell<Option<ShardSnapshots>>,
-    /// A checkpoint that another node sends.
+    /// The state of a checkpoint that is being received from another node.
     pub incoming: IncomingCheckpoint,
     pub saves: SaveRequests,
-    /// This node's Redis replicas.
+    /// The Redis replicas that replicate from this node with `PSYNC`.
     pub replicas: Rc<Replicas>,
     /// A local checkpoint is running.
-    is_writing: Cell<bool>,
+    is_writing_checkpoint: Cell<bool>,
     pub shards: usize,
     pub seed: u64,
     pub status: RefCell<CheckpointStatus>,
     timers: Rc<StageTimers>,
-    /// A witness has no data, so only a checkpoint's log position matters.
+    /// This node is a witness: it stores no data, so only a checkpoint's log position matters.
     pub is_witness: Cell<bool>,
-    /// The log that a checkpoint must not get ahead of. Unset on a witness, whose checkpoints may.
+    /// The log, which must be durable up to a checkpoint's index before that checkpoint completes. `None` on a witness,
+    /// whose checkpoints may be ahead of its log.
     log: Option<Weak<dyn Log>>,
 }
 
+/// The progress of the shards' snapshots for the running checkpoint.
 struct ShardSnapshots {
     pending_shards: usize,
     error: Option<String>,
@@ -74,7 +76,7 @@ struct ShardSnapshots {
 #[derive(Clone, Default)]
 pub struct CheckpointStatus {
     pub started_ms: Option<u64>,
-    pub last_ms: u64,
+    pub last_completed_ms: u64,
     pub last_duration_ms: Option<u64>,
     pub last_failed: bool,
     pub growth: LogGrowth,
@@ -85,7 +87,8 @@ pub struct CheckpointStatus {
 }
 
 impl StateMachine {
-    /// `seed` is the hash seed of the keyspace. Starts after the store's newest checkpoint.
+    /// `seed` is the hash seed of the keyspace. The state machine starts at the log position of the store's newest
+    /// checkpoint.
     pub fn new(
         sequencer: Rc<Sequencer>,
         store: Arc<Store>,
@@ -114,7 +117,7 @@ impl StateMachine {
             incoming: IncomingCheckpoint::default(),
             saves: SaveRequests::default(),
             replicas: Replicas::new(shards).into(),
-            is_writing: Cell::new(false),
+            is_writing_checkpoint: Cell::new(false),
             shards,
             seed,
             status: RefCell::new(status),
@@ -131,8 +134,8 @@ impl StateMachine {
         }
     }
 
-    /// Completes the setup for a member that logs to `log`.
-    pub fn for_member(mut self, log: &Rc<dyn Log>, is_witness: bool) -> StateMachine {
+    /// Sets the log that checkpoints must wait for, and whether this node is a witness.
+    pub fn with_log(mut self, log: &Rc<dyn Log>, is_witness: bool) -> StateMachine {
         self.is_witness.set(is_witness);
         self.log = (!is_witness).then(|| Rc::downgrade(log));
         self
@@ -160,8 +163,8 @@ impl StateMachine {
     }
 
     /// Whether a local checkpoint is running.
-    pub fn is_writing(&self) -> bool {
-        self.is_writing.get()
+    pub fn is_writing_checkpoint(&self) -> bool {
+        self.is_writing_checkpoint.get()
     }
 
     /// Aborts the checkpoint if the shards are still writing their snapshots. A checkpoint that is past that phase runs
@@ -188,15 +191,15 @@ impl StateMachine {
     }
 
     /// Whether nodes that a split moves to a new group are still members of this one, as of the applied log. They may
-    /// yet need the split entry, so no checkpoint may cover that entry and let it be purged.
+    /// still need the split's log entry, so no checkpoint may cover that entry: it could then be purged.
     pub fn is_splitting(&self) -> bool {
         is_splitting(&self.membership.borrow())
     }
 
     /// Waits until a checkpoint may start.
-    async fn wait_until_allowed(&self) -> io::Result<()> {
+    async fn wait_until_checkpoint_allowed(&self) -> io::Result<()> {
         let started = CoreInstant::now();
-        self.wait_for_store().await?;
+        self.wait_for_idle_store().await?;
         while self.is_splitting() {
             if started.elapsed() > Duration::from_millis(SPLIT_WAIT_MS) {
                 return Err(io::Error::other(
@@ -204,13 +207,13 @@ impl StateMachine {
                 ));
             }
             crate::rt::sleep(Duration::from_millis(LOG_FREE_SPACE_POLL_MS)).await;
-            self.wait_for_store().await?;
+            self.wait_for_idle_store().await?;
         }
         Ok(())
     }
 
     async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
-        self.wait_until_allowed().await?;
+        self.wait_until_checkpoint_allowed().await?;
         let position = self.sequencer.position();
         let origin = CheckpointOrigin {
             term: position.term,
@@ -236,19 +239,19 @@ impl StateMachine {
         if !self.sync_log(position.index).await? {
             writer.mark_ahead_of_log();
         }
-        self.sync_map().await?;
+        self.persist_group_map().await?;
         let meta = writer.finish().await?;
         Ok(meta_of(&meta.origin))
     }
 
-    /// Loads the map of the groups from `meta`, and stores it there from now on.
+    /// Loads the group map from `meta`, and remembers `meta` as the place to save it.
     pub fn load_group_map(&self, meta: &Rc<Meta>) {
         self.group_map.replace(load_stored_map(meta));
         self.meta.replace(Rc::downgrade(meta));
     }
 
-    /// Makes the map of the groups durable: a restart does not replay the splits that a checkpoint covers.
-    async fn sync_map(&self) -> io::Result<()> {
+    /// Makes the group map durable, because a restart does not replay the splits that a checkpoint covers.
+    async fn persist_group_map(&self) -> io::Result<()> {
         let (meta, encoded_map) = (
             self.meta.borrow().upgrade(),
             self.group_map.borrow().encode_for_storage(),
@@ -303,7 +306,7 @@ struct CheckpointGuard<'j> {
 impl<'j> CheckpointGuard<'j> {
     /// Returns `None` if a checkpoint is already running.
     fn acquire(state_machine: &'j StateMachine) -> Option<CheckpointGuard<'j>> {
-        if state_machine.is_writing.replace(true) {
+        if state_machine.is_writing_checkpoint.replace(true) {
             return None;
         }
         let covered_bytes = state_machine.status.borrow_mut().growth.take();
@@ -321,7 +324,7 @@ impl Drop for CheckpointGuard<'_> {
             let growth = &mut self.state_machine.status.borrow_mut().growth;
             growth.restore(self.covered_bytes, clock::monotonic_ms());
         }
-        self.state_machine.is_writing.set(false);
+        self.state_machine.is_writing_checkpoint.set(false);
         self.state_machine.saves.on_checkpoint_done();
         self.state_machine.incoming.on_local_checkpoint_done();
     }
@@ -379,7 +382,7 @@ impl Applier for StateMachine {
 
     fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async {
-            // The main task empties the sequencer's queue.
+            // Yield, so that this core's event loop can drain the sequencer's queue.
             crate::rt::yield_now().await;
             self.backlog.wait_for_capacity().await
         })
@@ -409,8 +412,8 @@ impl Applier for StateMachine {
             status.last_failed = result.is_err();
             match &result {
                 Ok(meta) => {
-                    status.last_ms = clock::now_ms();
-                    let took_ms = status.last_ms.saturating_sub(started_ms);
+                    status.last_completed_ms = clock::now_ms();
+                    let took_ms = status.last_completed_ms.saturating_sub(started_ms);
                     status.last_duration_ms = Some(took_ms);
                     status.completed_count += 1;
                     let index = meta.position.index;
@@ -434,8 +437,8 @@ impl Applier for StateMachine {
 
     fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
         let Some((meta, chunks)) = self.store.export() else {
-            // The store is closed after a disk error. openraft retries a failed transfer, but stops if
-            // it finds no checkpoint.
+            // The store is closed after a disk error. Return a stream that fails rather than `None`: openraft retries a
+            // failed transfer, but stops if it finds no checkpoint.
             let closed = Err(io::Error::other("the checkpoint store is being reopened"));
             return Some((
                 self.checkpoint()?,
@@ -465,8 +468,8 @@ impl Applier for StateMachine {
             );
         }
         match self.is_witness.get() {
-            true => Box::pin(self.install_position(meta)),
-            false => Box::pin(self.install_received(meta, chunks)),
+            true => Box::pin(self.install_on_witness(meta)),
+            false => Box::pin(self.install_received_checkpoint(meta, chunks)),
         }
     }
 

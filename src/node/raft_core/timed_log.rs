@@ -1,4 +1,4 @@
-//! A log wrapper that times appends, for the write stages in `INFO` and `LATENCY STAGES`.
+//! A log wrapper that times appends, for the per-stage write latencies in `INFO` and `LATENCY STAGES`.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -12,13 +12,14 @@ use crate::base::clock;
 use crate::base::metrics::{LOG_WRITE_EVENT, LatencyEvents, Stage, StageLatencies};
 use crate::storage::log::{AppendCallback, Log, Position, Record, forward_to_log};
 
-/// Latencies of an entry's stages, measured on the Raft core.
+/// Latencies of the stages that a log entry goes through (such as append, fsync and commit), measured on the core that
+/// runs Raft.
 #[derive(Default)]
 pub struct StageTimers {
     pub stages: RefCell<StageLatencies>,
-    /// Log writes that took at least `slow_ms_min`. A threshold of 0 disables this.
+    /// Latency monitor events for log writes that took at least `latency_threshold_ms`. A threshold of 0 disables this.
     pub events: RefCell<LatencyEvents>,
-    pub slow_ms_min: Cell<u64>,
+    pub latency_threshold_ms: Cell<u64>,
     /// When the log last reported an append as done.
     last_append_done: Cell<Option<Instant>>,
 }
@@ -28,7 +29,7 @@ impl StageTimers {
     pub fn record(&self, stage: Stage, since: Instant) {
         let ns = since.elapsed().as_nanos() as u64;
         self.stages.borrow_mut().record(stage, ns);
-        let (ms, ms_min) = (ns / 1_000_000, self.slow_ms_min.get());
+        let (ms, ms_min) = (ns / 1_000_000, self.latency_threshold_ms.get());
         if ms_min > 0 && ms >= ms_min && stage == Stage::Sync {
             let time_s = clock::now_ms() / 1000;
             self.events.borrow_mut().record(LOG_WRITE_EVENT, time_s, ms);

@@ -1,7 +1,7 @@
 //! `ACL` and `AUTH`: authentication and user management. `admit.rs` checks permissions.
 //!
-//! A change of users is an ordinary write. Its rules are first validated here against this node's users, so that the
-//! log holds no invalid rule and no clear-text password.
+//! A change to the ACL users is replicated through the Raft log like any other write. Its rules are first validated
+//! here against this node's copy of the users, so that the log holds no invalid rule and no clear-text password.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,18 +28,18 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("acl|load", load),
     ("acl|save", save),
     ("acl|getuser", |engine, client, request| {
-        reply_after_pending(client, || {
+        reply_after_pending_requests(client, || {
             Ok(acl_replies::getuser(&engine.users, request.args.get(2)))
         })
     }),
     ("acl|list", |engine, client, _| {
-        reply_after_pending(client, || Ok(acl_replies::list(&engine.users)))
+        reply_after_pending_requests(client, || Ok(acl_replies::list(&engine.users)))
     }),
     ("acl|users", |engine, client, _| {
-        reply_after_pending(client, || Ok(acl_replies::names(&engine.users)))
+        reply_after_pending_requests(client, || Ok(acl_replies::names(&engine.users)))
     }),
     ("acl|dryrun", |engine, client, request| {
-        reply_after_pending(client, || acl_replies::dry_run(&engine.users, request.args))
+        reply_after_pending_requests(client, || acl_replies::dry_run(&engine.users, request.args))
     }),
     ("acl|whoami", |_, client, _| {
         let name = client.session.login.name().map(<[u8]>::to_vec);
@@ -67,8 +67,8 @@ fn arity_error(args: Args<'_>) -> Error {
     ))
 }
 
-/// Replies from this node's users, once the connection's earlier changes have completed.
-fn reply_after_pending(
+/// Builds the reply from this node's copy of the ACL users, once the connection's earlier writes have completed.
+fn reply_after_pending_requests(
     client: &mut Client,
     build_reply: impl FnOnce() -> Result<Reply<'static>, Error>,
 ) -> Flow {
@@ -106,12 +106,12 @@ pub(super) fn log_in(
     name: &[u8],
     password: &[u8],
 ) -> Result<(), Flow> {
-    // Wait for the connection's pending replies, so that it has only one attempt in flight.
+    // Wait for the connection's pending replies, so that it has only one login attempt in flight.
     if client.has_remote_in_flight() {
         return Err(Flow::Wait);
     }
     if !engine.knows_users() {
-        let flow = engine.await_users(client);
+        let flow = engine.postpone_until_users_known(client);
         return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.users_unknown_error()))));
     }
     // Hash even for an unknown name, so that timing does not reveal which users exist.
@@ -153,13 +153,13 @@ fn change_users(
     Flow::Continue
 }
 
-/// Whether a change of users must wait, either because too many writes are in flight, or until the connection's earlier
-/// changes are applied locally.
+/// Whether a write to the catalog (the replicated users and settings) must wait, either because too many writes are in
+/// flight, or until the connection's earlier writes are applied locally.
 pub(super) fn catalog_write_must_wait(engine: &Engine, client: &Client) -> bool {
     !engine.has_capacity() || client.has_ordered_in_flight() || client.has_remote_in_flight()
 }
 
-/// `CONFIG SET requirepass`: replaces the default user's passwords. An empty one means `nopass`.
+/// `CONFIG SET requirepass`: replaces the default user's passwords. An empty password means `nopass`.
 pub(super) fn set_password(
     engine: &mut Engine,
     client: &mut Client,
@@ -235,7 +235,7 @@ const NO_ACL_FILE: Error = Error::fixed(
      in order to store users in the Redis configuration.",
 );
 
-/// `ACL LOAD`: the users of this node's file become those of the whole cluster.
+/// `ACL LOAD`: replaces the users of the whole cluster with those in this node's ACL file.
 fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if catalog_write_must_wait(engine, client) {
         return Flow::Wait;
@@ -284,7 +284,7 @@ fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     reply_now(client, saved.map(|()| Reply::Ok))
 }
 
-/// The default count of `ACL LOG`.
+/// How many entries `ACL LOG` returns by default.
 const DEFAULT_LOG_COUNT: usize = 10;
 
 /// `ACL LOG [count | RESET]`

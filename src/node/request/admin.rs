@@ -1,4 +1,4 @@
-//! Commands about the node as a whole.
+//! Server administration commands, such as `COMMAND`, `CONFIG`, `INFO`, `SAVE` and `SHUTDOWN`.
 
 use crate::base::metrics;
 use crate::catalog::{Change, version_of_setting};
@@ -153,7 +153,8 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
             ))),
         );
     }
-    // Each core applies the change to its own copy, so concurrent changes do not overwrite each other.
+    // Each core applies the change to its own copy of the configuration, so concurrent changes do not overwrite each
+    // other.
     let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
     let words: Vec<String> = request.args.iter_from(2).map(text).collect();
     let pairs = words.chunks_exact(2);
@@ -167,7 +168,8 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     if acl::catalog_write_must_wait(engine, client) {
         return Flow::Wait;
     }
-    // The node-local settings are applied by the time that the log commits the rest.
+    // Apply the node-local settings without waiting for the cores' responses. They take effect by the time that the
+    // cluster-wide settings are committed.
     if has_local_changes {
         let queries = to_each_core(0..engine.layout.cores, query);
         engine.scatter_gather.scatter(
@@ -195,7 +197,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     }
 }
 
-/// `CONFIG SET` of cluster-wide settings, which is an ordinary write.
+/// `CONFIG SET` of cluster-wide settings, which is replicated through the Raft log like any other write.
 fn set_cluster_wide(
     engine: &mut Engine,
     client: &mut Client,

@@ -5,12 +5,14 @@
 //!
 //! - A connection with too many pending replies waits.
 //! - A command that the user's ACL does not permit is rejected.
-//! - A node that has not heard from its cluster lets requests wait, and then answers `-LOADING`.
-//! - A paused request stays in its connection's bounded input buffer, and is retried when the pause ends. A transaction
-//!   that has started executing runs to completion.
+//! - A node that has not heard from its cluster since startup makes requests wait, and replies `-LOADING` after a
+//!   timeout.
+//! - During `CLIENT PAUSE`, a request stays in its connection's bounded input buffer, and is retried when the pause
+//!   ends. A transaction that has started executing runs to completion.
 //! - If memory is full, a command that needs memory is rejected, or waits while memory is being freed.
 //! - A command that needs a newer cluster version is rejected, so that no older node finds it in the log.
-//! - A follower in redirect mode replies with the leader's address. So does a witness, for commands that need data.
+//! - A follower in redirect mode replies with the leader's address. So does a witness (a voter that stores no data),
+//!   for commands that need data.
 
 use crate::base::clock;
 use crate::base::error::{Unavailable, WITHHELD_VOTE_MESSAGE};
@@ -32,7 +34,7 @@ use super::dispatch::runs_on_eventual_database;
 /// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
-const LOADING: Error = Error::fixed("LOADING a full sync from the source is in progress");
+const FULL_SYNC_IN_PROGRESS: Error = Error::fixed("LOADING a full sync from the source is in progress");
 
 const NO_AUTH: Error = Error::fixed("NOAUTH Authentication required.");
 
@@ -54,7 +56,7 @@ impl Engine {
         args: Args<'_>,
     ) -> Result<&'static Spec, Flow> {
         match resolved {
-            // Even immediate replies queue after pending ones, so they count towards the limit.
+            // Even immediate replies queue after pending ones, so they count towards the limit on pending replies.
             _ if client.is_full() => Err(Flow::Wait),
             Ok(spec) if client.session.login.is_unrestricted() => {
                 match self.admission.is_unrestricted() {
@@ -63,7 +65,7 @@ impl Engine {
                 }
             }
             Ok(spec) => match self.check_access(client, spec, args) {
-                Some(error) => Err(match self.await_users(client) {
+                Some(error) => Err(match self.postpone_until_users_known(client) {
                     Some(flow) => flow,
                     None => self.refuse(client, error),
                 }),
@@ -84,12 +86,12 @@ impl Engine {
         args: Args<'_>,
     ) -> Result<&'static Spec, Flow> {
         client.session.last_command = spec.name;
-        if self.is_paused_for(client, spec) {
+        if self.is_command_paused(client, spec) {
             client.is_postponed = true;
             return Err(Flow::Wait);
         }
         if self.lacks_catalog(client, spec) {
-            if self.is_starting() {
+            if self.is_within_startup_timeout() {
                 client.is_postponed = true;
                 return Err(Flow::Wait);
             }
@@ -113,16 +115,16 @@ impl Engine {
         if let Some(error) = self.replica_mode_error(spec) {
             return Err(self.refuse(client, error));
         }
-        if self.awaits_memory(client, spec) {
+        if self.must_wait_for_memory(client, spec) {
             return Err(Flow::Wait);
         }
-        // A script's calls are checked when it runs.
+        // The commands that a script calls are checked against the memory limit while the script runs.
         if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
         let refused = self.witness_error(spec, args);
         let refused = refused.or_else(|| self.version_error(spec));
-        match refused.or_else(|| self.moved_to_leader(client, spec, args)) {
+        match refused.or_else(|| self.leader_redirect_error(client, spec, args)) {
             Some(error) => Err(self.refuse(client, error)),
             None => Ok(spec),
         }
@@ -134,8 +136,8 @@ impl Engine {
         self.admission.oom.is_full(&self.memory)
     }
 
-    /// Whether a request that may need memory waits, because an earlier command may be about to free some.
-    fn awaits_memory(&mut self, client: &Client, spec: &Spec) -> bool {
+    /// Whether a request that may need memory must wait, because an earlier command may be about to free some.
+    fn must_wait_for_memory(&mut self, client: &Client, spec: &Spec) -> bool {
         let may_grow = match &client.session.transaction {
             _ if client.session.is_executing() => false,
             Some(_) if spec.name == "exec" => true,
@@ -143,7 +145,7 @@ impl Engine {
                 spec.flags.has(Flags::DENYOOM) || (spec.group == Group::Scripting && spec.writes())
             }
         };
-        // Check this before the usage, because freeing may finish between the two.
+        // Check this before the memory usage, because the freeing may finish between the two checks.
         let may_free_soon = may_grow && self.admission.oom.may_free_soon();
         if !may_grow || !self.is_memory_full() {
             return false;
@@ -185,10 +187,10 @@ impl Engine {
             return self.is_leader_with_quorum().then_some(READ_ONLY);
         }
         let reads_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
-        (phase == SourcePhase::Loading && reads_keys).then_some(LOADING)
+        (phase == SourcePhase::Loading && reads_keys).then_some(FULL_SYNC_IN_PROGRESS)
     }
 
-    fn is_paused_for(&self, client: &Client, spec: &Spec) -> bool {
+    fn is_command_paused(&self, client: &Client, spec: &Spec) -> bool {
         let writes = || match &client.session.transaction {
             Some(transaction) => spec.name == "exec" && transaction.has_writes,
             None => spec.writes() || spec.publishes(),
@@ -211,9 +213,9 @@ impl Engine {
         })
     }
 
-    /// The `MOVED` error of a follower in redirect mode, for a command with keys. While no leader is known there is
-    /// none: the command waits for a leader and is then forwarded.
-    fn moved_to_leader(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Error> {
+    /// The `MOVED` error of a follower in redirect mode, for a command with keys. Returns `None` while no leader is
+    /// known: the command waits for a leader and is then forwarded.
+    fn leader_redirect_error(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Error> {
         if !self.admission.redirects() {
             return None;
         }
@@ -251,8 +253,8 @@ impl Engine {
         Some(Error::new(text))
     }
 
-    /// Closes a connection that sent HTTP, without a reply. A web page can make a browser send commands in a request
-    /// body, but only after `POST` or `Host:`.
+    /// Closes a connection that sent HTTP, without a reply. A web page can make a browser send Redis commands in an
+    /// HTTP request body, but a `POST` or `Host:` line always precedes that body.
     #[cold]
     fn refuse_http(&mut self, client: &Client) -> Flow {
         if self.now_ms.saturating_sub(self.admission.http_logged_ms) > HTTP_LOG_INTERVAL_MS {
@@ -276,7 +278,8 @@ impl Engine {
     ) -> Option<Error> {
         if client.session.login.user().is_none() {
             if !self.knows_users() {
-                // The catalog's users may be outdated. But if even they require a password, reject the command.
+                // This node's copy of the users may be outdated. But if even that copy requires a password, reject the
+                // command.
                 let is_open = self.users.default_user().is_open() || spec.flags.has(Flags::NO_AUTH);
                 return (!is_open || !is_allowed_while_loading(spec))
                     .then(|| self.users_unknown_error());
@@ -309,8 +312,8 @@ impl Engine {
         Some(denied.error(&user, spec))
     }
 
-    /// Rejects a restricted user's script if the shard would check its calls against ACL rules older than the users
-    /// saved on disk.
+    /// Rejects a restricted user's read-only script if it would run on this node's outdated state after a restart. The
+    /// shard would then check the script's commands against ACL rules older than the users saved on disk.
     fn stale_script_error(&self, client: &Client, spec: &Spec) -> Option<Error> {
         let is_script = spec.group == Group::Scripting && spec.route == Route::Read;
         let is_stale =
@@ -320,12 +323,12 @@ impl Engine {
 
     /// Makes a request wait while the node does not know the users yet, as a write waits for a leader. Returns `None`
     /// once the users are known or the startup timeout has passed.
-    pub(super) fn await_users(&self, client: &mut Client) -> Option<Flow> {
-        client.is_postponed = !self.knows_users() && self.is_starting();
+    pub(super) fn postpone_until_users_known(&self, client: &mut Client) -> Option<Flow> {
+        client.is_postponed = !self.knows_users() && self.is_within_startup_timeout();
         client.is_postponed.then_some(Flow::Wait)
     }
 
-    fn is_starting(&self) -> bool {
+    fn is_within_startup_timeout(&self) -> bool {
         clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms) < BATCH_TIMEOUT_MS
     }
 
@@ -338,9 +341,9 @@ impl Engine {
     /// yet. Without it, the node does not know its cluster version, its slots, or which databases are eventually
     /// consistent.
     ///
-    /// The embedding application has no user, and its calls wait for a leader as usual. Only its calls for an
-    /// eventually consistent database are held back. Sent through the log, they would reach the replicated database
-    /// that has the same number and is otherwise hidden.
+    /// An application that embeds the server has no ACL user, and its in-process requests wait for a leader as usual.
+    /// Only its requests for an eventually consistent database are held back. If they went through the log, they would
+    /// reach the Raft-replicated database with the same number, which is otherwise hidden.
     fn lacks_catalog(&self, client: &Client, spec: &Spec) -> bool {
         if self.catalog.is_initialized()
             || !self.status.has_peers()

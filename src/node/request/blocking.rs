@@ -1,9 +1,9 @@
 //! Blocking commands, from the request to the timeout or wake-up. The shard keeps a *waiter* for each blocked client
 //! (`shard/waiting`).
 //!
-//! They run like any other command, but a connection accepts no further request until the reply. If a connection
-//! repeats a command that blocked, it first checks with a read whether it would block again, so idle workers that poll
-//! every second write nothing to the log.
+//! Blocking commands run like any other command, but the connection accepts no further request until the reply is sent.
+//! If a connection repeats a command that blocked, the command is first tried as a read, to check whether it would
+//! block again. So idle workers that poll every second write nothing to the log.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -33,7 +33,8 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        // A tracking client's invalidations queue after its pending replies, and this reply may never come.
+        // Invalidation messages for a `CLIENT TRACKING` client queue behind its pending replies, and a blocking
+        // command's reply may never come. So wait until the earlier replies are sent.
         let must_drain = client.session.tracking.is_on() && !client.is_idle();
         if !self.has_capacity()
             || client.has_remote_in_flight()
@@ -48,7 +49,7 @@ impl Engine {
         };
         let hash = command_hash(client, args);
         // Try the command as a read first only if the client has not set a durability, because a woken waiter writes at
-        // the server's default. That read must also see all acknowledged writes.
+        // the server's default durability. That read must also see all acknowledged writes.
         let may_read_first = durability.is_none()
             && spec.blocking.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
@@ -104,7 +105,7 @@ impl Engine {
         Some(Duration::from_millis(remaining_ms))
     }
 
-    /// Proposes the commands of woken waiters. Returns whether there were any.
+    /// Resubmits the commands of the waiters that have been woken. Returns whether there were any.
     pub(in crate::node) fn propose_woken(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         let is_paused = self.is_paused();
@@ -113,12 +114,12 @@ impl Engine {
             && let Some(call) = shard.next_retry(is_paused)
         {
             any = true;
-            self.propose_for_waiter(&call, clients);
+            self.submit_waiter_command(&call, clients);
         }
         any
     }
 
-    fn propose_for_waiter(&mut self, call: &WaiterRetry, clients: &mut impl Clients) {
+    fn submit_waiter_command(&mut self, call: &WaiterRetry, clients: &mut impl Clients) {
         let caller = call.caller.for_waiter(call.waiter, self.core, call.is_read);
         let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&call.command);
         if caller.is_read {
@@ -151,7 +152,8 @@ impl Engine {
         });
     }
 
-    /// Calls `act` with this core's shard and its host, if the core has a shard.
+    /// Calls `act` with this core's shard and the [`ShardHost`] through which the shard replies to clients, if the core
+    /// has a shard.
     pub(in crate::node) fn with_waiters<C: Clients>(
         &mut self,
         clients: &mut C,

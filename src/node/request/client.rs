@@ -77,10 +77,10 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, set.map(|()| Reply::Ok))
     }),
     ("client|no-evict", |_, client, request| {
-        on_or_off(client, request.args)
+        accept_ignored_switch(client, request.args)
     }),
     ("client|no-touch", |_, client, request| {
-        on_or_off(client, request.args)
+        accept_ignored_switch(client, request.args)
     }),
     ("client|reply", |_, client, request| {
         set_reply_mode(client, request.args)
@@ -141,8 +141,8 @@ fn set_info(client: &mut Client, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// `CLIENT NO-EVICT ON|OFF`, `CLIENT NO-TOUCH ON|OFF`
-fn on_or_off(client: &mut Client, args: Args<'_>) -> Flow {
+/// `CLIENT NO-EVICT ON|OFF`, `CLIENT NO-TOUCH ON|OFF`: accepted for compatibility, but without effect.
+fn accept_ignored_switch(client: &mut Client, args: Args<'_>) -> Flow {
     let is_known = args.is(2, "on") || args.is(2, "off");
     reply_now(client, is_known.then_some(Reply::Ok).ok_or(Error::SYNTAX))
 }
@@ -222,7 +222,7 @@ fn parse_client_type(word: &[u8]) -> Result<String, Error> {
     }
 }
 
-/// Parses `CLIENT KILL address`, or filters in pairs. Also returns whether it was the first form.
+/// Parses `CLIENT KILL address` or `CLIENT KILL filter value ..`. Also returns whether it was the first, older form.
 fn parse_kill_filter(args: Args<'_>, self_id: u64) -> Result<(ClientFilter, bool), Error> {
     let text = |index: usize| String::from_utf8_lossy(args.get(index)).into_owned();
     if args.len() == 3 {

@@ -1,4 +1,4 @@
-//! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the Raft core or a shard's core.
+//! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the core that runs Raft or the core that owns a shard.
 
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::{Client, Flow, Request, reply_now};
@@ -12,11 +12,11 @@ use crate::node::raft_core::SaveKind;
 
 use super::handlers::SessionHandlers;
 
-/// Builds a handler that replies from the cluster view. With `Members` as the second argument, the leader is first
-/// asked which members are reachable.
-macro_rules! view {
+/// Builds a handler that builds its reply from this node's view of the cluster. With `Members` as the second argument,
+/// the leader is first asked which members are reachable.
+macro_rules! cluster_view_handler {
     ($query:ident) => {
-        view!($query, Cluster)
+        cluster_view_handler!($query, Cluster)
     };
     ($query:ident, $core_request:ident) => {
         |engine, client, request| {
@@ -35,7 +35,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("cluster|countkeysinslot", keys_in_slot),
     ("cluster|getkeysinslot", keys_in_slot),
     ("role", role),
-    ("cluster|info", view!(ClusterInfo)),
+    ("cluster|info", cluster_view_handler!(ClusterInfo)),
     ("cluster|slots", |engine, client, request| {
         reply_with_slot_map(engine, client, request, ClusterQuery::ClusterSlots)
     }),
@@ -45,20 +45,20 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("cluster|nodes", |engine, client, request| {
         reply_with_slot_map(engine, client, request, ClusterQuery::ClusterNodes)
     }),
-    ("cluster|myid", view!(ClusterMyId)),
-    ("cluster|myshardid", view!(ClusterMyShardId)),
-    ("cluster|links", view!(ClusterLinks)),
+    ("cluster|myid", cluster_view_handler!(ClusterMyId)),
+    ("cluster|myshardid", cluster_view_handler!(ClusterMyShardId)),
+    ("cluster|links", cluster_view_handler!(ClusterLinks)),
     ("cluster|replicas", replicas),
     ("cluster|slaves", replicas),
-    ("raft|leader", view!(RaftLeader)),
-    ("raftleader", view!(RaftLeader)),
-    ("raft|state", view!(RaftState)),
-    ("raftstate", view!(RaftState)),
-    ("raft|stats", view!(RaftStats)),
-    ("raftstats", view!(RaftStats)),
-    ("raft|peers", view!(RaftPeers, Members)),
-    ("raftpeers", view!(RaftPeers, Members)),
-    ("raft|digest", view!(RaftDigest)),
+    ("raft|leader", cluster_view_handler!(RaftLeader)),
+    ("raftleader", cluster_view_handler!(RaftLeader)),
+    ("raft|state", cluster_view_handler!(RaftState)),
+    ("raftstate", cluster_view_handler!(RaftState)),
+    ("raft|stats", cluster_view_handler!(RaftStats)),
+    ("raftstats", cluster_view_handler!(RaftStats)),
+    ("raft|peers", cluster_view_handler!(RaftPeers, Members)),
+    ("raftpeers", cluster_view_handler!(RaftPeers, Members)),
+    ("raft|digest", cluster_view_handler!(RaftDigest)),
     ("raft|snapshot", snapshot),
     ("raftsnapshot", snapshot),
     ("raft|addpeer", change_cluster),
@@ -69,7 +69,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("raft|demote", change_cluster),
     ("raft|transfer", change_cluster),
     ("raft|split", change_cluster),
-    ("raft|groups", view!(RaftGroups)),
+    ("raft|groups", cluster_view_handler!(RaftGroups)),
 ];
 
 /// `CLUSTER SLOTS`, `SHARDS` or `NODES`. Also records that a cluster-aware client uses this node.
@@ -89,8 +89,8 @@ fn reply_with_slot_map(
     )
 }
 
-/// `ROLE`. While the cluster replicates from an external server, the reply needs the state of that link, which is in
-/// the Raft core's report.
+/// `ROLE`. While the cluster replicates from an external server, the reply needs the state of that replication link,
+/// which only `CoreRequest::Report` returns.
 fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let (core_request, continuation) = match engine.catalog.has_active_source() {
         true => (CoreRequest::Report, Continuation::ReplicaRole),
@@ -135,8 +135,8 @@ fn change_cluster(engine: &mut Engine, client: &mut Client, request: Request<'_>
     }
 }
 
-/// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: scans the connection's database, after its
-/// pending writes.
+/// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: scans the selected database, once the
+/// connection's pending writes have completed.
 fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let numbers: Option<Vec<i64>> = args.iter_from(2).map(parse_int).collect();

@@ -1,4 +1,5 @@
-//! Combines the cores' scatter-gather responses into one reply.
+//! Combines the responses of several cores to a scatter-gather request into one reply for the client. The request's
+//! `Continuation` selects how they are combined.
 
 use std::collections::HashSet;
 
@@ -23,8 +24,8 @@ use crate::rt;
 use super::save::SHUTDOWN_FAILED;
 use super::{monitor, save, waiting};
 
-/// Iterates over the payloads of the responses of one variant.
-macro_rules! each {
+/// Iterates over the payloads of those responses that are of the given `CoreResponse` variant.
+macro_rules! payloads {
     ($kind:ident in $answers:expr) => {
         $answers.into_iter().filter_map(|answer| match answer {
             CoreResponse::$kind(content) => Some(content),
@@ -55,7 +56,7 @@ impl Engine {
         monitor::activate(self, &gather, clients);
         let mut reply = None;
         if let Continuation::Eventual(join) = &gather.continuation {
-            let responses = each!(Eventual in gather.responses.drain(..));
+            let responses = payloads!(Eventual in gather.responses.drain(..));
             reply = Some(join.finish(responses));
         }
         let Some(client) = clients.client(gather.client) else {
@@ -66,12 +67,13 @@ impl Engine {
             return client.start_sync(gather.seq, started);
         }
         match &gather.continuation {
-            // These two requests are still in the connection's input, and are dispatched again.
+            // For these two continuations, the client's request is still in the connection's input buffer, and is
+            // dispatched again.
             Continuation::SubscriberCounts => {
                 merge_subscriptions(&gather.responses).complete_script_counts(client, request_id)
             }
             Continuation::FindClient => {
-                let found = each!(Client in &gather.responses).find_map(|found| *found);
+                let found = payloads!(Client in &gather.responses).find_map(|found| *found);
                 client.session.tracking.redirect_lookup =
                     Some(found.map_or(RedirectLookup::NotFound, RedirectLookup::Found));
             }
@@ -123,22 +125,22 @@ impl Engine {
                 let now_s = clock::now_ms() / 1000;
                 latency::graph(&snapshot().latency_events, name, now_s)
             }
-            Continuation::LatencyReset => Reply::count(events_of(responses).len()),
+            Continuation::LatencyReset => Reply::count(latency_event_names(responses).len()),
             Continuation::LatencyStages => latency::stages(&snapshot().stage_latencies),
             Continuation::LatencyHistogram(names) => latency_histogram(names, &snapshot().commands),
             Continuation::ClientLines => {
-                let lines = each!(Lines in responses);
+                let lines = payloads!(Lines in responses);
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
             }
             Continuation::SlowEntries(count) => {
-                slow_entries(responses, self.config.slowlog_len_max().min(*count))
+                slowlog_get_reply(responses, self.config.slowlog_len_max().min(*count))
             }
             Continuation::AclLog(count) => {
-                let denials = each!(AclLog in responses).flatten();
+                let denials = payloads!(AclLog in responses).flatten();
                 acl_replies::acl_log(denials.cloned(), *count, clock::now_ms())
             }
             Continuation::SlowCount => {
-                let entries = each!(SlowLog in responses).map(Vec::len);
+                let entries = payloads!(SlowLog in responses).map(Vec::len);
                 Reply::count(self.config.slowlog_len_max().min(entries.sum()))
             }
             Continuation::ClientKill { old_form: false } | Continuation::ClientUnblock => {
@@ -187,7 +189,7 @@ impl Engine {
         }
     }
 
-    /// `ROLE`, from the Raft core's report.
+    /// Builds the `ROLE` reply from the report of the core that runs Raft.
     fn role_reply(&self, responses: &[CoreResponse]) -> Option<Reply<'static>> {
         let Some(CoreResponse::Report(report)) = responses.first() else {
             return None;
@@ -218,7 +220,7 @@ impl Engine {
         fields.extend(source_fields(source, report, now_ms));
     }
 
-    /// Merges the cores' reports.
+    /// Merges the cores' statistics reports into the metrics of the whole node.
     fn merge_reports(&self, responses: &[CoreResponse]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
@@ -227,7 +229,7 @@ impl Engine {
         let mut used_bytes = self.memory.bytes();
         let mut eventual = ReplicaStats::default();
         let mut watched_keys = std::collections::HashSet::new();
-        for report in each!(Report in responses) {
+        for report in payloads!(Report in responses) {
             all.merge(&report.metrics);
             commands_per_second += report.commands_per_second;
             subscriptions.merge(&report.subscriptions);
@@ -247,7 +249,7 @@ impl Engine {
             snapshot.memory.dataset_bytes += report.dataset_bytes;
             used_bytes = used_bytes.min(report.used_bytes);
             snapshot.memory.clients_bytes += report.clients_bytes;
-            add_keyspace(&mut snapshot.keyspace, &report.keyspace);
+            add_key_counts(&mut snapshot.keyspace, &report.keyspace);
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
@@ -277,7 +279,7 @@ impl Engine {
         snapshot.stats.commands_per_second = commands_per_second;
         snapshot.server = self.server_info();
         snapshot.cpu = cpu_usage();
-        fill_memory(&mut snapshot.memory, self.memory.peak_bytes());
+        fill_process_memory_info(&mut snapshot.memory, self.memory.peak_bytes());
         snapshot.memory.used_bytes = used_bytes;
         snapshot.memory.startup_bytes = self.startup.used_bytes;
         let memory = &mut snapshot.memory;
@@ -341,7 +343,7 @@ impl Engine {
 /// Merges the subscriptions of all cores and of the nodes that responded.
 fn merge_subscriptions(responses: &[CoreResponse]) -> ChannelCounts {
     let mut all = ChannelCounts::default();
-    each!(Subscriptions in responses).for_each(|part| all.merge(part));
+    payloads!(Subscriptions in responses).for_each(|part| all.merge(part));
     all
 }
 
@@ -356,19 +358,19 @@ fn latency_histogram(
 }
 
 fn sum_counts(responses: &[CoreResponse]) -> usize {
-    let counts = each!(Count in responses);
+    let counts = payloads!(Count in responses);
     counts.sum()
 }
 
-/// Events of the latency monitor that any core had.
-fn events_of(responses: &[CoreResponse]) -> HashSet<&'static str> {
-    let events = each!(LatencyEvents in responses).flatten();
+/// The names of the latency monitor events in any core's response.
+fn latency_event_names(responses: &[CoreResponse]) -> HashSet<&'static str> {
+    let events = payloads!(LatencyEvents in responses).flatten();
     events.copied().collect()
 }
 
 /// The newest entries of all cores' slow logs, as `SLOWLOG GET` shows them.
-fn slow_entries(responses: &[CoreResponse], count: usize) -> Reply<'static> {
-    let mut entries: Vec<_> = each!(SlowLog in responses).flatten().collect();
+fn slowlog_get_reply(responses: &[CoreResponse], count: usize) -> Reply<'static> {
+    let mut entries: Vec<_> = payloads!(SlowLog in responses).flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     Reply::Array(
         entries
@@ -403,8 +405,8 @@ fn cpu_usage() -> CpuInfo {
     }
 }
 
-/// Adds one shard's databases to the sums, which are indexed by database.
-fn add_keyspace(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
+/// Adds one shard's per-database key counts to `sums`, which is indexed by database.
+fn add_key_counts(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
     for info in shard {
         if sums.len() <= info.database {
             sums.resize(info.database + 1, KeyspaceInfo::default());
@@ -417,7 +419,7 @@ fn add_keyspace(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
     }
 }
 
-fn fill_memory(memory: &mut MemoryInfo, peak_bytes: u64) {
+fn fill_process_memory_info(memory: &mut MemoryInfo, peak_bytes: u64) {
     memory.rss_bytes = rt::memory::resident_bytes();
     memory.used_bytes_peak = peak_bytes;
     memory.system_bytes = rt::memory::total_bytes();

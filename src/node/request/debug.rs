@@ -41,13 +41,13 @@ const HELP: &[&str] = &[
 ];
 
 /// The largest `QUICKLIST-PACKED-THRESHOLD` that Redis accepts.
-const PACKED_BYTES_MAX: u64 = 4 << 30;
+const QUICKLIST_PACKED_THRESHOLD_MAX: u64 = 4 << 30;
 
-const DISABLED: Error = Error::fixed(
+const DEBUG_NOT_ALLOWED: Error = Error::fixed(
     "ERR DEBUG command not allowed. See enable-debug-command, which takes effect at the next start",
 );
 
-/// Whether a client is in this process, on the Unix socket or on loopback.
+/// Whether a client is in-process, or connected through the Unix socket or a loopback address.
 fn is_local(client: &Client) -> bool {
     let session = &client.session;
     let peer = session.address.parse::<SocketAddr>();
@@ -58,7 +58,7 @@ fn is_local(client: &Client) -> bool {
 /// `DEBUG ..`
 pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if !engine.config.allows_debug(is_local(client)) {
-        return reply_now(client, Err(DISABLED));
+        return reply_now(client, Err(DEBUG_NOT_ALLOWED));
     }
     let args = request.args;
     let word = args.try_get(1).unwrap_or_default().to_ascii_lowercase();
@@ -98,8 +98,8 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
             return engine.query_raft_core(client, request.id, query, Continuation::Done);
         }
         (b"jmap", 2) => Ok(Reply::Verbatim(super::diagnose::NO_ALLOCATOR_STATS.into())),
-        (b"stringmatch-len", 4) => matches(args.get(2), args.get(3)),
-        (b"quicklist-packed-threshold", 3) => packed_threshold(args.get(2)),
+        (b"stringmatch-len", 4) => string_match_reply(args.get(2), args.get(3)),
+        (b"quicklist-packed-threshold", 3) => check_quicklist_packed_threshold(args.get(2)),
         (b"protocol", 3) => protocol_sample(args.get(2), client.session.protocol),
         #[cfg(debug_assertions)]
         (b"spoil", 3) => corrupt_key(engine, client, args.get(2)),
@@ -133,20 +133,20 @@ fn run_internal(
     }
 }
 
-/// Blocks only this core, whereas Redis blocks the whole server.
+/// `DEBUG SLEEP`: blocks only this core, whereas Redis blocks the whole server.
 fn sleep(seconds: &[u8]) {
     let seconds = parse_double(seconds).unwrap_or(0.0).clamp(0.0, 3600.0);
     std::thread::sleep(std::time::Duration::from_secs_f64(seconds));
 }
 
-fn matches(pattern: &[u8], text: &[u8]) -> Result<Reply<'static>, Error> {
+fn string_match_reply(pattern: &[u8], text: &[u8]) -> Result<Reply<'static>, Error> {
     Ok(Reply::flag(Pattern::new(pattern, false)?.matches(text)?))
 }
 
-fn packed_threshold(size: &[u8]) -> Result<Reply<'static>, Error> {
+fn check_quicklist_packed_threshold(size: &[u8]) -> Result<Reply<'static>, Error> {
     let size = std::str::from_utf8(size).ok().and_then(parse_memory);
     match size {
-        Some(0 | 2..=PACKED_BYTES_MAX) => Ok(Reply::Ok),
+        Some(0 | 2..=QUICKLIST_PACKED_THRESHOLD_MAX) => Ok(Reply::Ok),
         _ => Err(Error::fixed(
             "ERR argument must be a memory value bigger than 1 and smaller than 4gb",
         )),

@@ -7,8 +7,8 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 
 use super::handlers::SessionHandlers;
 
-/// Builds a handler that replies from all cores' reports.
-macro_rules! report {
+/// Builds a handler that builds its reply from the statistics reports of all cores.
+macro_rules! report_handler {
     (|$args:pat_param| $continuation:expr) => {
         |engine, client, request| {
             let $args = request.args;
@@ -17,39 +17,39 @@ macro_rules! report {
     };
 }
 
-/// Redis' reply without jemalloc.
+/// The reply that Redis gives to a request for allocator statistics if it is built without jemalloc.
 pub(super) const NO_ALLOCATOR_STATS: &str = "Stats not supported for the current allocator";
 
 pub(super) const HANDLERS: SessionHandlers = &[
-    ("memory|stats", report!(|_| Continuation::MemoryStats)),
-    ("memory|doctor", report!(|_| Continuation::MemoryDoctor)),
-    // The allocator releases free memory by itself, within some 10 ms.
+    ("memory|stats", report_handler!(|_| Continuation::MemoryStats)),
+    ("memory|doctor", report_handler!(|_| Continuation::MemoryDoctor)),
+    // Nothing to do: the allocator releases free memory by itself, within about 10 ms.
     ("memory|purge", |_, client, _| {
         reply_now(client, Ok(Reply::Ok))
     }),
     ("memory|malloc-stats", |_, client, _| {
         reply_now(client, Ok(Reply::Verbatim(NO_ALLOCATOR_STATS.into())))
     }),
-    ("latency|doctor", report!(|_| Continuation::LatencyDoctor)),
-    ("latency|stages", report!(|_| Continuation::LatencyStages)),
+    ("latency|doctor", report_handler!(|_| Continuation::LatencyDoctor)),
+    ("latency|stages", report_handler!(|_| Continuation::LatencyStages)),
     (
         "latency|histogram",
-        report!(|args| Continuation::LatencyHistogram(name_args(args))),
+        report_handler!(|args| Continuation::LatencyHistogram(subcommand_args(args))),
     ),
-    ("latency|latest", report!(|_| Continuation::LatencyLatest)),
+    ("latency|latest", report_handler!(|_| Continuation::LatencyLatest)),
     (
         "latency|history",
-        report!(|args| Continuation::LatencyHistory(args.get(2).to_vec())),
+        report_handler!(|args| Continuation::LatencyHistory(args.get(2).to_vec())),
     ),
     (
         "latency|graph",
-        report!(|args| Continuation::LatencyGraph(args.get(2).to_vec())),
+        report_handler!(|args| Continuation::LatencyGraph(args.get(2).to_vec())),
     ),
     ("latency|reset", |engine, client, request| {
-        let query = CoreRequest::ResetLatencies(name_args(request.args));
+        let query = CoreRequest::ResetLatencies(subcommand_args(request.args));
         engine.query_all_cores(client, request.id, query, Continuation::LatencyReset)
     }),
-    ("slowlog|get", slow_entries),
+    ("slowlog|get", slowlog_get),
     ("slowlog|len", |engine, client, request| {
         engine.query_all_cores(
             client,
@@ -68,12 +68,12 @@ pub(super) const HANDLERS: SessionHandlers = &[
     }),
 ];
 
-fn name_args(args: Args<'_>) -> Vec<Vec<u8>> {
+fn subcommand_args(args: Args<'_>) -> Vec<Vec<u8>> {
     args.iter_from(2).map(<[u8]>::to_vec).collect()
 }
 
 /// `SLOWLOG GET [count]`
-fn slow_entries(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+fn slowlog_get(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let count = match request.args.try_get(2).map(parse_int) {
         None => Some(10),
         Some(Some(-1)) => Some(usize::MAX),

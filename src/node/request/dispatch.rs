@@ -44,8 +44,8 @@ pub(super) enum ShardTarget {
 }
 
 impl Engine {
-    /// Looks up a request's command and, for a read of this core's shard, prefetches the key's bucket. Call it for
-    /// several requests before dispatching the first.
+    /// Looks up a request's command and, for a read of this core's shard, prefetches the key's hash table bucket. Call
+    /// it for several requests before dispatching the first.
     #[inline]
     pub fn resolve(&self, client: &Client, args: Args<'_>) -> ResolvedCommand {
         let spec = resolve(args);
@@ -64,7 +64,7 @@ impl Engine {
         ResolvedCommand { spec, hash }
     }
 
-    /// Prefetches the entry in the bucket that [`Engine::resolve`] prefetched.
+    /// Prefetches the key's entry in the hash table bucket that [`Engine::resolve`] prefetched.
     #[inline]
     pub fn prefetch(&self, client: &Client, resolved: &ResolvedCommand) {
         if let (Some(hash), Some(shard)) = (resolved.hash, &self.shard) {
@@ -104,7 +104,7 @@ impl Engine {
     ) -> Flow {
         let monitored = resolved.spec.as_ref().ok().filter(|spec| {
             let is_queued = client.session.transaction.is_some() && !is_immediate_in_multi(spec);
-            !is_queued && role_error(client, spec).is_none()
+            !is_queued && connection_role_error(client, spec).is_none()
         });
         let before = self.outbox.monitors.end_offsets();
         let flow = self.handle_request(client, id, resolved, args);
@@ -114,7 +114,8 @@ impl Engine {
             let after = self.outbox.monitors.end_offsets();
             monitor::feed(self, client, spec, args);
             if runs_script(spec) {
-                // The script may have run already, and its line must precede those of its calls.
+                // The script may have run already, but its `MONITOR` line must precede the lines of the commands that
+                // it called.
                 self.outbox.monitors.move_last_line(&after, &before);
             }
         }
@@ -141,7 +142,7 @@ impl Engine {
         if client.session.allows_fast_path() {
             return self.queue_or_route(client, request);
         }
-        if let Some(error) = role_error(client, spec) {
+        if let Some(error) = connection_role_error(client, spec) {
             return self.refuse(client, error);
         }
         let flow = self.queue_or_route(client, request);
@@ -171,18 +172,18 @@ impl Engine {
         if self.eventual.is_eventually_consistent(client.session.db)
             && runs_on_eventual_database(spec)
         {
-            return self.run_eventual(client, request);
+            return self.run_on_eventually_consistent_db(client, request);
         }
         let is_plain = spec.is_single_key() && self.outbox.routing.slot_change_count == 0;
         if is_plain || spec.route == Route::Session {
-            return self.route_local(client, request, durability);
+            return self.route_in_local_group(client, request, durability);
         }
         self.route_by_placement(client, request, durability)
     }
 
     /// Executes a request in this node's Raft group.
     #[inline]
-    pub(super) fn route_local(
+    pub(super) fn route_in_local_group(
         &mut self,
         client: &mut Client,
         request: Request<'_>,
@@ -214,7 +215,7 @@ impl Engine {
                 let flow = session_handler(spec)(self, client, request);
                 if flow != Flow::Wait {
                     let elapsed_us = self.metrics.record_call(spec.id, timing, None);
-                    self.log_session_if_slow(client, request, elapsed_us);
+                    self.log_session_command_if_slow(client, request, elapsed_us);
                 }
                 flow
             }
@@ -231,7 +232,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Records a local command in the slow log if it reached the threshold.
+    /// Records a command that ran on this core in the slow log, if its duration reached the threshold.
     #[inline]
     pub(super) fn log_if_slow(
         &mut self,
@@ -251,7 +252,7 @@ impl Engine {
 
     /// Like [`Engine::log_if_slow`], for a `Route::Session` command.
     #[inline]
-    fn log_session_if_slow(
+    fn log_session_command_if_slow(
         &mut self,
         client: &Client,
         request: Request<'_>,
@@ -259,8 +260,8 @@ impl Engine {
     ) {
         let Request { id, spec, args } = request;
         match elapsed_us {
-            // Send the entry as a message, so that it is added only after this core has served the `SLOWLOG` command
-            // itself.
+            // Send the slow log entry as a message to this core, so that it is added only after this core has served
+            // the `SLOWLOG` command itself.
             Some(elapsed_us)
                 if elapsed_us >= self.outbox.slow_us_min && spec.name.starts_with("slowlog") =>
             {
@@ -277,8 +278,8 @@ impl Engine {
     pub(super) fn shard_target(&self, spec: &Spec, args: Args<'_>) -> ShardTarget {
         let shards = self.layout.shards;
         if shards == 1 {
-            // Logging the slot only saves other nodes from hashing the key. With one shard, this node would hash it
-            // just for that, so log no slot.
+            // The slot is stored in the Raft log entry only to save other nodes from hashing the key. With one shard,
+            // this node would hash the key only for that purpose, so store no slot.
             return ShardTarget::One(mutation::NO_SINGLE_SLOT, 0);
         }
         if spec.is_single_key() {
@@ -294,7 +295,7 @@ impl Engine {
         if matches!(spec.keys, Keys::None) {
             return ShardTarget::One(0, 0);
         }
-        // The keys that a script may touch depend on the catalog at its log position.
+        // The keys that a script may touch depend on the replicated scripts and settings at its log position.
         if spec.group == Group::Scripting {
             return ShardTarget::Many;
         }
@@ -308,7 +309,8 @@ impl Engine {
             let shard = shard_of(slot, shards);
             match target {
                 None => target = Some((slot, shard)),
-                // Compare slots rather than shards: the logged slot must be valid on nodes with any number of shards.
+                // Compare slots rather than shards: the slot in the Raft log entry must be valid on nodes with any
+                // number of shards.
                 Some((first, _)) if first != slot => many = true,
                 Some(_) => {}
             }
@@ -321,7 +323,7 @@ impl Engine {
         }
     }
 
-    /// Sends a request to every core, and reserves the reply's position in the client's queue.
+    /// Sends a request to every core, and reserves the reply's position in the client's reply queue.
     pub(super) fn query_all_cores(
         &mut self,
         client: &mut Client,
@@ -367,7 +369,7 @@ impl Engine {
     }
 }
 
-/// Whether a command bypasses the log if the selected database is eventually consistent.
+/// Whether a command bypasses the Raft log if the selected database is eventually consistent.
 #[inline]
 pub(super) fn runs_on_eventual_database(spec: &Spec) -> bool {
     spec.route != Route::Session && !is_db_independent(spec)
@@ -375,7 +377,7 @@ pub(super) fn runs_on_eventual_database(spec: &Spec) -> bool {
 
 /// The error for a command that a subscriber, monitor or replica connection may not send.
 #[cold]
-fn role_error(client: &Client, spec: &Spec) -> Option<Error> {
+fn connection_role_error(client: &Client, spec: &Spec) -> Option<Error> {
     if client.session.is_executing() {
         // The connection subscribed inside its transaction, and `EXEC` is dispatched again for the remaining commands.
         return None;

@@ -1,5 +1,6 @@
 //! Connects requests to pub/sub, client tracking, eventually consistent databases and `PSYNC`. Each feature owns its
-//! state. This file supplies the node services that they need: error accounting, the log, and scatter-gather.
+//! state. This file supplies the node services that they need: error statistics, the Raft log, and scatter-gather
+//! requests to other cores.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
@@ -83,7 +84,7 @@ fn subscribe(
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
 
-/// `PUBSUB ..`: asks every core, and the other nodes.
+/// `PUBSUB ..`: collects the subscriptions from every core and from the other nodes.
 fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let query = match CountsQuery::parse(request) {
         Ok(query) => query,
@@ -158,7 +159,7 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 impl Engine {
     /// Runs a command on the connection's selected database, which is eventually consistent.
     #[inline(never)]
-    pub(super) fn run_eventual(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    pub(super) fn run_on_eventually_consistent_db(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
         self.last_unblocked_ms = self.now_ms;
         if let Some(error) = self.eventual.admission_error(spec, args) {
@@ -194,7 +195,8 @@ impl Engine {
             })
     }
 
-    /// Raft core: writes a checkpoint, and passes it to `on_done` as an RDB file for a scheduled backup.
+    /// On the core that runs Raft: writes a checkpoint, and passes it to `on_done` as an RDB file for a scheduled
+    /// backup.
     pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
         match &self.raft {
             Some(raft) => psync::back_up(raft, &self.catalog, on_done),

@@ -1,7 +1,7 @@
 //! The handler table for `Route::Session` commands, which the connection's core executes itself.
 //!
-//! All other commands have handlers that act on keys. A command that is not simply queued inside `MULTI` has a second
-//! handler for that case.
+//! All other commands act on keys, and run on the shards. A command that needs special handling inside `MULTI`, instead
+//! of just being queued, has a second handler for that case.
 
 use std::sync::LazyLock;
 
@@ -15,13 +15,14 @@ use super::{
     transaction,
 };
 
-/// Executes a session command. Returning [`Flow::Wait`] must have no effect, because the handler is called again.
+/// Executes a session command. A handler that returns [`Flow::Wait`] must have had no side effects, because it is
+/// called again.
 pub type SessionHandler = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
 
 /// Handlers by full command name (`config|get`).
 pub type SessionHandlers = &'static [(&'static str, SessionHandler)];
 
-const FAMILIES: [SessionHandlers; 11] = [
+const HANDLER_TABLES: [SessionHandlers; 11] = [
     session::HANDLERS,
     transaction::HANDLERS,
     client::HANDLERS,
@@ -37,7 +38,7 @@ const FAMILIES: [SessionHandlers; 11] = [
 
 /// Handlers indexed by command id.
 static HANDLERS_BY_ID: LazyLock<Vec<Option<SessionHandler>>> =
-    LazyLock::new(|| index_by_id(&FAMILIES));
+    LazyLock::new(|| index_by_id(&HANDLER_TABLES));
 static MULTI_HANDLERS_BY_ID: LazyLock<Vec<Option<SessionHandler>>> =
     LazyLock::new(|| index_by_id(&[transaction::MULTI_HANDLERS]));
 
@@ -62,7 +63,7 @@ fn lookup(handlers: &[Option<SessionHandler>], spec: &Spec) -> Option<SessionHan
 
 #[inline]
 pub(super) fn session_handler(spec: &Spec) -> SessionHandler {
-    lookup(&HANDLERS_BY_ID, spec).unwrap_or(fallback)
+    lookup(&HANDLERS_BY_ID, spec).unwrap_or(help_or_unsupported)
 }
 
 /// A command's handler inside `MULTI`; `None` if the command is queued.
@@ -70,8 +71,8 @@ pub(super) fn handler_in_multi(spec: &Spec) -> Option<SessionHandler> {
     lookup(&MULTI_HANDLERS_BY_ID, spec)
 }
 
-/// Handles `HELP` subcommands, the only session commands without a table entry.
-fn fallback(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+/// Handles `HELP` subcommands, the only session commands without an entry in the handler table.
+fn help_or_unsupported(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let name = request.spec.name;
     match name.strip_suffix("|help") {
         Some(container) => client.reply(&help(container)),
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
     use crate::command::{Route, by_full_name, public_commands};
 
-    /// Container commands have no handler, because they are never dispatched without a subcommand.
+    /// Container commands, such as `CONFIG`, have no handler, because they are never dispatched without a subcommand.
     #[test]
     fn exactly_the_session_commands_have_handlers() {
         let all = public_commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
@@ -95,7 +96,7 @@ mod tests {
             let has_handler = lookup(&HANDLERS_BY_ID, spec).is_some();
             assert_eq!(has_handler, is_session && !is_container, "{}", spec.name);
         }
-        for (name, _) in FAMILIES.iter().copied().flatten() {
+        for (name, _) in HANDLER_TABLES.iter().copied().flatten() {
             assert!(by_full_name(name.as_bytes()).is_some(), "{name}");
         }
     }

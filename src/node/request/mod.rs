@@ -1,13 +1,14 @@
 //! Request handling, on the core that owns the connection.
 //!
+//! `dispatch` looks up the command, `admit` checks that it may run, and `Engine::route` passes it to a module:
+//!
 //! ```text
-//! dispatch   finds the command; admit checks it; route picks one of these paths
-//!   session    answered here (PING, HELLO, SELECT ..)
-//!   read       this core's shard at once; another core's through a message, batched per iteration
-//!   write      into the iteration's batch
-//!   routing    for another group: forwarded or redirected
-//!   features   pub/sub, tracking, eventually consistent databases, PSYNC: handed to their modules
-//!   admin ..   queries all cores, or the Raft core, and combines the responses
+//! session    replies on this core (PING, HELLO, SELECT ..)
+//! read       reads this core's shard directly, or sends the read to another core (one message per loop iteration)
+//! write      adds the write to the batch that this event loop iteration submits to Raft
+//! routing    forwards or redirects a command whose slot belongs to another Raft group
+//! features   passes the command to pub/sub, client tracking, an eventually consistent database or PSYNC
+//! admin ..   queries all cores, or the core that runs Raft, and combines the responses
 //! ```
 
 mod acl;

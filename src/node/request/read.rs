@@ -1,5 +1,5 @@
-//! Routes reads. A read runs directly on this core's shard, or is sent to another core in one message per iteration, or
-//! is queued to run in log order.
+//! Routes reads. A read runs directly on this core's shard, or is sent to another core in one message per event loop
+//! iteration, or is queued to run in Raft log order, between the committed writes.
 //!
 //! A shard is *fenced* while direct reads must wait for it to apply more of the log. This keeps multi-shard commands
 //! atomic (`shard/router.rs`).
@@ -53,7 +53,7 @@ impl Engine {
             || !self.can_read_locally(client)
             || self.needs_script_call_hooks(client, spec)
         {
-            return self.read_in_order(client, request, slot);
+            return self.read_in_log_order(client, request, slot);
         }
         match &self.shard {
             Some(local) if local.id() == shard && local.is_readable() && !local.is_fenced() => {
@@ -95,7 +95,8 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Queues a read for another core's shard, or for this core's while a multi-shard command is unfinished there.
+    /// Queues a read for another core's shard, or for this core's shard while a multi-shard command is unfinished
+    /// there.
     fn read_remote(
         &mut self,
         client: &mut Client,
@@ -109,7 +110,7 @@ impl Engine {
         if local.as_ref().is_some_and(|local| !local.is_fenced()) {
             // The shard is not fenced, so it is unreadable because a multi-shard command holds some of its keys. Queue
             // the read behind that command, in log order.
-            return self.read_in_order(client, request, slot);
+            return self.read_in_log_order(client, request, slot);
         }
         if !client.read_window.has_capacity() {
             return Flow::Wait;
@@ -154,8 +155,8 @@ impl Engine {
         }
     }
 
-    /// Queues a read with the batch, to wait for its connection's writes or for a read index.
-    fn read_in_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
+    /// Queues a read in log order, where it waits for its connection's earlier writes or for a read index.
+    fn read_in_log_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
         let Request { id, spec, args } = request;
         if !self.has_capacity() || !client.read_window.has_capacity() {
             return Flow::Wait;
@@ -184,7 +185,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Queues a read in log order: after its connection's writes, or at the current position.
+    /// Queues a read in log order: after its connection's writes, or at the last applied log position.
     pub(super) fn push_read(
         &mut self,
         client: &mut Client,
@@ -212,7 +213,7 @@ impl Engine {
         client.has_batched_in_flight() || !self.can_read_locally(client)
     }
 
-    /// The reply address of a connection's request `seq`, marked as a read in log order.
+    /// The recipient of the reply to a connection's request number `seq`, marked as a read that runs in log order.
     pub(super) fn ordered_read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
         Caller {
             is_ordered: true,

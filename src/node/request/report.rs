@@ -1,4 +1,5 @@
-//! A core's responses to scatter-gather requests. `combine` builds the client's reply from them.
+//! A core's responses to scatter-gather requests. `combine` builds the client's reply from them. The *Raft core* is the
+//! one core that runs Raft.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use crate::shard::UnblockReason;
 use super::{save, waiting};
 
 impl Engine {
-    /// Raft core: whether the node is catching up after its start, or has not applied the cluster's initial settings
-    /// and users yet.
+    /// On the Raft core: whether the node is catching up after its start, or has not applied the cluster's initial
+    /// settings and users yet.
     pub fn is_loading(&self) -> bool {
         self.raft.as_ref().is_some_and(|raft| {
             raft.health.is_loading() || !(raft.is_standalone() || self.catalog.is_initialized())
@@ -40,8 +41,8 @@ impl Engine {
         clients: &mut impl Clients,
     ) {
         let response = match request {
-            CoreRequest::Report => CoreResponse::Report(Box::new(self.report(clients))),
-            CoreRequest::BriefReport => CoreResponse::Report(Box::new(self.brief_report(clients))),
+            CoreRequest::Report => CoreResponse::Report(Box::new(self.build_report(clients))),
+            CoreRequest::BriefReport => CoreResponse::Report(Box::new(self.build_brief_report(clients))),
             CoreRequest::ListClients(filter) => {
                 let now_ms = self.now_ms;
                 let mut lines = Vec::new();
@@ -62,7 +63,8 @@ impl Engine {
                 });
                 for id in &ids {
                     clients.kill(*id);
-                    // If the client is blocked, cancel that now, so that nothing is popped for it after the reply.
+                    // If the client is in a blocking command such as `BLPOP`, cancel that now, so that no element is
+                    // popped for it after `CLIENT KILL` has replied.
                     if let Some(wait) = clients.client(*id).and_then(|one| one.blocking.cancel()) {
                         self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
                     }
@@ -177,8 +179,8 @@ impl Engine {
         self.outbox.respond(origin_core, request_id, response);
     }
 
-    /// Clears the named events of the latency monitor. Without names, clears all events and the command and stage
-    /// latencies. Returns the cleared events.
+    /// Clears the named events of the latency monitor. Without names, clears all events and the latency histograms of
+    /// commands and write stages. Returns the cleared events.
     fn reset_latencies(&mut self, names: &[Vec<u8>]) -> Vec<&'static str> {
         let is_selected = |event: &str| {
             let mut names = names.iter();
@@ -198,7 +200,7 @@ impl Engine {
         cleared
     }
 
-    /// Applies settings to this core's copy. The requesting core has validated them.
+    /// Applies settings to this core's copy of the configuration. The requesting core has validated them.
     fn configure(&mut self, pairs: &[(String, String)]) {
         let pairs: Vec<(&str, &str)> = pairs
             .iter()
@@ -217,7 +219,8 @@ impl Engine {
         self.report_usage();
     }
 
-    /// Publishes this core's partitioning statistics to the node's totals.
+    /// Publishes to the node's totals the statistics that `RAFT SPLIT` relies on: this core's use of the commands and
+    /// features that a split would affect, and the size of its data.
     pub(in crate::node) fn report_usage(&mut self) {
         self.outbox.routing.report_uses();
         let (out, shard) = (&self.outbox, self.shard.as_ref());
@@ -247,14 +250,15 @@ impl Engine {
         }
     }
 
-    fn brief_report(&mut self, clients: &mut impl Clients) -> CoreReport {
+    /// Like `build_report`, but without the per-command statistics.
+    fn build_brief_report(&mut self, clients: &mut impl Clients) -> CoreReport {
         let commands = std::mem::take(&mut self.metrics.commands);
-        let report = self.report(clients);
+        let report = self.build_report(clients);
         self.metrics.commands = commands;
         report
     }
 
-    fn report(&mut self, clients: &mut impl Clients) -> CoreReport {
+    fn build_report(&mut self, clients: &mut impl Clients) -> CoreReport {
         self.publish_memory();
         self.report_usage();
         let mut report = CoreReport {
@@ -327,7 +331,7 @@ impl Engine {
         report
     }
 
-    /// Raft core: spawns a task for a slow request from core `from`. The task responds through
+    /// On the Raft core: spawns a task for a slow request from core `from`. The task responds through
     /// [`TaskResponses`](crate::node::core::scatter_gather::TaskResponses).
     fn spawn_request_task(&self, from: usize, request_id: u64, request: CoreRequest) {
         let Some(raft) = &self.raft else {

@@ -1,6 +1,6 @@
-//! Routes requests in a partitioned cluster. A request for another group's slot is forwarded or redirected, and a
-//! cross-slot request is rejected. A cluster of one group runs cross-slot requests, and counts them so that `RAFT
-//! SPLIT` can warn about them.
+//! Routes requests in a partitioned cluster, whose slots are divided among several Raft groups. A request for another
+//! group's slot is forwarded or redirected, and a cross-slot request is rejected. A cluster of one group runs
+//! cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
 use crate::base::config::Durability;
 use crate::base::limits::FORWARD_CLIENT_BYTES;
@@ -17,7 +17,7 @@ use crate::node::order::submission::internal_caller;
 use crate::shard::{Caller, ForwardedCommand};
 
 impl Engine {
-    /// Routes a keyspace command by its placement: the slot or group in which it must run.
+    /// Routes a keyspace command by its placement: the slot or Raft group in which it must run.
     #[inline(never)]
     pub(super) fn route_by_placement(
         &mut self,
@@ -39,7 +39,7 @@ impl Engine {
                 return self.route_to_other_group(client, request, target, durability);
             }
         }
-        let flow = self.route_local(client, request, durability);
+        let flow = self.route_in_local_group(client, request, durability);
         if target.is_refused() && flow != Flow::Wait && !is_replicaof_command(spec) {
             self.outbox.routing.record_cross_slot(spec.name);
         } else if target == Placement::Anywhere && flow != Flow::Wait {
@@ -72,13 +72,13 @@ impl Engine {
         false
     }
 
-    /// The error for a command that does not run here and is not to be forwarded.
+    /// The error, such as `MOVED`, for a command that this group cannot run; `None` if the command should be forwarded.
     pub(super) fn routing_error(&self, target: Placement) -> Option<Error> {
         let Placement::Slot(slot) = target else {
             return target.is_refused().then(|| placement_error(target));
         };
-        // Until the leader is known the command is forwarded, because a redirected client would exceed its limit on
-        // redirections.
+        // Until the target group's leader is known, the command is forwarded, because a redirected client would exceed
+        // its limit on redirections.
         let (group, leader) = self
             .outbox
             .routing
@@ -121,7 +121,8 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Writes a change of the users or of the cluster-wide settings, in group 0, from which the other groups copy them.
+    /// Submits a change of the users or of the cluster-wide settings. In a partitioned cluster it is written in group
+    /// 0, from which the other groups copy it.
     pub(super) fn write_shared_catalog(
         &mut self,
         client: &mut Client,
@@ -171,7 +172,8 @@ impl Engine {
             {
                 self.send_scripts(client, caller, (spec, args), slot);
             }
-            // A script gets no slot: the shards that it needs are determined when it is applied.
+            // Store no slot in a script's command header: the shards that the script needs are determined when it is
+            // applied.
             let slot = target
                 .slot()
                 .filter(|_| spec.is_single_key() && spec.group != Group::Scripting);
@@ -200,10 +202,10 @@ impl Engine {
         });
     }
 
-    /// Remembers the script bodies sent with `EVAL`, so that `EVALSHA` finds them through this node in any group. If
-    /// the command `is_remote`, they are also stored in the local group.
+    /// Remembers the script bodies sent with `EVAL`, so that an `EVALSHA` sent to this node works whichever group runs
+    /// it. If the command `is_remote`, they are also stored in the local group.
     pub(super) fn remember_scripts(&mut self, spec: &Spec, args: Args<'_>, is_remote: bool) {
-        each_script(spec, args, &mut |name, body| {
+        for_each_script(spec, args, &mut |name, body| {
             if !matches!(name, "eval" | "eval_ro") {
                 return;
             }
@@ -233,10 +235,11 @@ impl Engine {
         (spec, args): (&Spec, Args<'_>),
         slot: u16,
     ) {
-        // Use the client's durability: an unsynced entry could keep that group's nodes from voting after a power loss.
+        // Use the client's durability: a log entry that is not fsynced could keep the target group's nodes from voting
+        // after a power loss.
         let level = self.keyspace_write_durability(client.session.durability);
         let routing = &mut self.outbox.routing;
-        each_script(spec, args, &mut |name, sha| {
+        for_each_script(spec, args, &mut |name, sha| {
             let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));
             let Some(body) = sha.and_then(|sha| routing.script_to_send(&self.catalog, sha, slot))
             else {
@@ -265,13 +268,14 @@ impl Engine {
     }
 }
 
-/// Calls `each` with the name and the first argument of a command that runs a script, or of those in a transaction.
-fn each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
+/// Calls `each` with the name and the first argument of a command that runs a script, or of each such command in a
+/// transaction.
+fn for_each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
     if spec.id == EXEC_ID {
         let mut spans = Vec::new();
         for queued in args.iter_from(2) {
             if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
-                each_script(spec, args, each);
+                for_each_script(spec, args, each);
             }
         }
     } else if spec.group == Group::Scripting && matches!(spec.route, Route::Read | Route::Write) {
