@@ -1,15 +1,15 @@
-//! The engine: the request path from admission to reply. It joins the shards and Raft.
+//! The engine: the request path from admission to reply. It connects the shards to Raft.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `event_loop` | a core's iterations, from startup to shutdown |
+//! | `event_loop` | each core's event loop, from startup to shutdown |
 //! | `request` | admits and routes a request, on its connection's core |
 //! | `core` | one core's state, and the messages between cores |
 //! | `order` | the *sequencer*: turns write batches into log entries, and hands committed entries to the shards |
 //! | `raft_core` | state that only core 0 has: the Raft group, the log, checkpoints |
-//! | `peer_dispatch` | maps each call of another node to its handler |
-//! | `groups` | partitioning over several Raft groups: splits, and commands for other groups |
-//! | `cluster` | bootstrap, membership, and calls between nodes |
+//! | `peer_dispatch` | maps each RPC from another node to its handler |
+//! | `groups` | partitioning over several Raft groups: splitting a group, and forwarding commands to other groups |
+//! | `cluster` | bootstrap, membership, and RPCs between nodes |
 //!
 //! Pub/sub, client tracking, eventually consistent databases and `PSYNC` are modules of their own, with private state.
 //! The engine calls them from `request/features.rs` and `core/outbox.rs`, and from the event loop.
@@ -18,13 +18,13 @@
 //! - Every change of a shard's keyspace is an encoded write (a *mutation*) in a *batch*: one core's commands from one
 //!   event loop iteration.
 //! - Replies leave a connection in the order of its requests.
-//! - A read after a write of its connection is queued with that write's batch, and runs after the write. A write after
-//!   a read on another core waits for that read.
+//! - A read that follows a write on the same connection is queued with that write's batch, and runs after the write. A
+//!   write waits for the earlier reads of its connection that run on other cores.
 //! - The requests that a core holds while they wait for the log or a read index are bounded in bytes. At the bound, the
 //!   core stops reading from connections.
-//! - The sequencer delivers entries, and reads between entries, to all shards in one order.
+//! - The sequencer hands log entries, and the reads that are ordered between them, to all shards in the same order.
 //!
-//! Not done here: sockets (`server`), in-process calls, consensus (`raft`).
+//! Outside this module: sockets (`server`), the in-process client API, and consensus (`raft`).
 
 mod cluster;
 mod core;

@@ -1,5 +1,5 @@
 //! The main task of a core: runs the event loop (`iteration`) on the core's *ring* (io_uring or its epoll equivalent),
-//! and drains the connections at shutdown. The *front end* owns those connections.
+//! and drains the connections at shutdown. The [`Frontend`] (the network layer) owns those connections.
 //!
 //! An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions, timers and other cores wake it.
 
@@ -18,17 +18,17 @@ use super::frontend::Frontend;
 use super::idle::{BYTES_PER_UNIT, IdleDetector};
 use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 
-/// How long a stopping core waits for replies to be read, in ms.
-const DRAIN_MS: u64 = 2000;
+/// How long a stopping core waits for its clients to read their pending replies, in ms.
+const DRAIN_TIMEOUT_MS: u64 = 2000;
 
-/// During this first part of `DRAIN_MS`, requests that were already received are still executed.
-const GRACEFUL_MS: u64 = 1000;
+/// For this long at the start of the drain, requests that were already received are still executed.
+const DRAIN_GRACE_PERIOD_MS: u64 = 1000;
 
-const _: () = assert!(GRACEFUL_MS < DRAIN_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_MS);
+const _: () = assert!(DRAIN_GRACE_PERIOD_MS < DRAIN_TIMEOUT_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_TIMEOUT_MS);
 
-/// How long a stopping core waits for the kernel to release abandoned connections. They are reset, so this is normally
-/// immediate.
-const SOCKET_RELEASE_MS: u64 = 1000;
+/// How long a stopping core waits for the kernel to release abandoned connections. They are closed with a TCP reset, so
+/// the release is normally immediate.
+const SOCKET_RELEASE_TIMEOUT_MS: u64 = 1000;
 
 /// A core's main task.
 pub struct Core<F> {
@@ -36,6 +36,7 @@ pub struct Core<F> {
     pub front: F,
     pub ring: Ring,
     pub parker: Parker,
+    /// Set when the node must shut down.
     pub stop: Arc<AtomicBool>,
     /// The number of this node's cores that still have connections.
     pub undrained_cores: Arc<AtomicUsize>,
@@ -52,8 +53,8 @@ impl<F: Frontend> Core<F> {
             return self.run_loop(&deferred).await;
         }
         let (ring, parker) = (self.ring.clone(), self.parker.clone());
-        // A long script is preempted periodically so that the Raft tasks can run. Clients' completions wait for the
-        // next iteration.
+        // A long script is preempted periodically so that the Raft tasks can run. I/O completions for client
+        // connections are deferred to the next event loop iteration.
         let serve_raft = async || {
             let mut completions = deferred.take();
             blocking::allow(false);
@@ -71,7 +72,8 @@ impl<F: Frontend> Core<F> {
         preempt::run(self.run_loop(&deferred), serve_raft).await?
     }
 
-    /// Runs iterations until shutdown. `deferred` gets the completions that arrive while the task is preempted.
+    /// Runs the event loop until shutdown. `deferred` collects the I/O completions that arrive while a long script is
+    /// preempted.
     async fn run_loop(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
         let mut event_loop = EventLoop::new(self.parker.clone());
         let mut io = RingIo {
@@ -86,25 +88,25 @@ impl<F: Frontend> Core<F> {
             io.idle.record(iteration.is_busy.into());
             let (core, now_ms) = (&mut *io.core, iteration.now_ms);
             if core.stop.load(Ordering::Relaxed) || core.engine.fatal_error().is_some() {
-                let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_MS);
-                let has_fault = core.engine.fatal_error().is_some();
-                let is_graceful = !has_fault && now_ms + DRAIN_MS - GRACEFUL_MS < until_ms;
+                let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_TIMEOUT_MS);
+                let has_fatal_error = core.engine.fatal_error().is_some();
+                let is_graceful = !has_fatal_error && now_ms + DRAIN_TIMEOUT_MS - DRAIN_GRACE_PERIOD_MS < until_ms;
                 core.front.close(&core.ring, is_graceful);
                 // Transfer leadership before exiting, so that the other nodes' clients keep a leader.
-                let has_left =
-                    has_fault || core.engine.prepare_shutdown(&core.parker) || now_ms >= until_ms;
+                let is_leadership_released =
+                    has_fatal_error || core.engine.prepare_shutdown(&core.parker) || now_ms >= until_ms;
                 if now_ms >= until_ms {
                     core.front.abandon();
                 }
-                // Until the front end is closed, the kernel may still send from its memory.
-                let is_closed = core.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_MS;
-                if !drained && is_closed && has_left && !iteration.holds_replies {
+                // Keep running until the connections are closed: the kernel may still be sending from their buffers.
+                let is_closed = core.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_TIMEOUT_MS;
+                if !drained && is_closed && is_leadership_released && !iteration.holds_replies {
                     drained = true;
                     core.undrained_cores.fetch_sub(1, Ordering::SeqCst);
                 }
                 // Until all cores are drained, their clients may need this core's shard or log.
                 let all_drained = core.undrained_cores.load(Ordering::SeqCst) == 0;
-                if drained && (all_drained || has_fault || now_ms >= until_ms) {
+                if drained && (all_drained || has_fatal_error || now_ms >= until_ms) {
                     return Ok(());
                 }
             }
@@ -118,12 +120,12 @@ impl<F: Frontend> Core<F> {
     }
 }
 
-/// A core's I/O on its ring.
+/// Implements the event loop's I/O with the core's ring and its client connections.
 struct RingIo<'a, F> {
     core: &'a mut Core<F>,
-    /// The completions for the next iteration.
+    /// The I/O completions that the next iteration handles.
     completions: Vec<Completion>,
-    /// The completions that arrived while the task was preempted.
+    /// The I/O completions that arrived while a long script was preempted.
     deferred: &'a RefCell<Vec<Completion>>,
     idle: IdleDetector,
 }
@@ -169,7 +171,7 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
     }
 
     fn release_idle_memory(&mut self) {
-        // A preempted script may have deferred completions, whose buffers are in use.
+        // Completions that were deferred during a script's preemption still refer to the ring's buffers.
         if self.idle.tick() && self.deferred.borrow().is_empty() {
             self.core.ring.release_buffers();
             allocator::release_unused_memory();

@@ -1,7 +1,7 @@
 //! A core's event loop, from startup to shutdown.
 //!
 //! Invariants
-//! - No step takes longer than about a millisecond: the rest waits for the next iteration.
+//! - No step of an iteration takes longer than about a millisecond. Its remaining work waits for the next iteration.
 //! - An idle core sleeps, and any thread that queues work for it wakes it.
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Reclaims memory: expiry, eviction and defragmentation.
 //!
-//! The leader's shards choose the keys, which are then removed through the Raft log. Followers report their clients'
-//! reads to the leader, for the LRU and LFU policies.
+//! The leader's shards choose the keys to expire or evict (eviction candidates are called *victims*), and the keys are
+//! then removed through the Raft log. Followers report their clients' reads to the leader, for the LRU and LFU
+//! policies. The *Raft core* is the core that runs Raft.
 
 use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
 use crate::base::slot::{SLOTS, shard_of, slot_of};
@@ -19,7 +20,7 @@ use crate::shard::{Caller, Shard};
 const DEFRAG_WASTE_DIVISOR: u64 = 16;
 
 impl Engine {
-    /// Raft core: asks the shards for eviction candidates if memory is short. Called once per iteration.
+    /// On the Raft core: asks the shards for eviction candidates if memory is short. Called once per iteration.
     pub(super) fn poll_eviction(&mut self) {
         let Some(raft) = &self.raft else { return };
         let is_allowed = self.startup.is_serving && self.status.raft.leads() && !self.is_paused();
@@ -35,20 +36,20 @@ impl Engine {
         }
     }
 
-    /// Compacts the next `parts` sections of the keyspace if fragmentation wastes too much memory.
+    /// Defragments the keyspace for `work_units` units of about 0.1 ms each, if fragmentation wastes too much memory.
     #[inline]
-    pub(super) fn defragment(&mut self, parts: usize) {
+    pub(super) fn defragment(&mut self, work_units: usize) {
         let wasted = memory::fragmented_bytes();
         if wasted > DEFRAG_BYTES_MIN
             && wasted > memory::used_bytes() / DEFRAG_WASTE_DIVISOR
             && let Some(shard) = &mut self.shard
         {
-            shard.compact(self.now_ms, parts);
+            shard.compact(self.now_ms, work_units);
         }
     }
 
-    /// Runs the maintenance that was postponed while the keyspace was lent to another shard for a multi-shard command.
-    /// It must run now, because the next command may borrow the keyspace again at once.
+    /// Runs the maintenance that was postponed while another shard had borrowed this shard's keyspace for a multi-shard
+    /// command. It must run now, because the next such command may borrow the keyspace again at once.
     pub(super) fn catch_up_maintenance(&mut self) {
         self.publish_memory();
         if let Some(bytes) = self.deferred.eviction_bytes.take() {
@@ -60,7 +61,7 @@ impl Engine {
         self.defragment(1);
     }
 
-    /// Chooses eviction candidates and sends them to the Raft core.
+    /// Chooses eviction candidates that would free about `bytes` bytes, and sends them to the Raft core.
     pub(super) fn find_victims(&mut self, bytes: u64) {
         if self.shard.as_ref().is_some_and(Shard::is_lent) {
             *self.deferred.eviction_bytes.get_or_insert(0) += bytes;
@@ -79,7 +80,7 @@ impl Engine {
 
     /// Configures access tracking for the eviction policy, and on a follower reports reads to the leader. Called about
     /// ten times a second.
-    pub(super) fn report_reads(&mut self) {
+    pub(super) fn report_reads_to_leader(&mut self) {
         let is_follower = matches!(self.status.raft.role, RaftRole::Follower { .. });
         if let Some(shard) = &mut self.shard {
             shard.configure_access_tracking();
@@ -95,7 +96,7 @@ impl Engine {
         self.apply_access_reports();
     }
 
-    /// Raft core of a follower: reports its clients' reads to the leader.
+    /// On a follower's Raft core: tells the leader which keys the local clients have read.
     pub(super) fn send_access_report(&self, commands: &[u8]) {
         let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         if let Some(cluster) = cluster {
@@ -103,7 +104,7 @@ impl Engine {
         }
     }
 
-    /// Raft core: passes the reads that followers reported on to the shards.
+    /// On the Raft core: sends the key accesses that followers have reported to the shards that own those keys.
     fn apply_access_reports(&mut self) {
         let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let reports = cluster.map(|cluster| cluster.rpc.access_reports.take());
@@ -135,7 +136,7 @@ impl Engine {
         }
     }
 
-    /// Raft core: queues a shard's eviction candidates.
+    /// On the Raft core: queues a shard's eviction candidates.
     pub(super) fn queue_victims(&mut self, victims: Victims) {
         if let Some(raft) = &self.raft {
             raft.sequencer.add_victims(victims);
@@ -151,7 +152,7 @@ impl Engine {
 
     fn expire_replicated_keys(&mut self) -> bool {
         // Only the leader expires keys, by its own clock. While the cluster replicates from an external server
-        // (`REPLICAOF`), that server does.
+        // (`REPLICAOF`), that server expires them instead.
         let is_allowed = self.deferred.expiry.is_due()
             && self.startup.is_serving
             && !self.catalog.has_active_source();
@@ -163,15 +164,16 @@ impl Engine {
             return false;
         }
         let number = self.writes.batch_number();
-        let (has_removals, has_more) = self.propose_expired();
+        let (has_removals, has_more) = self.propose_expired_key_removals();
         self.deferred
             .expiry
             .record_scan(has_removals.then_some(number), has_more);
         has_removals || has_more
     }
 
-    /// Adds removals of expired keys to the batch. Returns whether there were any, and whether there may be more.
-    pub fn propose_expired(&mut self) -> (bool, bool) {
+    /// Adds removals of expired keys to this core's current write batch. Returns whether it added any, and whether more
+    /// keys may have expired.
+    pub fn propose_expired_key_removals(&mut self) -> (bool, bool) {
         let Some(shard) = &mut self.shard else {
             return (false, false);
         };

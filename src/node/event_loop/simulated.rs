@@ -1,5 +1,5 @@
 //! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the server's event loop
-//! (`iteration`) without io_uring or epoll. A *front* stands in for one core's client connections.
+//! (`iteration`) without io_uring or epoll. [`SimulatedFront`] replaces the client connections of one core.
 
 use std::cell::{Cell, RefCell};
 use std::ops::DerefMut;
@@ -48,43 +48,44 @@ pub struct Disks {
     pub log_write_done: Rc<Cell<bool>>,
 }
 
-/// The clients of one core.
+/// The simulated client connections of one core.
 pub trait SimulatedFront: Clients {
-    /// Starts accepting clients, once the node serves.
+    /// Starts accepting clients. Called once the node is ready to serve.
     fn open(&mut self);
 
     /// Dispatches pending requests. Returns whether there were any.
     fn resume(&mut self, engine: &mut Engine) -> bool;
 
-    /// Collects the iteration's replies.
+    /// Collects the replies that this event loop iteration has produced.
     fn flush(&mut self);
 }
 
 struct SimulatedCore<W> {
     engine: Rc<RefCell<Engine>>,
-    front: Rc<RefCell<W>>,
-    /// Requests have arrived since the iteration started. This stands in for a socket's completion.
+    clients: Rc<RefCell<W>>,
+    /// Requests have arrived since the iteration started. Replaces the I/O completion of a socket read.
     has_input: Rc<Cell<bool>>,
-    /// The clients may have pending requests for which nothing will wake the core.
+    /// Run another iteration instead of parking: clients may still have pending requests, and no wakeup will come for
+    /// them.
     must_resume: bool,
     parker: Parker,
     log_write_done: Rc<Cell<bool>>,
-    fault: Rc<RefCell<Option<String>>>,
+    fatal_error: Rc<RefCell<Option<String>>>,
 }
 
-/// A running node.
+/// The simulator's handle to a running node.
 pub struct Running {
     engines: Vec<Rc<RefCell<Engine>>>,
     parkers: Vec<Parker>,
     has_input: Vec<Rc<Cell<bool>>>,
     group: Group,
     cluster: Option<Rc<Cluster>>,
-    fault: Rc<RefCell<Option<String>>>,
+    fatal_error: Rc<RefCell<Option<String>>>,
     _events: Receiver<Event>,
 }
 
 impl Running {
-    /// Starts a node in the current simulated process. `front` creates each core's clients.
+    /// Starts a node in the current simulated process. `clients` creates the client connections of each core.
     ///
     /// # Errors
     /// The same startup errors as for a real node.
@@ -92,11 +93,11 @@ impl Running {
         config: Config,
         layout: Layout,
         disks: Disks,
-        front: impl Fn(usize) -> Rc<RefCell<W>>,
+        clients: impl Fn(usize) -> Rc<RefCell<W>>,
     ) -> Result<Running, Fatal> {
         let setup = |error: std::io::Error| Fatal::Setup(error.to_string());
         let store = Arc::new(Store::with_database(disks.checkpoint_db));
-        let mut shards = load(&config, &store, layout)?;
+        let mut shards = load_shards(&config, &store, layout)?;
         let doorbells: Vec<Doorbell> = (0..layout.cores)
             .map(|_| Doorbell::new())
             .collect::<Result<_, _>>()
@@ -109,7 +110,7 @@ impl Running {
         let raft = start_raft_on(&config, layout, storage, parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
         let (events, listener) = unbounded();
-        let fault = Rc::new(RefCell::new(None));
+        let fatal_error = Rc::new(RefCell::new(None));
         let mut raft = Some(raft);
         let (mut engines, shared) = (Vec::new(), SharedState::new(layout.cores));
         for (mesh, parker) in create_mesh::<Message>(&doorbells).into_iter().zip(&parkers) {
@@ -129,12 +130,12 @@ impl Running {
             engines.push(engine.clone());
             let simulated = SimulatedCore {
                 engine,
-                front: front(core),
+                clients: clients(core),
                 has_input: has_input[core].clone(),
                 must_resume: false,
                 parker: parker.clone(),
                 log_write_done: log_write_done.clone(),
-                fault: fault.clone(),
+                fatal_error: fatal_error.clone(),
             };
             rt::spawn(simulated.run());
         }
@@ -144,7 +145,7 @@ impl Running {
             has_input,
             group,
             cluster,
-            fault,
+            fatal_error,
             _events: listener,
         })
     }
@@ -184,7 +185,8 @@ impl Running {
         self.group.id()
     }
 
-    /// Each shard's [`Shard::converged_slots`].
+    /// The slots that each shard owns, or `None` for a shard on which a group split, a bootstrap or a key cleanup is
+    /// pending.
     pub fn converged_slots(&self) -> Vec<Option<SlotRange>> {
         let slots = |engine: &Rc<RefCell<Engine>>| {
             let engine = engine.borrow();
@@ -198,7 +200,7 @@ impl Running {
         self.group.state()
     }
 
-    /// Writes a checkpoint and purges the log that it covers.
+    /// Writes a checkpoint and purges the log entries that it covers. Returns the checkpoint's log index.
     ///
     /// # Errors
     /// If the checkpoint fails or is aborted.
@@ -222,7 +224,7 @@ impl Running {
         group.prepare_shutdown().await;
     }
 
-    /// Changes the membership. `change` holds the arguments of `RAFT`.
+    /// Changes the Raft membership. `change` holds the arguments of the `RAFT` command, such as `PROMOTE 3`.
     ///
     /// # Errors
     /// The error reply of the command.
@@ -242,7 +244,7 @@ impl Running {
 
     /// The fatal error of one of the node's cores, if any.
     pub fn fault(&self) -> Option<String> {
-        self.fault.borrow().clone()
+        self.fatal_error.borrow().clone()
     }
 }
 
@@ -261,7 +263,7 @@ fn persistent_state(
     }
 }
 
-/// Decodes an entry's decisions to commit or abort group splits, in order.
+/// Decodes the commands in a log entry that commit or abort the split of a Raft group, in order.
 pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
     let (mut found, mut spans) = (Vec::new(), Vec::new());
     for (_, range) in entry::decode_parts(payload).unwrap_or_default() {
@@ -271,12 +273,12 @@ pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
                 (head.id, mutation::parse_args(rest, head, &mut spans))
             {
                 let [group, epoch] = [1, 2].map(|at| parse_int(args.get(at)).expect("a number"));
-                let handover = SplitAttempt {
+                let attempt = SplitAttempt {
                     group: group as u16,
                     epoch: epoch as u32,
                 };
                 found.push((
-                    handover,
+                    attempt,
                     if head.id == COMMIT_SPLIT_ID {
                         SplitDecision::Committed
                     } else {
@@ -290,7 +292,8 @@ pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
     found
 }
 
-/// Forces a new cluster from a stopped node's data. Returns the report for the operator.
+/// Runs a forced recovery (`--cluster-recover`), which forms a new cluster from a stopped node's data. Returns the
+/// report for the operator.
 ///
 /// # Errors
 /// If the recovery is rejected or fails.
@@ -304,8 +307,8 @@ pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Resu
     recover_on(config, storage, recovery, version, slots).await
 }
 
-/// Loads the newest checkpoint, without the server's loader thread.
-fn load(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
+/// Loads the shards from the newest checkpoint on the calling thread; the real server uses a loader thread.
+fn load_shards(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
     let queues: Vec<_> = (0..layout.shards).map(|_| unbounded::<Vec<u8>>()).collect();
     let sink = |id: usize| {
         let (sender, _) = &queues[id];
@@ -322,14 +325,14 @@ fn load(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Option<Sha
 }
 
 impl<W: SimulatedFront> SimulatedCore<W> {
-    /// Runs the event loop until the process ends or the engine has a fault.
+    /// Runs the event loop until the simulated process ends or the engine reports a fatal error.
     async fn run(mut self) {
         let mut event_loop = EventLoop::new(self.parker.clone());
         loop {
             let iteration = event_loop.iterate(&mut self).await;
             let iteration = iteration.expect("the simulator has no inline writes");
-            if let Some(fault) = self.engine.borrow().fatal_error() {
-                *self.fault.borrow_mut() = Some(fault.to_string());
+            if let Some(fatal_error) = self.engine.borrow().fatal_error() {
+                *self.fatal_error.borrow_mut() = Some(fatal_error.to_string());
                 return;
             }
             if std::mem::take(&mut self.must_resume) || iteration.is_busy {
@@ -357,22 +360,22 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
     }
 
     fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut W) -> R) -> R {
-        step(&mut self.engine.borrow_mut(), &mut self.front.borrow_mut())
+        step(&mut self.engine.borrow_mut(), &mut self.clients.borrow_mut())
     }
 
     fn on_completions(&mut self) {
         if self.has_input.take() {
-            // The requests may use up the time budget before all of them have run.
+            // The iteration's time budget may run out before all requests have run.
             self.must_resume |= self.resume_clients();
         }
     }
 
     fn resume_clients(&mut self) -> bool {
-        self.with_clients(|engine, front| front.resume(engine))
+        self.with_clients(|engine, clients| clients.resume(engine))
     }
 
     fn accept_clients(&mut self) {
-        self.front.borrow_mut().open();
+        self.clients.borrow_mut().open();
         self.must_resume = true;
     }
 
@@ -384,7 +387,7 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
         self.engine.borrow().raft.is_some() && self.log_write_done.take()
     }
 
-    /// Simulated I/O starts at once.
+    /// Always false, because simulated I/O needs no separate submission.
     fn has_unsubmitted_io(&self) -> bool {
         false
     }
@@ -394,6 +397,6 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
     }
 
     fn flush(&mut self, _now_ms: u64) {
-        self.front.borrow_mut().flush();
+        self.clients.borrow_mut().flush();
     }
 }

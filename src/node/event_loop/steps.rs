@@ -1,4 +1,5 @@
-//! The steps of an iteration that are neither requests nor messages.
+//! The housekeeping of an event loop iteration: its start and end, the periodic tick, and the decision to sleep. Client
+//! requests and messages between cores are handled elsewhere. The *Raft core* is the core that runs Raft.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
-/// The number of keyspace sections that each tick defragments, even on an idle core: about 1 ms of work.
-const DEFRAG_PARTS_PER_TICK: usize = 8;
+/// The defragmentation work that each tick does, even on an idle core: about 1 ms in total.
+const DEFRAG_WORK_UNITS_PER_TICK: usize = 8;
 
 impl Engine {
     /// Reads the clock and resets the iteration's time budget.
@@ -56,7 +57,7 @@ impl Engine {
         self.outbox
             .tracking
             .check_isolation(lacks_quorum, self.now_ms);
-        // The change feed may have postponed a progress report.
+        // Report the applied log index to the change feed again, because an earlier report may have been postponed.
         self.release_applied();
         self.publish_leader_change();
         self.tick_groups();
@@ -65,13 +66,13 @@ impl Engine {
             .tick(&self.config, self.now_ms, &mut self.outbox.mailbox);
         self.eventual.tick(&mut self.outbox.mailbox);
         self.deferred.expiry.schedule_scan();
-        self.report_reads();
-        self.defragment(DEFRAG_PARTS_PER_TICK);
+        self.report_reads_to_leader();
+        self.defragment(DEFRAG_WORK_UNITS_PER_TICK);
         self.rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);
     }
 
-    /// Raft core: publishes a change of leader, as Redis Sentinel does.
+    /// On the Raft core: announces a new leader on the `+switch-master` channel, as Redis Sentinel does.
     fn publish_leader_change(&mut self) {
         let Some([before, now]) = self
             .raft
@@ -90,7 +91,7 @@ impl Engine {
             .publish_local(b"+switch-master", message.as_bytes());
     }
 
-    /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether there was one.
+    /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether such a scan was in progress.
     pub(super) fn scan_slot(&mut self) -> bool {
         let now_ms = self.leader_ms();
         self.scatter_gather
@@ -141,14 +142,14 @@ impl Engine {
         proposed
     }
 
-    /// Whether this core may block on log writes: it holds the log of a standalone node, and all of its recent work had
-    /// to wait for the log anyway.
+    /// Whether this core may write and fsync the log synchronously, blocking its event loop. It may if it runs Raft for
+    /// a standalone node, and all of its recent requests had to wait for the log anyway.
     pub fn may_sync_inline(&self) -> bool {
         let recent = self.now_ms.abs_diff(self.last_unblocked_ms) < INLINE_SYNC_COOLDOWN_MS;
         self.raft.is_some() && self.status.raft.role == RaftRole::Standalone && !recent
     }
 
-    /// Whether the Raft tasks of this executor have an entry in flight.
+    /// Whether this core has proposed a log entry that has neither committed nor failed yet.
     pub fn is_proposing(&self) -> bool {
         let raft = self.raft.as_ref();
         raft.is_some_and(|raft| raft.sequencer.is_proposing())
@@ -175,12 +176,13 @@ impl Engine {
             || self.shard.as_ref().is_some_and(Shard::is_interrupted)
     }
 
-    /// How long the core may sleep, up to `limit`.
+    /// How long the core may sleep before its next deadline, up to `limit`.
     pub fn sleep_duration(&self, limit: Duration) -> Duration {
         let raft = self.raft.as_ref();
         let commit_delay = raft.and_then(|raft| raft.sequencer.commit_delay());
         let pause = self.admission.pause_ms_left().map(Duration::from_millis);
-        // Nothing wakes the core when memory has been freed, or another core has saved the users.
+        // Poll every millisecond while waiting for memory to be freed, or for another core to save the ACL users,
+        // because neither event wakes this core.
         let polls = self.admission.oom.last_wait_ms == self.now_ms || self.user_source.is_holding();
         let poll = polls.then_some(Duration::from_millis(1));
         let earliest = commit_delay

@@ -1,11 +1,11 @@
-//! The sender's identity in a gossip request (`PeerCall::GroupReports`). Releases before cluster version 3 neither send
-//! nor read it.
+//! The sender's identity in a gossip request between Raft groups (`PeerCall::GroupReports`). Releases that do not
+//! support cluster version 3 neither send nor read it.
 //!
 //! | type | field |
 //! |---|---|
-//! | u16 | the sender's group |
-//! | u32 | that group's epoch |
-//! | u16 | the receiver's group according to the sender's map, if that group is unresponsive; otherwise 2^16-1 |
+//! | u16 | the id of the sender's Raft group |
+//! | u32 | that group's epoch (its incarnation number) |
+//! | u16 | [`GossipCaller::claimed_group`], or `u16::MAX` for `None` |
 //! | remaining bytes | the sender's address |
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -17,6 +17,8 @@ use crate::raft::PeerCall;
 pub(super) struct GossipCaller {
     pub group: u16,
     pub epoch: u32,
+    /// The group to which the sender's group map assigns the receiver's address. Sent only while that group is
+    /// unresponsive, so that a receiver that has lost its data learns which cluster it belonged to.
     pub claimed_group: Option<u16>,
     pub address: NodeAddress,
 }
@@ -29,7 +31,7 @@ impl GossipCaller {
         out.put_slice(self.address.to_string().as_bytes());
     }
 
-    /// Decodes the caller from a gossip request, including its header.
+    /// Decodes the sender's identity from a whole gossip request, which starts with the RPC header.
     pub fn from_request(request: &[u8]) -> Option<GossipCaller> {
         let mut rest = request
             .strip_prefix(&[PeerCall::GroupReports as u8])?

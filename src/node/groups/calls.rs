@@ -1,4 +1,4 @@
-//! Sends the RPCs that forward local clients' commands to other groups.
+//! Sends the RPCs (*calls*) that forward local clients' commands to the Raft groups that own their slots.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Groups {
         }
     }
 
-    /// Whether the main task has something to send or to deliver.
+    /// Whether the event loop has commands to forward, or replies to pass to clients.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.forwarder.borrow().has_work()
@@ -39,12 +39,13 @@ impl Groups {
         self.forwarder.borrow_mut().take_replies()
     }
 
-    /// Starts every call that is ready. Called once per iteration.
+    /// Starts every RPC that is ready to be sent, and any split maintenance that is due. Called once per event loop
+    /// iteration.
     #[inline]
     pub fn send(self: &Rc<Self>) {
-        self.relay_to_new_groups();
+        self.add_new_groups_to_pubsub_relay();
         if self.is_maintenance_due.take() {
-            self.maintain();
+            self.run_split_maintenance();
         }
         if self.has_work() {
             self.send_calls();
@@ -87,8 +88,8 @@ impl Groups {
             leader,
             changes_shared_catalog,
         } = call;
-        let header = self.request(PeerCall::GroupRun);
-        let response = self.call_node_with(&leader.1, |out| {
+        let header = self.request_header(PeerCall::GroupRun);
+        let response = self.call_node_with_encoder(&leader.1, |out| {
             out.put_slice(&header);
             out.put_u16_le(group);
             out.put_u8(changes_shared_catalog.into());
@@ -114,8 +115,8 @@ impl Groups {
             if !reports.is_empty() {
                 groups.merge_reports(&reports);
             }
-            // Wait until the catalog change reaches this node: the client's next command, such as `AUTH`, may depend on
-            // it.
+            // If the commands changed the shared catalog (settings, users, scripts), wait until the change reaches this
+            // node: the client's next command, such as `AUTH`, may depend on it.
             let has_arrived = || groups.catalog.borrow().revision() >= revision;
             if changes_shared_catalog && groups.group().has_quorum() {
                 groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
@@ -129,8 +130,9 @@ impl Groups {
         });
     }
 
-    /// `WAIT` and `WAITAOF` for writes in other groups, each given by its group and index. Returns the lowest count of
-    /// acknowledging replicas in any of those groups, once every group has enough or after about `timeout`.
+    /// Implements `WAIT` and `WAITAOF` for writes that ran in other groups. `write_positions` holds the group id and
+    /// log index of each. Returns the lowest count of acknowledging replicas in any of those groups, once every group
+    /// has enough or after about `timeout`.
     pub async fn wait_for_acks(
         self: &Rc<Self>,
         wait: ReplicaWait,
@@ -139,7 +141,7 @@ impl Groups {
     ) -> usize {
         let query = async |(group, index): &(u16, u64)| -> Option<usize> {
             let (_, leader) = self.leader_of(*group)?;
-            let mut request = self.request(PeerCall::GroupAcks);
+            let mut request = self.request_header(PeerCall::GroupAcks);
             request.put_u16_le(*group);
             request.put_u64_le(*index);
             request.put_slice(&[wait.replicas, wait.on_disk.into()]);
@@ -152,7 +154,7 @@ impl Groups {
         };
         let counts = join_all(write_positions.iter().map(query)).await;
         if counts.contains(&None) {
-            // Wait here, because the caller retries at once.
+            // Some group did not respond. Sleep to avoid a busy loop, because the caller retries at once.
             rt::sleep(timeout).await;
         }
         counts
@@ -163,7 +165,8 @@ impl Groups {
     }
 }
 
-/// Decodes a response into its outcome, the attached group reports, and the shared catalog's revision.
+/// Decodes the response to forwarded commands into their outcome, the responder's encoded group map (which may be
+/// empty), and the revision of the shared catalog.
 fn decode_response(mut response: Bytes) -> Option<(Outcome<RemoteReplies>, Bytes, u64)> {
     if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));

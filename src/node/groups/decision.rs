@@ -1,9 +1,11 @@
-//! Commits or aborts the split of a Raft group: the new group requests its slots, and the old group hands them over or
-//! aborts (`catalog/handover.rs`).
+//! Commits or aborts the split of a Raft group: the new group requests its slots, and the old (parent) group hands them
+//! over or aborts (`catalog/handover.rs`).
 //!
-//! The new group sends its request once it has committed its first own entry, the *fork entry*. The old group's leader
-//! aborts if that takes too long, or on `RAFT SPLIT ABORT`. The handover or the abort wins, whichever is first in the
-//! old group's log.
+//! The new group sends its request once it has committed the *fork entry*, the first log entry that only the new group
+//! has. The old group's leader aborts the split if that takes too long, or on `RAFT SPLIT ABORT`. If a handover and an
+//! abort race, the one that is first in the old group's log wins.
+//!
+//! The *catalog* is a group's replicated state other than keys, including its slots and the state of its splits.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,11 +24,13 @@ use crate::raft::{ChangeError, MemberState, PeerCall, SplitTarget};
 use crate::rt::{self, net};
 
 use super::fence::REJOIN_ADVICE;
-use super::split::{invalid, try_again};
+use super::split::{invalid_request_error, retryable_error};
 use super::{Groups, ok_response};
 
+/// Reply to the new group: the slots are handed over to it.
 const SLOTS_GRANTED: u8 = 1;
-const ABORTED: u8 = 2;
+/// Reply to the new group: the split was aborted.
+const SPLIT_ABORTED: u8 = 2;
 /// Reply to the new group: the old group's log does not show that the slots were handed over. But the old group has
 /// been through a forced recovery or a restore since the split, and may have lost that entry.
 const DECISION_MAYBE_LOST: u8 = 3;
@@ -35,43 +39,44 @@ impl Groups {
     /// Runs the internal split command `id` through this group's log. Returns whether the slots are handed over.
     ///
     /// # Errors
-    /// As [`Groups::run_internal`].
+    /// As [`Groups::run_internal_command`].
     pub(super) async fn run_split_command(
         &self,
         id: u16,
-        handover: SplitAttempt,
+        attempt: SplitAttempt,
         extra_args: &[String],
     ) -> Result<bool, ChangeError> {
-        let numbers = [handover.group.to_string(), handover.epoch.to_string()];
+        let numbers = [attempt.group.to_string(), attempt.epoch.to_string()];
         let arguments: Vec<&[u8]> = numbers
             .iter()
             .chain(extra_args)
             .map(String::as_bytes)
             .collect();
-        match self.run_internal(id, &arguments).await? {
+        match self.run_internal_command(id, &arguments).await? {
             Reply::Int(is_given) => Ok(is_given == 1),
-            _ => try_again("unexpected reply"),
+            _ => retryable_error("unexpected reply"),
         }
     }
 
-    /// The split that this node's new group waits for, and the group that decides it.
+    /// If this node is in a new group that does not own its slots yet: the split that created the group, and the id of
+    /// the parent group, which commits or aborts it.
     pub(super) fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
         let catalog = self.catalog.borrow();
         // If the new group has no quorum, its fork entry is not applied, and the catalog still shows the split as the
         // old group sees it.
         let forked = catalog
             .undecided_split()
-            .map(|handover| (handover, catalog.slots().start));
+            .map(|attempt| (attempt, catalog.slots().start));
         // During log replay, the catalog also shows earlier splits, which created this group's ancestors. Ignore those.
         let awaited = catalog.awaited_split().or(forked);
-        awaited.filter(|(handover, _)| handover.group == self.group().id())
+        awaited.filter(|(attempt, _)| attempt.group == self.group().id())
     }
 
-    /// In the new group: requests the slots from the old group, and acts on its decision. A node without a leader only
-    /// checks for an abort.
+    /// In the new group: requests the slots from the old group, and acts on its decision. A node that is not a leader
+    /// with a quorum only asks whether the split was aborted.
     pub(super) async fn request_slots(
         self: &Rc<Self>,
-        handover: SplitAttempt,
+        attempt: SplitAttempt,
         parent: u16,
     ) -> Result<(), ChangeError> {
         let term = self.group().status().term;
@@ -79,7 +84,7 @@ impl Groups {
         if !is_ready {
             rt::sleep(Duration::from_millis(GOSSIP_MS)).await;
         }
-        let decision = self.query_parent(handover, parent, is_ready).await;
+        let decision = self.query_parent_group(attempt, parent, is_ready).await;
         #[cfg(feature = "sim")]
         let decision = match rt::sim::has_bug(rt::sim::Bug::ServeSlotsBeforeSplitCommits) {
             true => Some(SplitDecision::Committed),
@@ -88,7 +93,7 @@ impl Groups {
         match decision {
             Some(SplitDecision::Committed) if is_ready => {
                 rt::failpoint("slots-given");
-                let (mut command, group) = (Vec::new(), handover.group.to_string());
+                let (mut command, group) = (Vec::new(), attempt.group.to_string());
                 mutation::write_slices(&mut command, OWN_SLOTS_ID, mutation::NO_SINGLE_SLOT, 0, &[group.as_bytes()]);
                 let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(command, term)).await;
                 logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
@@ -97,24 +102,24 @@ impl Groups {
             Some(SplitDecision::Aborted) => self.fence(format!(
                 "the split that named this node for group {} was aborted, and group {parent} has kept the slots. \
                  {REJOIN_ADVICE}",
-                handover.group
+                attempt.group
             )),
             _ => {}
         }
         Ok(())
     }
 
-    async fn query_parent(
+    async fn query_parent_group(
         self: &Rc<Self>,
-        handover: SplitAttempt,
+        attempt: SplitAttempt,
         parent: u16,
         is_ready: bool,
     ) -> Option<SplitDecision> {
         let query = async |to| {
-            let mut request = self.request(PeerCall::DecideSplit);
+            let mut request = self.request_header(PeerCall::DecideSplit);
             request.put_u16_le(parent);
-            request.put_u16_le(handover.group);
-            request.put_u32_le(handover.epoch);
+            request.put_u16_le(attempt.group);
+            request.put_u32_le(attempt.epoch);
             request.put_u8(is_ready.into());
             let timeout = Duration::from_millis(GOSSIP_MS);
             net::with_timeout(timeout, self.call_node(&to, request))
@@ -122,13 +127,13 @@ impl Groups {
                 .ok()
         };
         let leader = self.leader_of(parent).map(|(_, address)| address);
-        let mut response = query(leader.or_else(|| self.next_member(parent))?).await?;
+        let mut response = query(leader.or_else(|| self.next_member_to_poll(parent))?).await?;
         if let Some(leader) = rpc::redirect_target(&response) {
             response = query(leader).await?;
         }
         match rpc::parse_ok(&response)? {
             [SLOTS_GRANTED] => Some(SplitDecision::Committed),
-            [ABORTED] => Some(SplitDecision::Aborted),
+            [SPLIT_ABORTED] => Some(SplitDecision::Aborted),
             [DECISION_MAYBE_LOST] if self.has_never_owned_slots().await => {
                 Some(SplitDecision::Aborted)
             }
@@ -139,7 +144,8 @@ impl Groups {
     /// Whether this node leads a group that has never taken ownership of its slots. During log replay, even a
     /// long-established group appears to be waiting for them.
     async fn has_never_owned_slots(&self) -> bool {
-        // The shards have applied the fork entry, and the entry that takes the slots would follow soon after it.
+        // The shards have applied the fork entry. If the log has an entry that takes ownership of the slots, it follows
+        // soon after, so a short wait for it is enough.
         let owns = || self.awaited_split().is_none();
         self.is_leader_with_quorum()
             && self.group().wait_committed_applied().await.is_ok()
@@ -157,7 +163,7 @@ impl Groups {
                 body.try_get_u8().ok()? == 1,
             ))
         };
-        let Some((parent, handover, is_ready)) = decode() else {
+        let Some((parent, attempt, is_ready)) = decode() else {
             return rpc::error("truncated request");
         };
         if !self.is_leader_with_quorum() || self.group().id() != parent {
@@ -167,24 +173,25 @@ impl Groups {
                 .filter(|_| self.group().id() == parent);
             return rpc::not_leader(leader.as_ref().map(|leader| &leader.address[..]));
         }
-        // A split's epoch is higher than the old group's, unless a forced recovery has raised the old group's since.
-        let refusal = match handover.epoch > self.group().epoch() {
-            true => ABORTED,
+        // A split's epoch is higher than the old group's epoch, unless a forced recovery has since raised the latter.
+        // Such a recovery may have lost the handover.
+        let refusal = match attempt.epoch > self.group().epoch() {
+            true => SPLIT_ABORTED,
             false => DECISION_MAYBE_LOST,
         };
         if !is_ready {
             let is_aborted =
-                self.catalog().split_decision(handover) == Some(SplitDecision::Aborted);
+                self.catalog().split_decision(attempt) == Some(SplitDecision::Aborted);
             return ok_response(is_aborted.then_some(refusal).as_slice());
         }
         let members = self.group().state().members.into_iter();
-        let leaves = |one: &MemberState| one.destination_group == Some(handover.group);
+        let leaves = |one: &MemberState| one.destination_group == Some(attempt.group);
         let addresses: Vec<String> = members
             .filter(leaves)
             .map(|one| one.member.address)
             .collect();
         match self
-            .run_split_command(COMMIT_SPLIT_ID, handover, &addresses)
+            .run_split_command(COMMIT_SPLIT_ID, attempt, &addresses)
             .await
         {
             Ok(is_given) => ok_response(&[if is_given { SLOTS_GRANTED } else { refusal }]),
@@ -192,33 +199,34 @@ impl Groups {
         }
     }
 
-    /// On the old group's leader: whether it has waited too long for the new group. Called about ten times a second.
-    pub(super) fn is_overdue(&self, handover: SplitAttempt) -> bool {
+    /// On the old group's leader: whether it has waited too long for the new group to request its slots. Called about
+    /// ten times a second.
+    pub(super) fn is_split_overdue(&self, attempt: SplitAttempt) -> bool {
         let (now_ms, waiting) = (
             clock::monotonic_ms(),
-            (handover, self.group().status().term),
+            (attempt, self.group().status().term),
         );
         let since = self
-            .undecided_since
+            .split_undecided_since
             .get()
             .filter(|(known, _)| *known == waiting);
         let since_ms = since.map_or(now_ms, |(_, since_ms)| since_ms);
-        self.undecided_since.set(Some((waiting, since_ms)));
+        self.split_undecided_since.set(Some((waiting, since_ms)));
         now_ms - since_ms > SPLIT_DECISION_MS
     }
 
     /// Aborts a split, unless its slots are already handed over.
-    pub(super) async fn abort(
+    pub(super) async fn abort_split_attempt(
         &self,
-        handover: SplitAttempt,
+        attempt: SplitAttempt,
         reason: &str,
     ) -> Result<(), ChangeError> {
-        let group = handover.group;
+        let group = attempt.group;
         if self
-            .run_split_command(ABORT_SPLIT_ID, handover, &[])
+            .run_split_command(ABORT_SPLIT_ID, attempt, &[])
             .await?
         {
-            return invalid(format!(
+            return invalid_request_error(format!(
                 "the split cannot be aborted: group {group} has its slots"
             ));
         }
@@ -226,9 +234,10 @@ impl Groups {
         Ok(())
     }
 
-    /// `RAFT SPLIT ABORT`
-    pub(super) async fn abort_on_request(&self) -> Result<(), ChangeError> {
-        // A forced recovery removes the leaving learners from the membership, but leaves the split undecided.
+    /// Implements `RAFT SPLIT ABORT`.
+    pub(super) async fn abort_split_on_request(&self) -> Result<(), ChangeError> {
+        // A forced recovery removes the learners that were to form the new group from the membership, but leaves the
+        // split undecided. The split is then recorded only in the catalog.
         let unmarked = self
             .catalog()
             .undecided_split()
@@ -238,32 +247,32 @@ impl Groups {
             });
         let Some(SplitTarget { group, epoch }) = self.group().split_in_progress().or(unmarked)
         else {
-            return invalid("no split is waiting for its new group");
+            return invalid_request_error("no split is waiting for its new group");
         };
         let Some(epoch) = epoch else {
-            return invalid(
+            return invalid_request_error(
                 "a split of a bootstrap, or below cluster version 3, cannot be aborted",
             );
         };
-        self.abort(SplitAttempt { group, epoch }, "on request")
+        self.abort_split_attempt(SplitAttempt { group, epoch }, "on request")
             .await?;
-        // The learners can join again once they are removed.
+        // Wait until the split's learners are removed from the membership, because only then can they rejoin.
         self.wait_until(SPLIT_WAIT_MS, || self.group().split_in_progress().is_none())
             .await;
         Ok(())
     }
 
-    /// Waits for the decision on a split that this node has proposed.
+    /// Waits until a split that this node has proposed is committed or aborted.
     ///
     /// # Errors
     /// If the split was aborted, or is still undecided.
-    pub(super) async fn await_decision(&self, handover: SplitAttempt) -> Result<(), ChangeError> {
-        let decision = || self.catalog.borrow().split_decision(handover);
+    pub(super) async fn wait_for_split_decision(&self, attempt: SplitAttempt) -> Result<(), ChangeError> {
+        let decision = || self.catalog.borrow().split_decision(attempt);
         self.wait_until(SPLIT_DECISION_MS + SPLIT_WAIT_MS, || decision().is_some())
             .await;
         match decision().ok_or(Unavailable::Uncertain)? {
             SplitDecision::Committed => Ok(()),
-            SplitDecision::Aborted => invalid(
+            SplitDecision::Aborted => invalid_request_error(
                 "the split was aborted before the new group started: this group has kept its slots",
             ),
         }

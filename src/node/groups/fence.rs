@@ -1,7 +1,8 @@
-//! Stops a node whose data must never be served again, and keeps it from starting.
+//! Fencing: stops a node whose data must never be served again, and prevents it from restarting.
 //!
-//! A node is fenced if its group was recovered or restored without it, if the split that moved it was aborted, or if it
-//! bootstrapped a new cluster at the addresses of a lost group. Its directory is left unchanged.
+//! A node is fenced if its Raft group was force-recovered or restored without it, if the group split that moved it to a
+//! new group was aborted, or if it bootstrapped a new cluster at the addresses of a group that had lost its data. Its
+//! data directory is left unchanged.
 
 use std::io;
 use std::rc::Rc;
@@ -14,14 +15,17 @@ use crate::storage::log::meta::Meta;
 use super::Groups;
 use super::caller::GossipCaller;
 
-/// Meta store key of the reason for fencing. Empty or absent on a node that is not fenced.
+/// The key under which the node's metadata store holds the reason for fencing. The value is empty or absent on a node
+/// that is not fenced.
 const FENCE_REASON_KEY: &str = "fenced";
 
 pub(super) const REJOIN_ADVICE: &str =
     "To use this node again, start it with an empty directory and --join";
 
+/// Checks at startup that this node is not fenced.
+///
 /// # Errors
-/// The reason, if the node has been fenced.
+/// The reason for fencing, if the node has been fenced.
 pub fn ensure_not_fenced(meta: &Meta) -> Result<(), Fatal> {
     match meta
         .get(FENCE_REASON_KEY)
@@ -32,7 +36,7 @@ pub fn ensure_not_fenced(meta: &Meta) -> Result<(), Fatal> {
     }
 }
 
-/// Lets the node start again, after a forced recovery that uses this node's data.
+/// Lifts the fence, after a forced recovery that uses this node's data.
 ///
 /// # Errors
 /// If the meta store cannot be written.
@@ -54,7 +58,7 @@ impl Groups {
         if self.is_fencing.replace(true) {
             return;
         }
-        self.update_gate();
+        self.update_admission_gate();
         let groups = self.clone();
         rt::spawn(async move {
             let stored = groups
@@ -69,8 +73,9 @@ impl Groups {
         });
     }
 
-    /// Fences this node if the group map shows that its group has continued in a later epoch. The local epoch comes
-    /// from the term, because the log of a node that is catching up may still end in an earlier one.
+    /// Fences this node if the group map shows that its group has continued in a later epoch (incarnation), as after a
+    /// forced recovery. The local epoch is decoded from the current Raft term rather than from the log, because the log
+    /// of a node that is catching up may still end in an earlier epoch.
     pub(super) fn fence_if_superseded(self: &Rc<Self>) {
         let (term, map) = (self.group().status().term, self.cluster.group_map.borrow());
         let (id, local_epoch) = (group_of(term), epoch_of(term));
@@ -95,7 +100,7 @@ impl Groups {
     }
 
     /// Handles another cluster's claim that this node's address belongs to its group `claimed`.
-    pub(super) fn handle_claim(self: &Rc<Self>, caller: &GossipCaller, claimed: u16) {
+    pub(super) fn handle_address_claim(self: &Rc<Self>, caller: &GossipCaller, claimed: u16) {
         let (cluster, claimant) = (&self.cluster, caller.address.client());
         let conflict = format!(
             "this node's address belongs to group {claimed} of the partitioned cluster of {claimant}"
@@ -110,7 +115,7 @@ impl Groups {
                 tracing::warn!("{conflict}, so it does not bootstrap another. {advice}");
             }
         } else if cluster.cluster_id.get() == 0 {
-            // This node has yet to learn its cluster's id, which may be the caller's.
+            // This node does not know its cluster id yet, so it may well be in the caller's cluster.
         } else if cluster.is_new
             && cluster.bootstrap_guard.is_recent()
             && self.group().has_initial_members()

@@ -1,8 +1,8 @@
-//! Queues, orders and retries the commands that this node forwards to other groups. `calls.rs` does the I/O.
+//! Queues, orders and retries the commands that this node forwards to other Raft groups. `calls.rs` does the I/O.
 //!
-//! Each group has a queue. A call takes all queued commands, except the commands of connections that have another call
-//! in flight for the same slots. So a connection's commands on a slot stay in order when a call is refused, or when a
-//! split moves the slot, and a slow call holds up no other connection.
+//! Each target group has a queue. A *call* is one RPC to a group's leader. It carries all queued commands, except those
+//! of client connections that have another call in flight for the same slots. So a connection's commands on a slot stay
+//! in order when a call is refused, or when a group split moves the slot, and a slow call holds up no other connection.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -17,7 +17,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::order::remote::{DeposedTimer, Outcome, RemoteReplies, Request};
+use crate::node::order::remote::{DeposedLeaderTimer, Outcome, RemoteReplies, RemoteRequest};
 use crate::shard::{Caller, ForwardedCommand};
 
 const SPLIT_ABORTED_ERROR: &str =
@@ -32,7 +32,7 @@ pub struct ForwardReply {
     pub write_position: Option<(u16, u64)>,
 }
 
-/// A call to be made. [`Forwarder::request`] has its commands.
+/// An RPC that is ready to be sent to a group's leader. [`Forwarder::request`] returns its commands.
 pub struct GroupCall {
     pub id: u64,
     pub group: u16,
@@ -42,18 +42,18 @@ pub struct GroupCall {
 
 #[derive(Default)]
 pub struct Forwarder {
-    queues: BTreeMap<u16, Queue>,
+    queues: BTreeMap<u16, GroupQueue>,
     /// [`GroupMap::version`] when the commands were last assigned to queues.
     map_version: u64,
     in_flight: Vec<InFlightCall>,
     next_sequence: u64,
-    /// A call may have become possible.
+    /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
     replies: Vec<ForwardReply>,
 }
 
 #[derive(Default)]
-struct Queue {
+struct GroupQueue {
     items: VecDeque<QueuedCommand>,
     /// The delay before the next attempt; 0 while the group responds.
     backoff_ms: u64,
@@ -66,7 +66,7 @@ struct Queue {
 struct QueuedCommand {
     sequence: u64,
     queued_ms: u64,
-    forward: ForwardedCommand,
+    forwarded_command: ForwardedCommand,
 }
 
 struct InFlightCall {
@@ -74,40 +74,40 @@ struct InFlightCall {
     slots: SlotRange,
     leader: u64,
     items: Vec<QueuedCommand>,
-    connections: HashSet<Connection>,
+    connections: HashSet<ConnectionId>,
     deadline_ms: u64,
-    deposed: DeposedTimer,
+    deposed_timer: DeposedLeaderTimer,
 }
 
 /// Identifies a client connection by its core and its id on that core.
-type Connection = (usize, u64);
+type ConnectionId = (usize, u64);
 
 impl QueuedCommand {
     fn slot(&self) -> u16 {
-        self.forward.placement.slot().unwrap_or(0)
+        self.forwarded_command.placement.slot().unwrap_or(0)
     }
 
-    fn connection(&self) -> Connection {
-        (self.forward.caller.origin(), self.forward.caller.client)
+    fn connection(&self) -> ConnectionId {
+        (self.forwarded_command.caller.origin(), self.forwarded_command.caller.client)
     }
 
-    /// Whether the command changes the shared catalog, and whether it has durability `all`. All commands in one call
-    /// must agree on both.
+    /// Whether the command changes the shared catalog (settings, users, scripts), and whether it has durability `all`.
+    /// Only commands that agree on both may be sent in the same call.
     fn batch_key(&self) -> (bool, bool) {
-        let is_shared = self.forward.placement == Placement::Shared;
-        (is_shared, self.forward.durability == Durability::All)
+        let is_shared = self.forwarded_command.placement == Placement::Shared;
+        (is_shared, self.forwarded_command.durability == Durability::All)
     }
 
     fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardReply {
         ForwardReply {
-            caller: self.forward.caller,
+            caller: self.forwarded_command.caller,
             reply: format!("-{text}\r\n").into(),
             write_position: None,
         }
     }
 }
 
-impl Queue {
+impl GroupQueue {
     /// Fails the commands that have timed out, if the group that serves `slots` is unreachable.
     fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardReply>) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
@@ -122,21 +122,21 @@ impl Queue {
 }
 
 impl Forwarder {
-    pub fn push(&mut self, forward: ForwardedCommand, map: &GroupMap, now_ms: u64) {
+    pub fn push(&mut self, forwarded_command: ForwardedCommand, map: &GroupMap, now_ms: u64) {
         self.requeue_if_map_changed(map);
         self.next_sequence += 1;
         let item = QueuedCommand {
             sequence: self.next_sequence,
             queued_ms: now_ms,
-            forward,
+            forwarded_command,
         };
         let queue = self.queues.entry(map.route(item.slot()).start).or_default();
         queue.items.push_back(item);
         self.needs_poll = true;
     }
 
-    /// Schedules a poll after the map may have changed.
-    pub fn wake(&mut self) {
+    /// Makes the next [`Forwarder::take_calls`] check the queues again, for example after the group map has changed.
+    pub fn schedule_poll(&mut self) {
         self.needs_poll |= self.queues.values().any(|queue| !queue.items.is_empty());
     }
 
@@ -148,8 +148,8 @@ impl Forwarder {
         std::mem::take(&mut self.replies)
     }
 
-    /// Returns the calls that can be made now, and the groups whose leaders must be looked up first, each with its
-    /// backoff. See [`Forwarder::on_lookup_done`].
+    /// Returns the calls that can be made now, and the groups whose leaders must be looked up first, each with the
+    /// delay in ms before its lookup. The caller reports the end of each lookup with [`Forwarder::on_lookup_done`].
     pub fn take_calls(
         &mut self,
         map: &GroupMap,
@@ -168,7 +168,8 @@ impl Forwarder {
             }
             let Some(leader) = leader_of(*id).filter(|_| !queue.must_find_leader) else {
                 (queue.is_finding_leader, queue.must_find_leader) = (true, false);
-                // The periodic `expire` acts only during a leader lookup and may always miss it, so expire here too.
+                // The periodic `expire` fails commands only while the leader is being looked up, and may never run at
+                // such a moment. So expire them here too.
                 queue.expire(map.route(*id), now_ms, &mut self.replies);
                 let longer_ms = queue.backoff_ms * 3 / 2;
                 queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
@@ -191,7 +192,7 @@ impl Forwarder {
 
     fn take_call(
         &mut self,
-        queue: &mut Queue,
+        queue: &mut GroupQueue,
         slots: SlotRange,
         leader: &(u64, NodeAddress),
         now_ms: u64,
@@ -219,7 +220,7 @@ impl Forwarder {
                 command,
                 returned_by_group,
                 ..
-            } = &item.forward;
+            } = &item.forwarded_command;
             if *returned_by_group == Some(slots.start) {
                 self.replies
                     .push(item.into_error_reply(&SPLIT_ABORTED_ERROR));
@@ -254,7 +255,7 @@ impl Forwarder {
             items,
             connections,
             deadline_ms: now_ms + FORWARD_TIMEOUT_MS + bytes as u64 / FORWARD_BYTES_PER_MS,
-            deposed: DeposedTimer::default(),
+            deposed_timer: DeposedLeaderTimer::default(),
         });
         Some(GroupCall {
             id: self.next_sequence,
@@ -264,20 +265,20 @@ impl Forwarder {
         })
     }
 
-    /// The request of a call in flight. It is empty once the call has ended.
-    pub fn request(&self, id: u64) -> Request<'_> {
+    /// Builds the request with the commands of in-flight call `id`. The request is empty if that call has ended.
+    pub fn request(&self, id: u64) -> RemoteRequest<'_> {
         let call = self.in_flight.iter().rfind(|one| one.id == id);
-        let mut request = Request::default();
+        let mut request = RemoteRequest::default();
         for item in call.iter().flat_map(|call| &call.items) {
             let ForwardedCommand {
                 caller,
                 command,
                 durability,
                 ..
-            } = &item.forward;
+            } = &item.forwarded_command;
             request.push(command, caller.is_read, caller.protocol);
             if !caller.is_read {
-                request.raise(*durability);
+                request.raise_durability(*durability);
             }
         }
         request
@@ -293,7 +294,7 @@ impl Forwarder {
         let has_failed = match outcome {
             Outcome::Done(RemoteReplies { index, replies }) if replies.len() == items.len() => {
                 for (item, reply) in items.into_iter().zip(replies) {
-                    let caller = item.forward.caller;
+                    let caller = item.forwarded_command.caller;
                     let write_position = (!caller.is_read).then_some((slots.start, index));
                     match reply.is_empty() {
                         true => retries.push(item),
@@ -313,9 +314,10 @@ impl Forwarder {
                 true
             }
             Outcome::Done(..) | Outcome::Unknown => {
-                // A read that ran again might see a later write of its own connection.
-                let writes = items.iter().filter(|item| !item.forward.caller.is_read);
-                let writers: HashSet<Connection> = writes.map(QueuedCommand::connection).collect();
+                // Retry only the reads of connections without a write in this call. Any other retried read might see a
+                // later write of its own connection.
+                let writes = items.iter().filter(|item| !item.forwarded_command.caller.is_read);
+                let writers: HashSet<ConnectionId> = writes.map(QueuedCommand::connection).collect();
                 for item in items {
                     match writers.contains(&item.connection()) {
                         true => self
@@ -335,7 +337,7 @@ impl Forwarder {
         if !retries.is_empty() {
             self.requeue(retries, map);
         }
-        self.wake();
+        self.schedule_poll();
     }
 
     /// Times out calls and queued commands. Called about ten times a second.
@@ -343,7 +345,7 @@ impl Forwarder {
         let mut lost = Vec::new();
         for call in &mut self.in_flight {
             let is_deposed = leader_of(call.slots.start) != Some(call.leader);
-            if call.deposed.tick(is_deposed, now_ms) || now_ms > call.deadline_ms {
+            if call.deposed_timer.tick(is_deposed, now_ms) || now_ms > call.deadline_ms {
                 lost.push(call.id);
             }
         }

@@ -1,4 +1,5 @@
-//! Tests the forwarder's ordering and retries, without a network.
+//! Tests the ordering and retries of commands that are forwarded to other Raft groups, without a network. A *call* is
+//! one RPC to a group's leader.
 
 use bytes::Bytes;
 
@@ -20,7 +21,7 @@ struct Harness {
 }
 
 impl Harness {
-    /// Two groups, led by nodes 1 and 2.
+    /// Creates two groups, with slots 0..100 and 100..16384, led by nodes 1 and 2. A group's id is its first slot.
     fn new() -> Harness {
         let mut map = GroupMap::default();
         map.merge(group_led_by(0..100, 1, 0));
@@ -94,7 +95,7 @@ impl Harness {
         );
     }
 
-    fn expire(&mut self, after_ms: u64) {
+    fn advance_time(&mut self, after_ms: u64) {
         self.now_ms += after_ms;
         let leader_of = |id| self.map.leader(id).map(|one| one.id);
         self.forwarder.expire(&self.map, leader_of, self.now_ms);
@@ -109,7 +110,7 @@ impl Harness {
 }
 
 #[test]
-fn call_in_flight_blocks_only_its_own_connections() {
+fn forwarded_call_in_flight_blocks_only_the_connections_with_commands_in_it() {
     let mut harness = Harness::new();
     harness.push(1, 200, "A");
     let (first, _) = harness.take_calls();
@@ -124,7 +125,7 @@ fn call_in_flight_blocks_only_its_own_connections() {
 }
 
 #[test]
-fn commands_follow_their_slot_to_a_new_group_in_order() {
+fn queued_commands_keep_their_order_when_a_split_moves_their_slot() {
     let mut harness = Harness::new();
     harness.push(1, 9000, "A");
     harness.push(1, 200, "B");
@@ -139,16 +140,16 @@ fn commands_follow_their_slot_to_a_new_group_in_order() {
 }
 
 #[test]
-fn only_reads_are_retried_when_the_leader_changes() {
+fn only_forwarded_reads_are_retried_when_the_target_leader_changes() {
     let mut harness = Harness::new();
     harness.push(1, 200, "a");
     harness.push(1, 200, "B");
     harness.push(2, 200, "c");
     let (first, _) = harness.take_calls();
     harness.map.merge(group_led_by(100..16384, 4, 0));
-    harness.expire(1);
+    harness.advance_time(1);
     assert!(harness.take_replies().is_empty());
-    harness.expire(DEPOSED_LEADER_TIMEOUT_MS + 1);
+    harness.advance_time(DEPOSED_LEADER_TIMEOUT_MS + 1);
     assert_eq!(
         harness.take_replies(),
         ["-UNCERTAIN the write may or may not have been applied"; 2]
@@ -165,9 +166,9 @@ fn commands_for_a_leaderless_group_time_out_or_are_redirected_to_its_next_leader
     harness.push(1, 200, "A");
     harness.push(2, 5, "B");
     assert_eq!(harness.take_calls().1, ["0:B"]);
-    harness.expire(BATCH_TIMEOUT_MS);
+    harness.advance_time(BATCH_TIMEOUT_MS);
     harness.push(3, 300, "");
-    harness.expire(1);
+    harness.advance_time(1);
     assert_eq!(
         harness.take_replies(),
         ["-CLUSTERDOWN no leader is known for slots 100-16383"]
@@ -179,7 +180,7 @@ fn commands_for_a_leaderless_group_time_out_or_are_redirected_to_its_next_leader
 }
 
 #[test]
-fn command_times_out_even_if_no_tick_occurs_during_a_lookup() {
+fn queued_command_times_out_even_if_no_timer_tick_occurs_during_a_leader_lookup() {
     for has_refusing_leader in [false, true] {
         let mut harness = Harness::new();
         if !has_refusing_leader {
@@ -190,7 +191,7 @@ fn command_times_out_even_if_no_tick_occurs_during_a_lookup() {
         while harness.now_ms <= BATCH_TIMEOUT_MS {
             assert!(harness.take_replies().is_empty());
             harness.forwarder.on_lookup_done(100);
-            harness.expire(100);
+            harness.advance_time(100);
             for id in calls {
                 harness
                     .forwarder

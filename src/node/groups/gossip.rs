@@ -2,12 +2,13 @@
 //! and members.
 //!
 //! Once a second a leader asks one member of every other group for that group's report, and a follower asks its leader
-//! for the whole map. A node without a leader asks the other groups itself. The members are kept on disk, so that the
+//! for the whole map. A node without a leader asks the other groups itself. The member lists are persisted, so that the
 //! groups find each other after a restart.
 //!
 //! All members of a group without a leader are probed on every tick. If a node at one of those addresses has lost its
 //! state, the probe also tells it that the address belongs to this cluster (`cluster/bootstrap_guard.rs`, `survey.rs`).
-//! A node that is queried by an unknown group, or by one in a new epoch, queries the caller in return.
+//! A node that is queried by an unknown group, or by a group in a newer epoch, queries the caller in return. A forced
+//! recovery starts a new *epoch* of a group, which replaces the members that took no part in it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,25 +35,27 @@ use crate::storage::log::meta::Meta;
 use super::caller::GossipCaller;
 use super::{Groups, TaskLock, ok_response};
 
-/// Key of the groups' members in the meta store.
+/// The key under which the node's metadata store holds the group map.
 pub const GROUP_MAP_KEY: &str = "groups";
 
 pub(super) struct Gossip {
-    due_ms: Cell<u64>,
+    next_round_ms: Cell<u64>,
     round_lock: TaskLock,
-    /// The node has started in a partitioned cluster, and has yet to ask whether its group was replaced meanwhile.
+    /// The node has started in a partitioned cluster, and has not yet asked whether a forced recovery replaced its
+    /// group while it was down.
     is_first_round_due: Cell<bool>,
     /// The groups that had no leader when they were last polled.
-    leaderless: RefCell<BTreeSet<u16>>,
+    leaderless_groups: RefCell<BTreeSet<u16>>,
     probe_lock: TaskLock,
-    /// Each group's round-robin position among its members.
-    cursors: RefCell<BTreeMap<u16, usize>>,
+    /// For each group, a round-robin counter that selects the next member to poll.
+    member_cursors: RefCell<BTreeMap<u16, usize>>,
     /// Set on a witness until a leader has told it whether there are other groups. A witness cannot learn that from the
-    /// log, because it stores no payloads.
+    /// log, because it only votes and stores no entry payloads.
     awaits_first_report: Cell<bool>,
-    /// The encoded map as it is on disk. `relayed_version` is the map's version when pub/sub was last updated.
+    /// The encoded group map as it is on disk.
     stored_map: RefCell<Vec<u8>>,
-    relayed_version: Cell<u64>,
+    /// The group map's version when the pub/sub relay, which sends published messages to other nodes, was last updated.
+    pubsub_relay_map_version: Cell<u64>,
     store_lock: TaskLock,
     routes: RefCell<Routes>,
 }
@@ -70,7 +73,7 @@ impl Routes {
     }
 }
 
-/// The map that a node starts with.
+/// Loads the persisted group map at startup.
 pub fn load_stored_map(meta: &Meta) -> GroupMap {
     let mut map = GroupMap::default();
     if meta
@@ -85,15 +88,15 @@ pub fn load_stored_map(meta: &Meta) -> GroupMap {
 impl Gossip {
     pub(super) fn new(cluster: &Cluster) -> Gossip {
         Gossip {
-            due_ms: Cell::new(0),
+            next_round_ms: Cell::new(0),
             round_lock: TaskLock::default(),
             is_first_round_due: Cell::new(!cluster.group_map.borrow().is_empty()),
-            leaderless: RefCell::default(),
+            leaderless_groups: RefCell::default(),
             probe_lock: TaskLock::default(),
-            cursors: RefCell::default(),
+            member_cursors: RefCell::default(),
             awaits_first_report: Cell::new(cluster.local.is_witness),
             stored_map: cluster.group_map.borrow().encode_for_storage().into(),
-            relayed_version: Cell::new(0),
+            pubsub_relay_map_version: Cell::new(0),
             store_lock: TaskLock::default(),
             routes: RefCell::default(),
         }
@@ -108,7 +111,7 @@ impl Groups {
     /// Builds this node's view of all groups.
     pub fn topology(&self) -> Topology {
         let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
-        let mut local = self.local_group();
+        let mut local = self.local_group_view();
         local.slots.end = local.slots.end.min(map.route(local.slots.start).end);
         let mut others = map.reports();
         others.retain(|group| group.slots.start != local.slots.start);
@@ -140,12 +143,13 @@ impl Groups {
         }
     }
 
-    /// Applies split decisions to the map.
+    /// Updates the group map for the group splits that have been committed or aborted.
     pub(super) fn apply_split_decisions(&self) {
         let (mut map, catalog) = (self.cluster.group_map.borrow_mut(), self.catalog());
         let changes = map.version();
         match self.cluster.local.is_witness {
-            // A witness cannot read the decision. Its leader reports any group that got its slots.
+            // A witness stores no payloads, so it cannot read how a split ended. It assumes an abort: if the new group
+            // did get its slots, the leader's gossip reports that group.
             true => map.apply_decisions(|_| {
                 self.group()
                     .split_in_progress()
@@ -158,7 +162,7 @@ impl Groups {
             map.clear_if_single_group();
         }
         if map.version() != changes {
-            self.forwarder.borrow_mut().wake();
+            self.forwarder.borrow_mut().schedule_poll();
         }
     }
 
@@ -185,7 +189,7 @@ impl Groups {
     }
 
     /// The current view of this node's group.
-    fn local_group(&self) -> GroupView {
+    fn local_group_view(&self) -> GroupView {
         let (state, catalog) = (self.group().state(), self.catalog());
         let leads = state.leader == Some(state.node_id);
         let member = |peer: &MemberState| MemberView {
@@ -226,7 +230,7 @@ impl Groups {
     /// The local group's report for other nodes. `None` until the shards have applied the entry that gave the group its
     /// slots.
     fn local_report(&self) -> Option<GroupView> {
-        self.has_local_report().then(|| self.local_group())
+        self.has_local_report().then(|| self.local_group_view())
     }
 
     fn has_local_report(&self) -> bool {
@@ -235,7 +239,7 @@ impl Groups {
     }
 
     /// Serves a request for reports. A caller whose group may have continued in a later epoch, or that may have missed
-    /// a split, gets the whole map.
+    /// a split, gets the whole group map instead of this group's report alone.
     pub(super) fn serve_reports(
         self: Rc<Self>,
         full_map: bool,
@@ -252,7 +256,7 @@ impl Groups {
             rt::spawn(async move {
                 // Query the caller in return. Omit this node's identity, or two nodes that do not know each other would
                 // query each other endlessly.
-                let mut request = self.request(PeerCall::GroupReports);
+                let mut request = self.request_header(PeerCall::GroupReports);
                 request.put_u8(true.into());
                 self.receive_reports(self.rpc().transport.call(&caller.address, request.freeze()))
                     .await;
@@ -280,20 +284,21 @@ impl Groups {
     pub(super) fn merge_reports(self: &Rc<Self>, reports: &[u8]) {
         self.cluster.group_map.borrow_mut().merge_encoded(reports);
         self.fence_if_superseded();
-        self.forwarder.borrow_mut().wake();
+        self.forwarder.borrow_mut().schedule_poll();
         self.rpc().sequencer.parker().notify();
     }
 
-    /// Makes the pub/sub relay include a new group at once. Cheap if the set of groups is unchanged.
-    pub(super) fn relay_to_new_groups(&self) {
-        if self.gossip.relayed_version.get() != self.cluster.group_map.borrow().version() {
-            self.update_relay();
+    /// Updates the pub/sub relay if the set of groups has changed, so that a new group receives published messages at
+    /// once. Cheap if the set is unchanged.
+    pub(super) fn add_new_groups_to_pubsub_relay(&self) {
+        if self.gossip.pubsub_relay_map_version.get() != self.cluster.group_map.borrow().version() {
+            self.update_pubsub_relay();
         }
     }
 
-    fn update_relay(&self) {
+    fn update_pubsub_relay(&self) {
         let map = self.cluster.group_map.borrow();
-        self.gossip.relayed_version.set(map.version());
+        self.gossip.pubsub_relay_map_version.set(map.version());
         let members = map
             .members()
             .map(|(group, peer)| (group, peer.id, peer.address.clone()));
@@ -309,12 +314,12 @@ impl Groups {
         if !has_groups && !has_stored && !self.gossip.awaits_first_report.get() {
             return;
         }
-        if !self.gossip.leaderless.borrow().is_empty()
+        if !self.gossip.leaderless_groups.borrow().is_empty()
             && let Some(probing) = self.gossip.probe_lock.try_lock()
         {
             let groups = self.clone();
             rt::spawn(async move {
-                groups.probe_leaderless().await;
+                groups.probe_leaderless_groups().await;
                 drop(probing);
             });
         }
@@ -328,38 +333,38 @@ impl Groups {
         let now_ms = clock::monotonic_ms();
         // Gossip more often while the map is incomplete.
         let early_ms = if is_complete { 0 } else { GOSSIP_MS * 3 / 4 };
-        if now_ms + early_ms < self.gossip.due_ms.get() {
+        if now_ms + early_ms < self.gossip.next_round_ms.get() {
             return;
         }
         let Some(round) = self.gossip.round_lock.try_lock() else {
             return;
         };
-        self.gossip.due_ms.set(now_ms + GOSSIP_MS);
+        self.gossip.next_round_ms.set(now_ms + GOSSIP_MS);
         let groups = self.clone();
         rt::spawn(async move {
-            groups.gossip().await;
+            groups.run_gossip_round().await;
             if groups.gossip.is_first_round_due() {
                 // Any member of a leaderless group may know that this node's group was replaced.
-                groups.probe_leaderless().await;
+                groups.probe_leaderless_groups().await;
                 groups.gossip.is_first_round_due.set(false);
-                groups.update_gate();
+                groups.update_admission_gate();
             }
             drop(round);
         });
     }
 
-    async fn gossip(self: &Rc<Self>) {
+    async fn run_gossip_round(self: &Rc<Self>) {
         let local = self.group().id();
         if let Some((id, leader)) = self.leader_of(local)
             && id != self.cluster.local.id
         {
-            self.gossip.leaderless.take();
-            // Use the connection class of the eventually consistent databases. A call on the connection for forwarded
-            // writes would make the leader notify this node of every commit.
+            self.gossip.leaderless_groups.take();
+            // Use the peer connection class of the eventually consistent databases. An RPC on the connection for
+            // forwarded writes would make the leader notify this node of every commit.
             let call = self
                 .rpc()
                 .transport
-                .call_on_eventual_connection(&leader, self.reports_request(true, None));
+                .call_on_eventual_connection(&leader, self.build_reports_request(true, None));
             self.receive_reports(call).await;
             return;
         }
@@ -381,19 +386,19 @@ impl Groups {
             .zip(polled)
             .filter(|(_, has_leader)| !has_leader);
         self.gossip
-            .leaderless
+            .leaderless_groups
             .replace(leaderless.map(|(id, _)| id).collect());
     }
 
     /// Probes all members of the leaderless groups, and tells each that its address belongs to this cluster.
-    async fn probe_leaderless(self: &Rc<Self>) {
+    async fn probe_leaderless_groups(self: &Rc<Self>) {
         let probe = async |(id, to): (u16, NodeAddress)| {
             let call = self
                 .rpc()
                 .transport
-                .call(&to, self.reports_request(false, Some(id)));
+                .call(&to, self.build_reports_request(false, Some(id)));
             if self.receive_reports(call).await && self.leader_of(id).is_some() {
-                self.gossip.leaderless.borrow_mut().remove(&id);
+                self.gossip.leaderless_groups.borrow_mut().remove(&id);
             }
         };
         join_all(self.leaderless_members().into_iter().map(probe)).await;
@@ -402,7 +407,7 @@ impl Groups {
     fn leaderless_members(&self) -> Vec<(u16, NodeAddress)> {
         let (map, leaderless) = (
             self.cluster.group_map.borrow(),
-            self.gossip.leaderless.borrow(),
+            self.gossip.leaderless_groups.borrow(),
         );
         let is_probed = |id: &u16| leaderless.contains(id) && map.epoch(*id).is_some();
         let members = map
@@ -413,13 +418,13 @@ impl Groups {
             .collect()
     }
 
-    /// Polls a group's leader, if that is preferred and known, or else its next member. Returns whether the group's
-    /// leader is known afterwards.
+    /// Requests a report from group `id`: from its leader if `prefers_leader` is set and the leader is known, otherwise
+    /// from its next member in round-robin order. Returns whether the group's leader is known afterwards.
     pub(super) async fn poll_group(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
         let leader = self.leader_of(id).filter(|_| prefers_leader);
         let Some(to) = leader
             .map(|(_, address)| address)
-            .or_else(|| self.next_member(id))
+            .or_else(|| self.next_member_to_poll(id))
         else {
             return false;
         };
@@ -427,13 +432,13 @@ impl Groups {
         let call = self
             .rpc()
             .transport
-            .call(&to, self.reports_request(full_map, None));
+            .call(&to, self.build_reports_request(full_map, None));
         self.receive_reports(call).await && self.leader_of(id).is_some()
     }
 
-    /// Picks a group's members round-robin. The members of a group without a leader may have new addresses, so
-    /// discovered nodes are tried too.
-    pub(super) fn next_member(&self, id: u16) -> Option<NodeAddress> {
+    /// Picks a group's members round-robin. The members of a group without a leader may have new addresses, so the
+    /// nodes that peer discovery has found are tried too.
+    pub(super) fn next_member_to_poll(&self, id: u16) -> Option<NodeAddress> {
         let map = self.cluster.group_map.borrow();
         let leader = map.leader(id).map(|leader| leader.id);
         let members = map.members().filter(|(group, _)| *group == id);
@@ -446,8 +451,8 @@ impl Groups {
             candidates.extend(finder.addresses().into_iter().filter(is_new));
         }
         candidates.retain(|address| *address != self.cluster.address);
-        let mut cursors = self.gossip.cursors.borrow_mut();
-        let cursor = cursors
+        let mut member_cursors = self.gossip.member_cursors.borrow_mut();
+        let cursor = member_cursors
             .entry(id)
             .and_modify(|cursor| *cursor += 1)
             .or_default();
@@ -455,8 +460,8 @@ impl Groups {
         Some(candidates.swap_remove(index))
     }
 
-    fn reports_request(&self, full_map: bool, claimed_group: Option<u16>) -> Bytes {
-        let mut request = self.request(PeerCall::GroupReports);
+    fn build_reports_request(&self, full_map: bool, claimed_group: Option<u16>) -> Bytes {
+        let mut request = self.request_header(PeerCall::GroupReports);
         // A node that has not replayed its log cannot send its epoch. It requests the whole map, to learn whether its
         // group has continued in a later epoch.
         let has_identity = self.has_local_report();
@@ -487,14 +492,14 @@ impl Groups {
         true
     }
 
-    /// Whether the disk has the map's groups and members.
+    /// Whether the persisted group map has the same groups and members as the one in memory.
     pub(super) fn is_map_stored(&self) -> bool {
         *self.gossip.stored_map.borrow() == self.cluster.group_map.borrow().encode_for_storage()
     }
 
     /// If a group's members have changed, updates the pub/sub relay and persists the map. A node that restarts without
-    /// a quorum applies no split from its log, so only the stored map tells it whom to ask whether its group was
-    /// replaced.
+    /// a quorum cannot apply the splits in its log. It then needs the persisted map to find the other groups, and to
+    /// ask them whether its own group was replaced.
     pub(super) fn store_map_if_changed(self: &Rc<Self>) {
         if self.is_map_stored() || self.has_stopped() {
             return;
@@ -502,7 +507,7 @@ impl Groups {
         let Some(storing) = self.gossip.store_lock.try_lock() else {
             return;
         };
-        self.update_relay();
+        self.update_pubsub_relay();
         let (groups, encoded_map) = (
             self.clone(),
             self.cluster.group_map.borrow().encode_for_storage(),

@@ -1,13 +1,14 @@
 //! The steps that a leader takes after a Raft group is split. The next step is derived from the log and the membership,
 //! so a new leader can continue where the last one stopped.
 //!
-//! 1. The split is decided (`decision.rs`).
-//! 2. The old group removes the nodes that the split has moved. Until then it retains the log for them.
-//! 3. Once the new group serves, each of the two groups deletes the keys that belong to the other.
+//! 1. The split is committed or aborted (`decision.rs`).
+//! 2. The old group removes the nodes that moved to the new group from its membership. Until then it retains the log
+//!    entries that they need.
+//! 3. Once the new group serves requests, each of the two groups deletes the keys that belong to the other.
 //! 4. If the cluster is being bootstrapped with several groups, the leader splits off the next group.
 //!
-//! After a forced recovery, the log may lack a split. A leader then also gives up the slots of any such group that it
-//! discovers.
+//! A forced recovery may lose the log entry of a split. If the leader then discovers the group that this split created,
+//! it gives up (*cedes*) that group's slots.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
@@ -20,46 +21,49 @@ use crate::rt;
 
 use super::{Groups, TaskLock};
 
-/// The next maintenance step.
+/// One of the steps that follow a split.
 #[derive(Clone, Copy)]
 enum MaintenanceStep {
+    /// In the new group: request the slots from the parent group, which has this id.
     RequestSlots(SplitAttempt, u16),
-    Abort(SplitAttempt),
-    Remove(SplitTarget),
+    AbortSplit(SplitAttempt),
+    RemoveMovedNodes(SplitTarget),
     /// Delete the keys outside this group's slots. Holds the exclusive end of this group's slot range.
-    DropUnowned(u16),
+    DropUnownedKeys(u16),
     FormNextGroup,
-    Cede(SplitAttempt),
+    /// Give up the slots of a group whose split a forced recovery has lost.
+    CedeSlots(SplitAttempt),
 }
 
 impl Groups {
-    /// Starts the next step, if one is due. Called about ten times a second, and after a catalog change.
-    pub(super) fn maintain(self: &Rc<Self>) {
+    /// Starts the next maintenance step, if one is due. Called about ten times a second, and after a change of the
+    /// catalog (the replicated state other than keys).
+    pub(super) fn run_split_maintenance(self: &Rc<Self>) {
         let catalog = self.catalog();
-        if let Some((handover, parent)) = self.awaited_split() {
+        if let Some((attempt, parent)) = self.awaited_split() {
             if self.is_leader_with_quorum() || !self.group().has_quorum() {
                 let lock = if self.is_leader_with_quorum() {
                     &self.maintenance_lock
                 } else {
-                    &self.urgent_step_lock
+                    &self.urgent_maintenance_lock
                 };
-                self.spawn_step(MaintenanceStep::RequestSlots(handover, parent), lock);
+                self.spawn_step(MaintenanceStep::RequestSlots(attempt, parent), lock);
             }
             return;
         }
         if !self.is_leader_with_quorum() || catalog.slots().start != self.group().id() {
             return;
         }
-        self.mirror_if_stale();
-        if let Some(owner) = self.other_owner(&catalog) {
-            self.spawn_step(MaintenanceStep::Cede(owner), &self.urgent_step_lock);
-        } else if let Some(step) = self.next_step(&catalog) {
+        self.sync_shared_catalog_if_stale();
+        if let Some(owner) = self.conflicting_slot_owner(&catalog) {
+            self.spawn_step(MaintenanceStep::CedeSlots(owner), &self.urgent_maintenance_lock);
+        } else if let Some(step) = self.next_maintenance_step(&catalog) {
             self.spawn_step(step, &self.maintenance_lock);
         }
     }
 
     /// Another group that owns slots which the local log still assigns to this group.
-    fn other_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
+    fn conflicting_slot_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
         let (map, slots) = (self.cluster.group_map.borrow(), catalog.slots());
         let next = map.decided_groups().find(|peer| peer.group > slots.start)?;
         // A log of epoch 0 has never been through a forced recovery, so it cannot have lost a split.
@@ -67,11 +71,11 @@ impl Groups {
         (may_lack && next.group < slots.end).then_some(next)
     }
 
-    fn next_step(&self, catalog: &Catalog) -> Option<MaintenanceStep> {
-        if let Some(handover) = catalog.undecided_split() {
+    fn next_maintenance_step(&self, catalog: &Catalog) -> Option<MaintenanceStep> {
+        if let Some(attempt) = catalog.undecided_split() {
             return self
-                .is_overdue(handover)
-                .then_some(MaintenanceStep::Abort(handover));
+                .is_split_overdue(attempt)
+                .then_some(MaintenanceStep::AbortSplit(attempt));
         }
         let has_had_leader = |id: u16| self.cluster.group_map.borrow().has_had_leader(id);
         if let Some(to @ SplitTarget { group, epoch }) = self.group().split_in_progress() {
@@ -82,16 +86,16 @@ impl Groups {
             };
             return epoch
                 .map_or(has_had_leader(group), is_decided)
-                .then_some(MaintenanceStep::Remove(to));
+                .then_some(MaintenanceStep::RemoveMovedNodes(to));
         }
         match catalog.has_unowned_keys() {
             true => (catalog.split_off_group().is_none_or(has_had_leader))
-                .then_some(MaintenanceStep::DropUnowned(catalog.slots().end)),
+                .then_some(MaintenanceStep::DropUnownedKeys(catalog.slots().end)),
             false => (catalog.planned_groups() > 1).then_some(MaintenanceStep::FormNextGroup),
         }
     }
 
-    /// Spawns a step, unless another task holds `lock`.
+    /// Runs `step` in a new task, unless another task holds `lock`.
     fn spawn_step(self: &Rc<Self>, step: MaintenanceStep, lock: &TaskLock) {
         let Some(guard) = lock.try_lock() else {
             return;
@@ -99,18 +103,18 @@ impl Groups {
         let groups = self.clone();
         rt::spawn(async move {
             let result = match step {
-                MaintenanceStep::RequestSlots(handover, parent) => {
-                    groups.request_slots(handover, parent).await
+                MaintenanceStep::RequestSlots(attempt, parent) => {
+                    groups.request_slots(attempt, parent).await
                 }
-                MaintenanceStep::Abort(handover) => {
+                MaintenanceStep::AbortSplit(attempt) => {
                     groups
-                        .abort(handover, "because the new group has not started")
+                        .abort_split_attempt(attempt, "because the new group has not started")
                         .await
                 }
-                MaintenanceStep::Remove(to) => groups.remove_leaving(to).await,
-                MaintenanceStep::DropUnowned(end) => groups.drop_unowned(end).await,
+                MaintenanceStep::RemoveMovedNodes(to) => groups.remove_moved_nodes(to).await,
+                MaintenanceStep::DropUnownedKeys(end) => groups.drop_unowned_keys(end).await,
                 MaintenanceStep::FormNextGroup => groups.form_next_group().await,
-                MaintenanceStep::Cede(owner) => groups.cede(owner).await,
+                MaintenanceStep::CedeSlots(owner) => groups.cede_slots(owner).await,
             };
             if let Err(reason) = result {
                 tracing::debug!("partitioning will be continued: {reason}");
@@ -119,7 +123,7 @@ impl Groups {
         });
     }
 
-    async fn remove_leaving(&self, to: SplitTarget) -> Result<(), ChangeError> {
+    async fn remove_moved_nodes(&self, to: SplitTarget) -> Result<(), ChangeError> {
         for peer in self.group().state().members {
             if peer.destination_group.is_some() && self.group().split_in_progress() == Some(to) {
                 self.group().remove(peer.member.id).await?;
@@ -128,9 +132,9 @@ impl Groups {
         Ok(())
     }
 
-    async fn cede(&self, owner: SplitAttempt) -> Result<(), ChangeError> {
-        // This node may not have replayed the split yet. In that case the slots are already handed over, or there is
-        // nothing to cede.
+    async fn cede_slots(&self, owner: SplitAttempt) -> Result<(), ChangeError> {
+        // The split may be in the log but not yet applied on this node. In that case the first command finds that the
+        // slots are already handed over, or the second finds nothing to cede.
         if self.run_split_command(COMMIT_SPLIT_ID, owner, &[]).await?
             || !self.run_split_command(CEDE_SLOTS_ID, owner, &[]).await?
         {
@@ -148,7 +152,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Splits off the next group of a bootstrap.
+    /// Splits off the next group while a cluster with several groups is being bootstrapped.
     async fn form_next_group(self: &Rc<Self>) -> Result<(), ChangeError> {
         let (catalog, state) = (self.catalog(), self.group().state());
         let planned = catalog.planned_groups();
@@ -175,12 +179,12 @@ impl Groups {
             self.group().demote(*id).await?;
         }
         let slot = usize::from(catalog.slots().end) * (planned - 1) / planned;
-        self.split_off(ids, Some(slot as u16), true).await
+        self.split_group(ids, Some(slot as u16), true).await
     }
 }
 
 /// Chooses `count` members for a new group, spread over as many zones as possible and preferring the largest zones.
-/// Learners come first, because an earlier attempt has chosen them.
+/// Learners are chosen first, because an interrupted attempt has already demoted them for this purpose.
 fn choose_new_members(members: &[&MemberState], leader: u64, count: usize) -> Vec<u64> {
     let in_zone = |of: &MemberState, among: &[&MemberState]| {
         among

@@ -1,8 +1,9 @@
 //! Keeps every group's copy of the *shared catalog* (settings, users, libraries and loaded scripts) equal to that of
 //! the first group, which owns slot 0 (`catalog/shared.rs`).
 //!
-//! After a change, the first group's leader asks the other leaders to fetch it, and only then replies. A group that
-//! misses this sees the higher revision in the first group's next report.
+//! After a change, the first group's leader asks the other groups' leaders to fetch the change, and only then replies
+//! to the client. A group that misses this notification sees the catalog's higher revision number in the first group's
+//! next gossip report.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,10 +24,10 @@ use super::{CONDITION_POLL_INTERVAL, Groups, ok_response};
 
 impl Groups {
     /// On the first group's leader: waits until the other groups have fetched its catalog changes so far, or until a
-    /// timeout. Returns the revision.
+    /// timeout. Returns the shared catalog's revision.
     pub(super) async fn propagate_catalog(self: &Rc<Self>) -> u64 {
         let Ok(Reply::Int(revision)) = self
-            .run_internal(group_split::CATALOG_REVISION_ID, &[])
+            .run_internal_command(group_split::CATALOG_REVISION_ID, &[])
             .await
         else {
             return 0;
@@ -38,7 +39,7 @@ impl Groups {
             if self.leader_of(id).is_none() {
                 self.poll_group(id, true).await;
             }
-            let mut request = self.request(PeerCall::MirrorCatalog);
+            let mut request = self.request_header(PeerCall::MirrorCatalog);
             request.put_u64_le(revision);
             self.call_node(&self.leader_of(id)?.1, request)
                 .await
@@ -57,6 +58,8 @@ impl Groups {
         revision
     }
 
+    /// Responds with the change that brings another group's shared catalog up to date. `inventory` holds the hashes of
+    /// that group's catalog rows.
     pub fn serve_catalog_difference(&self, inventory: &[u8]) -> Bytes {
         let catalog = self.catalog();
         if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.local.is_witness {
@@ -68,12 +71,13 @@ impl Groups {
         }
     }
 
+    /// Fetches the shared catalog until this group has the revision in `body`, and then responds.
     pub async fn serve_mirror_catalog(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let Ok(revision) = body.try_get_u64_le() else {
             return rpc::error("truncated request");
         };
         while self.catalog().revision() < revision {
-            let Some(_mirroring) = self.mirror_lock.try_lock() else {
+            let Some(_mirroring) = self.catalog_mirror_lock.try_lock() else {
                 rt::sleep(CONDITION_POLL_INTERVAL).await;
                 continue;
             };
@@ -84,26 +88,26 @@ impl Groups {
         rpc::ok()
     }
 
-    /// On the first group's leader: raises its revision above any higher one that other groups kept from before a
-    /// forced recovery.
-    fn raise_revision(self: &Rc<Self>) {
+    /// On the first group's leader: raises the shared catalog's revision above that of all other groups. A forced
+    /// recovery of the first group may have set it back, and the others fetch only higher revisions.
+    fn raise_catalog_revision(self: &Rc<Self>) {
         let (highest, catalog) = (
             self.cluster.group_map.borrow().highest_revision(),
             self.catalog(),
         );
         let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
-        let Some(mirroring) = is_due.then(|| self.mirror_lock.try_lock()).flatten() else {
+        let Some(mirroring) = is_due.then(|| self.catalog_mirror_lock.try_lock()).flatten() else {
             return;
         };
         let groups = self.clone();
         rt::spawn(async move {
             // Read the revision through the log first: the local catalog may merely be stale.
             let local = groups
-                .run_internal(group_split::CATALOG_REVISION_ID, &[])
+                .run_internal_command(group_split::CATALOG_REVISION_ID, &[])
                 .await;
             if matches!(local, Ok(Reply::Int(local)) if (local as u64) < highest) {
                 groups
-                    .run_internal(BUMP_REVISION_ID, &[highest.to_string().as_bytes()])
+                    .run_internal_command(BUMP_REVISION_ID, &[highest.to_string().as_bytes()])
                     .await
                     .ok();
             }
@@ -112,14 +116,14 @@ impl Groups {
     }
 
     /// On a leader: fetches the shared catalog if the first group reports a higher revision.
-    pub(super) fn mirror_if_stale(self: &Rc<Self>) {
+    pub(super) fn sync_shared_catalog_if_stale(self: &Rc<Self>) {
         if self.group().id() == 0 {
-            return self.raise_revision();
+            return self.raise_catalog_revision();
         }
         let (first, catalog) = (self.cluster.group_map.borrow().report(0), self.catalog());
         let is_ahead = first
             .is_some_and(|first| first.leader_id.is_some() && first.revision > catalog.revision());
-        if is_ahead && let Some(mirroring) = self.mirror_lock.try_lock() {
+        if is_ahead && let Some(mirroring) = self.catalog_mirror_lock.try_lock() {
             let groups = self.clone();
             rt::spawn(async move {
                 groups.fetch_shared_catalog().await;
@@ -134,7 +138,7 @@ impl Groups {
         if self.leader_of(0).is_none() {
             self.poll_group(0, true).await;
         }
-        let mut request = self.request(PeerCall::CatalogDifference);
+        let mut request = self.request_header(PeerCall::CatalogDifference);
         request.put_slice(&catalog.shared_row_hashes().to_bytes());
         let call = self.call_node(&self.leader_of(0)?.1, request);
         let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
@@ -148,7 +152,8 @@ impl Groups {
             .clone()
             .apply_change(catalog.mirror_change(base, change)?)
             .ok()?;
-        // The first group's cluster version was raised first. This group adopts it even if a member is down.
+        // The change needs a cluster version that the first group already has. This group upgrades to it even if one of
+        // its members is down.
         if needed_version > catalog.version() {
             self.cluster.first_group_version.set(needed_version);
             let is_upgraded = || self.catalog.borrow().version() >= needed_version;
@@ -156,7 +161,7 @@ impl Groups {
             upgraded.await.then_some(())?;
         }
         let arguments = [base.to_string().into_bytes(), difference.to_vec()];
-        self.run_internal(
+        self.run_internal_command(
             group_split::MIRROR_CATALOG_ID,
             &[&arguments[0], &arguments[1]],
         )

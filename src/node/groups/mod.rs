@@ -1,33 +1,34 @@
-//! Partitioning: coordinates this node's Raft group with the other groups. Runs on the Raft core.
+//! Partitioning: coordinates this node's Raft group with the other groups. Runs on the core that runs Raft.
 //!
 //! Each group serves one range of slots. A *split* turns some of a group's learners into a new group, which takes over
 //! the upper part of the range. The *shared catalog* holds the settings, users and scripts that all groups have in
-//! common.
+//! common. It is a section of the *catalog*, a group's replicated state other than keys.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
 //! | `objections` | the preconditions of a split, and which of them `FORCE` overrides |
-//! | `decision` | ends the split: the old group hands over the slots, or aborts |
+//! | `decision` | commits the split by handing the slots to the new group, or aborts it |
 //! | `maintenance` | after a split, the leader removes the moved learners and keys, and continues a bootstrap |
-//! | `unowned` | makes the replicas drop the keys of other groups |
-//! | `gossip`, `caller` | keep the map of the groups current |
+//! | `unowned` | makes the replicas delete the keys that belong to another group after a split |
+//! | `gossip`, `caller` | keep the *group map* (each group's slots, leader and members) current |
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
-//! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
-//! | `serve` | runs the commands of other groups' clients |
-//! | `mirror` | keeps the shared catalog equal to the first group's |
+//! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
+//! | `serve` | runs the commands that nodes of other groups forward to this group |
+//! | `mirror` | copies the shared catalog from the first group, which owns slot 0 |
 //! | `usage` | tracks shard sizes, and client commands that a split would affect |
 //!
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/owned_slots.rs`, `shard/ownership.rs`).
 //! - A group is created by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
-//! - A slot belongs to the group with the highest id (first slot) at or below it, among the groups whose split is
-//!   final. If that group has several histories, the one with the highest epoch owns the slot.
+//! - A group's id is its first slot. A slot belongs to the group with the highest id at or below that slot, among the
+//!   groups whose split is committed. If forced recoveries have left several incarnations of that group, the one with
+//!   the highest epoch owns the slot.
 //! - A forwarded command is sent again only if it has certainly not run, or is a read.
-//! - The commands of one connection on one slot run in their order.
+//! - The commands of one connection on one slot run in the order in which the client sent them.
 //!
-//! A request is its `PeerCall` code, the cluster id (u64) and a payload. The responses below follow the status byte 0.
-//! Booleans take one byte.
+//! RPC formats: a request consists of its `PeerCall` code, the cluster id (u64) and the payload that is listed below. A
+//! successful response consists of the status byte 0 and the listed content. Booleans take one byte.
 //!
 //! - `GroupReports` (80): whether to return the whole map, then the sender's identity (see `caller`). The response has
 //!   the groups' reports (see `group_map`).
@@ -83,8 +84,8 @@ use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
-use crate::node::order::gate::Gate;
-use crate::node::order::remote::{Request, decode_replies};
+use crate::node::order::gate::AdmissionGate;
+use crate::node::order::remote::{RemoteRequest, decode_replies};
 use crate::raft::{CallError, ChangeError, Group, PeerCall, PeerHandler, response};
 use crate::rt::{self, net};
 
@@ -104,26 +105,26 @@ const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// This node's partitioning state.
 pub struct Groups {
     cluster: Rc<Cluster>,
-    /// Serves the calls that this node addresses to itself.
+    /// Serves the RPCs that this node sends to itself.
     dispatcher: Rc<dyn PeerHandler>,
-    /// The Raft core's copy of the catalog.
+    /// This core's copy of the catalog.
     catalog: RefCell<Arc<Catalog>>,
     usage: RefCell<PartitionUsage>,
-    /// Number of Redis replicas of this node.
-    replica_count: Cell<usize>,
+    /// The number of Redis replicas that are attached to this node with `PSYNC`.
+    redis_replica_count: Cell<usize>,
     forwarder: RefCell<Forwarder>,
     gossip: Gossip,
     split_lock: TaskLock,
     maintenance_lock: TaskLock,
-    /// Guards the steps that must not wait for `maintenance_lock`.
-    urgent_step_lock: TaskLock,
-    mirror_lock: TaskLock,
-    /// The catalog has changed since [`Groups::maintain`] last ran.
+    /// Used instead of `maintenance_lock` by the maintenance steps that must not wait for a running step.
+    urgent_maintenance_lock: TaskLock,
+    catalog_mirror_lock: TaskLock,
+    /// The catalog has changed since [`Groups::run_split_maintenance`] last ran.
     is_maintenance_due: Cell<bool>,
     /// While this leader waits for a new group to request its slots: the split, this leader's term, and the monotonic
     /// time at which the wait began.
-    undecided_since: Cell<Option<((SplitAttempt, u64), u64)>>,
-    /// Cached digest of the catalog's shared part.
+    split_undecided_since: Cell<Option<((SplitAttempt, u64), u64)>>,
+    /// The cached digest of the shared catalog.
     catalog_digest: Cell<Option<u64>>,
     is_fencing: Cell<bool>,
     fence_reason: OnceCell<String>,
@@ -133,16 +134,16 @@ pub struct Groups {
 #[derive(Default)]
 struct TaskLock(Rc<Cell<bool>>);
 
-struct TaskGuard(Rc<Cell<bool>>);
+struct TaskLockGuard(Rc<Cell<bool>>);
 
 impl TaskLock {
     /// Returns `None` if another task holds the lock.
-    fn try_lock(&self) -> Option<TaskGuard> {
-        (!self.0.replace(true)).then(|| TaskGuard(self.0.clone()))
+    fn try_lock(&self) -> Option<TaskLockGuard> {
+        (!self.0.replace(true)).then(|| TaskLockGuard(self.0.clone()))
     }
 }
 
-impl Drop for TaskGuard {
+impl Drop for TaskLockGuard {
     fn drop(&mut self) {
         self.0.set(false);
     }
@@ -156,25 +157,25 @@ impl Groups {
             dispatcher,
             catalog: RefCell::default(),
             usage: RefCell::default(),
-            replica_count: Cell::new(0),
+            redis_replica_count: Cell::new(0),
             forwarder: RefCell::default(),
             split_lock: TaskLock::default(),
             maintenance_lock: TaskLock::default(),
-            urgent_step_lock: TaskLock::default(),
-            mirror_lock: TaskLock::default(),
+            urgent_maintenance_lock: TaskLock::default(),
+            catalog_mirror_lock: TaskLock::default(),
             is_maintenance_due: Cell::new(false),
-            undecided_since: Cell::new(None),
+            split_undecided_since: Cell::new(None),
             catalog_digest: Cell::new(None),
             is_fencing: Cell::new(false),
             fence_reason: OnceCell::new(),
         });
-        groups.update_gate();
+        groups.update_admission_gate();
         let weak: Weak<Groups> = Rc::downgrade(&groups);
         groups.cluster.partitioner.get_or_init(|| weak);
         groups
     }
 
-    /// Attaches the usage counters that the cores update. Called once, before they serve.
+    /// Attaches the statistics that the cores update. Called once, before the cores serve clients.
     pub fn attach_usage(&self, usage: PartitionUsage) {
         self.usage.replace(usage);
     }
@@ -185,31 +186,31 @@ impl Groups {
         self.catalog.replace(catalog);
         self.catalog_digest.set(None);
         self.apply_split_decisions();
-        self.update_gate();
+        self.update_admission_gate();
     }
 
-    /// Makes the sequencer delay this node's commands while its group has no slots, or may have been superseded by a
+    /// Holds this node's commands back from the log while its group has no slots, or may have been superseded by a
     /// forced recovery without this node.
-    fn update_gate(&self) {
+    fn update_admission_gate(&self) {
         let slots = self.catalog.borrow().slots();
         let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();
         self.rpc()
             .sequencer
             .set_admission_gate(match slots.count() {
-                _ if self.cluster.local.is_witness => Gate::Open,
-                1.. if !is_in_doubt => Gate::OpenIn(slots.start),
-                _ => Gate::Closed,
+                _ if self.cluster.local.is_witness => AdmissionGate::Open,
+                1.. if !is_in_doubt => AdmissionGate::OpenInGroup(slots.start),
+                _ => AdmissionGate::Closed,
             });
     }
 
     /// Called about ten times a second, with the number of this node's Redis replicas.
     pub fn tick(self: &Rc<Self>, replicas: usize) {
-        self.replica_count.set(replicas);
+        self.redis_replica_count.set(replicas);
         self.apply_split_decisions();
         self.gossip_when_due();
         if self.cluster.group_map.borrow().version() > 0 || self.catalog().is_partitioned() {
             self.expire_calls();
-            self.maintain();
+            self.run_split_maintenance();
         }
     }
 
@@ -262,12 +263,12 @@ impl Groups {
         None
     }
 
-    /// Runs an internal command in this group.
+    /// Runs the internal command `id` in this node's Raft group, and returns its reply.
     ///
     /// # Errors
     /// If the command is rejected or fails, or its outcome is unknown.
-    async fn run_internal(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
-        let (mut command, mut request) = (Vec::new(), Request::with_durability(Durability::High));
+    async fn run_internal_command(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
+        let (mut command, mut request) = (Vec::new(), RemoteRequest::with_durability(Durability::High));
         mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         let is_read = by_id(id).is_some_and(|spec| !spec.writes());
         request.push(&command, is_read, Protocol::Resp2);
@@ -290,22 +291,22 @@ impl Groups {
         }
     }
 
-    /// Builds the header of a request of this kind.
-    fn request(&self, kind: PeerCall) -> BytesMut {
-        request(kind, self.cluster.cluster_id.get())
+    /// Builds the header of an RPC request of type `kind`.
+    fn request_header(&self, kind: PeerCall) -> BytesMut {
+        request_header(kind, self.cluster.cluster_id.get())
     }
 
-    /// Calls a node, which may be this one.
+    /// Sends an RPC to a node, which may be this node itself.
     fn call_node(
         self: &Rc<Self>,
         to: &NodeAddress,
         request: BytesMut,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_node_with(to, |out| out.put_slice(&request))
+        self.call_node_with_encoder(to, |out| out.put_slice(&request))
     }
 
-    /// As [`Groups::call_node`], with the request that `encode` appends to the send buffer.
-    fn call_node_with(
+    /// Like [`Groups::call_node`], but `encode` writes the request directly into the send buffer.
+    fn call_node_with_encoder(
         self: &Rc<Self>,
         to: &NodeAddress,
         encode: impl FnOnce(&mut Vec<u8>),
@@ -328,7 +329,7 @@ impl Groups {
         if let Some(caller) = GossipCaller::from_request(request)
             && let Some(claimed) = caller.claimed_group
         {
-            self.handle_claim(&caller, claimed);
+            self.handle_address_claim(&caller, claimed);
         }
         Err(rpc::error(
             "belongs to another cluster, or has yet to learn the id of its own",
@@ -343,7 +344,7 @@ impl Groups {
     }
 
     pub fn serve_objections(&self) -> Bytes {
-        ok_response(self.objection().unwrap_or_default().as_bytes())
+        ok_response(self.local_split_objection().unwrap_or_default().as_bytes())
     }
 
     pub fn serve_shared_catalog(&self) -> Bytes {
@@ -355,7 +356,7 @@ impl Groups {
 }
 
 /// Builds the header of a request to a node of cluster `cluster_id`.
-fn request(kind: PeerCall, cluster_id: u64) -> BytesMut {
+fn request_header(kind: PeerCall, cluster_id: u64) -> BytesMut {
     let mut request = BytesMut::from(&[kind as u8][..]);
     request.put_u64_le(cluster_id);
     request
@@ -377,13 +378,13 @@ impl Partitioner for Groups {
                 true => Err(ChangeError::Timeout(
                     "the bootstrap is still forming its groups".into(),
                 )),
-                false => self.split_off(ids, slot, force).await,
+                false => self.split_group(ids, slot, force).await,
             }
         })
     }
 
     fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>> {
-        Box::pin(async move { self.abort_on_request().await })
+        Box::pin(async move { self.abort_split_on_request().await })
     }
 
     fn destination_group(&self, address: &str) -> Option<u16> {

@@ -14,7 +14,7 @@ use crate::raft::{ChangeError, Member, MemberState, PeerCall};
 use crate::rt::{self, net};
 
 use super::Groups;
-use super::split::{POLL_INTERVAL, invalid, try_again};
+use super::split::{POLL_INTERVAL, invalid_request_error, retryable_error};
 use super::usage::SplitImpact;
 
 impl Groups {
@@ -35,12 +35,12 @@ impl Groups {
         {
             let address = &member.address;
             match destination_group {
-                Some(group) => return invalid(format!("{address} belongs to group {group}")),
+                Some(group) => return invalid_request_error(format!("{address} belongs to group {group}")),
                 _ if member.is_witness => {
-                    return invalid(format!("{address} is a witness, which stays in its group"));
+                    return invalid_request_error(format!("{address} is a witness, which stays in its group"));
                 }
                 _ if *is_voter => {
-                    return invalid(format!(
+                    return invalid_request_error(format!(
                         "{address} is a voter: start new nodes with --join-as learner, or use RAFT DEMOTE"
                     ));
                 }
@@ -48,13 +48,13 @@ impl Groups {
             }
         }
         if learners.len() != ids.len() {
-            return invalid("a node is named twice");
+            return invalid_request_error("a node is named twice");
         }
         Ok(learners)
     }
 
     /// Describes what a split would break for this node's clients, if anything.
-    pub(super) fn objection(&self) -> Option<String> {
+    pub(super) fn local_split_objection(&self) -> Option<String> {
         let usage = self.usage.borrow();
         let mut objections = Vec::new();
         for (kind, what, advice) in [
@@ -79,24 +79,24 @@ impl Groups {
                 objections.push(format!("{what} ({}){advice}", names.join(", ")));
             }
         }
-        if self.replica_count.get() > 0 {
+        if self.redis_replica_count.get() > 0 {
             objections.push("has Redis replicas, which would keep only one group's keys".into());
         }
         (!objections.is_empty()).then(|| objections.join(", and "))
     }
 
-    /// Collects the objections to a split: weaknesses of a group of the learners `ids`, and each member's own
-    /// objection.
+    /// Collects the objections to a split: the ways in which a group of the learners `ids` would be less resilient than
+    /// this group, and what each member reports that the split would break for its clients.
     ///
     /// # Errors
     /// If one of these learners does not respond, or there are objections and `force` is not set.
-    pub(super) async fn check_members(
+    pub(super) async fn check_split_objections(
         self: &Rc<Self>,
         ids: &[u64],
         force: bool,
     ) -> Result<(), ChangeError> {
         let state = self.group().state();
-        let mut objections = weaknesses(&state.voters, &self.resolve_learners(ids)?);
+        let mut objections = resilience_objections(&state.voters, &self.resolve_learners(ids)?);
         objections.extend(self.catalog().missing_groups().map(|group| {
             format!(
                 "group {group} has been missing since a forced recovery, and would lose its keys to the new group if \
@@ -111,14 +111,15 @@ impl Groups {
         }
         match force || objections.is_empty() {
             true => Ok(()),
-            false => invalid(format!(
+            false => invalid_request_error(format!(
                 "{}: add FORCE to split anyway",
                 objections.join("; ")
             )),
         }
     }
 
-    /// Fetches a member's objection. A leaving member must respond, which also shows that it knows the cluster id.
+    /// Fetches a member's objection. A member that would move to the new group (`is_leaving`) must respond, which also
+    /// shows that it knows the cluster id.
     async fn fetch_objection(
         self: &Rc<Self>,
         member: &Member,
@@ -127,7 +128,7 @@ impl Groups {
         let address = address_of(member);
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         loop {
-            let call = self.call_node(&address, self.request(PeerCall::SplitObjections));
+            let call = self.call_node(&address, self.request_header(PeerCall::SplitObjections));
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             match response
                 .and_then(Result::ok)
@@ -140,7 +141,7 @@ impl Groups {
                 }
                 None if is_leaving && Instant::now() < deadline => rt::sleep(POLL_INTERVAL).await,
                 None if is_leaving => {
-                    return try_again(format!("{} does not answer", address.client()));
+                    return retryable_error(format!("{} does not answer", address.client()));
                 }
                 _ => return Ok(None),
             }
@@ -149,7 +150,7 @@ impl Groups {
 }
 
 /// Lists the ways in which a group of `learners` would be less resilient than one of `voters`.
-fn weaknesses(voters: &[Member], learners: &[Member]) -> Vec<String> {
+fn resilience_objections(voters: &[Member], learners: &[Member]) -> Vec<String> {
     let copies = |group: &[Member]| group.iter().filter(|peer| !peer.is_witness).count();
     let failures = |group: &[Member]| group.len().saturating_sub(1) / 2;
     let zones = |group: &[Member]| BTreeSet::from_iter(group.iter().map(|peer| &peer.zone)).len();
@@ -200,7 +201,7 @@ mod tests {
                 &["copies (2 instead of 3)", "failures (0 instead of 1)"],
             ),
         ] {
-            let found = weaknesses(&group(copies, witnesses), &group(learners, 0));
+            let found = resilience_objections(&group(copies, witnesses), &group(learners, 0));
             let ends = found
                 .iter()
                 .filter_map(|reason| reason.split("fewer ").nth(1));

@@ -1,14 +1,15 @@
-//! Runs the commands that nodes of other groups forward. They enter the log like those that a follower proxies
-//! (`order::proxied`); the sending node has already checked the user's permissions.
+//! Runs the commands that nodes of other Raft groups forward to this group's leader. They take the same path into the
+//! log as the commands that a follower proxies to its leader (`order::proxied`). The sending node has already checked
+//! the user's permissions.
 //!
-//! A response is:
+//! The format of a response:
 //!
 //! | type | field |
 //! |---|---|
 //! | u8 | status. 0: executed; 1: rejected; 2: outcome unknown; 3: rejected, and only an error text follows |
-//! | u64 | the shared catalog's revision if the commands changed it, otherwise 0 |
+//! | u64 | the revision of the shared catalog (settings, users, scripts) if the commands changed it, otherwise 0 |
 //! | u32, bytes | length of the group map, and the map; empty unless the sender's map is evidently outdated |
-//! | remaining bytes | the replies, as in `order::remote` |
+//! | remaining bytes | the commands' replies, in the format that `order::remote` describes |
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,13 +23,14 @@ use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued_command, mutat
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::remote::{ALL, REFUSED, UNKNOWN, decode_replies, rewrite_request};
+use crate::node::order::remote::{REQUEST_FLAG_ALL_VOTERS, REFUSED, UNKNOWN, decode_replies, rewrite_request};
 use crate::raft::response::OK;
 
 use super::{Groups, ok_response};
 
 impl Groups {
-    /// Executes forwarded commands. They are queued before this returns, so calls keep their order.
+    /// Executes forwarded commands. They are queued before this function returns, so successive RPCs run in their order
+    /// of arrival.
     pub fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let header = body.first_chunk::<3>();
         let is_local_group = |header: &&[u8; 3]| header[..2] == self.group().id().to_le_bytes();
@@ -78,12 +80,12 @@ impl Groups {
     /// Applies the admission checks that only this group can make: whether its memory is full, and whether all its
     /// voters are reachable.
     fn check_admission(&self, request: Bytes) -> Option<Bytes> {
-        if request.first()? & ALL != 0 && self.rpc().acks.are_voters_missing() {
+        if request.first()? & REQUEST_FLAG_ALL_VOTERS != 0 && self.rpc().acks.are_voters_missing() {
             let error = Unavailable::NoReplicas.to_string();
-            return rewrite_request(&request, ALL, |_, out| write_error(&error, out));
+            return rewrite_request(&request, REQUEST_FLAG_ALL_VOTERS, |_, out| append_error_command(&error, out));
         }
         match self.rpc().sequencer.is_memory_full() {
-            true => rewrite_request(&request, 0, write_when_full),
+            true => rewrite_request(&request, 0, append_write_when_memory_full),
             false => Some(request),
         }
     }
@@ -116,16 +118,16 @@ impl Groups {
 }
 
 /// Appends a command that does nothing but reply with `error`.
-fn write_error(error: &str, out: &mut Vec<u8>) {
+fn append_error_command(error: &str, out: &mut Vec<u8>) {
     let id = crate::command::ERROR_REPLY_ID;
     mutation::write_slices(out, id, mutation::NO_SINGLE_SLOT, 0, &[error.as_bytes()]);
 }
 
-/// Appends a write while memory is full: an OOM error if it needs memory, otherwise the command with the memory-full
-/// flag.
-fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
+/// Appends what to log for the write `command` while `maxmemory` is reached: an OOM error reply if the command needs
+/// memory, otherwise the command itself with its memory-full flag set.
+fn append_write_when_memory_full(command: &[u8], out: &mut Vec<u8>) {
     match oom_error(command) {
-        Some(error) => write_error(&error, out),
+        Some(error) => append_error_command(&error, out),
         None => {
             let start = out.len();
             out.extend_from_slice(command);
@@ -134,7 +136,7 @@ fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The error reply for a command that needs memory; `None` if it may run.
+/// The OOM error reply for a `DENYOOM` command or a transaction that contains one; `None` for any other command.
 fn oom_error(command: &[u8]) -> Option<String> {
     let (header, mut spans, mut inner) = (mutation::parse_header(command)?, Vec::new(), Vec::new());
     let (spec, args) = custom::resolve_placeholder(

@@ -1,8 +1,11 @@
-//! `RAFT SPLIT` on the leader: its conditions, the choice of the slot, and the split entry.
+//! `RAFT SPLIT` on the leader: checks the preconditions, chooses the first slot of the new Raft group, and proposes the
+//! split entry.
 //!
 //! Nothing changes before that entry is appended. Once it is appended, the split proceeds without this file's code:
-//! `raft/group/split.rs` starts the new group, `decision.rs` ends the split, and `maintenance.rs` does the rest on
-//! whichever node leads.
+//! `raft/group/split.rs` starts the new group, `decision.rs` commits or aborts the split, and `maintenance.rs` cleans
+//! up on whichever node is the leader.
+//!
+//! The *catalog* is a group's replicated state other than keys. A group's *epoch* is its incarnation number.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -32,50 +35,51 @@ const SIZE_RECORD_BYTES: usize = 10;
 /// The delay between polls of a learner or of the new group.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
 
-pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
+pub(super) fn invalid_request_error<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
     Err(ChangeError::Invalid(reason.into()))
 }
 
-pub(super) fn try_again<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
+pub(super) fn retryable_error<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
     Err(ChangeError::Timeout(reason.into()))
 }
 
 impl Groups {
-    /// Makes the learners `ids` a group that takes over this group's slots from `slot` on.
+    /// Turns the learners `ids` into a new group that takes over this group's slots from `slot` on. Without `slot`, the
+    /// data is divided evenly.
     ///
     /// # Errors
     /// If a precondition does not hold, or the split fails.
-    pub(super) async fn split_off(
+    pub(super) async fn split_group(
         self: &Rc<Self>,
         ids: Vec<u64>,
         slot: Option<u16>,
         force: bool,
     ) -> Result<(), ChangeError> {
         let Some(_splitting) = self.split_lock.try_lock() else {
-            return try_again("another split is in progress");
+            return retryable_error("another split is in progress");
         };
         let term = self.group().status().term;
         let learners = self.resolve_learners(&ids)?;
         self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
             .await;
-        check_catalog(&self.catalog(), slot)?;
-        self.check_sole_owner().await?;
-        self.check_members(&ids, force).await?;
-        self.check_caught_up(&learners).await?;
+        check_catalog_allows_split(&self.catalog(), slot)?;
+        self.check_sole_slot_owner().await?;
+        self.check_split_objections(&ids, force).await?;
+        self.check_learners_caught_up(&learners).await?;
         let split_slot = match slot {
             Some(slot) => slot,
             None => median_slot(&self.slot_sizes().await?, self.catalog().slots()),
         };
         self.compare_digests(&learners).await?;
-        self.check_members(&ids, force).await?;
-        self.check_caught_up(&learners).await?;
-        // The digest requests were committed in this term, so the catalog is current.
-        self.check_sole_owner().await?;
-        check_catalog(&self.catalog(), Some(split_slot))?;
+        self.check_split_objections(&ids, force).await?;
+        self.check_learners_caught_up(&learners).await?;
+        // The digest comparison has committed entries in this term, so this node's catalog is now up to date.
+        self.check_sole_slot_owner().await?;
+        check_catalog_allows_split(&self.catalog(), Some(split_slot))?;
         if self.group().status().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
         }
-        let epoch = self.next_epoch()?;
+        let epoch = self.new_group_epoch()?;
         self.rpc().leaving_learners.replace(ids.clone());
         self.rpc().sequencer.reject_forwarded_from(&ids);
         let split = self.group().split(&ids, split_slot, epoch).await;
@@ -83,26 +87,26 @@ impl Groups {
         split?;
         if let Some(epoch) = epoch {
             let group = split_slot;
-            self.await_decision(SplitAttempt { group, epoch }).await?;
+            self.wait_for_split_decision(SplitAttempt { group, epoch }).await?;
         }
         let addresses: Vec<&str> = learners.iter().map(|one| &one.address[..]).collect();
         tracing::info!(
             "split: slots from {split_slot} on belong to the new group of {}",
             addresses.join(", ")
         );
-        self.await_leader(split_slot).await;
+        self.wait_for_new_group_leader(split_slot).await;
         self.store_map_if_changed();
         self.wait_until(GOSSIP_MS, || self.is_map_stored()).await;
         Ok(())
     }
 
-    /// The epoch of the next new group, or `None` if the split is final at once. That is the case below cluster version
-    /// 3, and in a bootstrap, which has no data to protect and no nodes to spare.
-    fn next_epoch(&self) -> Result<Option<u32>, ChangeError> {
+    /// The epoch for the new group, or `None` for a split that takes effect at once and cannot be aborted. Such splits
+    /// are used below cluster version 3, and during a bootstrap, which has no data to protect and no nodes to spare.
+    fn new_group_epoch(&self) -> Result<Option<u32>, ChangeError> {
         let catalog = self.catalog();
         let last = catalog.split_epoch().max(self.group().epoch());
         if last >= EPOCH_MAX {
-            return invalid(
+            return invalid_request_error(
                 "this group has used up its epochs: restore a backup into a new cluster",
             );
         }
@@ -111,7 +115,7 @@ impl Groups {
 
     /// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
     /// new group on those slots would supersede that owner, which would then drop its keys.
-    async fn check_sole_owner(&self) -> Result<(), ChangeError> {
+    async fn check_sole_slot_owner(&self) -> Result<(), ChangeError> {
         let conflict = || {
             let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
             let slots = catalog.slots();
@@ -129,12 +133,12 @@ impl Groups {
                 }),
             })
         };
-        // A leader that has just started needs a round of gossip.
+        // A newly started leader needs a round of gossip before it has heard from the other groups.
         self.wait_until(GOSSIP_MS, || conflict().is_none()).await;
-        conflict().map_or(Ok(()), try_again)
+        conflict().map_or(Ok(()), retryable_error)
     }
 
-    async fn check_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {
+    async fn check_learners_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {
         let lagging = || {
             let (members, last) = (self.group().progress()?, self.group().last_index());
             learners.iter().find_map(|learner| {
@@ -146,7 +150,7 @@ impl Groups {
         };
         self.wait_until(SPLIT_WAIT_MS, || lagging().is_none()).await;
         match lagging() {
-            Some((address, index, last)) => try_again(format!(
+            Some((address, index, last)) => retryable_error(format!(
                 "{address} has not caught up: it has entry {index} of {last}"
             )),
             None => Ok(()),
@@ -158,10 +162,10 @@ impl Groups {
         let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new());
         while let Some(slice) = walk.current_slice() {
             let Reply::Array(shard_replies) = self
-                .run_internal(MEASURE_SLOTS_ID, &[slice.to_code().to_string().as_bytes()])
+                .run_internal_command(MEASURE_SLOTS_ID, &[slice.to_code().to_string().as_bytes()])
                 .await?
             else {
-                return try_again("cannot weigh the slots");
+                return retryable_error("cannot weigh the slots");
             };
             let mut keys = 0;
             for shard_reply in shard_replies {
@@ -179,11 +183,12 @@ impl Groups {
         Ok(weights)
     }
 
-    /// Compares the digests of the whole keyspace with each learner's, slice by slice through the log.
+    /// Checks that each learner has the same data as this node. Each slice of the keyspace gets a log entry that makes
+    /// all replicas compute its digest.
     async fn compare_digests(&self, learners: &[Member]) -> Result<(), ChangeError> {
         let (rpc, mut walk, mut samples) = (self.rpc(), KeyspaceWalk::new(), Vec::new());
         if let Some(mismatch) = rpc.digests.view().mismatch {
-            return invalid(format!(
+            return invalid_request_error(format!(
                 "the replicas of this group have diverged {mismatch}"
             ));
         }
@@ -200,7 +205,7 @@ impl Groups {
             samples.push(sample);
             if samples.len() == DIGESTS_RETAINED / 4 || walk.current_slice().is_none() {
                 let compared =
-                    join_all(learners.iter().map(|one| self.compare_with(one, &samples))).await;
+                    join_all(learners.iter().map(|one| self.compare_digests_with_learner(one, &samples))).await;
                 compared.into_iter().collect::<Result<(), _>>()?;
                 samples.clear();
             }
@@ -208,7 +213,7 @@ impl Groups {
         Ok(())
     }
 
-    async fn compare_with(
+    async fn compare_digests_with_learner(
         &self,
         learner: &Member,
         samples: &[DigestSample],
@@ -226,7 +231,7 @@ impl Groups {
                 .iter()
                 .find(|sample| find(sample).is_some_and(|one| one != *sample))
             {
-                return invalid(format!(
+                return invalid_request_error(format!(
                     "the digest of {address} differs from the leader's at index {}",
                     sample.index
                 ));
@@ -236,13 +241,13 @@ impl Groups {
             }
             rt::sleep(POLL_INTERVAL).await;
         }
-        try_again(format!(
+        retryable_error(format!(
             "{address} has not caught up: its digests are missing"
         ))
     }
 
-    /// Waits for the new group's first leader, so that this node's next replies name it.
-    async fn await_leader(self: &Rc<Self>, id: u16) {
+    /// Waits for the new group's first leader, so that this node's next redirects and topology replies include it.
+    async fn wait_for_new_group_leader(self: &Rc<Self>, id: u16) {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         while self.leader_of(id).is_none() && Instant::now() < deadline && !self.has_stopped() {
             rt::sleep(POLL_INTERVAL).await;
@@ -251,31 +256,31 @@ impl Groups {
     }
 }
 
-fn check_catalog(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError> {
+fn check_catalog_allows_split(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError> {
     let slots = catalog.slots();
     if catalog.has_active_source() {
-        return invalid(
+        return invalid_request_error(
             "the cluster replicates from another server: end that with REPLICAOF NO ONE",
         );
     }
     if catalog.eventually_consistent_db_mask() != 0 {
-        return invalid("a cluster with eventual databases cannot be partitioned");
+        return invalid_request_error("a cluster with eventual databases cannot be partitioned");
     }
     if slots.count() < 2 {
-        return invalid("this group has a single slot");
+        return invalid_request_error("this group has a single slot");
     }
     if slot.is_some_and(|slot| catalog.release_change(slot).is_none()) {
-        return invalid(format!(
+        return invalid_request_error(format!(
             "SLOT must be from {} to {} in this group",
             slots.start + 1,
             slots.last()
         ));
     }
     if catalog.undecided_split().is_some() {
-        return try_again("another split is in progress");
+        return retryable_error("another split is in progress");
     }
     match catalog.has_unowned_keys() {
-        true => try_again("the keys of the previous split are still being dropped"),
+        true => retryable_error("the keys of the previous split are still being dropped"),
         false => Ok(()),
     }
 }

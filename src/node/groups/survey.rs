@@ -1,7 +1,7 @@
-//! Discovers the groups of a cluster, for a stopped node that is about to be recovered.
+//! Discovers the Raft groups of a cluster, before the forced recovery of a stopped node.
 //!
-//! The node queries every known peer for its map, and then the nodes in those maps. It also listens, because a group
-//! that has split off without this node's knowledge will probe this node's address.
+//! The node asks every known peer for its group map, and then asks the nodes in those maps. It also listens for gossip
+//! requests, because a group that has split off without this node's knowledge will probe this node's address.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,24 +24,24 @@ use crate::raft::{PeerCall, PeerHandler, Transport};
 use crate::rt::{self, net};
 
 use super::caller::GossipCaller;
-use super::request;
+use super::request_header;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The groups and nodes discovered so far.
 pub struct Survey {
     pub map: GroupMap,
-    /// `None` until a node of a partitioned cluster has reported it.
+    /// The cluster id, or `None` until a node of a partitioned cluster has reported it.
     pub cluster_id: Option<u64>,
     /// The nodes, of any cluster, that responded in the last round.
     responders: BTreeMap<NodeAddress, HelloResponse>,
 }
 
-/// Records the nodes that request reports.
+/// Records the addresses of the nodes that send gossip requests to this node.
 #[derive(Default)]
-struct Listener(RefCell<BTreeSet<NodeAddress>>);
+struct GossipRequestListener(RefCell<BTreeSet<NodeAddress>>);
 
-impl PeerHandler for Listener {
+impl PeerHandler for GossipRequestListener {
     fn call(&self, _from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         self.0
             .borrow_mut()
@@ -69,7 +69,7 @@ impl Survey {
         group: u16,
         contacts: BTreeSet<NodeAddress>,
     ) {
-        let (listener, started) = (Rc::new(Listener(contacts.into())), Instant::now());
+        let (listener, started) = (Rc::new(GossipRequestListener(contacts.into())), Instant::now());
         transport.serve_calls(listener.clone());
         let mut queried = BTreeSet::new();
         loop {
@@ -97,7 +97,7 @@ impl Survey {
     async fn query_round(&mut self, transport: &Transport, nodes: &BTreeSet<NodeAddress>) {
         let probe = async |address: &NodeAddress| {
             let identity = hello(transport, address).await.ok()?;
-            let mut query = request(PeerCall::GroupReports, identity.cluster_id);
+            let mut query = request_header(PeerCall::GroupReports, identity.cluster_id);
             query.put_u8(true.into());
             let response = transport.call(address, query.freeze()).await.ok()?;
             Some((address.clone(), identity, response))
@@ -140,7 +140,7 @@ impl Survey {
         self.map.leader(id).filter(|leader| self.is_running(leader))
     }
 
-    /// The newest version that all responding nodes of the cluster support.
+    /// The newest cluster version that all responding nodes of this cluster support.
     pub fn common_version(&self) -> Option<u16> {
         let members = self
             .responders
@@ -149,7 +149,8 @@ impl Survey {
         members.map(|identity| identity.supported_version).min()
     }
 
-    /// Fetches the shared catalog from the first group's leader, or else from the leader with the newest revision.
+    /// Fetches the shared catalog (settings, users, scripts) from the leader of the group that owns slot 0, or else
+    /// from the leader that has its newest revision.
     pub async fn fetch_shared_catalog(&self, transport: &Transport) -> Option<Bytes> {
         let with_leader = self
             .map
@@ -159,7 +160,7 @@ impl Survey {
             with_leader.max_by_key(|(group, _)| (group.slots.start == 0, group.revision))?;
         let call = transport.call(
             &leader.address,
-            request(PeerCall::SharedCatalog, self.cluster_id?).freeze(),
+            request_header(PeerCall::SharedCatalog, self.cluster_id?).freeze(),
         );
         let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
             .await?

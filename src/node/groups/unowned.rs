@@ -1,8 +1,8 @@
-//! The leader's part in dropping the keys that a split has left in the wrong group.
+//! The leader's side of dropping *unowned keys*: keys whose slots belong to another Raft group after a group split.
 //!
 //! One log entry allows the drop, which each replica then runs on its own (`shard/unowned.rs`). A second entry marks
-//! the drop as complete. A replica that has not finished stalls at that entry, so the leader first waits for the
-//! members.
+//! the drop as complete. A replica that has not finished stalls at that entry, so the leader waits for the members to
+//! finish before it proposes the entry.
 
 use std::time::{Duration, Instant};
 
@@ -32,20 +32,20 @@ fn encode_slots(slots: SlotRange) -> Vec<u8> {
 impl Groups {
     /// Drops the keys outside this group's slots, which end at `end`. Replicas delete no such key until a leader has
     /// called this.
-    pub(super) async fn drop_unowned(&self, end: u16) -> Result<(), ChangeError> {
-        // A new leader's catalog may be outdated. So the commands carry `end`, and do nothing if a later split has
-        // changed it.
+    pub(super) async fn drop_unowned_keys(&self, end: u16) -> Result<(), ChangeError> {
+        // A new leader's view of the group's slots may be outdated. So the internal commands carry `end`, and do
+        // nothing if a later split has changed it.
         let (term, end_arg) = (self.group().status().term, end.to_string());
         if self.catalog().version() >= version::THIRD {
-            self.run_internal(ALLOW_DROP_ID, &[end_arg.as_bytes()])
+            self.run_internal_command(ALLOW_DROP_ID, &[end_arg.as_bytes()])
                 .await?;
             let start = self.catalog().slots().start;
-            self.wait_until_dropped(SlotRange { start, end }, term)
+            self.wait_until_keys_dropped(SlotRange { start, end }, term)
                 .await?;
         } else {
-            self.drop_through_log(&end_arg, term).await?;
+            self.drop_keys_through_log(&end_arg, term).await?;
         }
-        self.run_internal(FINISH_DROP_ID, &[end_arg.as_bytes()])
+        self.run_internal_command(FINISH_DROP_ID, &[end_arg.as_bytes()])
             .await?;
         let has_arrived = || !self.catalog.borrow().has_unowned_keys();
         self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
@@ -58,28 +58,28 @@ impl Groups {
 
     /// Waits until this node has no keys outside `slots`. Then waits for the other members to finish, for up to as long
     /// as this node took, or [`SPLIT_WAIT_MS`] if that is longer.
-    async fn wait_until_dropped(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
+    async fn wait_until_keys_dropped(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
         let started = Instant::now();
-        while self.usage.borrow().clean_slots() != Some(slots) {
-            self.check_term(term)?;
+        while self.usage.borrow().slots_if_no_unowned_keys() != Some(slots) {
+            self.check_still_leader(term)?;
             if self.has_stopped() || self.catalog().slots() != slots {
                 return Err(ChangeError::Timeout("the drop was interrupted".into()));
             }
             rt::sleep(DROP_POLL_INTERVAL).await;
         }
         let deadline = Instant::now() + started.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
-        while Instant::now() < deadline && self.is_member_dropping(slots).await {
-            self.check_term(term)?;
+        while Instant::now() < deadline && self.is_any_member_dropping_keys(slots).await {
+            self.check_still_leader(term)?;
             rt::sleep(DROP_POLL_INTERVAL).await;
         }
-        self.check_term(term)
+        self.check_still_leader(term)
     }
 
     /// Whether another member reports that it still has keys outside `slots`.
-    async fn is_member_dropping(&self, slots: SlotRange) -> bool {
+    async fn is_any_member_dropping_keys(&self, slots: SlotRange) -> bool {
         let state = self.group().state();
         let is_dropping = async |peer: &MemberState| {
-            let (address, request) = (address_of(&peer.member), self.request(PeerCall::CleanSlots));
+            let (address, request) = (address_of(&peer.member), self.request_header(PeerCall::CleanSlots));
             let call = self.rpc().transport.call(&address, request.freeze());
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             let response = response.and_then(Result::ok);
@@ -92,19 +92,20 @@ impl Groups {
         join_all(others.map(is_dropping)).await.contains(&true)
     }
 
+    /// Responds with this node's slot range, or with an empty payload while the node still has unowned keys.
     pub fn serve_clean_slots(&self) -> Bytes {
-        let slots = self.usage.borrow().clean_slots();
+        let slots = self.usage.borrow().slots_if_no_unowned_keys();
         ok_response(&slots.map(encode_slots).unwrap_or_default())
     }
 
-    /// Deletes the unowned keys as cluster version 2 does, with one log entry for each slice of the keyspace.
-    async fn drop_through_log(&self, end: &str, term: u64) -> Result<(), ChangeError> {
+    /// Deletes the unowned keys with one log entry for each slice of the keyspace. Used below cluster version 3.
+    async fn drop_keys_through_log(&self, end: &str, term: u64) -> Result<(), ChangeError> {
         let mut walk = KeyspaceWalk::new();
         while let Some(slice) = walk.current_slice() {
-            self.check_term(term)?;
+            self.check_still_leader(term)?;
             let slice = slice.to_code().to_string();
             match self
-                .run_internal(DROP_UNOWNED_ID, &[end.as_bytes(), slice.as_bytes()])
+                .run_internal_command(DROP_UNOWNED_ID, &[end.as_bytes(), slice.as_bytes()])
                 .await?
             {
                 Reply::Int(keys) => walk.advance(keys as u64),
@@ -114,7 +115,7 @@ impl Groups {
         Ok(())
     }
 
-    fn check_term(&self, term: u64) -> Result<(), ChangeError> {
+    fn check_still_leader(&self, term: u64) -> Result<(), ChangeError> {
         match self.is_leader_with_quorum() && self.group().status().term == term {
             true => Ok(()),
             false => Err(Unavailable::NoLeader.into()),

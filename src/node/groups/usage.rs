@@ -1,4 +1,5 @@
-//! Statistics that the cores report for partitioning: shard sizes, and client commands that a split would affect.
+//! Statistics that the cores report for partitioning: shard sizes, and client commands that would be affected by
+//! splitting the Raft group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,75 +15,75 @@ use crate::base::sync::Mutex;
 pub enum SplitImpact {
     /// A partitioned cluster rejects the command.
     CrossSlot,
-    /// The command covers only the queried node's group, or is not forwarded to another.
+    /// The command sees only the data of the queried node's group, or is not forwarded to other groups.
     PerGroup,
-    /// The command reads the slot map, as cluster clients do. Only `-MOVED` makes them read it again.
+    /// The command reads the slot map, as cluster clients do. They refresh their copy only after a `-MOVED` reply.
     SlotMap,
 }
 
-/// Each kind, with its name in `INFO`.
+/// Each [`SplitImpact`], with the name that its `INFO` fields use.
 const IMPACT_NAMES: [(SplitImpact, &str); 3] = [
     (SplitImpact::CrossSlot, "crossslot"),
     (SplitImpact::PerGroup, "pergroup"),
     (SplitImpact::SlotMap, "slotmap"),
 ];
 
-/// A node's usage totals. Each core adds to them about ten times a second.
+/// A node's statistics, shared by all cores. Each core updates them about ten times a second.
 #[derive(Clone, Default)]
-pub struct PartitionUsage(Arc<Mutex<Totals>>);
+pub struct PartitionUsage(Arc<Mutex<NodeTotals>>);
 
 #[derive(Default)]
-struct Totals {
-    cores: Vec<CoreState>,
+struct NodeTotals {
+    cores: Vec<CoreReport>,
     /// For each shard: the slot range that it serves, or `None` while it has keys outside that range.
-    clean_slots: BTreeMap<usize, Option<SlotRange>>,
-    counters: [UseCounter; IMPACT_NAMES.len()],
+    slots_if_no_unowned_keys: BTreeMap<usize, Option<SlotRange>>,
+    counters: [ImpactCounter; IMPACT_NAMES.len()],
 }
 
-/// A core as of its last report.
+/// The values that a core last reported.
 #[derive(Clone, Default)]
-struct CoreState {
+struct CoreReport {
     keys: u64,
     bytes: u64,
     /// Features of kind [`SplitImpact::PerGroup`] that stay in use without further commands, such as blocked clients.
-    ongoing_uses: Vec<&'static str>,
+    features_in_use: Vec<&'static str>,
     /// The core's `follower-mode` is `forward`.
-    forwards: bool,
+    is_forward_mode: bool,
 }
 
 #[derive(Default)]
-struct UseCounter {
+struct ImpactCounter {
     calls: u64,
     /// Command names with the time of their last use on the monotonic clock, most recent first.
-    names: Vec<(&'static str, u64)>,
+    recent_commands: Vec<(&'static str, u64)>,
 }
 
-impl UseCounter {
-    fn record_name(&mut self, name: &'static str) {
-        self.names.retain(|(known, _)| *known != name);
-        self.names.insert(0, (name, clock::monotonic_ms()));
-        self.names.truncate(INCOMPATIBLE_NAMES_MAX);
+impl ImpactCounter {
+    fn record_command_name(&mut self, name: &'static str) {
+        self.recent_commands.retain(|(known, _)| *known != name);
+        self.recent_commands.insert(0, (name, clock::monotonic_ms()));
+        self.recent_commands.truncate(INCOMPATIBLE_NAMES_MAX);
     }
 }
 
-impl Totals {
-    fn core(&mut self, core: usize) -> &mut CoreState {
+impl NodeTotals {
+    fn core(&mut self, core: usize) -> &mut CoreReport {
         let count = self.cores.len().max(core + 1);
-        self.cores.resize(count, CoreState::default());
+        self.cores.resize(count, CoreReport::default());
         &mut self.cores[core]
     }
 
-    /// The commands of this kind, each with the ms since its last use, most recent first.
-    fn ages_ms(&self, kind: SplitImpact) -> Vec<(&'static str, u64)> {
+    /// The commands with impact `kind`, each with the time in ms since its last use, most recent first.
+    fn command_ages_ms(&self, kind: SplitImpact) -> Vec<(&'static str, u64)> {
         let cores = self
             .cores
             .iter()
             .filter(|_| matches!(kind, SplitImpact::PerGroup));
         let ongoing = cores
-            .flat_map(|core| &core.ongoing_uses)
+            .flat_map(|core| &core.features_in_use)
             .map(|name| (*name, 0));
         let (past, now_ms) = (
-            self.counters[kind as usize].names.iter(),
+            self.counters[kind as usize].recent_commands.iter(),
             clock::monotonic_ms(),
         );
         let past = past.map(|(name, at_ms)| (*name, now_ms.saturating_sub(*at_ms)));
@@ -96,7 +97,7 @@ impl Totals {
     }
 }
 
-/// One core's uses since its last report: a count and the names for each kind.
+/// For each [`SplitImpact`]: how many such commands one core has run since its last report, and their names.
 #[derive(Default)]
 pub struct CoreUses([(u64, Vec<&'static str>); IMPACT_NAMES.len()]);
 
@@ -108,7 +109,7 @@ impl CoreUses {
         *count += 1;
         if !names.iter().any(|known| std::ptr::eq(*known, name)) {
             names.push(name);
-            usage.record_name(kind, name);
+            usage.record_command_name(kind, name);
         }
     }
 
@@ -128,7 +129,7 @@ impl PartitionUsage {
         (state.keys, state.bytes) = (keys, bytes);
     }
 
-    /// Keys and bytes of all shards.
+    /// The total number of keys and of bytes in all shards.
     pub fn size(&self) -> (u64, u64) {
         let totals = self.0.lock();
         let cores = totals.cores.iter();
@@ -137,32 +138,32 @@ impl PartitionUsage {
 
     /// Records the features that are in use on a core, and whether its `follower-mode` is `forward`. A feature that is
     /// no longer in use is recorded as last used now.
-    pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, forwards: bool) {
+    pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, is_forward_mode: bool) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
-        let mut ended = std::mem::replace(&mut state.ongoing_uses, ongoing);
-        ended.retain(|name| !state.ongoing_uses.contains(name));
-        state.forwards = forwards;
+        let mut ended = std::mem::replace(&mut state.features_in_use, ongoing);
+        ended.retain(|name| !state.features_in_use.contains(name));
+        state.is_forward_mode = is_forward_mode;
         for name in ended {
-            totals.counters[SplitImpact::PerGroup as usize].record_name(name);
+            totals.counters[SplitImpact::PerGroup as usize].record_command_name(name);
         }
     }
 
     pub fn set_clean_slots(&self, shard: usize, slots: Option<SlotRange>) {
-        self.0.lock().clean_slots.insert(shard, slots);
+        self.0.lock().slots_if_no_unowned_keys.insert(shard, slots);
     }
 
-    /// The slots that all shards serve, if none has keys outside them.
-    pub fn clean_slots(&self) -> Option<SlotRange> {
+    /// The slot range that this node serves, if all shards agree on it and none has keys outside it.
+    pub fn slots_if_no_unowned_keys(&self) -> Option<SlotRange> {
         let totals = self.0.lock();
-        let mut shards = totals.clean_slots.values();
+        let mut shards = totals.slots_if_no_unowned_keys.values();
         let first = *shards.next()?;
         first.filter(|_| shards.all(|slots| *slots == first))
     }
 
     #[cold]
-    fn record_name(&self, kind: SplitImpact, name: &'static str) {
-        self.0.lock().counters[kind as usize].record_name(name);
+    fn record_command_name(&self, kind: SplitImpact, name: &'static str) {
+        self.0.lock().counters[kind as usize].record_command_name(name);
     }
 
     /// Resets the counters for `CONFIG RESETSTAT`. Features that are still in use stay listed.
@@ -170,25 +171,25 @@ impl PartitionUsage {
         self.0.lock().counters = Default::default();
     }
 
-    /// The recently used commands of this kind, which a split would break. A read of the slot map never expires,
-    /// because a cluster client may keep the map for months; it counts only if this node forwards requests instead of
-    /// replying `-MOVED`.
+    /// The recently used commands with impact `kind`, which a split would break. A command that reads the slot map is
+    /// listed however long ago it ran, because a cluster client may keep the map for months. But it is listed only if
+    /// this node forwards requests instead of replying `-MOVED`.
     pub fn commands_at_risk(&self, kind: SplitImpact) -> Vec<&'static str> {
         let totals = self.0.lock();
         let counts = |age_ms: u64| match kind {
-            SplitImpact::SlotMap => totals.cores.iter().any(|core| core.forwards),
+            SplitImpact::SlotMap => totals.cores.iter().any(|core| core.is_forward_mode),
             SplitImpact::CrossSlot | SplitImpact::PerGroup => age_ms < INCOMPATIBLE_USE_WINDOW_MS,
         };
-        let ages = totals.ages_ms(kind).into_iter();
+        let ages = totals.command_ages_ms(kind).into_iter();
         ages.filter_map(|(name, age_ms)| counts(age_ms).then_some(name))
             .collect()
     }
 
-    /// The usage fields of `INFO cluster`.
+    /// The fields of `INFO cluster` that count and list the commands that a split would affect.
     pub fn info_fields(&self) -> Fields {
         let (totals, mut fields) = (self.0.lock(), Fields::new());
         for (kind, prefix) in IMPACT_NAMES {
-            let ages = totals.ages_ms(kind);
+            let ages = totals.command_ages_ms(kind);
             let names: Vec<&str> = ages.iter().map(|(name, _)| *name).collect();
             let idle_s = ages
                 .first()

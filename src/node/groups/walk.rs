@@ -1,41 +1,42 @@
-//! A walk over the whole keyspace, in slices that take about a millisecond each.
+//! Iterates over the whole keyspace in *slices*: ranges of scan positions (key hashes), sized so that each takes about
+//! a millisecond to process.
 
 use crate::base::limits::WALK_STEP_KEYS_MAX;
 use crate::data::keyspace::ScanOrderRange;
 
-/// A slice holds the scan positions that share this many leading bits. This value makes the first slice small with any
-/// number of keys.
+/// A slice holds the scan positions that share a prefix. The first slice uses a prefix of this many bits, which keeps
+/// it small however many keys there are.
 const PREFIX_BITS_INITIAL: u8 = 20;
 
 pub(super) struct KeyspaceWalk {
-    next: Option<ScanOrderRange>,
+    slice: Option<ScanOrderRange>,
     prefix_bits: u8,
 }
 
 impl KeyspaceWalk {
     pub fn new() -> KeyspaceWalk {
         KeyspaceWalk {
-            next: Some(ScanOrderRange::starting_at(0, PREFIX_BITS_INITIAL)),
+            slice: Some(ScanOrderRange::starting_at(0, PREFIX_BITS_INITIAL)),
             prefix_bits: PREFIX_BITS_INITIAL,
         }
     }
 
-    /// The slice to visit; `None` at the end.
+    /// The slice to process now; `None` once the whole keyspace is covered.
     pub fn current_slice(&self) -> Option<ScanOrderRange> {
-        self.next
+        self.slice
     }
 
-    /// Moves to the next slice, sized by the number of `keys` in the current one.
+    /// Moves to the next slice, and adapts its size to the number of `keys` that the current slice held.
     pub fn advance(&mut self, keys: u64) {
         if keys > WALK_STEP_KEYS_MAX {
             self.prefix_bits += 1;
         } else if keys < WALK_STEP_KEYS_MAX / 2 {
             self.prefix_bits = self.prefix_bits.saturating_sub(1);
         }
-        let start = self.next.and_then(ScanOrderRange::end);
-        self.next = start.map(|start| ScanOrderRange::starting_at(start, self.prefix_bits));
-        // A slice is smaller than asked for unless its start is aligned.
-        self.prefix_bits = self.next.map_or(0, |slice| (slice.to_code() >> 32) as u8);
+        let start = self.slice.and_then(ScanOrderRange::end);
+        self.slice = start.map(|start| ScanOrderRange::starting_at(start, self.prefix_bits));
+        // A slice whose start is not aligned to the requested size is smaller, so read back its actual prefix length.
+        self.prefix_bits = self.slice.map_or(0, |slice| (slice.to_code() >> 32) as u8);
     }
 }
 
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_cover_the_keyspace_and_stay_within_the_key_limit() {
+    fn walk_slices_cover_the_keyspace_and_stay_within_the_key_limit() {
         for (keys, steps_max) in [(0u64, 25), (10_000_000, 10_000)] {
             let (mut walk, mut next, mut steps) = (KeyspaceWalk::new(), 0u128, 0);
             while let Some(slice) = walk.current_slice() {

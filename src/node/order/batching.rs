@@ -1,8 +1,10 @@
 //! Builds a log entry from this node's (*local*) batches and those that followers have *forwarded*. A batch is one
-//! core's commands from one event loop iteration.
+//! core's commands from one event loop iteration. A *forward call* is the RPC that carries a follower's batches to the
+//! leader.
 //!
-//! Neither kind starves the other: local batches get half of an entry, forwarded ones the rest. A batch that is too
-//! large for that space gets an entry to itself. Which kind has priority for such an entry alternates with every entry.
+//! Neither source starves the other: local batches get half of an entry, and forwarded batches the rest. A batch that
+//! is too large for that space gets an entry to itself. Priority for such an entry alternates between local and
+//! forwarded batches with every entry.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -17,7 +19,7 @@ use crate::data::keyspace::ScanOrderRange;
 use super::entry::{self, BatchId, EntryWriter};
 use super::eviction::Eviction;
 use super::forward::{ForwardResponder, ForwardedBatch};
-use super::queue::{BatchRun, BatchState, Queue, RunTarget};
+use super::queue::{BatchSelection, BatchState, Queue, SendTarget};
 use super::submission::Submission;
 
 /// Chooses the contents of the next entry.
@@ -25,23 +27,25 @@ use super::submission::Submission;
 pub struct Batcher {
     /// Batches from other nodes.
     forwarded_batches: VecDeque<ForwardedBatch>,
-    /// Forwarded batches take priority in the next entry, if they and the local ones do not both fit.
-    forwarded_first: bool,
-    /// The key hash range whose digest the next entry requests.
+    /// Forwarded batches take priority in the next entry, if the local and forwarded batches do not all fit.
+    forwarded_has_priority: bool,
+    /// The next entry asks all replicas to checksum the keys in this key hash range.
     digest_range: Option<ScanOrderRange>,
-    /// Until this monotonic time, entries without a client's write are not synced, because a client has recently
+    /// Until this monotonic time, entries that contain no client write skip the fsync, because a client has recently
     /// written without fsync.
     unsynced_until_ms: u64,
 }
 
 /// The parameters of the next entry.
 pub struct EntryContext {
+    /// The local id of the entry's proposal.
     pub tag: u64,
     pub term: u64,
     pub seed: u64,
     /// The time on the monotonic clock.
-    pub polled_ms: u64,
-    /// Local batches must stay queued, because the group may not serve (see `gate`).
+    pub monotonic_ms: u64,
+    /// Local batches must stay queued, because this node's Raft group is not allowed to serve requests now (see
+    /// `gate`).
     pub is_admission_paused: bool,
 }
 
@@ -49,24 +53,24 @@ pub struct EntryContext {
 pub struct BuiltEntry {
     pub payload: Bytes,
     pub sync: bool,
-    /// The responder of each forwarded batch in the entry.
+    /// For each forwarded batch in the entry, the handle that reports its outcome to the follower.
     pub responders: Vec<Rc<ForwardResponder>>,
 }
 
 impl Batcher {
-    pub fn push_forwarded(&mut self, batch: ForwardedBatch, now_ms: u64) {
+    pub fn push_forwarded_batch(&mut self, batch: ForwardedBatch, now_ms: u64) {
         if !batch.sync {
             self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS;
         }
         self.forwarded_batches.push_back(batch);
     }
 
-    pub fn has_forwarded(&self) -> bool {
+    pub fn has_forwarded_batches(&self) -> bool {
         !self.forwarded_batches.is_empty()
     }
 
     /// Rejects the waiting batches of the nodes that `is_rejected` selects.
-    pub fn reject_forwarded(&mut self, is_rejected: impl Fn(u64) -> bool) {
+    pub fn reject_forwarded_batches(&mut self, is_rejected: impl Fn(u64) -> bool) {
         self.forwarded_batches.retain(|batch| {
             let is_rejected = is_rejected(batch.id.node);
             if is_rejected {
@@ -82,23 +86,24 @@ impl Batcher {
 
     /// Requests an fsync for a batch of internal writes, such as expiry, unless a client has recently written without
     /// one.
-    pub fn decide_sync(&mut self, submission: &mut Submission, now_ms: u64) {
+    pub fn decide_fsync(&mut self, submission: &mut Submission, now_ms: u64) {
         if !submission.sync && !submission.commands.is_empty() {
             match submission.is_internal() {
-                true => submission.sync = self.syncs_internal(now_ms),
+                true => submission.sync = self.should_sync_internal_entry(now_ms),
                 false => self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS,
             }
             submission.local.sync = submission.sync;
         }
     }
 
-    /// Whether an entry without a client's write is synced. If it were not, a machine crash could lose it after
-    /// another node has applied it, and the node could not vote after its reboot.
-    fn syncs_internal(&self, now_ms: u64) -> bool {
+    /// Whether to fsync an entry that contains no client write. Without an fsync, a machine crash could lose the entry
+    /// after another node has applied it, so the crashed node could not vote after its reboot.
+    fn should_sync_internal_entry(&self, now_ms: u64) -> bool {
         now_ms >= self.unsynced_until_ms
     }
 
-    /// Builds an entry from the waiting batches, up to the soft limit. Returns `None` if nothing may be sent.
+    /// Builds an entry from the waiting batches, up to [`ENTRY_BYTES_SOFT`]. Returns `None` if there is nothing that
+    /// may be proposed.
     pub fn build_entry(
         &mut self,
         queue: &mut Queue,
@@ -107,37 +112,37 @@ impl Batcher {
     ) -> Option<BuiltEntry> {
         let EntryContext { tag, seed, .. } = context;
         let now_ms = clock::now_ms();
-        let run = match context.is_admission_paused {
-            true => BatchRun::default(),
-            false => self.local_run(queue),
+        let selection = match context.is_admission_paused {
+            true => BatchSelection::default(),
+            false => self.select_local_batches(queue),
         };
         let waiting: usize = self
             .forwarded_batches
             .iter()
             .map(|forwarded| forwarded.commands.len())
             .sum();
-        let evictions = eviction.take_evictions(run.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
-        let is_single = run.batches == 1 && self.forwarded_batches.is_empty();
+        let evictions = eviction.take_evictions(selection.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
+        let is_single = selection.batches == 1 && self.forwarded_batches.is_empty();
         if is_single && self.digest_range.is_none() && evictions.is_empty() {
-            let (payload, sync) = queue.seal_single(&run, tag, now_ms, seed)?;
+            let (payload, sync) = queue.build_single_batch_entry(&selection, tag, now_ms, seed)?;
             return Some(BuiltEntry {
                 payload,
                 sync,
                 responders: Vec::new(),
             });
         }
-        let taken = self.take_forwarded(&run, context.term);
+        let taken = self.take_forwarded_batches(&selection, context.term);
         let forwarded_bytes: usize = taken.iter().map(|forwarded| forwarded.commands.len()).sum();
-        let fits = taken.is_empty() || forwarded_bytes + run.bytes <= ENTRY_BYTES_SOFT;
-        let run = if fits { run } else { BatchRun::default() };
-        self.forwarded_first = !self.forwarded_first;
+        let fits = taken.is_empty() || forwarded_bytes + selection.bytes <= ENTRY_BYTES_SOFT;
+        let selection = if fits { selection } else { BatchSelection::default() };
+        self.forwarded_has_priority = !self.forwarded_has_priority;
         let digest = self.digest_range.take();
-        let parts = taken.len() + run.batches;
-        if parts == 0 && digest.is_none() && evictions.is_empty() {
+        let batch_count = taken.len() + selection.batches;
+        if batch_count == 0 && digest.is_none() && evictions.is_empty() {
             return None;
         }
-        let bytes = evictions.len() + forwarded_bytes + run.bytes;
-        let mut writer = EntryWriter::new(bytes, parts + 2);
+        let bytes = evictions.len() + forwarded_bytes + selection.bytes;
+        let mut writer = EntryWriter::new(bytes, batch_count + 2);
         if !evictions.is_empty() {
             writer.push(entry::LEADER_BATCH_ID, &evictions);
         }
@@ -147,18 +152,18 @@ impl Batcher {
             sync |= forwarded.sync;
             responders.push(forwarded.responder);
         }
-        sync |= queue.write(&run, &mut writer).0;
-        sync |= parts == 0 && self.syncs_internal(context.polled_ms);
+        sync |= queue.write_batches(&selection, &mut writer).0;
+        sync |= batch_count == 0 && self.should_sync_internal_entry(context.monotonic_ms);
         if let Some(slice) = digest {
             let id = BatchId {
-                node: entry::DIGEST_NODE,
+                node: entry::DIGEST_REQUEST_NODE_ID,
                 number: slice.to_code(),
             };
             writer.push(id, &[]);
         }
         let payload = writer.seal(now_ms, seed);
-        let parts_before = responders.len() + !evictions.is_empty() as usize;
-        queue.mark_sent(&run, &payload, parts_before, BatchState::Proposed(tag));
+        let batches_before = responders.len() + !evictions.is_empty() as usize;
+        queue.mark_sent(&selection, &payload, batches_before, BatchState::Proposed(tag));
         Some(BuiltEntry {
             payload,
             sync,
@@ -166,37 +171,38 @@ impl Batcher {
         })
     }
 
-    /// The number of commands that wait for the next entry. A forward request counts as one, because a follower sends
-    /// only one at a time.
+    /// The number of commands that wait for the next entry. Each forward call counts as one command, because a follower
+    /// sends only one call at a time.
     pub fn commands_waiting(&self, queue: &Queue) -> usize {
         let responders = self
             .forwarded_batches
             .iter()
             .map(|forwarded| &forwarded.responder);
-        queue.commands_waiting() + count_requests(responders)
+        queue.commands_waiting() + count_forward_calls(responders)
     }
 
     /// The local batches that fit into the next entry.
-    fn local_run(&self, queue: &Queue) -> BatchRun {
+    fn select_local_batches(&self, queue: &Queue) -> BatchSelection {
         let share = if self.forwarded_batches.is_empty() {
             1
         } else {
             2
         };
         let bytes_max = ENTRY_BYTES_SOFT / share;
-        queue.next_run(RunTarget::Group, bytes_max, ENTRY_BATCHES_MAX / share)
+        queue.select_batches(SendTarget::LocalRaft, bytes_max, ENTRY_BATCHES_MAX / share)
     }
 
-    /// Takes the forwarded batches that fit into the next entry, along with `run` or instead of it. Rejects batches
-    /// that were sent for another term, or that follow a failed batch of their request.
-    fn take_forwarded(&mut self, run: &BatchRun, term: u64) -> Vec<ForwardedBatch> {
-        let spare_bytes = ENTRY_BYTES_SOFT.saturating_sub(run.bytes);
-        let bytes_max = match self.forwarded_first {
+    /// Takes the forwarded batches that fit into the next entry, along with the local batches in `selection` or instead
+    /// of them. Rejects batches that were sent for another term, or that follow a failed batch of the same forward
+    /// call.
+    fn take_forwarded_batches(&mut self, selection: &BatchSelection, term: u64) -> Vec<ForwardedBatch> {
+        let spare_bytes = ENTRY_BYTES_SOFT.saturating_sub(selection.bytes);
+        let bytes_max = match self.forwarded_has_priority {
             true => spare_bytes.max(ENTRY_BYTES_SOFT / 2),
             false => spare_bytes,
         };
         // An oversized batch gets an entry to itself.
-        let may_be_large = self.forwarded_first || run.batches == 0;
+        let may_be_large = self.forwarded_has_priority || selection.batches == 0;
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.forwarded_batches.pop_front() {
             if next.term != term || next.responder.has_failed() {
@@ -204,7 +210,7 @@ impl Batcher {
                 continue;
             }
             bytes += next.commands.len();
-            let is_full = bytes > bytes_max || taken.len() + run.batches == ENTRY_BATCHES_MAX;
+            let is_full = bytes > bytes_max || taken.len() + selection.batches == ENTRY_BATCHES_MAX;
             if is_full && !(taken.is_empty() && may_be_large) {
                 self.forwarded_batches.push_front(next);
                 break;
@@ -215,8 +221,8 @@ impl Batcher {
     }
 }
 
-/// Counts the distinct forward requests among `responders`. The batches of one request are adjacent.
-pub fn count_requests<'a>(responders: impl Iterator<Item = &'a Rc<ForwardResponder>>) -> usize {
+/// Counts the distinct forward calls among `responders`. The batches of one call are adjacent.
+pub fn count_forward_calls<'a>(responders: impl Iterator<Item = &'a Rc<ForwardResponder>>) -> usize {
     let mut last = None;
     responders
         .map(Rc::as_ptr)

@@ -1,18 +1,18 @@
 //! The payload format of a log entry: a header and a list of batches. A batch is one core's writes from one event loop
-//! iteration. With its own header, it forms one *part* of the payload.
+//! iteration. Each batch has a header of its own.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | version of this layout: 2, or [`legacy::raft::ENTRY_VERSION`] |
-//! | 8 | the leader's time, Unix ms |
+//! | 1 | the version of this format: 2, or [`legacy::raft::ENTRY_VERSION`] |
+//! | 8 | the leader's time in Unix ms |
 //! | 8 | the leader's random seed, so that commands are deterministic on all replicas |
-//! | 2 | count of parts |
-//! | .. | for each part: node id (8), batch number (8), length (4), then commands encoded by `command::mutation` |
+//! | 2 | the number of batches |
+//! | .. | for each batch: node id (8), batch number (8), length (4), then commands encoded by `command::mutation` |
 //!
 //! All numbers are little-endian. Node id and batch number identify a batch: the node that accepted it replies to its
-//! clients when it applies the batch. Two node ids are reserved. A part with node id 0 has no commands, and its batch
-//! number encodes the key hash range to checksum after the entry. A part with node id 2^64-1 holds the leader's
-//! internal commands, such as evictions, and gets no replies.
+//! clients when it applies the batch. Two node ids are reserved. A batch with node id 0 has no commands, and its batch
+//! number encodes a key hash range that the replicas checksum after applying the entry. A batch with node id 2^64-1
+//! holds the leader's internal commands, such as evictions, and gets no replies.
 
 use std::ops::Range;
 
@@ -22,19 +22,21 @@ use crate::base::legacy;
 
 const VERSION: u8 = 2;
 
-/// Bytes before the first part.
+/// The size of the entry header, which precedes the first batch.
 const ENTRY_HEADER_BYTES: usize = 19;
 
-/// Bytes of a part before its commands.
-const PART_HEADER_BYTES: usize = 20;
+/// The size of a batch header, which precedes the batch's commands.
+const BATCH_HEADER_BYTES: usize = 20;
 
-/// Bytes before the commands of an entry with one part. A batch reserves them at the start of its buffer.
-pub const RESERVED_HEADER_BYTES: usize = ENTRY_HEADER_BYTES + PART_HEADER_BYTES;
+/// The size of the headers of a single-batch entry. A batch reserves this space at the start of its buffer, so that it
+/// can become an entry without being copied.
+pub const RESERVED_HEADER_BYTES: usize = ENTRY_HEADER_BYTES + BATCH_HEADER_BYTES;
 
-/// The reserved node id of the part that requests a digest.
-pub const DIGEST_NODE: u64 = 0;
+/// The reserved node id of a batch that asks replicas to checksum a key hash range after applying the entry. The batch
+/// number encodes the range.
+pub const DIGEST_REQUEST_NODE_ID: u64 = 0;
 
-/// The id of a part with the leader's internal commands. Evictions precede all other parts.
+/// The reserved id of a batch with the leader's internal commands. A batch of evictions comes first in its entry.
 pub const LEADER_BATCH_ID: BatchId = BatchId {
     node: u64::MAX,
     number: 0,
@@ -49,53 +51,53 @@ pub struct BatchId {
 }
 
 /// Builds a single-batch entry in place. `buffer` must start with [`RESERVED_HEADER_BYTES`] reserved bytes.
-pub fn seal_one(mut buffer: Vec<u8>, id: BatchId, now_ms: u64, seed: u64) -> Bytes {
+pub fn build_single_batch_entry(mut buffer: Vec<u8>, id: BatchId, now_ms: u64, seed: u64) -> Bytes {
     let length = buffer.len() - RESERVED_HEADER_BYTES;
     write_entry_header(&mut buffer, now_ms, seed, 1);
-    write_part_header(&mut buffer[ENTRY_HEADER_BYTES..], id, length);
+    write_batch_header(&mut buffer[ENTRY_HEADER_BYTES..], id, length);
     Bytes::from(buffer)
 }
 
 /// Collects batches into one entry.
 pub struct EntryWriter {
     payload: Vec<u8>,
-    part_count: u16,
+    batch_count: u16,
 }
 
 impl EntryWriter {
-    /// Allocates for `bytes` of commands in `parts` parts.
-    pub fn new(bytes: usize, parts: usize) -> Self {
+    /// Reserves space for `batches` batches with a total of `bytes` bytes of commands.
+    pub fn new(bytes: usize, batches: usize) -> Self {
         let mut payload =
-            Vec::with_capacity(ENTRY_HEADER_BYTES + parts * PART_HEADER_BYTES + bytes);
+            Vec::with_capacity(ENTRY_HEADER_BYTES + batches * BATCH_HEADER_BYTES + bytes);
         payload.resize(ENTRY_HEADER_BYTES, 0);
         EntryWriter {
             payload,
-            part_count: 0,
+            batch_count: 0,
         }
     }
 
     pub fn push(&mut self, id: BatchId, commands: &[u8]) {
         let start = self.payload.len();
-        self.payload.resize(start + PART_HEADER_BYTES, 0);
-        write_part_header(&mut self.payload[start..], id, commands.len());
+        self.payload.resize(start + BATCH_HEADER_BYTES, 0);
+        write_batch_header(&mut self.payload[start..], id, commands.len());
         self.payload.extend_from_slice(commands);
-        self.part_count += 1;
+        self.batch_count += 1;
     }
 
     pub fn seal(mut self, now_ms: u64, seed: u64) -> Bytes {
-        write_entry_header(&mut self.payload, now_ms, seed, self.part_count);
+        write_entry_header(&mut self.payload, now_ms, seed, self.batch_count);
         Bytes::from(self.payload)
     }
 }
 
-fn write_entry_header(payload: &mut [u8], now_ms: u64, seed: u64, parts: u16) {
+fn write_entry_header(payload: &mut [u8], now_ms: u64, seed: u64, batches: u16) {
     payload[0] = VERSION;
     payload[1..9].copy_from_slice(&now_ms.to_le_bytes());
     payload[9..17].copy_from_slice(&seed.to_le_bytes());
-    payload[17..19].copy_from_slice(&parts.to_le_bytes());
+    payload[17..19].copy_from_slice(&batches.to_le_bytes());
 }
 
-fn write_part_header(header: &mut [u8], id: BatchId, length: usize) {
+fn write_batch_header(header: &mut [u8], id: BatchId, length: usize) {
     header[..8].copy_from_slice(&id.node.to_le_bytes());
     header[8..16].copy_from_slice(&id.number.to_le_bytes());
     header[16..20].copy_from_slice(&(length as u32).to_le_bytes());
@@ -116,22 +118,22 @@ pub fn decode_parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
     }
     let count = u16::from_le_bytes([*payload.get(17)?, *payload.get(18)?]);
     let mut offset = ENTRY_HEADER_BYTES;
-    let mut parts = Vec::with_capacity(usize::from(count));
+    let mut batches = Vec::with_capacity(usize::from(count));
     for _ in 0..count {
         let id = BatchId {
             node: read_u64(payload, offset)?,
             number: read_u64(payload, offset + 8)?,
         };
         let length = payload
-            .get(offset + 16..offset + PART_HEADER_BYTES)?
+            .get(offset + 16..offset + BATCH_HEADER_BYTES)?
             .try_into()
             .ok()?;
-        let start = offset + PART_HEADER_BYTES;
+        let start = offset + BATCH_HEADER_BYTES;
         offset = start + u32::from_le_bytes(length) as usize;
         payload.get(start..offset)?;
-        parts.push((id, start..offset));
+        batches.push((id, start..offset));
     }
-    Some(parts)
+    Some(batches)
 }
 
 fn read_u64(payload: &[u8], offset: usize) -> Option<u64> {
@@ -165,7 +167,7 @@ mod tests {
         }
         let mut buffer = vec![0; RESERVED_HEADER_BYTES];
         buffer.extend_from_slice(b"commands");
-        let payload = seal_one(buffer, batch_id(3), 1, 2);
+        let payload = build_single_batch_entry(buffer, batch_id(3), 1, 2);
         let read = decode_parts(&payload).unwrap();
         assert_eq!(
             read,

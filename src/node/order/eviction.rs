@@ -1,15 +1,16 @@
-//! Eviction: tracks memory usage and picks the keys that the next entry evicts.
+//! Eviction: tracks memory usage and picks the keys that the next Raft log entry evicts.
 //!
-//! Only the leader decides. In a *search*, it asks its shards for candidate keys (*victims*). An entry evicts as many
-//! as its writes need, before those writes run. Followers evict what the log says.
+//! Only the leader decides. In a *search*, it asks its shards for candidate keys (*victims*). A log entry evicts enough
+//! of them to make room for its writes, before those writes run. Followers evict what the log says.
 //!
 //! Invariants
 //! - Nothing is evicted while memory is below the limit.
-//! - A key changed after its selection is kept: the eviction carries its version.
-//! - The candidate pool is bounded by demand, and old candidates are dropped: they may have been accessed
-//!   since.
+//! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
+//! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,
+//!   because clients may have accessed them since their selection.
 //!
-//! Not done here: how a shard selects candidates (`keyspace::Victim`), and which limit applies (`raft_core`).
+//! Outside this module: how a shard selects candidates (`keyspace::Victim`), and which memory limit applies
+//! (`raft_core`).
 
 use crate::base::limits::{
     DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS,
@@ -22,28 +23,28 @@ use crate::rt::memory;
 use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;
 
-/// Bytes of candidates kept in reserve, beyond the demand predicted from the last entry.
-const RESERVE_BYTES: u64 = 64 * 1024;
+/// Spare eviction candidates to keep, in bytes, beyond the need that the size of the last entry predicts.
+const CANDIDATE_RESERVE_BYTES: u64 = 64 * 1024;
 
-/// Fragmentation up to 1/16 of the limit is not counted as usage.
+/// Fragmentation up to 1/16 of the memory limit is not counted as usage.
 const FRAGMENTATION_IGNORED_DIVISOR: u64 = 16;
 
-/// Fragmentation counts for at most 1/4 of the limit.
+/// The fragmentation that is counted as usage is capped at 1/4 of the memory limit.
 const FRAGMENTATION_CAP_DIVISOR: u64 = 4;
 
-/// One entry evicts at most 1/64 of the limit, plus the size of its writes. Memory is freed a little after the commit,
-/// so the same excess could otherwise be evicted twice.
-const STEP_DIVISOR: u64 = 64;
+/// One entry evicts at most 1/64 of the memory limit, plus the size of its writes. Memory is freed a little after the
+/// commit, so without this cap two entries could both evict for the same excess.
+const EVICTION_PER_ENTRY_DIVISOR: u64 = 64;
 
-/// The Raft core's view of memory usage.
+/// The memory usage, the memory limit and the eviction candidates, as kept on the core that runs Raft.
 #[derive(Debug, Default)]
 pub struct Eviction {
     usage: MemoryUsage,
-    /// Bytes at which memory is full; 0 is no limit.
+    /// The memory limit in bytes; 0 means no limit.
     limit_bytes: u64,
     /// The `maxmemory-policy` allows eviction.
     is_eviction_allowed: bool,
-    /// Eviction candidates, the most urgent last.
+    /// Eviction candidates, sorted so that the next one to evict is last.
     candidates: Vec<Victim>,
     candidate_bytes: u64,
     candidates_since_ms: u64,
@@ -53,14 +54,14 @@ pub struct Eviction {
     last_entry_bytes: u64,
     /// Shards that have yet to respond in the current search.
     pending_shards: usize,
-    /// No shard that has responded so far has an evictable key.
-    no_keys_left: bool,
+    /// In the current search, no shard that has responded so far has an evictable key.
+    no_evictable_keys_found: bool,
     /// No shard had an evictable key in the last complete search.
-    is_exhausted: bool,
-    /// No shard that has responded so far found a new candidate.
+    is_out_of_evictable_keys: bool,
+    /// In the current search, no shard that has responded so far has found a new candidate.
     no_candidates_found: bool,
     /// When the last search ended, if it found nothing.
-    empty_search_ms: Option<u64>,
+    last_empty_search_at_ms: Option<u64>,
 }
 
 impl Eviction {
@@ -81,7 +82,7 @@ impl Eviction {
         let needed = self.usage.bytes() + incoming;
         let over = needed.saturating_sub(limit + in_flight);
         if over > 0 {
-            return over.min(incoming + limit / STEP_DIVISOR);
+            return over.min(incoming + limit / EVICTION_PER_ENTRY_DIVISOR);
         }
         let fragmented = memory::fragmented_bytes()
             .saturating_sub(DEFRAG_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR));
@@ -90,18 +91,18 @@ impl Eviction {
     }
 
     /// Whether commands that need memory must be rejected.
-    pub fn is_full(&self) -> bool {
+    pub fn is_memory_full(&self) -> bool {
         let is_over = self.limit_bytes > 0 && self.usage.bytes() > self.limit_bytes;
-        is_over && (!self.is_eviction_allowed || self.is_exhausted)
+        is_over && (!self.is_eviction_allowed || self.is_out_of_evictable_keys)
     }
 
     /// Whether evictions are needed even without writes, so that an entry must be proposed just for them.
-    pub fn is_due(&self) -> bool {
+    pub fn needs_eviction_entry(&self) -> bool {
         !self.candidates.is_empty() && self.excess_bytes(0) > 0
     }
 
     /// How many bytes' worth of candidates to request from the shards, if any. Calls `now_ms` only if there is a limit.
-    pub fn bytes_wanted(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
+    pub fn candidate_bytes_wanted(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
         if !self.is_eviction_allowed || self.limit_bytes == 0 || self.pending_shards > 0 {
             return None;
         }
@@ -109,11 +110,11 @@ impl Eviction {
         if now_ms.saturating_sub(self.candidates_since_ms) > VICTIMS_VALID_MS {
             self.clear_candidates();
         }
-        let since_empty_ms = self.empty_search_ms.map(|at| now_ms.saturating_sub(at));
+        let since_empty_ms = self.last_empty_search_at_ms.map(|at| now_ms.saturating_sub(at));
         if since_empty_ms.is_some_and(|ms| ms < EVICTION_RETRY_MS) {
             return None;
         }
-        let wanted = self.excess_bytes(2 * self.last_entry_bytes + RESERVE_BYTES);
+        let wanted = self.excess_bytes(2 * self.last_entry_bytes + CANDIDATE_RESERVE_BYTES);
         (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
     }
 
@@ -121,19 +122,19 @@ impl Eviction {
     pub fn start_search(&mut self, shards: usize) {
         (
             self.pending_shards,
-            self.no_keys_left,
+            self.no_evictable_keys_found,
             self.no_candidates_found,
         ) = (shards, true, true);
     }
 
     /// Adds one shard's candidates.
-    pub fn add(&mut self, victims: Victims, now_ms: u64) {
+    pub fn add_candidates(&mut self, victims: Victims, now_ms: u64) {
         self.pending_shards = self.pending_shards.saturating_sub(1);
-        self.no_keys_left &= victims.no_evictable_keys;
+        self.no_evictable_keys_found &= victims.no_evictable_keys;
         self.no_candidates_found &= victims.keys.is_empty();
         if self.pending_shards == 0 {
-            self.is_exhausted = self.no_keys_left;
-            self.empty_search_ms = self.no_candidates_found.then_some(now_ms);
+            self.is_out_of_evictable_keys = self.no_evictable_keys_found;
+            self.last_empty_search_at_ms = self.no_candidates_found.then_some(now_ms);
         }
         let victims = victims.keys;
         if self.candidates.is_empty() {
@@ -144,8 +145,8 @@ impl Eviction {
         self.candidates.sort_by_key(|victim| victim.score);
     }
 
-    /// Encodes the evictions for entry `tag`, which carries `incoming` bytes of writes. The result is empty if none is
-    /// needed or there are no candidates.
+    /// Encodes the eviction commands for the entry with proposal id `tag`, which carries `incoming` bytes of writes.
+    /// The result is empty if no eviction is needed or there are no candidates.
     pub fn take_evictions(&mut self, incoming: usize, tag: u64) -> Vec<u8> {
         let mut commands = Vec::new();
         if self.limit_bytes == 0 {
@@ -171,7 +172,7 @@ impl Eviction {
         commands
     }
 
-    /// Stops counting an entry's evictions as pending, once it is delivered or has failed.
+    /// Stops counting an entry's evictions as pending, once the entry has been handed to the shards or has failed.
     pub fn on_entry_done(&mut self, tag: u64) {
         self.evictions_in_flight
             .retain(|(in_flight, _)| *in_flight != tag);
@@ -184,7 +185,7 @@ impl Eviction {
 }
 
 impl Sequencer {
-    /// Sets the usage measure that is compared with the limit.
+    /// Sets the source of the memory usage that is compared with the limit.
     pub fn set_memory_usage(&self, usage: MemoryUsage) {
         self.eviction().usage = usage;
     }
@@ -201,7 +202,7 @@ impl Sequencer {
 
     /// Whether commands that need memory must be rejected.
     pub fn is_memory_full(&self) -> bool {
-        self.eviction().is_full()
+        self.eviction().is_memory_full()
     }
 }
 
@@ -216,17 +217,17 @@ mod tests {
             is_eviction_allowed: true,
             ..Eviction::default()
         };
-        assert!(eviction.bytes_wanted(|| 1000).is_some());
+        assert!(eviction.candidate_bytes_wanted(|| 1000).is_some());
         eviction.start_search(1);
         assert!(
-            eviction.bytes_wanted(|| 1000).is_none(),
-            "a search is running"
+            eviction.candidate_bytes_wanted(|| 1000).is_none(),
+            "no second search may start while one is running"
         );
-        eviction.add(Victims::default(), 1000);
+        eviction.add_candidates(Victims::default(), 1000);
         assert!(
-            eviction.bytes_wanted(|| 1001).is_none(),
+            eviction.candidate_bytes_wanted(|| 1001).is_none(),
             "an immediate retry would spin"
         );
-        assert!(eviction.bytes_wanted(|| 1000 + EVICTION_RETRY_MS).is_some());
+        assert!(eviction.candidate_bytes_wanted(|| 1000 + EVICTION_RETRY_MS).is_some());
     }
 }

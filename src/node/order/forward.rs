@@ -1,4 +1,5 @@
-//! Forwarding: a follower's batches of writes enter the log through the leader. A *call* is one RPC that carries them.
+//! Forwarding: a follower's batches of writes enter the log through the leader. A *batch* is one core's commands from
+//! one event loop iteration, and a *call* is one RPC that carries batches to the leader.
 //!
 //! **A write on a follower.** The follower sends its waiting batches to the leader, one call at a time. The leader puts
 //! them into its next entries, each identified by the follower's node id and a batch number. When the follower applies
@@ -8,8 +9,8 @@
 //! failed.
 //!
 //! **Loss of the leader.** A batch in flight is then *in doubt*: it may or may not be in the log. No later batch is
-//! sent. Applying an entry of a later term resolves the doubt, because terms in a log never decrease. Either the batch
-//! has been applied by then, or it never will be and is sent to the new leader. After
+//! sent. Its outcome becomes known when the follower applies an entry of a later term, because terms in a log never
+//! decrease. Either the batch has been applied by then, or it never will be and is sent to the new leader. After
 //! [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS) without an outcome, its clients get `-UNCERTAIN`.
 
 use std::cell::{Cell, RefCell};
@@ -23,7 +24,7 @@ use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT};
 
 use super::entry::{BatchId, EntryWriter};
 use super::output::Output;
-use super::queue::{BatchState, Queue, RunTarget};
+use super::queue::{BatchState, Queue, SendTarget};
 use super::remote::Outcome;
 
 /// A batch that another node has forwarded to this leader.
@@ -42,7 +43,7 @@ pub struct ForwardedBatch {
 pub struct ForwardResponder {
     sender: RefCell<Option<oneshot::Sender<Result<(), Unavailable>>>>,
     pending_batches: Cell<usize>,
-    /// Some batch is in the log, or may be.
+    /// At least one batch of the call is in the log, or may be.
     may_be_logged: Cell<bool>,
     failure: RefCell<Option<Unavailable>>,
 }
@@ -81,7 +82,7 @@ impl ForwardResponder {
             Some(_) => Err(Unavailable::Uncertain),
         };
         if let Some(sender) = self.sender.borrow_mut().take() {
-            // The receiver may have been dropped.
+            // Ignore the error: the RPC handler may no longer be waiting.
             let _ = sender.send(outcome);
         }
     }
@@ -98,7 +99,7 @@ enum ForwardState {
     #[default]
     Idle,
     Ready(ForwardCall),
-    /// The call with this number is in flight.
+    /// The call with this id is in flight.
     Sent(u64),
 }
 
@@ -110,7 +111,7 @@ pub struct ForwardCall {
     pub sync: bool,
     /// The batches must reach every voter's disk.
     pub needs_all_voters: bool,
-    /// The batches, encoded like an entry's payload.
+    /// The batches, in the payload format of a log entry.
     pub batches: Bytes,
 }
 
@@ -118,7 +119,7 @@ pub struct ForwardCall {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForwardReply {
     Applied,
-    /// The writes fail, because they require all voters and one is unreachable.
+    /// The writes fail, because they must reach the disks of all voters and one voter is unreachable.
     NoReplicas,
 }
 
@@ -136,17 +137,17 @@ impl BatchForwarder {
     /// Builds a call from the waiting batches, if there are any.
     pub fn prepare(&mut self, queue: &mut Queue, leader: u64, term: u64) {
         assert!(self.is_idle(), "only one forward call may be in flight");
-        let run = queue.next_run(RunTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_BATCHES_MAX);
-        if run.batches == 0 {
+        let selection = queue.select_batches(SendTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_BATCHES_MAX);
+        if selection.batches == 0 {
             return;
         }
-        let call = queue.allocate_number();
-        let mut writer = EntryWriter::new(run.bytes, run.batches);
-        let (sync, needs_all_voters) = queue.write(&run, &mut writer);
+        let call_id = queue.allocate_number();
+        let mut writer = EntryWriter::new(selection.bytes, selection.batches);
+        let (sync, needs_all_voters) = queue.write_batches(&selection, &mut writer);
         let batches = writer.seal(0, 0);
-        queue.mark_sent(&run, &batches, 0, BatchState::Forwarded { call, term });
+        queue.mark_sent(&selection, &batches, 0, BatchState::Forwarded { call_id, term });
         self.state = ForwardState::Ready(ForwardCall {
-            call,
+            call: call_id,
             leader,
             term,
             sync,
@@ -172,23 +173,23 @@ impl BatchForwarder {
     /// Ends a call. Its batches are queued again if it was refused, and are in doubt if its outcome is unknown.
     pub fn on_done(
         &mut self,
-        call: u64,
+        call_id: u64,
         outcome: Outcome<ForwardReply>,
         queue: &mut Queue,
         output: &mut Output,
     ) {
-        if matches!(self.state, ForwardState::Sent(sent) if sent == call) {
+        if matches!(self.state, ForwardState::Sent(sent) if sent == call_id) {
             self.state = ForwardState::Idle;
         }
         if let Outcome::Done(reply) = outcome {
             if reply == ForwardReply::NoReplicas {
-                queue.refuse_writes(call, |local| output.refuse(local, Unavailable::NoReplicas));
+                queue.fail_forwarded_writes(call_id, |local| output.push_failure(local, Unavailable::NoReplicas));
             }
             return;
         }
         for batch in queue.iter_mut() {
-            if let BatchState::Forwarded { call: one, term } = batch.state
-                && one == call
+            if let BatchState::Forwarded { call_id: one, term } = batch.state
+                && one == call_id
             {
                 match outcome {
                     Outcome::Refused => batch.requeue(),
@@ -198,15 +199,15 @@ impl BatchForwarder {
         }
     }
 
-    /// Abandons every call. The batches that were sent are in doubt.
+    /// Stops waiting for the leader. The batches that were already sent are in doubt, and the others are queued again.
     pub fn abandon(&mut self, queue: &mut Queue) {
         let unsent = match std::mem::take(&mut self.state) {
             ForwardState::Ready(forward) => Some(forward.call),
             ForwardState::Idle | ForwardState::Sent(_) => None,
         };
         for batch in queue.iter_mut() {
-            if let BatchState::Forwarded { call, term } = batch.state {
-                match unsent == Some(call) {
+            if let BatchState::Forwarded { call_id, term } = batch.state {
+                match unsent == Some(call_id) {
                     true => batch.requeue(),
                     false => batch.state = BatchState::InDoubt { term },
                 }

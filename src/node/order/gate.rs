@@ -1,7 +1,8 @@
-//! The admission *gate*: holds a node's batches in its queue while its Raft group may not serve.
+//! The admission *gate*: keeps a node's command batches queued while its Raft group is not allowed to serve requests.
 //!
-//! A group that a split has just created rejects every command until it owns its slots. If the first commands of a
-//! pipeline were logged before that point and the rest after it, they would run out of order. So they all wait here.
+//! A group that has just been split off from another rejects every command until it owns its slots. If the first
+//! commands of a pipeline were logged before that point and the rest after it, they would run out of order. So the gate
+//! holds all of them back.
 
 use futures::channel::oneshot;
 
@@ -14,17 +15,17 @@ use super::sequencer::Sequencer;
 
 /// When batches may leave the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gate {
+pub enum AdmissionGate {
     Open,
-    /// The gate is open only while the node's Raft term belongs to the group with this id, whose slots the node has
-    /// applied from the log.
-    OpenIn(u16),
+    /// The gate is open only while the node is in the group with this id, which is the group whose slot assignment the
+    /// node has applied from the log. The node's current group is encoded in its Raft term.
+    OpenInGroup(u16),
     Closed,
 }
 
 impl Sequencer {
-    /// Logs an internal command ahead of the held batches, if this node leads in `term`. The receiver yields the
-    /// outcome.
+    /// Logs an internal command ahead of the held batches, if this node is the leader in `term`. The receiver yields
+    /// the outcome.
     pub fn bypass_gate(
         &self,
         command: Vec<u8>,
@@ -42,14 +43,14 @@ impl Sequencer {
     }
 }
 
-impl Gate {
+impl AdmissionGate {
     /// Whether batches stay in the queue while the node is in `term`.
     #[inline]
-    pub(super) fn holds(self, term: u64) -> bool {
+    pub(super) fn holds_batches(self, term: u64) -> bool {
         match self {
-            Gate::Open => false,
-            Gate::OpenIn(group) => group != group_of(term),
-            Gate::Closed => true,
+            AdmissionGate::Open => false,
+            AdmissionGate::OpenInGroup(group) => group != group_of(term),
+            AdmissionGate::Closed => true,
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Group commit: when to propose the next entry.
+//! Group commit: decides when to propose the next Raft log entry.
 //!
 //! An entry costs every node a write, an fsync and two messages, so fewer and larger ones are better.
 //!
 //! - A single node proposes the next entry as soon as the last write completes.
-//! - In a cluster, an entry commits some time after the local write. If that delay is short relative to the
-//!   write, as within a rack, the next entry waits for the commit. If it is long, as between sites, the next
-//!   entry is proposed at once.
-//! - After a commit, clients get their replies and send again. An entry proposed at once would miss those commands, and
-//!   divide the clients into two halves that take turns. So the next entry waits for as many commands as were just
-//!   answered, for at most half an entry's latency. A single client never waits.
+//! - In a cluster, an entry commits some time after the local write. If that delay is short relative to the write, as
+//!   within a rack, the next entry waits for the commit. If it is long, as between sites, the next entry is proposed as
+//!   soon as the local write completes.
+//! - After a commit, clients get their replies and send their next commands. An entry proposed at once would miss those
+//!   commands, and divide the clients into two halves that take turns. So the next entry waits for as many commands as
+//!   were just answered, for at most half of the average time from proposal to commit. This wait is the *batch window*.
+//!   A single client never waits.
 //! - If the round trip to the quorum is long (the quorum is *distant*), a command should not wait for another entry's
 //!   round trip. Entries are then pipelined, evenly spaced over the round trip, and no closer than the local write
 //!   takes.
@@ -18,20 +19,20 @@ use std::time::{Duration, Instant};
 use crate::base::clock::moving_average;
 use crate::base::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
 
-/// The next entry waits for more commands for at most the average entry latency divided by this.
-const DELAY_DIVISOR: u32 = 2;
+/// The batch window lasts at most the average time from proposal to commit, divided by this.
+const BATCH_WINDOW_DIVISOR: u32 = 2;
 
-/// Paces the leader's entries by their latency, which it samples for one entry at a time.
+/// Decides when the leader proposes, from the measured latency of its entries. One entry at a time is measured.
 #[derive(Default)]
 pub struct GroupCommit {
     sample: Option<EntrySample>,
-    /// The average time from a proposal to its local write.
+    /// The average time from an entry's proposal until it is written to the local log.
     write_time: Duration,
     /// The average time from the local write to the commit.
-    commit_time: Duration,
-    /// Like `write_time`, but zero for entries that did not wait for the disk.
+    write_to_commit_time: Duration,
+    /// The average time from proposal to local fsync. An entry that did not wait for the disk counts as zero.
     sync_time: Duration,
-    /// The recent minimum of `commit_time`: the network latency, without queueing under load.
+    /// The recent minimum of `write_to_commit_time`: the network latency, without queueing under load.
     quorum_latency: Duration,
     last_proposed_at: Option<Instant>,
     batch_window: Option<BatchWindow>,
@@ -43,6 +44,7 @@ struct BatchWindow {
     until: Instant,
 }
 
+/// The timestamps of the entry whose latency is being measured. `tag` is the local id of its proposal.
 struct EntrySample {
     tag: u64,
     sync: bool,
@@ -51,7 +53,7 @@ struct EntrySample {
 }
 
 impl GroupCommit {
-    /// Records that an entry was proposed. With `sync`, a call to [`GroupCommit::on_written`] follows.
+    /// Records that an entry was proposed. With `sync`, a call to [`GroupCommit::on_local_write_done`] follows.
     pub fn on_proposed(&mut self, tag: u64, sync: bool, now: Instant) {
         self.last_proposed_at = Some(now);
         self.sample.get_or_insert(EntrySample {
@@ -63,7 +65,7 @@ impl GroupCommit {
     }
 
     /// Records that the newest entry was written locally.
-    pub fn on_written(&mut self, now: Instant) {
+    pub fn on_local_write_done(&mut self, now: Instant) {
         if let Some(sample) = &mut self.sample {
             sample.written_at.get_or_insert(now);
         }
@@ -74,17 +76,17 @@ impl GroupCommit {
         let Some(sample) = self.sample.take_if(|sample| sample.tag == tag) else {
             return;
         };
-        // A quorum of others may have been quicker than this node's disk.
+        // The entry may have committed before the local write, if a quorum of followers was faster than this disk.
         let written = sample.written_at.unwrap_or(now);
         self.write_time = moving_average(self.write_time, written - sample.proposed_at);
-        self.commit_time = moving_average(self.commit_time, now - written);
+        self.write_to_commit_time = moving_average(self.write_to_commit_time, now - written);
         self.sync_time = moving_average(
             self.sync_time,
             sample
                 .written_at
                 .map_or(Duration::from_nanos(1), |at| at - sample.proposed_at),
         );
-        // The estimate falls at once and rises slowly.
+        // The estimate of the quorum's latency drops to a lower sample at once, but rises only slowly.
         let remote = now
             - if sample.sync {
                 written
@@ -95,10 +97,10 @@ impl GroupCommit {
     }
 
     /// The earliest time to propose the next entry while others are in flight; `None` unless the quorum is distant.
-    pub fn next_pipelined_at(&self) -> Option<Instant> {
+    pub fn next_pipelined_proposal_time(&self) -> Option<Instant> {
         let is_distant = self.quorum_latency >= Duration::from_micros(DISTANT_QUORUM_US_MIN)
             && self.quorum_latency >= self.sync_time;
-        let gap = ((self.write_time + self.commit_time) / ENTRIES_PIPELINED_MAX as u32)
+        let gap = ((self.write_time + self.write_to_commit_time) / ENTRIES_PIPELINED_MAX as u32)
             .max(self.sync_time);
         self.last_proposed_at
             .filter(|_| is_distant)
@@ -107,23 +109,23 @@ impl GroupCommit {
 
     /// After a commit, makes the next entry wait for `commands` commands: those just answered plus those queued.
     pub fn open_batch_window(&mut self, commands: usize, now: Instant) {
-        let delay_max = (self.write_time + self.commit_time) / DELAY_DIVISOR;
+        let delay_max = (self.write_time + self.write_to_commit_time) / BATCH_WINDOW_DIVISOR;
         self.batch_window = self.waits_for_commit().then(|| BatchWindow {
             commands,
             until: now + delay_max,
         });
     }
 
-    /// The time until which the next entry waits, with `commands` in the queue.
+    /// The time until which to delay the next entry, given that `commands` commands are queued; `None` for no delay.
     pub fn delay_deadline(&mut self, commands: usize, now: Instant) -> Option<Instant> {
         self.batch_window
             .take_if(|window| window.commands <= commands || window.until <= now);
         self.batch_window.as_ref().map(|window| window.until)
     }
 
-    /// Whether the next entry should wait for the commit of the one that was written.
+    /// Whether the next entry should wait until the previous one is committed, rather than only written locally.
     pub fn waits_for_commit(&self) -> bool {
-        self.commit_time * 2 < self.write_time
+        self.write_to_commit_time * 2 < self.write_time
     }
 }
 
@@ -138,9 +140,9 @@ mod tests {
             // A second entry in flight is not sampled.
             group_commit.on_proposed(tag + 1, true, now);
             now += Duration::from_micros(write_us);
-            group_commit.on_written(now);
+            group_commit.on_local_write_done(now);
             now += Duration::from_micros(commit_us);
-            group_commit.on_written(now);
+            group_commit.on_local_write_done(now);
             group_commit.on_entry_done(tag, now);
         }
     }
@@ -160,7 +162,7 @@ mod tests {
     #[test]
     fn entries_are_pipelined_to_a_distant_quorum_only() {
         let gap = |group_commit: &GroupCommit| {
-            Some(group_commit.next_pipelined_at()? - group_commit.last_proposed_at?)
+            Some(group_commit.next_pipelined_proposal_time()? - group_commit.last_proposed_at?)
         };
         let mut group_commit = GroupCommit::default();
         simulate_entries(&mut group_commit, 40, 100, 200);
@@ -187,7 +189,7 @@ mod tests {
         assert_eq!(
             group_commit.delay_deadline(1, now),
             None,
-            "nothing was measured yet"
+            "entries are not delayed before any latency was measured"
         );
         simulate_entries(&mut group_commit, 20, 500, 100);
         group_commit.open_batch_window(10, now);
@@ -195,18 +197,18 @@ mod tests {
         assert_eq!(
             group_commit.delay_deadline(10, after(150)),
             None,
-            "all commands arrived"
+            "the delay ends once all expected commands have arrived"
         );
         assert_eq!(
             group_commit.delay_deadline(1, after(160)),
             None,
-            "the wait has ended"
+            "a batch window that has ended does not reopen"
         );
         group_commit.open_batch_window(10, now);
         assert_eq!(
             group_commit.delay_deadline(1, after(300)),
             None,
-            "the deadline has passed"
+            "the delay ends at the deadline"
         );
         simulate_entries(&mut group_commit, 40, 400, 1000);
         group_commit.open_batch_window(10, now);

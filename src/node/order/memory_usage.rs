@@ -12,17 +12,19 @@ use crossbeam::utils::CachePadded;
 use crate::data::keyspace::{Database, Keyspace};
 use crate::rt::memory;
 
-/// One node's memory usage. Clones share it.
+/// The source of one node's memory usage. Clones share the same counters.
 #[derive(Debug, Clone, Default)]
 pub enum MemoryUsage {
+    /// All allocations of the process count, as in the server.
     #[default]
     Process,
-    Dataset(Arc<Dataset>),
+    /// Only the node's data counts, as in an embedded node.
+    Dataset(Arc<DatasetSize>),
 }
 
 /// The size of an embedded node's dataset.
 #[derive(Debug)]
-pub struct Dataset {
+pub struct DatasetSize {
     cores: Vec<CachePadded<CoreBytes>>,
     peak_bytes: AtomicU64,
 }
@@ -30,7 +32,8 @@ pub struct Dataset {
 #[derive(Debug, Default)]
 struct CoreBytes {
     shard_bytes: AtomicU64,
-    eventual_bytes: AtomicU64,
+    /// The size of the core's data in eventually consistent databases.
+    eventual_db_bytes: AtomicU64,
 }
 
 impl MemoryUsage {
@@ -38,7 +41,7 @@ impl MemoryUsage {
         if memory::is_usage_per_node() {
             return MemoryUsage::Process;
         }
-        MemoryUsage::Dataset(Arc::new(Dataset {
+        MemoryUsage::Dataset(Arc::new(DatasetSize {
             cores: (0..cores).map(|_| CachePadded::default()).collect(),
             peak_bytes: AtomicU64::new(0),
         }))
@@ -52,7 +55,7 @@ impl MemoryUsage {
         };
         let cores = dataset.cores.iter();
         cores
-            .map(|core| core.shard_bytes.load(Relaxed) + core.eventual_bytes.load(Relaxed))
+            .map(|core| core.shard_bytes.load(Relaxed) + core.eventual_db_bytes.load(Relaxed))
             .sum()
     }
 
@@ -74,7 +77,7 @@ impl MemoryUsage {
         }
     }
 
-    /// The size of a database. O(1).
+    /// The size of a database in bytes. O(1).
     ///
     /// An embedded node does not count the list of dirty keys that is kept for the next checkpoint. Every eviction adds
     /// to that list, so counting it under a small limit would cause all keys to be evicted.
@@ -93,7 +96,7 @@ impl MemoryUsage {
         &self,
         core: usize,
         keyspace: Option<&Keyspace>,
-        eventual_bytes: impl FnOnce() -> usize,
+        eventual_db_bytes: impl FnOnce() -> usize,
     ) {
         let MemoryUsage::Dataset(dataset) = self else {
             return;
@@ -103,6 +106,6 @@ impl MemoryUsage {
             let sizes = keyspace.databases().map(|db| self.database_bytes(db));
             core.shard_bytes.store(sizes.sum(), Relaxed);
         }
-        core.eventual_bytes.store(eventual_bytes() as u64, Relaxed);
+        core.eventual_db_bytes.store(eventual_db_bytes() as u64, Relaxed);
     }
 }

@@ -1,16 +1,16 @@
-//! Puts the commands of all cores into one order.
+//! Puts the commands of all cores into a single total order, that of the Raft log.
 //!
-//! A *batch* is one core's commands from one event loop iteration. Batches become log entries. Committed entries and
-//! the reads ordered among them become *deliveries*, the units of work that the shards receive.
+//! A *batch* is one core's commands from one event loop iteration. Batches become log entries. The *sequencer* turns
+//! committed entries, and the reads that are ordered among them, into *deliveries*, the units of work that the shards
+//! receive.
 //!
 //! ```text
 //! submission -> queue -> batching -> entry -> Raft -> sequencer -> delivery
-//!                  \--> forward: the leader logs this follower's writes
-//!                  \--> proxy: the leader runs the commands, if this follower cannot
+//!                  \--> forward: on a follower, sends the writes for the leader to log
+//!                  \--> proxy: on a follower that cannot apply its log, has the leader run the commands
 //! ```
 //!
-//! Not done here: the calls between nodes (`cluster`), the shards' work on a delivery
-//! (`crate::shard`).
+//! Outside this module: the RPCs between nodes (`cluster`), and executing a delivery (`crate::shard`).
 
 mod batching;
 pub mod entry;

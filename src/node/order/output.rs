@@ -1,5 +1,6 @@
-//! The sequencer's output, which waits for the main task to send it. A *delivery* carries committed writes and ordered
-//! reads to the shards. An *outcome* tells the core that submitted a batch how to answer its clients.
+//! The queue of messages from the sequencer, which orders commands through the Raft log, to the cores. The event loop
+//! sends them. A *delivery* carries committed writes and ordered reads to the shards. An *outcome* tells the core that
+//! submitted a batch of commands how to answer its clients.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,16 +11,16 @@ use crate::shard::{BatchOrigin, Delivery};
 
 use super::proxy::ProxyReplies;
 
-/// The sequencer's output.
+/// A delivery or an outcome.
 pub enum Outgoing {
     /// Hands a delivery to the shards that have work in it.
     Deliver(Arc<Delivery>),
     /// Tells the batch's core that the batch has failed.
     Refuse(Arc<BatchOrigin>, Unavailable),
-    /// Tells the batch's core to send the replies that were held for durability `all`. The flag is false if some voter
-    /// has not acknowledged.
+    /// Tells the batch's core to send the replies that it held until all voters had the writes on disk (durability
+    /// `all`). The flag is false if some voter has not acknowledged them.
     Release(Arc<BatchOrigin>, bool),
-    /// Gives the batch's core the leader's replies to a proxied batch.
+    /// Gives the batch's core the replies to a batch that the leader has run on this node's behalf.
     Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
 }
 
@@ -45,8 +46,8 @@ impl Output {
     }
 
     /// Queues the outcome of a batch ahead of the deliveries that hold only other nodes' batches. On a lagging node the
-    /// queue is always full of those, and its clients would otherwise wait until the shards have applied them. This
-    /// node's batches keep their order.
+    /// queue is always full of such deliveries, and the batch's clients would otherwise wait until the shards have
+    /// applied them all. The outcome never overtakes another batch of this node.
     pub fn push_outcome(&mut self, outcome: Outgoing) {
         let last_local = self.outgoing.iter().rposition(|queued| match queued {
             Outgoing::Deliver(delivery) => delivery.batches.iter().any(|part| part.local.is_some()),
@@ -56,11 +57,11 @@ impl Output {
             .insert(last_local.map_or(0, |index| index + 1), outcome);
     }
 
-    pub fn refuse(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
+    pub fn push_failure(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
         self.push_outcome(Outgoing::Refuse(local, reason));
     }
 
-    /// Queues a timeout's error at the front, so that slow deliveries do not delay it.
+    /// Queues the error for a timed-out batch at the front of the queue, so that pending deliveries do not delay it.
     pub fn refuse_first(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
         self.outgoing.push_front(Outgoing::Refuse(local, reason));
     }

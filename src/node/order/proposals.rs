@@ -1,5 +1,5 @@
-//! The entries that this node has proposed, and when it may propose the next one. A *tag* is the local number that
-//! identifies a proposal until it commits or fails.
+//! The Raft log entries that this node has proposed, and when it may propose the next one. A *tag* is the local number
+//! that identifies a proposal until it commits or fails.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -12,9 +12,9 @@ use super::forward::ForwardResponder;
 use super::group_commit::GroupCommit;
 
 /// How soon to check again whether the Raft group has appended the previous entry.
-const APPEND_POLL: Duration = Duration::from_micros(100);
+const APPEND_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// An entry proposed here.
+/// An entry that this node has proposed, and that has neither committed nor failed yet.
 pub struct Proposal {
     tag: u64,
     pub term: u64,
@@ -26,10 +26,11 @@ pub struct Proposals {
     in_flight: VecDeque<Proposal>,
     next_tag: u64,
     /// The entry in flight is written locally, so the next may be proposed while it is replicated and applied.
-    is_write_done: bool,
+    is_local_write_done: bool,
     group_commit: GroupCommit,
-    /// Entries are never pipelined to a distant quorum. Set in tests, because pipelining depends on timing.
-    is_unpipelined: bool,
+    /// Disables the pipelining of entries that is otherwise used when the round trip to the quorum is long. Set in
+    /// tests, because pipelining depends on timing.
+    is_pipelining_disabled: bool,
     /// The log's last index when the latest entry was proposed, while entries are pipelined.
     last_index_at_proposal: u64,
     /// The time until which the next entry waits for more commands.
@@ -38,9 +39,9 @@ pub struct Proposals {
 
 impl Proposals {
     #[cfg(test)]
-    pub fn unpipelined() -> Self {
+    pub fn without_pipelining() -> Self {
         Proposals {
-            is_unpipelined: true,
+            is_pipelining_disabled: true,
             ..Proposals::default()
         }
     }
@@ -53,18 +54,19 @@ impl Proposals {
         self.next_tag
     }
 
-    /// Whether another entry may be in flight now. If it may later, `delay_deadline` says when.
+    /// Whether another entry may be proposed now. If only the spacing of pipelined entries prevents it, sets
+    /// `delay_deadline` to the time of the next attempt.
     pub fn may_propose(
         &mut self,
         group: &impl Proposer,
         role: RaftRole,
         commands_waiting: impl FnOnce() -> usize,
     ) -> bool {
-        let Some(at) = self.next_pipelined_at(role) else {
-            return self.has_free_slot();
+        let Some(at) = self.next_pipelined_proposal_time(role) else {
+            return self.has_in_flight_capacity();
         };
-        // Allow twice the number of entries that the pacing aims for, so that a late commit does not hold up the next
-        // entries.
+        // Allow twice as many entries in flight as pipelining aims for, so that one late commit does not hold up the
+        // next entries.
         if self.in_flight.len() >= 2 * ENTRIES_PIPELINED_MAX {
             return false;
         }
@@ -76,7 +78,7 @@ impl Proposals {
         let now = Instant::now();
         let at = match group.last_index() > self.last_index_at_proposal {
             true => at,
-            false => at.max(now + APPEND_POLL),
+            false => at.max(now + APPEND_POLL_INTERVAL),
         };
         if at > now && commands_waiting() > 0 {
             self.delay_deadline = Some(at);
@@ -92,17 +94,17 @@ impl Proposals {
         sync: bool,
         responders: Vec<Rc<ForwardResponder>>,
     ) {
-        if self.next_pipelined_at(status.role).is_some() {
+        if self.next_pipelined_proposal_time(status.role).is_some() {
             self.last_index_at_proposal = group.last_index();
         } else {
             assert!(
-                self.has_free_slot(),
+                self.has_in_flight_capacity(),
                 "an entry must be written before the next is proposed"
             );
         }
         let tag = self.next_tag;
         self.next_tag += 1;
-        self.is_write_done = false;
+        self.is_local_write_done = false;
         self.group_commit.on_proposed(tag, sync, Instant::now());
         self.in_flight.push_back(Proposal {
             tag,
@@ -111,29 +113,29 @@ impl Proposals {
         });
     }
 
-    /// Returns whether the completed log write allows another entry.
+    /// Records that a write to the local log has completed. Returns whether that allows another entry to be proposed.
     pub fn on_log_write_done(&mut self, role: RaftRole) -> bool {
-        self.group_commit.on_written(Instant::now());
+        self.group_commit.on_local_write_done(Instant::now());
         let may_follow = role == RaftRole::Standalone || !self.group_commit.waits_for_commit();
-        self.is_write_done = may_follow && !self.in_flight.is_empty();
-        self.is_write_done
+        self.is_local_write_done = may_follow && !self.in_flight.is_empty();
+        self.is_local_write_done
     }
 
     /// Removes a proposal that has committed or failed.
     pub fn take(&mut self, tag: u64) -> Option<Proposal> {
         let index = self.in_flight.iter().position(|one| one.tag == tag)?;
-        self.is_write_done = false;
+        self.is_local_write_done = false;
         self.group_commit.on_entry_done(tag, Instant::now());
         self.in_flight.remove(index)
     }
 
-    /// After a commit, records how many commands the next entry can expect.
+    /// After a commit, briefly delays the next entry until `commands` commands are waiting for it (group commit).
     pub fn open_batch_window(&mut self, commands: usize) {
         self.group_commit
             .open_batch_window(commands, Instant::now());
     }
 
-    /// Whether the next entry waits for more commands.
+    /// Whether to delay the next entry so that more commands can join it.
     pub fn should_delay(
         &mut self,
         role: RaftRole,
@@ -141,7 +143,7 @@ impl Proposals {
     ) -> bool {
         let commands = match role {
             RaftRole::Standalone => 0,
-            _ if self.next_pipelined_at(role).is_some() => 0,
+            _ if self.next_pipelined_proposal_time(role).is_some() => 0,
             _ => commands_waiting(),
         };
         if commands > 0 {
@@ -166,13 +168,13 @@ impl Proposals {
     }
 
     /// Whether another entry may be in flight without pipelining.
-    fn has_free_slot(&self) -> bool {
-        self.in_flight.len() < ENTRIES_IN_FLIGHT + usize::from(self.is_write_done)
+    fn has_in_flight_capacity(&self) -> bool {
+        self.in_flight.len() < ENTRIES_IN_FLIGHT + usize::from(self.is_local_write_done)
     }
 
-    fn next_pipelined_at(&self, role: RaftRole) -> Option<Instant> {
+    fn next_pipelined_proposal_time(&self, role: RaftRole) -> Option<Instant> {
         self.group_commit
-            .next_pipelined_at()
-            .filter(|_| !self.is_unpipelined && role != RaftRole::Standalone)
+            .next_pipelined_proposal_time()
+            .filter(|_| !self.is_pipelining_disabled && role != RaftRole::Standalone)
     }
 }

@@ -1,7 +1,8 @@
-//! The leader's side of *proxying*: it runs the commands of another node's clients. `proxy` is the sender's side.
+//! The leader's side of *proxying*: it runs the commands of another node's clients. The module `proxy` is the sender's
+//! side. A *call* is one RPC with such commands.
 //!
-//! Their commands are queued as one batch, whose origin is `REMOTE_ORIGIN` instead of a real core. The shards' replies
-//! are collected here and returned together.
+//! The commands of a call are queued as one batch, whose originating core is `REMOTE_ORIGIN` instead of a real core.
+//! The shards' replies are collected here and returned together.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,21 +19,22 @@ use crate::shard::{BatchOrigin, Caller};
 
 use super::entry::RESERVED_HEADER_BYTES;
 use super::proxy::ProxyReplies;
-use super::remote::{ALL, READ, RESP3, SYNC, flags_of};
+use super::remote::{REQUEST_FLAG_ALL_VOTERS, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_FSYNC, durability_flags};
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
-/// The origin core of a proxied batch.
+/// The placeholder that a proxied batch has instead of the number of its originating core.
 pub const REMOTE_ORIGIN: usize = usize::MAX;
 
-/// Set in the client ids of proxied calls, and never in those of connections.
-const PROXIED_BIT: u64 = 1 << 63;
+/// The commands of a proxied call use the call's id, with this bit set, as their client id. The client ids of real
+/// connections never have this bit.
+const PROXIED_CLIENT_ID_BIT: u64 = 1 << 63;
 
 /// Collects the replies to proxied requests.
 #[derive(Default)]
 pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, ProxiedCall>>,
-    /// Call numbers are never reused, because a reply may arrive late.
+    /// Call ids are never reused, because a reply may arrive late.
     next_call_id: Cell<u64>,
     /// The cluster's `min-durability`. The sending node has already enforced it, but may have used an outdated value if
     /// it cannot apply its log.
@@ -44,12 +46,12 @@ struct ProxiedCall {
     /// The replies, in the order of the commands.
     replies: Vec<Option<Vec<u8>>>,
     missing_replies: usize,
-    bytes: usize,
-    /// The writes require all voters, whose acknowledgements are pending.
+    reply_bytes: usize,
+    /// The writes have durability `all`, and not all voters have acknowledged them yet.
     awaits_all_voters: bool,
     /// If this node has lost leadership and passed the commands on to the new leader: the log index in that leader's
     /// response. Otherwise 0.
-    remote_index: u64,
+    new_leader_log_index: u64,
     sender: oneshot::Sender<Option<Bytes>>,
 }
 
@@ -58,29 +60,29 @@ impl ProxiedCall {
         let Some(entry) = self.replies.get_mut(index) else {
             return;
         };
-        self.bytes += reply.len();
+        self.reply_bytes += reply.len();
         let before = entry.replace(reply);
         match before {
-            Some(before) => self.bytes -= before.len(),
+            Some(before) => self.reply_bytes -= before.len(),
             None => self.missing_replies -= 1,
         }
     }
 
-    /// Sends the response, in the format that `remote` describes.
+    /// Sends the response, in the format that the module `remote` describes.
     fn respond(self, index: u64) {
-        let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
-        response.put_u64_le(index.max(self.remote_index));
+        let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.reply_bytes);
+        response.put_u64_le(index.max(self.new_leader_log_index));
         for reply in self.replies.into_iter().flatten() {
             response.put_u32_le(reply.len() as u32);
             response.put_slice(&reply);
         }
-        // The receiver may have been dropped.
+        // Ignore the error: the RPC handler may no longer be waiting.
         let _ = self.sender.send(Some(response.into()));
     }
 }
 
 impl Sequencer {
-    /// Sets the minimum durability of other nodes' writes.
+    /// Sets the minimum durability of the writes that other nodes forward or proxy to this one.
     pub fn set_min_durability(&self, level: Durability) {
         self.proxied_clients().min_durability.set(Some(level));
     }
@@ -92,19 +94,19 @@ impl Sequencer {
             .unwrap_or(Durability::Low)
     }
 
-    /// Queues a proxied request. The receiver yields the response, or `None` if certainly nothing ran. Returns `None`
-    /// if the request is malformed or has a blocking command.
+    /// Queues a proxied request. The receiver yields the response, or `None` if the request was rejected without
+    /// running any command. Returns `None` if the request is malformed or has a blocking command.
     pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let call_id = self.proxied_clients().next_call_id.get();
-        let submission = decode_submission(request, PROXIED_BIT | call_id, self.min_durability())?;
+        let submission = decode_submission(request, PROXIED_CLIENT_ID_BIT | call_id, self.min_durability())?;
         let (sender, response) = oneshot::channel();
         let callers = &submission.local.callers;
         let call = ProxiedCall {
             replies: callers.iter().map(|_| None).collect(),
             missing_replies: callers.len(),
-            bytes: 0,
+            reply_bytes: 0,
             awaits_all_voters: submission.local.needs_all_voters && !submission.commands.is_empty(),
-            remote_index: 0,
+            new_leader_log_index: 0,
             sender,
         };
         self.proxied_clients().next_call_id.set(call_id + 1);
@@ -125,22 +127,22 @@ impl Sequencer {
     /// Records a shard's reply to a proxied command.
     pub fn on_proxied_reply(&self, caller: &Caller, reply: Vec<u8>) {
         self.update_call(caller.client, |call| {
-            let reply = match call.bytes + reply.len() > PEER_RESPONSE_BYTES_MAX && call.bytes > 0 {
-                true => error_bytes(&TOO_LARGE),
+            let reply = match call.reply_bytes + reply.len() > PEER_RESPONSE_BYTES_MAX && call.reply_bytes > 0 {
+                true => error_bytes(&REPLIES_TOO_LARGE),
                 false => reply,
             };
             call.set_reply(caller.seq as usize, reply);
         });
     }
 
-    /// Records the replies to a proxied batch that this node, no longer the leader, has proxied in turn.
+    /// Records the new leader's replies to a proxied batch that this node passed on after losing leadership.
     pub fn on_proxied_relay(&self, local: &BatchOrigin, replies: &ProxyReplies) {
         let Some(first) = local.callers.first() else {
             return;
         };
         self.update_call(first.client, |call| {
             call.awaits_all_voters = false;
-            call.remote_index = replies.index;
+            call.new_leader_log_index = replies.index;
             for (caller, reply) in local.callers.iter().zip(&replies.replies) {
                 let refusal = || error_bytes(&Error::new(replies.reason.to_string()));
                 let reply = reply.as_ref().map_or_else(refusal, |reply| reply.to_vec());
@@ -158,7 +160,7 @@ impl Sequencer {
         let reads_continue = *reason == Unavailable::NoReplicas;
         if reason.had_no_effect() && !reads_continue {
             let mut calls = self.proxied_clients().calls.borrow_mut();
-            if let Some(call) = calls.remove(&(first.client & !PROXIED_BIT)) {
+            if let Some(call) = calls.remove(&(first.client & !PROXIED_CLIENT_ID_BIT)) {
                 let _ = call.sender.send(None);
             }
             return;
@@ -173,7 +175,8 @@ impl Sequencer {
         });
     }
 
-    /// Releases a batch that waited for all voters. An `error` replaces the replies to its writes.
+    /// Ends a batch's wait for the acknowledgements of all voters (durability `all`). An `error` replaces the replies
+    /// to its writes.
     pub fn on_proxied_released(&self, local: &BatchOrigin, error: Option<&Error>) {
         let Some(first) = local.callers.first() else {
             return;
@@ -187,10 +190,10 @@ impl Sequencer {
         });
     }
 
-    /// Applies `change` to a call, and responds once the call is complete.
+    /// Applies `change` to the call with client id `client`, and sends the response if the call is then complete.
     fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
         let (call_id, mut calls) = (
-            client & !PROXIED_BIT,
+            client & !PROXIED_CLIENT_ID_BIT,
             self.proxied_clients().calls.borrow_mut(),
         );
         let Some(call) = calls.get_mut(&call_id) else {
@@ -206,7 +209,7 @@ impl Sequencer {
     }
 }
 
-static TOO_LARGE: Error =
+static REPLIES_TOO_LARGE: Error =
     Error::fixed("UNCERTAIN the combined replies are too large to be proxied by this node");
 
 fn error_bytes(error: &Error) -> Vec<u8> {
@@ -232,14 +235,14 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
     let (mut next, mut callers) = ([&writes[..], &reads[..]], Vec::with_capacity(count));
     let mut spans = Vec::new();
     for (seq, command) in commands.iter().enumerate() {
-        let is_read = command & READ != 0;
+        let is_read = command & COMMAND_FLAG_READ != 0;
         let rest = &mut next[usize::from(is_read)];
         let header = mutation::parse_header(rest)?;
         if by_id(header.id)?.blocks(mutation::parse_args(rest, header, &mut spans)?) {
             return None;
         }
         if !is_read {
-            flags |= flags_of(durability_floor(header.id, minimum));
+            flags |= durability_flags(durability_floor(header.id, minimum));
         }
         *rest = &rest[header.length..];
         callers.push(Caller {
@@ -248,7 +251,7 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
             core: 0,
             is_read,
             is_ordered: true,
-            protocol: match command & RESP3 {
+            protocol: match command & COMMAND_FLAG_RESP3 {
                 0 => Protocol::Resp2,
                 _ => Protocol::Resp3,
             },
@@ -258,11 +261,11 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
         return None;
     }
     let mut batch = Submission {
-        sync: flags & SYNC != 0,
+        sync: flags & REQUEST_FLAG_FSYNC != 0,
         local: BatchOrigin {
             core: REMOTE_ORIGIN,
-            needs_all_voters: flags & ALL != 0,
-            sync: flags & SYNC != 0,
+            needs_all_voters: flags & REQUEST_FLAG_ALL_VOTERS != 0,
+            sync: flags & REQUEST_FLAG_FSYNC != 0,
             callers,
             reads: reads.to_vec(),
             ..BatchOrigin::default()
@@ -280,7 +283,7 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
 
 #[cfg(test)]
 mod tests {
-    use super::super::remote::Request;
+    use super::super::remote::RemoteRequest;
     use super::*;
     use crate::command::{CATALOG_CHANGE_ID, by_name};
 
@@ -296,10 +299,10 @@ mod tests {
             (CATALOG_CHANGE_ID, Durability::All, (true, false)),
         ] {
             let (mut command, mut request) =
-                (Vec::new(), Request::with_durability(Durability::Low));
+                (Vec::new(), RemoteRequest::with_durability(Durability::Low));
             mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &[b"k"]);
             request.push(&command, id == get, Protocol::Resp2);
-            let batch = decode_submission(request.to_bytes(), PROXIED_BIT, minimum).unwrap();
+            let batch = decode_submission(request.to_bytes(), PROXIED_CLIENT_ID_BIT, minimum).unwrap();
             assert_eq!(
                 (batch.sync, batch.local.needs_all_voters),
                 sync_and_all,

@@ -1,12 +1,13 @@
 //! Proxying: the leader serves the clients of a follower that cannot serve them itself.
 //!
 //! A follower normally replies from its own shards as it applies the log. With a full disk it applies nothing new, and
-//! after an outage it has a long backlog. It then sends its clients' requests to the leader, one call at a time, and
-//! relays the replies. `proxied` is the leader's side, and `remote` has the format.
+//! after an outage it has a long backlog. It then sends its clients' requests to the leader, one RPC (*call*) at a
+//! time, and relays the replies. The module `proxied` is the leader's side, and `remote` defines the wire format. A
+//! *batch* is one core's commands from one event loop iteration.
 //!
 //! Two kinds of command are not proxied, and get the error for this node's degraded state: blocking commands, because a
-//! blocked client must be registered on its own node's shards; and the reads of tracking clients, because this node
-//! would not see the changes that invalidate them.
+//! blocked client must be registered on its own node's shards; and the reads of clients with `CLIENT TRACKING`, because
+//! this node would not see the changes that invalidate them.
 
 use std::sync::Arc;
 
@@ -20,22 +21,22 @@ use crate::shard::{BatchOrigin, Caller};
 
 use super::output::{Outgoing, Output};
 use super::queue::{Batch, BatchState, Queue};
-use super::remote::{ALL, DeposedTimer, RemoteReplies, Request, SYNC};
+use super::remote::{REQUEST_FLAG_ALL_VOTERS, DeposedLeaderTimer, RemoteReplies, RemoteRequest, REQUEST_FLAG_FSYNC};
 
 /// Client requests for the leader to execute.
 pub struct ProxyCall {
     pub call: u64,
     pub leader: u64,
     flags: u8,
-    /// Each batch's writes and origin, shared with the queue.
+    /// Each batch's encoded writes, and its origin (its clients and reads). Both are shared with the batch queue.
     batches: Vec<(Bytes, Arc<BatchOrigin>)>,
 }
 
 impl ProxyCall {
-    pub fn request(&self) -> Request<'_> {
-        let mut request = Request::with_flags(self.flags);
+    pub fn request(&self) -> RemoteRequest<'_> {
+        let mut request = RemoteRequest::with_flags(self.flags);
         for (writes, local) in &self.batches {
-            for (caller, command) in commands(writes, local) {
+            for (caller, command) in commands_with_callers(writes, local) {
                 if can_proxy(caller, command) {
                     request.push(command, caller.is_read, caller.protocol);
                 }
@@ -45,10 +46,10 @@ impl ProxyCall {
     }
 }
 
-/// The replies to a batch, in the order of its callers.
+/// The leader's replies to a batch, in the order of its commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyReplies {
-    /// A log index at or after the batch's writes.
+    /// The log index of the batch's writes, or a later index.
     pub index: u64,
     /// `None` for a command that did not run.
     pub replies: Vec<Option<Bytes>>,
@@ -64,9 +65,9 @@ pub(super) struct Proxy {
 
 /// A proxy call that is in flight or ready to be sent.
 pub(super) struct PendingCall {
-    call: u64,
+    call_id: u64,
     leader: u64,
-    deposed_timer: DeposedTimer,
+    deposed_timer: DeposedLeaderTimer,
     unsent_call: Option<ProxyCall>,
     /// Each batch's number, and which of its commands were sent.
     batches: Vec<(u64, Vec<bool>)>,
@@ -77,13 +78,13 @@ impl Proxy {
         self.pending_call.is_none()
     }
 
-    /// Builds a call from the waiting batches. If none of their commands can be proxied, returns the call's number: the
+    /// Builds a call from the waiting batches. If none of their commands can be proxied, returns the call's id: the
     /// call is then complete without being sent.
     pub fn prepare(&mut self, queue: &mut Queue, leader: u64) -> Option<u64> {
         assert!(self.is_idle(), "only one proxy call may be in flight");
-        let call = queue.allocate_number();
+        let call_id = queue.allocate_number();
         let mut unsent_call = ProxyCall {
-            call,
+            call: call_id,
             leader,
             flags: 0,
             batches: Vec::new(),
@@ -92,15 +93,15 @@ impl Proxy {
         // Batches that were already proposed or forwarded must complete first.
         for batch in queue.iter_mut().take_while(|batch| batch.is_unsent()) {
             let fits = bytes + batch.commands().len() + batch.local.reads.len() <= ENTRY_BYTES_SOFT;
-            // The leader accepts or rejects a request as a whole.
-            let same_level = (unsent_call.flags & ALL != 0) == batch.local.needs_all_voters;
-            if has_commands && !(fits && same_level) {
+            // The leader accepts or rejects a request as a whole, so do not mix durability `all` with other levels.
+            let same_durability = (unsent_call.flags & REQUEST_FLAG_ALL_VOTERS != 0) == batch.local.needs_all_voters;
+            if has_commands && !(fits && same_durability) {
                 break;
             }
-            unsent_call.flags |= if batch.sync { SYNC } else { 0 };
-            unsent_call.flags |= if batch.local.needs_all_voters { ALL } else { 0 };
-            let writes = batch.share_commands();
-            let sent = commands(&writes, &batch.local).map(|(caller, command)| {
+            unsent_call.flags |= if batch.sync { REQUEST_FLAG_FSYNC } else { 0 };
+            unsent_call.flags |= if batch.local.needs_all_voters { REQUEST_FLAG_ALL_VOTERS } else { 0 };
+            let writes = batch.commands_as_shared_bytes();
+            let sent = commands_with_callers(&writes, &batch.local).map(|(caller, command)| {
                 let is_sent = can_proxy(caller, command);
                 has_commands |= is_sent;
                 bytes += if is_sent { command.len() } else { 0 };
@@ -108,19 +109,19 @@ impl Proxy {
             });
             batches.push((batch.number, sent.collect()));
             unsent_call.batches.push((writes, batch.local.clone()));
-            batch.state = BatchState::Proxied { call };
+            batch.state = BatchState::Proxied { call_id };
         }
         if batches.is_empty() {
             return None;
         }
         self.pending_call = Some(PendingCall {
-            call,
+            call_id,
             leader,
-            deposed_timer: DeposedTimer::default(),
+            deposed_timer: DeposedLeaderTimer::default(),
             unsent_call: has_commands.then_some(unsent_call),
             batches,
         });
-        (!has_commands).then_some(call)
+        (!has_commands).then_some(call_id)
     }
 
     /// Takes the call that is ready to be sent.
@@ -128,14 +129,15 @@ impl Proxy {
         self.pending_call.as_mut()?.unsent_call.take()
     }
 
-    /// Ends a call. Returns `None` if it was abandoned.
-    pub fn finish(&mut self, call: u64) -> Option<PendingCall> {
-        self.pending_call.take_if(|pending| pending.call == call)
+    /// Removes and returns the pending call with this id. Returns `None` if that call was abandoned.
+    pub fn finish(&mut self, call_id: u64) -> Option<PendingCall> {
+        self.pending_call.take_if(|pending| pending.call_id == call_id)
     }
 
-    /// Returns the call to abandon because its leader has been replaced and does not answer. Every later batch waits
-    /// for that call, and if this node is the new leader, so do the clients of other groups.
-    pub fn deposed_call(&mut self, status: RaftStatus, now_ms: u64) -> Option<u64> {
+    /// Returns the id of the pending call if it should be abandoned, because its leader has been replaced and does not
+    /// answer. Every later batch waits for that call. If this node is the new leader, so do the commands that other
+    /// Raft groups forward to it.
+    pub fn call_to_deposed_leader(&mut self, status: RaftStatus, now_ms: u64) -> Option<u64> {
         let pending = self.pending_call.as_mut()?;
         let is_deposed = match status.role {
             RaftRole::Follower { leader } => leader != pending.leader,
@@ -144,13 +146,13 @@ impl Proxy {
         pending
             .deposed_timer
             .tick(is_deposed, now_ms)
-            .then_some(pending.call)
+            .then_some(pending.call_id)
     }
 
     /// Drops the call if all its batches have timed out. Returns whether it did.
     pub fn drop_orphaned_call(&mut self, queue: &mut Queue) -> bool {
         let is_orphaned = |pending: &mut PendingCall| {
-            let state = BatchState::Proxied { call: pending.call };
+            let state = BatchState::Proxied { call_id: pending.call_id };
             !queue.iter_mut().any(|batch| batch.state == state)
         };
         self.pending_call.take_if(is_orphaned).is_some()
@@ -164,7 +166,7 @@ impl PendingCall {
     }
 
     /// Passes the replies on to the batches' cores. Commands without a reply fail with `reason`.
-    pub fn reply(
+    pub fn push_replies(
         self,
         executed: RemoteReplies,
         reason: &Unavailable,
@@ -200,7 +202,7 @@ impl PendingCall {
             if let Some(batch) = found.filter(is_retryable) {
                 batch.requeue();
             } else if let Some(batch) = queue.remove(number) {
-                output.refuse(batch.local, Unavailable::Uncertain);
+                output.push_failure(batch.local, Unavailable::Uncertain);
             }
         }
     }
@@ -215,8 +217,8 @@ pub(super) fn must_proxy(role: RaftRole, degraded: Option<&Unavailable>) -> bool
     matches!(role, RaftRole::Follower { .. }) && cannot_apply
 }
 
-/// The commands of a batch with their callers, in order.
-fn commands<'a>(
+/// Iterates over the encoded commands of a batch in order, each with the client that sent it.
+fn commands_with_callers<'a>(
     mut writes: &'a [u8],
     local: &'a BatchOrigin,
 ) -> impl Iterator<Item = (&'a Caller, &'a [u8])> {

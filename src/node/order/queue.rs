@@ -1,8 +1,9 @@
 //! The queue of this node's pending batches, in submission order.
 //!
-//! A *batch* is one core's commands from one event loop iteration. A *run* is a range of batches that are sent
-//! together. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is one ReadIndex request
-//! for all waiting reads.
+//! A *batch* is one core's commands from one event loop iteration. A leader proposes its batches. A follower sends them
+//! to the leader in an RPC (*call*): it *forwards* them for the leader to log, or *proxies* them for the leader to run
+//! and answer. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is one ReadIndex
+//! request for all waiting reads.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,10 +16,12 @@ use crate::shard::BatchOrigin;
 
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 
-/// One core's writes and ordered reads from one iteration. A batch may have only reads.
+/// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
+/// reads.
 pub struct Batch {
     pub number: u64,
     pub data: BatchData,
+    /// The core and the clients that submitted the batch, and the batch's reads.
     pub local: Arc<BatchOrigin>,
     pub sync: bool,
     /// When the batch was submitted.
@@ -28,12 +31,12 @@ pub struct Batch {
     pub state: BatchState,
 }
 
-/// The commands of a batch.
+/// Where the encoded writes of a batch are stored.
 pub enum BatchData {
     /// A buffer that starts with [`RESERVED_HEADER_BYTES`] reserved bytes.
-    Commands(Vec<u8>),
+    OwnedBuffer(Vec<u8>),
     /// A range of the payload in which the batch was sent.
-    Sent(Bytes, Range<usize>),
+    SharedPayload(Bytes, Range<usize>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,32 +46,32 @@ pub enum BatchState {
     /// The batch is in the entry that this node has proposed with this tag (proposal id).
     Proposed(u64),
     /// The batch is in a forward call to the leader of `term`.
-    Forwarded { call: u64, term: u64 },
+    Forwarded { call_id: u64, term: u64 },
     /// The batch may or may not have been logged in `term`.
     InDoubt { term: u64 },
     /// The batch is in a proxy call to the leader.
-    Proxied { call: u64 },
-    /// A read-only batch, with its read index round and, once known, the index.
+    Proxied { call_id: u64 },
+    /// The batch has only reads. Holds its ReadIndex round once that has started, and the read index once it is known.
     Reads {
         round: Option<u64>,
         index: Option<u64>,
     },
 }
 
-/// A range of the queue whose waiting batches may be sent together.
+/// A range of the queue whose waiting batches are sent together, with their number and total size.
 #[derive(Debug, Default)]
-pub struct BatchRun {
+pub struct BatchSelection {
     range: Range<usize>,
     pub batches: usize,
     pub bytes: usize,
 }
 
-/// Where a run is sent.
+/// Where a selection of batches is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RunTarget {
-    /// The run is proposed to the local Raft group.
-    Group,
-    /// The run is forwarded to the leader.
+pub enum SendTarget {
+    /// The batches are proposed to the local Raft group.
+    LocalRaft,
+    /// The batches are forwarded to the leader.
     Leader,
 }
 
@@ -82,18 +85,18 @@ pub struct Queue {
 impl Batch {
     pub fn commands(&self) -> &[u8] {
         match &self.data {
-            BatchData::Commands(commands) => {
+            BatchData::OwnedBuffer(commands) => {
                 commands.get(RESERVED_HEADER_BYTES..).unwrap_or_default()
             }
-            BatchData::Sent(payload, range) => payload.get(range.clone()).unwrap_or_default(),
+            BatchData::SharedPayload(payload, range) => payload.get(range.clone()).unwrap_or_default(),
         }
     }
 
-    /// Takes the commands in a buffer with space for an entry's header. Follow with [`Batch::mark_sent`].
+    /// Takes the commands in a buffer with space for an entry's header. The caller must then call [`Batch::mark_sent`].
     fn take_commands(&mut self) -> Vec<u8> {
         match &mut self.data {
-            BatchData::Commands(commands) => std::mem::take(commands),
-            BatchData::Sent(..) => {
+            BatchData::OwnedBuffer(commands) => std::mem::take(commands),
+            BatchData::SharedPayload(..) => {
                 let mut buffer = vec![0; RESERVED_HEADER_BYTES];
                 buffer.extend_from_slice(self.commands());
                 buffer
@@ -102,13 +105,13 @@ impl Batch {
     }
 
     /// Returns the commands without copying them, in a buffer that may outlive the batch.
-    pub fn share_commands(&mut self) -> Bytes {
+    pub fn commands_as_shared_bytes(&mut self) -> Bytes {
         match &mut self.data {
-            BatchData::Sent(payload, range) => payload.slice(range.clone()),
-            BatchData::Commands(buffer) => {
+            BatchData::SharedPayload(payload, range) => payload.slice(range.clone()),
+            BatchData::OwnedBuffer(buffer) => {
                 let start = RESERVED_HEADER_BYTES.min(buffer.len());
                 let commands = Bytes::from(std::mem::take(buffer)).slice(start..);
-                self.data = BatchData::Sent(commands.clone(), 0..commands.len());
+                self.data = BatchData::SharedPayload(commands.clone(), 0..commands.len());
                 commands
             }
         }
@@ -120,7 +123,7 @@ impl Batch {
             self.state == BatchState::Waiting,
             "only a waiting batch may be sent"
         );
-        self.data = BatchData::Sent(payload, range);
+        self.data = BatchData::SharedPayload(payload, range);
         self.state = state;
     }
 
@@ -148,8 +151,8 @@ impl Batch {
         matches!(self.state, BatchState::Waiting | BatchState::Reads { .. })
     }
 
-    /// Releases a read-only batch for delivery without an entry.
-    fn into_reads(self) -> Arc<BatchOrigin> {
+    /// Consumes a read-only batch, whose reads go to the shards without a log entry.
+    fn into_read_only_origin(self) -> Arc<BatchOrigin> {
         assert!(
             self.commands().is_empty(),
             "a batch with writes must go through the log"
@@ -238,53 +241,55 @@ impl Queue {
             .unwrap_or(0)
     }
 
-    /// Selects the first waiting batches, up to the bounds; an oversized batch is sent by itself. The run stops at a
-    /// batch that is in doubt or was sent by another route, which must complete first.
-    pub fn next_run(&self, target: RunTarget, bytes_max: usize, batches_max: usize) -> BatchRun {
-        let mut run = BatchRun::default();
+    /// Selects the first waiting batches, up to `bytes_max` and `batches_max`; an oversized batch is sent by itself.
+    /// The selection stops at a batch that is in doubt, is proxied, or was sent to a different target, because that
+    /// batch must complete first.
+    pub fn select_batches(&self, target: SendTarget, bytes_max: usize, batches_max: usize) -> BatchSelection {
+        let mut selection = BatchSelection::default();
         for (index, batch) in self.batches.iter().enumerate() {
             match (batch.state, target) {
                 (BatchState::Reads { .. }, _) => {}
                 (BatchState::Waiting, _) => {
-                    // The leader accepts or rejects a call as a whole.
-                    let first = self.batches.get(run.range.start);
-                    let same_level = first.is_none_or(|first| {
+                    // The leader accepts or rejects a call as a whole, so do not mix durability `all` with other
+                    // levels.
+                    let first = self.batches.get(selection.range.start);
+                    let same_durability = first.is_none_or(|first| {
                         first.local.needs_all_voters == batch.local.needs_all_voters
                     });
-                    if run.batches > 0 && target == RunTarget::Leader && !same_level {
+                    if selection.batches > 0 && target == SendTarget::Leader && !same_durability {
                         break;
                     }
-                    let bytes = run.bytes + batch.bytes();
-                    if run.batches > 0 && (bytes > bytes_max || run.batches == batches_max) {
+                    let bytes = selection.bytes + batch.bytes();
+                    if selection.batches > 0 && (bytes > bytes_max || selection.batches == batches_max) {
                         break;
                     }
-                    if run.batches == 0 {
-                        run.range.start = index;
+                    if selection.batches == 0 {
+                        selection.range.start = index;
                     }
-                    run.range.end = index + 1;
-                    run.batches += 1;
-                    run.bytes = bytes;
+                    selection.range.end = index + 1;
+                    selection.batches += 1;
+                    selection.bytes = bytes;
                 }
-                (BatchState::Proposed(_), RunTarget::Group)
-                | (BatchState::Forwarded { .. }, RunTarget::Leader) => {}
+                (BatchState::Proposed(_), SendTarget::LocalRaft)
+                | (BatchState::Forwarded { .. }, SendTarget::Leader) => {}
                 _ => break,
             }
         }
-        run
+        selection
     }
 
-    /// The batches of a run that still wait.
-    fn waiting_in(&mut self, run: &BatchRun) -> impl Iterator<Item = &mut Batch> {
+    /// The batches in `selection` that still wait to be sent.
+    fn waiting_batches(&mut self, selection: &BatchSelection) -> impl Iterator<Item = &mut Batch> {
         self.batches
-            .range_mut(run.range.clone())
+            .range_mut(selection.range.clone())
             .filter(|batch| batch.state == BatchState::Waiting)
     }
 
-    /// Asserts that `run` overtakes no write that waits, is in doubt or is proxied.
-    fn assert_in_order(&self, run: &BatchRun) {
-        for (index, batch) in self.batches.iter().enumerate().take(run.range.end) {
+    /// Asserts that `selection` does not overtake an earlier write batch that is unsent, in doubt or proxied.
+    fn assert_in_order(&self, selection: &BatchSelection) {
+        for (index, batch) in self.batches.iter().enumerate().take(selection.range.end) {
             let is_overtaken = match batch.state {
-                BatchState::Waiting => index < run.range.start,
+                BatchState::Waiting => index < selection.range.start,
                 BatchState::InDoubt { .. } | BatchState::Proxied { .. } => true,
                 _ => false,
             };
@@ -292,33 +297,33 @@ impl Queue {
         }
     }
 
-    /// Turns the buffer of a run's only batch into the payload of the entry that is proposed with `tag`. Returns the
-    /// entry, and whether it needs a sync.
-    pub fn seal_single(
+    /// Turns the buffer of the only batch in `selection` into the payload of the entry that is proposed with `tag`.
+    /// Returns the payload, and whether it needs an fsync.
+    pub fn build_single_batch_entry(
         &mut self,
-        run: &BatchRun,
+        selection: &BatchSelection,
         tag: u64,
         now_ms: u64,
         seed: u64,
     ) -> Option<(Bytes, bool)> {
-        self.assert_in_order(run);
+        self.assert_in_order(selection);
         let node = self.node;
-        let batch = self.waiting_in(run).next()?;
+        let batch = self.waiting_batches(selection).next()?;
         let number = batch.number;
         let id = BatchId { node, number };
-        let payload = entry::seal_one(batch.take_commands(), id, now_ms, seed);
+        let payload = entry::build_single_batch_entry(batch.take_commands(), id, now_ms, seed);
         let commands = RESERVED_HEADER_BYTES..payload.len();
         batch.mark_sent(payload.clone(), commands, BatchState::Proposed(tag));
         Some((payload, batch.sync))
     }
 
-    /// Appends the batches of a run. Returns whether any needs a sync, and whether any must be acknowledged by all
-    /// voters.
-    pub fn write(&mut self, run: &BatchRun, writer: &mut EntryWriter) -> (bool, bool) {
-        self.assert_in_order(run);
+    /// Appends the batches in `selection` to `writer`. Returns whether any needs an fsync, and whether any must be
+    /// acknowledged by all voters.
+    pub fn write_batches(&mut self, selection: &BatchSelection, writer: &mut EntryWriter) -> (bool, bool) {
+        self.assert_in_order(selection);
         let node = self.node;
         let (mut sync, mut needs_all_voters) = (false, false);
-        for batch in self.waiting_in(run) {
+        for batch in self.waiting_batches(selection) {
             let number = batch.number;
             writer.push(BatchId { node, number }, batch.commands());
             sync |= batch.sync;
@@ -327,29 +332,29 @@ impl Queue {
         (sync, needs_all_voters)
     }
 
-    /// Marks a run's batches as sent in `payload`, where they follow `parts_before` other batches.
+    /// Marks the batches in `selection` as sent in `payload`, where they follow `batches_before` other batches.
     pub fn mark_sent(
         &mut self,
-        run: &BatchRun,
+        selection: &BatchSelection,
         payload: &Bytes,
-        parts_before: usize,
+        batches_before: usize,
         state: BatchState,
     ) {
-        let parts = entry::decode_parts(payload).unwrap_or_default();
-        let local_parts = parts.into_iter().skip(parts_before);
-        for (batch, (_, range)) in self.waiting_in(run).zip(local_parts) {
+        let batches = entry::decode_parts(payload).unwrap_or_default();
+        let local_batches = batches.into_iter().skip(batches_before);
+        for (batch, (_, range)) in self.waiting_batches(selection).zip(local_batches) {
             batch.mark_sent(payload.clone(), range, state);
         }
     }
 
     /// Fails the writes of a permanently rejected forward call, and passes each of its batches to `refused`. The reads
     /// of those batches stay in the queue, at the same positions.
-    pub fn refuse_writes(&mut self, call: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
+    pub fn fail_forwarded_writes(&mut self, call_id: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
         for batch in &mut self.batches {
-            if matches!(batch.state, BatchState::Forwarded { call: one, .. } if one == call) {
+            if matches!(batch.state, BatchState::Forwarded { call_id: one, .. } if one == call_id) {
                 refused(batch.local.clone());
                 batch.local = Arc::new(batch.local.only_reads());
-                batch.data = BatchData::Commands(Vec::new());
+                batch.data = BatchData::OwnedBuffer(Vec::new());
                 batch.state = BatchState::Reads {
                     round: None,
                     index: None,
@@ -362,7 +367,7 @@ impl Queue {
 
     /// Removes and returns the committed batch `number`. Also removes the read-only batches ahead of it, and passes
     /// them to `reads` in order.
-    pub fn take(
+    pub fn take_committed(
         &mut self,
         number: u64,
         mut reads: impl FnMut(Arc<BatchOrigin>),
@@ -377,7 +382,7 @@ impl Queue {
             if batch.number == number {
                 found = Some(batch.local);
             } else if batch.is_read_only() {
-                reads(batch.into_reads());
+                reads(batch.into_read_only_origin());
             } else {
                 others.push(batch);
             }
@@ -389,14 +394,14 @@ impl Queue {
     }
 
     /// Pops the front batch if it is read-only and may run at log index `applied`.
-    pub fn pop_reads(&mut self, is_standalone: bool, applied: u64) -> Option<Arc<BatchOrigin>> {
+    pub fn pop_runnable_reads(&mut self, is_standalone: bool, applied: u64) -> Option<Arc<BatchOrigin>> {
         let BatchState::Reads { index, .. } = self.batches.front()?.state else {
             return None;
         };
         if !is_standalone && index.is_none_or(|index| index > applied) {
             return None;
         }
-        self.batches.pop_front().map(Batch::into_reads)
+        self.batches.pop_front().map(Batch::into_read_only_origin)
     }
 
     pub fn has_reads_without_round(&self) -> bool {
@@ -405,7 +410,7 @@ impl Queue {
             .any(|batch| matches!(batch.state, BatchState::Reads { round: None, .. }))
     }
 
-    pub fn start_round(&mut self, number: u64) {
+    pub fn start_read_round(&mut self, number: u64) {
         for batch in &mut self.batches {
             if let BatchState::Reads { round, .. } = &mut batch.state {
                 round.get_or_insert(number);
@@ -414,7 +419,7 @@ impl Queue {
     }
 
     /// Assigns `read_index` to the round's reads. If it is `None`, they wait for another round.
-    pub fn end_round(&mut self, number: u64, read_index: Option<u64>) {
+    pub fn end_read_round(&mut self, number: u64, read_index: Option<u64>) {
         for batch in &mut self.batches {
             if let BatchState::Reads { round, index } = &mut batch.state
                 && *round == Some(number)
@@ -427,8 +432,8 @@ impl Queue {
         }
     }
 
-    /// Makes all reads wait for a new round, even those that have an index: it may belong to an uncommitted entry that
-    /// the next leader's log never reaches.
+    /// Makes all reads wait for a new round, even those that already have a read index. That index may belong to an
+    /// uncommitted entry, and the next leader's log may never grow that far.
     pub fn restart_reads(&mut self) {
         for batch in &mut self.batches {
             if let BatchState::Reads { round, index } = &mut batch.state {
@@ -437,9 +442,9 @@ impl Queue {
         }
     }
 
-    /// Requeues the batches in doubt from before `term`: an entry of `term` was applied, so they were never logged.
-    /// Returns whether there were any.
-    pub fn resolve_in_doubt(&mut self, term: u64) -> bool {
+    /// Requeues the batches in doubt that were sent before `term`. An entry of `term` has been applied and they did not
+    /// precede it, so they were never logged. Returns whether there were any.
+    pub fn requeue_batches_in_doubt(&mut self, term: u64) -> bool {
         let mut any = false;
         for batch in &mut self.batches {
             if let BatchState::InDoubt { term: sent_term } = batch.state
@@ -453,7 +458,7 @@ impl Queue {
     }
 
     /// Removes every batch that is proposed, forwarded or in doubt.
-    pub fn take_sent(&mut self, mut sent: impl FnMut(Batch)) {
+    pub fn take_sent_batches(&mut self, mut sent: impl FnMut(Batch)) {
         for batch in std::mem::take(&mut self.batches) {
             match batch.state {
                 BatchState::Waiting | BatchState::Reads { .. } | BatchState::Proxied { .. } => {

@@ -1,7 +1,9 @@
-//! Read index rounds for linearizable reads, and the time as of which they prove this node's state to be current.
+//! ReadIndex rounds for linearizable reads. Also tracks when this node was last known to be up to date, which bounds
+//! its staleness.
 //!
-//! A *round* requests one read index from the leader for all waiting reads. One round runs at a time. Reads queued
-//! right before a local batch need none, because that batch entered the log after they arrived.
+//! A *round* requests one read index from the leader for all waiting reads. One round runs at a time. Reads queued just
+//! before a write batch from this node need no round: that batch enters the log after they arrived, so its index serves
+//! as their read index.
 
 use crate::base::limits::FORWARD_RETRY_MS;
 
@@ -9,24 +11,25 @@ use super::queue::Queue;
 
 #[derive(Default)]
 pub struct ReadRounds {
-    round_in_flight: Option<Round>,
+    round_in_flight: Option<ReadIndexRound>,
     /// When to retry after a failed round.
     retry_after_ms: u64,
     freshness: Freshness,
 }
 
-struct Round {
+struct ReadIndexRound {
     number: u64,
     started_ms: u64,
 }
 
 #[derive(Default)]
 struct Freshness {
-    /// The entries handed to the shards include all that were committed before this monotonic time; 0 if unknown.
+    /// Every entry that was committed before this monotonic time has been handed to the shards. 0 if no such time is
+    /// known.
     fresh_as_of_ms: u64,
-    /// The start time of the last successful round. It becomes `fresh_as_of_ms` once the log is delivered up to
-    /// `pending_read_index`.
-    pending_ms: u64,
+    /// The start time of the last successful round. It becomes `fresh_as_of_ms` once the shards have been handed the
+    /// entries up to `pending_read_index`.
+    pending_fresh_as_of_ms: u64,
     pending_read_index: Option<u64>,
 }
 
@@ -38,8 +41,8 @@ impl ReadRounds {
             return None;
         }
         let number = queue.allocate_number();
-        queue.start_round(number);
-        self.round_in_flight = Some(Round {
+        queue.start_read_round(number);
+        self.round_in_flight = Some(ReadIndexRound {
             number,
             started_ms: now_ms,
         });
@@ -52,17 +55,17 @@ impl ReadRounds {
         if index.is_none() {
             self.retry_after_ms = now_ms + FORWARD_RETRY_MS;
         } else if let Some(round) = round {
-            self.freshness.pending_ms = round.started_ms;
+            self.freshness.pending_fresh_as_of_ms = round.started_ms;
             self.freshness.pending_read_index = index;
         }
-        queue.end_round(number, index);
+        queue.end_read_round(number, index);
     }
 
-    /// Records that the log is delivered up to `index`.
+    /// Records that the log entries up to `index` have been handed to the shards.
     pub fn on_delivered(&mut self, index: u64) {
         let pending = &mut self.freshness.pending_read_index;
         if pending.take_if(|pending| index >= *pending).is_some() {
-            self.freshness.fresh_as_of_ms = self.freshness.pending_ms;
+            self.freshness.fresh_as_of_ms = self.freshness.pending_fresh_as_of_ms;
         }
     }
 
@@ -80,8 +83,9 @@ impl ReadRounds {
         queue.restart_reads();
     }
 
-    /// Forgets all read indexes when the node moves to a split-off group, in whose log they are meaningless.
-    pub fn leave_group(&mut self, queue: &mut Queue) {
+    /// Forgets all read indexes when a group split moves this node to a new Raft group, in whose log they are
+    /// meaningless.
+    pub fn on_moved_to_new_group(&mut self, queue: &mut Queue) {
         self.freshness = Freshness::default();
         self.restart(queue);
     }

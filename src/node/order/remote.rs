@@ -1,21 +1,22 @@
-//! Remote execution of commands: the request, its replies and the outcome of a call.
+//! Remote execution of commands: the wire formats of the request and the response, and the outcome of the RPC (*call*).
 //!
-//! A degraded follower (`proxy`) and a node of another group (`groups::forwarder`) both send this request, each after
-//! its own header. Their queues differ: a follower keeps one order for the whole node, including its batches in the
-//! log, while calls to other groups keep an order for each connection.
+//! A follower that cannot apply its log (`proxy`) and a node of another Raft group (`groups::forwarder`) both send this
+//! request, each after its own header. They share no queueing code, because they guarantee different orders: the
+//! follower keeps all commands of the node in order, including those that it has already sent to the log, while the
+//! forwarder keeps only the commands of each client connection in order.
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
 //! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter |
-//! | 4 | count of commands |
+//! | 4 | the number of commands |
 //! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3 |
 //! | 4 | length of the encoded writes in bytes |
-//! | .. | the writes, then the reads, as `command::mutation` lays them out |
+//! | .. | the writes, then the reads, as encoded by `command::mutation` |
 //!
 //! | bytes of a response | meaning |
 //! |---|---|
-//! | 8 | a log index at or after the writes |
-//! | .. | the replies in the order of the commands: 4 bytes length, then the reply |
+//! | 8 | the log index of the writes, or a later index |
+//! | .. | the replies in the order of the commands, each preceded by its length (4 bytes) |
 //!
 //! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
 //! slot.
@@ -29,18 +30,18 @@ use crate::net::resp::Protocol;
 use crate::raft::CallError;
 use crate::raft::response::{ERROR, OK};
 
-pub const SYNC: u8 = 1;
-pub const ALL: u8 = 2;
+pub const REQUEST_FLAG_FSYNC: u8 = 1;
+pub const REQUEST_FLAG_ALL_VOTERS: u8 = 2;
 
-pub const READ: u8 = 1;
-pub const RESP3: u8 = 2;
+pub const COMMAND_FLAG_READ: u8 = 1;
+pub const COMMAND_FLAG_RESP3: u8 = 2;
 
 /// The status byte of a response for [`Outcome::Refused`].
 pub const REFUSED: u8 = 1;
 /// The status byte of a response for [`Outcome::Unknown`].
 pub const UNKNOWN: u8 = 2;
 
-/// How a call with commands has ended.
+/// The outcome of an RPC that carries commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<T> {
     Done(T),
@@ -53,7 +54,7 @@ pub enum Outcome<T> {
 /// The result of a request.
 #[derive(Debug, Default)]
 pub struct RemoteReplies {
-    /// A log index at or after the writes.
+    /// The log index of the request's writes, or a later index.
     pub index: u64,
     pub replies: Vec<Bytes>,
 }
@@ -81,12 +82,12 @@ impl Outcome<RemoteReplies> {
 
 /// Limits how long a call waits for a leader that has been replaced.
 #[derive(Default)]
-pub struct DeposedTimer {
+pub struct DeposedLeaderTimer {
     since_ms: Option<u64>,
 }
 
-impl DeposedTimer {
-    /// Records whether the callee is deposed now. Returns whether to abandon the call.
+impl DeposedLeaderTimer {
+    /// Records whether the leader that the call was sent to has been replaced. Returns whether to abandon the call.
     pub fn tick(&mut self, is_deposed: bool, now_ms: u64) -> bool {
         self.since_ms = is_deposed.then(|| self.since_ms.unwrap_or(now_ms));
         self.since_ms
@@ -94,9 +95,9 @@ impl DeposedTimer {
     }
 }
 
-/// A request that borrows its commands, so that encoding makes their only copy.
+/// A request under construction. It borrows its commands, so they are copied only once, when it is encoded.
 #[derive(Default)]
-pub struct Request<'a> {
+pub struct RemoteRequest<'a> {
     flags: u8,
     /// Each command with its flags.
     commands: Vec<(u8, &'a [u8])>,
@@ -104,36 +105,36 @@ pub struct Request<'a> {
     read_bytes: usize,
 }
 
-impl<'a> Request<'a> {
+impl<'a> RemoteRequest<'a> {
     pub(super) fn with_flags(flags: u8) -> Self {
-        Request {
+        RemoteRequest {
             flags,
-            ..Request::default()
+            ..RemoteRequest::default()
         }
     }
 
     /// An empty request whose writes have this durability.
     pub fn with_durability(level: Durability) -> Self {
-        let mut request = Request::default();
-        request.raise(level);
+        let mut request = RemoteRequest::default();
+        request.raise_durability(level);
         request
     }
 
     /// Makes the writes at least this durable.
-    pub fn raise(&mut self, level: Durability) {
-        self.flags |= flags_of(level);
+    pub fn raise_durability(&mut self, level: Durability) {
+        self.flags |= durability_flags(level);
     }
 
-    /// Adds a command, encoded as a mutation.
+    /// Adds a command that was encoded by `command::mutation`.
     pub fn push(&mut self, command: &'a [u8], is_read: bool, protocol: Protocol) {
         let (bytes, read) = match is_read {
-            true => (&mut self.read_bytes, READ),
+            true => (&mut self.read_bytes, COMMAND_FLAG_READ),
             false => (&mut self.write_bytes, 0),
         };
         *bytes += command.len();
         let flags = match protocol {
             Protocol::Resp2 => read,
-            Protocol::Resp3 => read | RESP3,
+            Protocol::Resp3 => read | COMMAND_FLAG_RESP3,
         };
         self.commands.push((flags, command));
     }
@@ -145,9 +146,9 @@ impl<'a> Request<'a> {
         out.put_u32_le(self.commands.len() as u32);
         out.extend(self.commands.iter().map(|(flags, _)| flags));
         out.put_u32_le(self.write_bytes as u32);
-        for section in [0, READ] {
+        for section in [0, COMMAND_FLAG_READ] {
             for (flags, command) in &self.commands {
-                if flags & READ == section {
+                if flags & COMMAND_FLAG_READ == section {
                     out.extend_from_slice(command);
                 }
             }
@@ -161,8 +162,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Copies a request without `cleared_flags`, and replaces each write by what `rewrite` appends for it. Returns `None`
-/// if the request is truncated.
+/// Copies an encoded request, clearing the flag bits in `cleared_flags`. For each write, `rewrite` appends its
+/// replacement to the copy. Returns `None` if the request is truncated.
 pub fn rewrite_request(
     mut request: &[u8],
     cleared_flags: u8,
@@ -187,11 +188,11 @@ pub fn rewrite_request(
 }
 
 /// The flags of a request whose writes have this durability.
-pub(super) fn flags_of(level: Durability) -> u8 {
+pub(super) fn durability_flags(level: Durability) -> u8 {
     match level {
         Durability::Low | Durability::Medium => 0,
-        Durability::High => SYNC,
-        Durability::All => SYNC | ALL,
+        Durability::High => REQUEST_FLAG_FSYNC,
+        Durability::All => REQUEST_FLAG_FSYNC | REQUEST_FLAG_ALL_VOTERS,
     }
 }
 
@@ -215,7 +216,7 @@ mod tests {
 
     #[test]
     fn request_has_its_writes_before_its_reads() {
-        let mut request = Request::with_durability(Durability::All);
+        let mut request = RemoteRequest::with_durability(Durability::All);
         request.push(b"r", true, Protocol::Resp3);
         request.push(b"WW", false, Protocol::Resp2);
         request.push(b"s", true, Protocol::Resp2);
@@ -228,7 +229,7 @@ mod tests {
     #[test]
     fn rewriting_replaces_the_writes_and_keeps_the_reads() {
         let encode = |level, write: &[u8]| {
-            let mut request = Request::with_durability(level);
+            let mut request = RemoteRequest::with_durability(level);
             request.push(b"read", true, Protocol::Resp3);
             request.push(write, false, Protocol::Resp2);
             request.to_bytes()
@@ -236,7 +237,7 @@ mod tests {
         let mut write = Vec::new();
         mutation::write_slices(&mut write, 1, mutation::NO_SINGLE_SLOT, 0, &[b"key"]);
         let request = encode(Durability::All, &write);
-        let rewritten = rewrite_request(&request, ALL, |_, out| out.push(b'W'));
+        let rewritten = rewrite_request(&request, REQUEST_FLAG_ALL_VOTERS, |_, out| out.push(b'W'));
         assert_eq!(rewritten, Some(encode(Durability::High, b"W")));
     }
 }

@@ -1,40 +1,41 @@
-//! The sequencer: puts this node's writes and ordered reads into log order, and hands them to the shards.
+//! The sequencer: puts this node's writes, and the reads that must be ordered relative to them, into log order, and
+//! hands them to the shards.
 //!
 //! Terms
 //! - A *batch* is one core's commands from one event loop iteration.
 //! - A *delivery* is what the shards receive: a committed entry, the reads ordered before it, or both.
-//! - A *part* is one batch as it appears in an entry's payload or in a delivery.
 //! - A *tag* is the local number that identifies a proposal until it commits or fails.
-//! - A follower *forwards* a batch for the leader to log, or *proxies* it for the leader to run and answer.
+//! - A follower *forwards* a batch for the leader to log, or *proxies* it for the leader to run and answer. A *call* is
+//!   the RPC that does either.
 //! - A batch is *in doubt* if it was sent and may or may not be in the log.
-//! - The *gate* holds this node's batches back while its Raft group may not serve.
-//! - A *fork* entry is the first entry that only the new group has after a group split.
+//! - The *gate* holds this node's batches back while its Raft group is not allowed to serve requests.
+//! - A *round* is one ReadIndex request for all waiting reads.
 //!
 //! The batches that this node's cores submit stay in one queue until they have an outcome. A leader builds entries from
 //! that queue and from forwarded batches. A follower forwards its batches to the leader, one call at a time. Either
 //! way, the node that accepted a batch replies when it applies the batch's entry.
 //!
-//! An entry holds everything that arrived since the last one. Few are in flight (`group_commit.rs`), so load makes
-//! entries larger rather than more numerous.
+//! An entry holds all batches that arrived since the previous entry. Few entries are in flight at a time
+//! (`group_commit.rs`), so higher load makes entries larger rather than more numerous.
 //!
 //! Invariants
 //! - Batches of this node enter the log in the order of the queue: an entry is proposed only after the previous one was
 //!   appended, and no batch is sent while an earlier one is in doubt.
 //! - A batch in doubt is sent again only once it cannot be in the log: an entry of a later term has been applied, and
 //!   the batch did not appear before it.
-//! - Reads queue after the writes of their connection. They run once they are at the front and their read index is
-//!   applied, or right before a later batch: that batch entered the log after the reads arrived, so the state is recent
-//!   enough. Reads after a proxied batch use a read index that was requested after its response.
+//! - Reads queue after the writes of their connection. They run once they are at the front of the queue and their read
+//!   index is applied, or right before a later write batch: that batch entered the log after the reads arrived, so the
+//!   state is recent enough. Reads after a proxied batch use a read index that was requested after its response.
 //! - Timeouts use the monotonic clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
-//! `queue` asserts the order of sending, the rule for batches in doubt, and that no write bypasses the log. The order
-//! of committed entries is not asserted, because they come from the disk and from peers.
+//! The module `queue` asserts the order of sending, the rule for batches in doubt, and that no write bypasses the log.
+//! The order of committed entries is not asserted, because they come from the disk and from peers.
 //!
 //! This file passes events between modules that keep their state private: `batching` builds entries, `proposals` paces
 //! them, `forward` and `proxy` prepare calls to the leader, `read_index` tracks ReadIndex requests, `timeouts` fails
-//! late batches, and `output` queues the results.
+//! the batches that wait too long, and `output` queues the results.
 //!
-//! Not done here: the calls between nodes (`cluster::rpc`).
+//! Outside this module: sending the RPCs between nodes (`cluster::rpc`).
 
 use std::cell::{RefCell, RefMut};
 use std::sync::Arc;
@@ -58,11 +59,11 @@ use crate::shard::{BatchOrigin, DeliveredBatch, Delivery};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 use crate::storage::log::Position;
 
-use super::batching::{Batcher, BuiltEntry, EntryContext, count_requests};
+use super::batching::{Batcher, BuiltEntry, EntryContext, count_forward_calls};
 use super::entry;
 use super::eviction::Eviction;
 use super::forward::{BatchForwarder, ForwardCall, ForwardReply, ForwardedBatch};
-use super::gate::Gate;
+use super::gate::AdmissionGate;
 use super::leader_clock::LeaderClock;
 pub use super::output::Outgoing;
 use super::output::Output;
@@ -80,16 +81,16 @@ mod model_tests;
 #[cfg(test)]
 mod tests;
 
-/// Orders client batches through Raft, and hands committed entries to the shards. It lives on the Raft core, where the
-/// group's applier and the main task share it.
+/// Orders client batches through Raft, and hands committed entries to the shards. It lives on the core that runs Raft,
+/// where the Raft state machine and the event loop share it.
 pub struct Sequencer {
-    state: RefCell<State>,
+    state: RefCell<SequencerState>,
     parker: Parker,
-    /// The pending calls of clients whose commands other nodes proxy to this one.
+    /// The unanswered calls in which other nodes proxy their clients' commands to this node.
     proxied_clients: ProxiedClients,
 }
 
-struct State {
+struct SequencerState {
     queue: Queue,
     batcher: Batcher,
     proposals: Proposals,
@@ -99,13 +100,13 @@ struct State {
     timeouts: Timeouts,
     eviction: Eviction,
     leader_clock: LeaderClock,
-    /// Holds local batches in the queue while the group may not serve.
-    admission_gate: Gate,
-    applied: Applied,
+    /// Holds this node's batches in the queue while its group is not allowed to serve requests.
+    admission_gate: AdmissionGate,
+    applied: ApplyProgress,
     output: Output,
     raft_status: RaftStatus,
-    /// Set while this node cannot serve requests that need a current log or state.
-    degraded: Option<Unavailable>,
+    /// Why this node cannot serve requests that need an up-to-date log or state, such as a full disk; `None` if it can.
+    degraded_reason: Option<Unavailable>,
     schedule: Schedule,
     rng: Rng,
     counts: SequencerCounts,
@@ -113,7 +114,7 @@ struct State {
 
 /// How far the log has been applied.
 #[derive(Default)]
-struct Applied {
+struct ApplyProgress {
     /// Log position of the last entry delivered.
     position: Position,
     /// Index of the last applied fragment of a large entry.
@@ -124,7 +125,7 @@ struct Applied {
     awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
 }
 
-/// When to poll and to send.
+/// When the sequencer must next look for work, refresh the Raft status, and retry sending.
 #[derive(Default)]
 struct Schedule {
     /// The state has changed since the last poll.
@@ -149,7 +150,7 @@ impl Sequencer {
     /// `node` is this node's id. `parker` wakes the Raft core when there is output.
     pub fn new(node: u64, parker: Parker) -> Self {
         Sequencer {
-            state: RefCell::new(State::new(node)),
+            state: RefCell::new(SequencerState::new(node)),
             parker,
             proxied_clients: ProxiedClients::default(),
         }
@@ -161,8 +162,8 @@ impl Sequencer {
         self.state.borrow_mut().submit(submission, now_ms);
     }
 
-    /// Proposes the waiting batches, up to the limit of entries in flight, or prepares a call to the leader. Returns
-    /// whether it proposed.
+    /// On a leader, proposes the waiting batches, up to the limit of entries in flight. On a follower, prepares a call
+    /// to the leader. Returns whether it proposed an entry.
     pub fn propose(&self, group: &impl Proposer, now_ms: u64) -> bool {
         self.state.borrow_mut().poll(group, now_ms)
     }
@@ -194,8 +195,9 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Applies a group split by delivering an internal command to the shards. The parent group releases or freezes the
-    /// slots, and the new group (`is_fork`) acquires or awaits them.
+    /// Applies a group split by delivering an internal command to the shards. If the split has no epoch, it is final at
+    /// once: the parent group releases the slots, and the new group (`is_fork`) acquires them. Otherwise the parent
+    /// freezes the slots, and the new group waits for their handover.
     pub fn on_split(&self, position: Position, split: &Split) {
         let (mut command, slot) = (Vec::new(), split.group.to_string());
         let epoch = split.epoch.map(|epoch| epoch.to_string());
@@ -210,10 +212,10 @@ impl Sequencer {
         writer.push(entry::LEADER_BATCH_ID, &command);
         let mut state = self.state.borrow_mut();
         if split.is_fork {
-            state.leave_group();
+            state.on_moved_to_new_group();
         }
         state.schedule.status_polled_ms = 0;
-        // The command reads neither the time nor the seed.
+        // The command ignores the entry's timestamp and random seed, so these need not be equal on all replicas.
         let now_ms = state.leader_clock.now_ms();
         state.on_committed(position, None, writer.seal(now_ms, 0));
         drop(state);
@@ -223,7 +225,7 @@ impl Sequencer {
     /// Makes every shard write a snapshot of its keyspace at the current position to `sink`.
     pub fn take_snapshot(&self, sink: ChunkSink) {
         let mut state = self.state.borrow_mut();
-        let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
+        let mut delivery = state.build_delivery(None, Bytes::new(), Vec::new());
         delivery.snapshot_sink = Some(sink);
         state.output.push_delivery(delivery);
         drop(state);
@@ -235,10 +237,10 @@ impl Sequencer {
     pub fn install_snapshot(&self, position: Position, reader: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
         if group_of(position.term) != group_of(state.applied.position.term) {
-            state.leave_group();
+            state.on_moved_to_new_group();
         }
-        state.skip_to(position);
-        let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
+        state.skip_to_position(position);
+        let mut delivery = state.build_delivery(None, Bytes::new(), Vec::new());
         delivery.snapshot_to_install = Some(reader);
         state.output.push_delivery(delivery);
         state.deliver_reads();
@@ -253,7 +255,8 @@ impl Sequencer {
         std::mem::take(&mut self.state.borrow_mut().applied.awaiting_all_voters)
     }
 
-    /// Releases a batch's held replies. If some voter has not acknowledged it, its writes get an error instead.
+    /// Releases the replies that a batch held for durability `all`. If some voter has not acknowledged the batch, its
+    /// writes get an error instead.
     pub fn release_replies(&self, origin: Arc<BatchOrigin>, is_acked: bool) {
         let released = Outgoing::Release(origin, is_acked);
         self.state.borrow_mut().output.push_outcome(released);
@@ -275,7 +278,7 @@ impl Sequencer {
         self.state.borrow().applied.last_command_index
     }
 
-    /// Whether the output queue is below its bound.
+    /// Whether the output queue has room for more deliveries.
     pub fn has_capacity(&self) -> bool {
         self.state.borrow().output.has_capacity()
     }
@@ -286,10 +289,11 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Records the degraded state and fails the batches that have timed out. Called about ten times a second.
-    pub fn check_timeouts(&self, degraded: Option<Unavailable>, are_votes_withheld: bool) {
+    /// Records why this node cannot serve requests, if so, and fails the batches that have timed out. Called about ten
+    /// times a second.
+    pub fn check_timeouts(&self, degraded_reason: Option<Unavailable>, are_votes_withheld: bool) {
         let state = &mut *self.state.borrow_mut();
-        state.degraded = degraded;
+        state.degraded_reason = degraded_reason;
         let (timeouts, role) = (&mut state.timeouts, state.raft_status.role);
         timeouts.set_votes_withheld(are_votes_withheld);
         let now_ms = clock::monotonic_ms();
@@ -297,7 +301,7 @@ impl Sequencer {
         state.check_timeouts(now_ms);
     }
 
-    /// Takes the next delivery or outcome for the main task to send.
+    /// Takes the next delivery or batch outcome for the event loop to send to the cores.
     pub fn next_outgoing(&self) -> Option<Outgoing> {
         self.state.borrow_mut().output.pop()
     }
@@ -320,8 +324,8 @@ impl Sequencer {
         self.state.borrow().applied.position
     }
 
-    /// The last polled Raft status, and a monotonic time (0 if unknown): every entry that was committed before that
-    /// time has been delivered.
+    /// Returns the last polled Raft status, and the monotonic time at which this node was last known to be up to date
+    /// (0 if never): every entry that was committed before that time has been delivered.
     pub fn raft_status(&self) -> (RaftStatus, u64) {
         let state = self.state.borrow();
         (state.raft_status, state.read_rounds.fresh_as_of_ms())
@@ -335,7 +339,7 @@ impl Sequencer {
     pub fn start_at(&self, position: Position) {
         let mut state = self.state.borrow_mut();
         state.applied.position = position;
-        state.resolve_in_doubt(position.term);
+        state.requeue_batches_in_doubt(position.term);
     }
 
     /// Queues a batch that another node has forwarded.
@@ -346,10 +350,10 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Refuses the batches of these nodes that are not proposed yet.
+    /// Rejects the batches that `nodes` have forwarded and that are not proposed yet.
     pub fn reject_forwarded_from(&self, nodes: &[u64]) {
         let batcher = &mut self.state.borrow_mut().batcher;
-        batcher.reject_forwarded(|node| nodes.contains(&node));
+        batcher.reject_forwarded_batches(|node| nodes.contains(&node));
     }
 
     /// Takes the forward call that is ready to be sent.
@@ -371,7 +375,7 @@ impl Sequencer {
             .start_read_round(clock::monotonic_ms())
     }
 
-    /// Completes a round. Its reads may run once `index` is applied; `None` means that it failed.
+    /// Completes a read index round. Its reads may run once `index` is applied; `None` means that the round failed.
     pub fn on_read_round_done(&self, round: u64, index: Option<u64>) {
         self.state
             .borrow_mut()
@@ -410,7 +414,7 @@ impl Sequencer {
         self.state.borrow().proposals.commit_delay()
     }
 
-    pub fn set_admission_gate(&self, gate: Gate) {
+    pub fn set_admission_gate(&self, gate: AdmissionGate) {
         let mut state = self.state.borrow_mut();
         if std::mem::replace(&mut state.admission_gate, gate) != gate {
             state.deliver_reads();
@@ -424,8 +428,8 @@ impl Sequencer {
     #[inline]
     pub fn victim_bytes_wanted(&self) -> Option<u64> {
         let mut state = self.state.borrow_mut();
-        state.schedule.needs_poll |= state.eviction.is_due();
-        state.eviction.bytes_wanted(clock::monotonic_ms)
+        state.schedule.needs_poll |= state.eviction.needs_eviction_entry();
+        state.eviction.candidate_bytes_wanted(clock::monotonic_ms)
     }
 
     /// Records that `shards` shards were asked for eviction candidates.
@@ -433,14 +437,14 @@ impl Sequencer {
         self.state.borrow_mut().eviction.start_search(shards);
     }
 
-    /// Adds a shard's candidates, which the next entries evict as needed.
+    /// Adds a shard's eviction candidates, which the next entries evict as needed.
     pub fn add_victims(&self, victims: Victims) {
         let mut state = self.state.borrow_mut();
-        state.eviction.add(victims, clock::monotonic_ms());
-        state.schedule.needs_poll |= state.eviction.is_due();
+        state.eviction.add_candidates(victims, clock::monotonic_ms());
+        state.schedule.needs_poll |= state.eviction.needs_eviction_entry();
     }
 
-    /// The Raft core's parker.
+    /// The handle that wakes the core that runs Raft.
     pub fn parker(&self) -> &Parker {
         &self.parker
     }
@@ -458,9 +462,9 @@ impl Sequencer {
     }
 }
 
-impl State {
+impl SequencerState {
     fn new(node: u64) -> Self {
-        State {
+        SequencerState {
             queue: Queue::new(node),
             batcher: Batcher::default(),
             proposals: Proposals::default(),
@@ -470,23 +474,23 @@ impl State {
             timeouts: Timeouts::default(),
             eviction: Eviction::default(),
             leader_clock: LeaderClock::default(),
-            applied: Applied::default(),
+            applied: ApplyProgress::default(),
             output: Output::default(),
             raft_status: RaftStatus::default(),
             schedule: Schedule::default(),
             counts: SequencerCounts::default(),
-            admission_gate: Gate::Open,
-            degraded: None,
+            admission_gate: AdmissionGate::Open,
+            degraded_reason: None,
             rng: Rng::new(clock::now_us()),
         }
     }
 
-    /// Disables latency-adaptive pipelining, which a pause in a test would trigger.
+    /// Disables latency-adaptive pipelining, which a scheduling delay during a test could otherwise switch on.
     #[cfg(test)]
-    fn unpipelined(node: u64) -> Self {
-        State {
-            proposals: Proposals::unpipelined(),
-            ..State::new(node)
+    fn without_pipelining(node: u64) -> Self {
+        SequencerState {
+            proposals: Proposals::without_pipelining(),
+            ..SequencerState::new(node)
         }
     }
 
@@ -503,10 +507,10 @@ impl State {
         } else {
             BatchState::Waiting
         };
-        self.batcher.decide_sync(&mut submission, now_ms);
+        self.batcher.decide_fsync(&mut submission, now_ms);
         self.queue.push(Batch {
             number,
-            data: BatchData::Commands(submission.commands),
+            data: BatchData::OwnedBuffer(submission.commands),
             local: Arc::new(submission.local),
             sync: submission.sync,
             submitted_ms: now_ms,
@@ -546,24 +550,25 @@ impl State {
         }
         self.proposals.clear_commit_delay();
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
-        let proposed = if is_standalone && matches!(self.degraded, Some(Unavailable::DiskFull(_))) {
+        let proposed = if is_standalone && matches!(self.degraded_reason, Some(Unavailable::DiskFull(_))) {
             // The disk is full. Do not propose, so that batches get a definite error rather than `-UNCERTAIN`.
             false
         } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
         } else {
-            self.batcher.reject_forwarded(|_| true);
-            self.prepare_forward(now_ms);
+            self.batcher.reject_forwarded_batches(|_| true);
+            self.prepare_call_to_leader(now_ms);
             false
         };
         self.deliver_reads();
         proposed
     }
 
-    /// Builds and proposes entries up to the limit in flight. Returns whether the group accepted any.
+    /// Builds and proposes entries up to the limit of entries in flight. Returns whether the group accepted any.
     fn propose(&mut self, group: &impl Proposer) -> bool {
         if self.schedule.polled_ms < self.schedule.send_after_ms {
-            // The node is backing off, for example during a leadership transfer. The next tick retries at the latest.
+            // The node is backing off, for example during a leadership transfer. It retries on the next timer tick at
+            // the latest.
             return false;
         }
         let status = self.raft_status;
@@ -598,7 +603,7 @@ impl State {
             tag,
             term: self.raft_status.term,
             seed: self.rng.next_u64(),
-            polled_ms: self.schedule.polled_ms,
+            monotonic_ms: self.schedule.polled_ms,
             is_admission_paused: self.is_admission_paused(),
         };
         self.batcher
@@ -608,22 +613,22 @@ impl State {
     #[inline]
     fn is_admission_paused(&self) -> bool {
         let term = self.raft_status.term.max(self.applied.position.term);
-        self.admission_gate.holds(term)
+        self.admission_gate.holds_batches(term)
     }
 
     fn on_committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
-        let (mut parts, mut digest, mut answered) = (Vec::new(), None, 0);
+        let (mut batches, mut digest, mut answered) = (Vec::new(), None, 0);
         match entry::decode_parts(&payload) {
             Some(found) => {
-                parts.reserve(found.len());
+                batches.reserve(found.len());
                 for (id, commands) in found {
-                    if id.node == entry::DIGEST_NODE {
+                    if id.node == entry::DIGEST_REQUEST_NODE_ID {
                         digest = ScanOrderRange::from_code(id.number);
                         continue;
                     }
                     let origin = if id.node == self.queue.node() {
-                        let on_reads = |origin| parts.push(read_only_batch(origin));
-                        let origin = self.queue.take(id.number, on_reads);
+                        let on_reads = |origin| batches.push(read_only_batch(origin));
+                        let origin = self.queue.take_committed(id.number, on_reads);
                         answered += origin.as_ref().map_or(0, |origin| origin.callers.len());
                         let awaiting = origin.iter().filter(|origin| origin.needs_all_voters);
                         let awaiting = awaiting.map(|origin| (position, origin.clone()));
@@ -632,16 +637,16 @@ impl State {
                     } else {
                         None
                     };
-                    parts.push(DeliveredBatch::new(commands, origin));
+                    batches.push(DeliveredBatch::new(commands, origin));
                 }
             }
-            // Deliver a malformed entry unchanged: the shards reject it and report the fault.
-            None => parts.push(DeliveredBatch::new(0..payload.len(), None)),
+            // Deliver a malformed entry unchanged: the shards reject it and report a fatal error.
+            None => batches.push(DeliveredBatch::new(0..payload.len(), None)),
         }
         if let Some(tag) = tag
             && let Some(proposal) = self.take_proposal(tag)
         {
-            answered += count_requests(proposal.responders.iter());
+            answered += count_forward_calls(proposal.responders.iter());
             proposal
                 .responders
                 .iter()
@@ -651,13 +656,13 @@ impl State {
                 self.proposals.open_batch_window(commands);
             }
         }
-        if !parts.is_empty() {
+        if !batches.is_empty() {
             self.applied.last_command_index = position.index;
         }
-        let mut delivery = self.delivery(Some(position), payload, parts);
+        let mut delivery = self.build_delivery(Some(position), payload, batches);
         delivery.digest = digest;
         self.output.push_delivery(delivery);
-        self.resolve_in_doubt(position.term);
+        self.requeue_batches_in_doubt(position.term);
         self.deliver_reads();
         self.schedule.needs_poll = true;
     }
@@ -665,18 +670,18 @@ impl State {
     fn on_empty_entry(&mut self, position: Position) {
         self.applied.position = position;
         self.schedule.status_polled_ms = 0;
-        self.resolve_in_doubt(position.term);
+        self.requeue_batches_in_doubt(position.term);
         self.deliver_reads();
     }
 
-    fn leave_group(&mut self) {
-        self.read_rounds.leave_group(&mut self.queue);
+    fn on_moved_to_new_group(&mut self) {
+        self.read_rounds.on_moved_to_new_group(&mut self.queue);
     }
 
     fn on_fragment(&mut self, position: Position, now_ms: u64) {
         self.applied.fragment_index = position.index;
         self.timeouts.on_fragment(now_ms);
-        self.resolve_in_doubt(position.term);
+        self.requeue_batches_in_doubt(position.term);
         self.deliver_reads();
     }
 
@@ -687,15 +692,15 @@ impl State {
     }
 
     /// Skips the entries up to `position`. Batches in flight may be among them, and fail as uncertain.
-    fn skip_to(&mut self, position: Position) {
+    fn skip_to_position(&mut self, position: Position) {
         self.applied.position = position;
         self.queue
-            .take_sent(|batch| self.output.refuse(batch.local, Unavailable::Uncertain));
+            .take_sent_batches(|batch| self.output.push_failure(batch.local, Unavailable::Uncertain));
     }
 
     /// Requeues the batches in doubt from before `term`, which cannot be in the log.
-    fn resolve_in_doubt(&mut self, term: u64) {
-        if self.queue.resolve_in_doubt(term) {
+    fn requeue_batches_in_doubt(&mut self, term: u64) {
+        if self.queue.requeue_batches_in_doubt(term) {
             self.schedule.needs_poll = true;
         }
     }
@@ -707,7 +712,7 @@ impl State {
         self.counts.proposals_failed += 1;
         self.schedule.needs_poll = true;
         self.schedule.status_polled_ms = 0;
-        // A standalone node has no other leader that could resolve the doubt.
+        // On a standalone node, no entry of a later leader will ever show whether the batches were logged.
         let is_unresolvable =
             self.raft_status.role == RaftRole::Standalone && *reason == Unavailable::Uncertain;
         let stopped =
@@ -724,7 +729,7 @@ impl State {
                 }
             }
         }
-        self.resolve_in_doubt(self.applied.position.term);
+        self.requeue_batches_in_doubt(self.applied.position.term);
         // Back off only if this node still leads. A new leader is tried at once.
         if reason.had_no_effect()
             && self.raft_status.leads()
@@ -733,7 +738,7 @@ impl State {
             self.schedule.send_after_ms = self.schedule.polled_ms + FORWARD_RETRY_MS;
         }
         if stopped {
-            self.refuse_all(reason);
+            self.fail_all_batches(reason);
         }
         for responder in proposal.responders {
             responder.complete(Err(reason.clone()));
@@ -742,21 +747,21 @@ impl State {
     }
 
     fn submit_forwarded(&mut self, batch: ForwardedBatch) {
-        self.batcher.push_forwarded(batch, self.schedule.polled_ms);
+        self.batcher.push_forwarded_batch(batch, self.schedule.polled_ms);
         self.schedule.needs_poll = true;
     }
 
     /// Builds a forward or proxy call from the waiting batches, if a leader is known and no such call is in flight.
-    fn prepare_forward(&mut self, now_ms: u64) {
+    fn prepare_call_to_leader(&mut self, now_ms: u64) {
         // A witness stores no payloads, so it could never learn a batch's outcome.
-        if self.degraded == Some(Unavailable::Witness) {
-            return self.refuse_all(&Unavailable::Witness);
+        if self.degraded_reason == Some(Unavailable::Witness) {
+            return self.fail_all_batches(&Unavailable::Witness);
         }
         let RaftStatus { term, role } = self.raft_status;
         let RaftRole::Follower { leader } = role else {
             return;
         };
-        let proxies = must_proxy(role, self.degraded.as_ref());
+        let proxies = must_proxy(role, self.degraded_reason.as_ref());
         let may_send = match proxies {
             true => self.proxy.is_idle(),
             false => self.forwarder.is_idle() && !self.is_admission_paused(),
@@ -765,7 +770,7 @@ impl State {
             return;
         }
         if now_ms < self.schedule.send_after_ms {
-            // The next tick retries at the latest.
+            // It retries on the next timer tick at the latest.
             self.schedule.needs_poll = false;
         } else if !proxies {
             self.forwarder.prepare(&mut self.queue, leader, term);
@@ -789,7 +794,7 @@ impl State {
         }
         if !matches!(outcome, Outcome::Done(_)) {
             self.schedule.send_after_ms = now_ms + FORWARD_RETRY_MS;
-            self.resolve_in_doubt(self.applied.position.term);
+            self.requeue_batches_in_doubt(self.applied.position.term);
         }
     }
 
@@ -800,8 +805,8 @@ impl State {
         self.schedule.needs_poll = true;
         match outcome {
             Outcome::Done(executed) if executed.replies.len() == call.commands_sent() => {
-                let reason = self.degraded.as_ref().unwrap_or(&Unavailable::Loading);
-                call.reply(executed, reason, &mut self.queue, &mut self.output);
+                let reason = self.degraded_reason.as_ref().unwrap_or(&Unavailable::Loading);
+                call.push_replies(executed, reason, &mut self.queue, &mut self.output);
             }
             _ => {
                 self.schedule.send_after_ms = now_ms + FORWARD_RETRY_MS;
@@ -815,15 +820,15 @@ impl State {
     /// entry of a newer term is applied, and reads request a new index.
     fn on_new_term(&mut self) {
         self.forwarder.abandon(&mut self.queue);
-        // The new term's first entry may already be applied, so resolve the doubt now.
-        self.resolve_in_doubt(self.applied.position.term);
+        // The new term's first entry may already be applied, in which case the batches can be requeued now.
+        self.requeue_batches_in_doubt(self.applied.position.term);
         self.read_rounds.restart(&mut self.queue);
     }
 
     fn start_read_round(&mut self, now_ms: u64) -> Option<u64> {
         let role = self.raft_status.role;
         let uses_rounds = matches!(role, RaftRole::Leader { .. } | RaftRole::Follower { .. });
-        if !uses_rounds || must_proxy(role, self.degraded.as_ref()) {
+        if !uses_rounds || must_proxy(role, self.degraded_reason.as_ref()) {
             return None;
         }
         let round = self.read_rounds.start(&mut self.queue, now_ms)?;
@@ -840,28 +845,28 @@ impl State {
 
     fn check_timeouts(&mut self, now_ms: u64) {
         // Poll at least once per tick, because a backoff may have ended.
-        self.schedule.needs_poll |= !self.queue.is_empty() || self.batcher.has_forwarded();
-        if let Some(call) = self.proxy.deposed_call(self.raft_status, now_ms) {
+        self.schedule.needs_poll |= !self.queue.is_empty() || self.batcher.has_forwarded_batches();
+        if let Some(call) = self.proxy.call_to_deposed_leader(self.raft_status, now_ms) {
             self.on_proxy_done(call, Outcome::Unknown, now_ms);
         }
-        let (role, degraded) = (self.raft_status.role, self.degraded.as_ref());
-        if role == RaftRole::Standalone && degraded.is_none() {
+        let (role, degraded_reason) = (self.raft_status.role, self.degraded_reason.as_ref());
+        if role == RaftRole::Standalone && degraded_reason.is_none() {
             return;
         }
         self.timeouts
-            .expire(&mut self.queue, &mut self.output, role, degraded, now_ms);
+            .expire(&mut self.queue, &mut self.output, role, degraded_reason, now_ms);
         self.schedule.needs_poll |= self.proxy.drop_orphaned_call(&mut self.queue);
         self.deliver_reads();
     }
 
-    /// Fails every queued batch: unsent ones with `reason`, sent ones as uncertain.
-    fn refuse_all(&mut self, reason: &Unavailable) {
+    /// Fails every queued batch: unsent ones with `reason`, and sent ones with `-UNCERTAIN`.
+    fn fail_all_batches(&mut self, reason: &Unavailable) {
         while let Some(batch) = self.queue.pop() {
             let reason = match batch.state {
                 BatchState::Waiting | BatchState::Reads { .. } => reason.clone(),
                 _ => Unavailable::Uncertain,
             };
-            self.output.refuse(batch.local, reason);
+            self.output.push_failure(batch.local, reason);
         }
     }
 
@@ -873,23 +878,23 @@ impl State {
             return;
         }
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
-        let mut parts = Vec::new();
-        while let Some(origin) = self.queue.pop_reads(is_standalone, index) {
-            parts.push(read_only_batch(origin));
+        let mut batches = Vec::new();
+        while let Some(origin) = self.queue.pop_runnable_reads(is_standalone, index) {
+            batches.push(read_only_batch(origin));
         }
-        if !parts.is_empty() {
-            self.deliver_without_entry(parts);
+        if !batches.is_empty() {
+            self.deliver_without_entry(batches);
         }
     }
 
     fn deliver_without_entry(&mut self, reads: Vec<DeliveredBatch>) {
-        let delivery = self.delivery(None, Bytes::new(), reads);
+        let delivery = self.build_delivery(None, Bytes::new(), reads);
         self.output.push_delivery(delivery);
     }
 
     /// Advances to the entry at `position`, and builds its delivery. A read-only delivery has no position, and uses the
     /// leader's current time.
-    fn delivery(
+    fn build_delivery(
         &mut self,
         position: Option<Position>,
         payload: Bytes,

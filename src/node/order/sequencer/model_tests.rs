@@ -1,5 +1,6 @@
 //! A randomized test that runs the sequencers of three nodes on a model of a Raft log, with random elections, message
-//! losses and delays.
+//! losses and delays. A sequencer puts a node's *batches* of commands into the log; a follower forwards them to the
+//! leader.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -18,22 +19,22 @@ use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::shard::BatchOrigin;
 use crate::storage::log::Position;
 
-use super::{Outgoing, State};
+use super::{Outgoing, SequencerState};
 
 const NODES: usize = 3;
 
 /// One in this many seeds uses large batches.
-const LARGE_EVERY: u64 = 25;
+const LARGE_BATCH_SEED_INTERVAL: u64 = 25;
 
 /// A fake Raft group: the node's status as it sees it, and the accepted proposals.
-struct Group {
+struct FakeGroup {
     raft_status: Cell<RaftStatus>,
-    accepted: RefCell<Vec<(u64, Bytes)>>,
+    accepted_proposals: RefCell<Vec<(u64, Bytes)>>,
     /// A leadership transfer is in progress, so proposals are rejected.
     is_transferring: Cell<bool>,
 }
 
-impl Proposer for Group {
+impl Proposer for FakeGroup {
     fn raft_status(&self) -> RaftStatus {
         self.raft_status.get()
     }
@@ -47,87 +48,88 @@ impl Proposer for Group {
         if self.is_transferring.get() || term != self.raft_status.get().term {
             return Err(Unavailable::NoLeader);
         }
-        self.accepted.borrow_mut().push((tag, payload));
+        self.accepted_proposals.borrow_mut().push((tag, payload));
         Ok(())
     }
 }
 
-/// A log entry. `proposer` holds the proposing node and its tag for the proposal.
+/// A log entry. `proposer` holds the proposing node and its local id (*tag*) for the proposal.
 #[derive(Clone)]
-struct Proposal {
+struct LogEntry {
     term: u64,
     proposer: Option<(usize, u64)>,
     payload: Bytes,
 }
 
 struct Node {
-    state: State,
-    group: Group,
+    state: SequencerState,
+    group: FakeGroup,
     /// The number of applied log entries.
-    applied: usize,
-    /// Tags of proposals that a new leader has superseded, which this node does not know yet.
-    superseded: Vec<u64>,
+    applied_count: usize,
+    /// The tags of proposals that a new leader has superseded. This node has not been told of their failure yet.
+    superseded_tags: Vec<u64>,
 }
 
-/// A forward request in flight, or its response.
-enum Call {
+/// A message of the RPC that forwards batches: a request (follower, leader, batches) or a response (follower, call id,
+/// result).
+enum ForwardMessage {
     Request(usize, usize, ForwardCall),
     Response(usize, u64, oneshot::Receiver<Result<(), Unavailable>>),
 }
 
 /// A submitted batch. The test stores the batch's index in `BatchOrigin::core` to identify it.
-struct Submitted {
+struct SubmittedBatch {
     node: usize,
-    reads: bool,
+    is_read_only: bool,
     /// The length of the committed log at submission.
-    committed: usize,
+    committed_log_len: usize,
     /// The log index at which the batch ran, or its error.
     outcome: Option<Result<usize, Unavailable>>,
 }
 
-struct World {
+struct ModelCluster {
     rng: Rng,
     /// Some batches are so large that only a few fit into an entry.
-    is_large: bool,
+    uses_large_batches: bool,
     now_ms: u64,
-    log: Vec<Proposal>,
+    log: Vec<LogEntry>,
     leader: usize,
     term: u64,
     /// Entries of the leader that are not committed.
-    uncommitted: VecDeque<Proposal>,
+    uncommitted_entries: VecDeque<LogEntry>,
     nodes: Vec<Node>,
-    calls: Vec<Call>,
-    rounds: Vec<(usize, u64)>,
-    submitted: Vec<Submitted>,
+    forward_messages: Vec<ForwardMessage>,
+    read_rounds: Vec<(usize, u64)>,
+    submitted_batches: Vec<SubmittedBatch>,
 }
 
-impl World {
+impl ModelCluster {
     fn new(seed: u64) -> Self {
         let node = |id: usize| Node {
-            state: State::unpipelined(id as u64 + 1),
-            group: Group {
+            state: SequencerState::without_pipelining(id as u64 + 1),
+            group: FakeGroup {
                 raft_status: Cell::default(),
-                accepted: RefCell::default(),
+                accepted_proposals: RefCell::default(),
                 is_transferring: Cell::default(),
             },
-            applied: 0,
-            superseded: Vec::new(),
+            applied_count: 0,
+            superseded_tags: Vec::new(),
         };
-        let mut world = World {
+        let mut cluster = ModelCluster {
             rng: Rng::new(seed),
-            is_large: seed.is_multiple_of(LARGE_EVERY),
+            uses_large_batches: seed.is_multiple_of(LARGE_BATCH_SEED_INTERVAL),
             now_ms: 1,
             log: Vec::new(),
             leader: 0,
             term: 0,
-            uncommitted: VecDeque::new(),
+            uncommitted_entries: VecDeque::new(),
             nodes: (0..NODES).map(node).collect(),
-            calls: Vec::new(),
-            rounds: Vec::new(),
-            submitted: Vec::new(),
+            forward_messages: Vec::new(),
+            read_rounds: Vec::new(),
+            submitted_batches: Vec::new(),
         };
-        world.elect();
-        world
+        cluster.elect();
+        cluster
     }
 
     fn random_below(&mut self, bound: usize) -> usize {
@@ -136,16 +138,16 @@ impl World {
 
     /// Elects a random leader, which keeps a random prefix of the uncommitted entries.
     fn elect(&mut self) {
-        let survivors = self.random_below(self.uncommitted.len() + 1);
-        for (position, entry) in std::mem::take(&mut self.uncommitted)
+        let survivors = self.random_below(self.uncommitted_entries.len() + 1);
+        for (position, entry) in std::mem::take(&mut self.uncommitted_entries)
             .into_iter()
             .enumerate()
         {
             if let Some((node, tag)) = entry.proposer {
-                self.nodes[node].superseded.push(tag);
+                self.nodes[node].superseded_tags.push(tag);
             }
             if position < survivors {
-                self.log.push(Proposal {
+                self.log.push(LogEntry {
                     proposer: None,
                     ..entry
                 });
@@ -156,7 +158,7 @@ impl World {
         for node in &self.nodes {
             node.group.is_transferring.set(false);
         }
-        self.log.push(Proposal {
+        self.log.push(LogEntry {
             term: self.term,
             proposer: None,
             payload: Bytes::new(),
@@ -182,7 +184,7 @@ impl World {
             .group
             .raft_status
             .set(RaftStatus { term, role });
-        for tag in std::mem::take(&mut self.nodes[node].superseded) {
+        for tag in std::mem::take(&mut self.nodes[node].superseded_tags) {
             self.nodes[node]
                 .state
                 .on_proposal_failed(tag, &Unavailable::Uncertain);
@@ -190,23 +192,23 @@ impl World {
     }
 
     fn submit(&mut self) {
-        let (node, reads) = (self.random_below(NODES), self.random_below(3) == 0);
+        let (node, is_read_only) = (self.random_below(NODES), self.random_below(3) == 0);
         let mut commands = Vec::new();
-        if !reads {
+        if !is_read_only {
             commands.resize(RESERVED_HEADER_BYTES, 0);
-            commands.extend((self.submitted.len() as u64).to_le_bytes());
-            if self.is_large && self.random_below(6) == 0 {
+            commands.extend((self.submitted_batches.len() as u64).to_le_bytes());
+            if self.uses_large_batches && self.random_below(6) == 0 {
                 commands.resize(ENTRY_BYTES_SOFT / 3, 0);
             }
         }
         let local = BatchOrigin {
-            core: self.submitted.len(),
+            core: self.submitted_batches.len(),
             ..BatchOrigin::default()
         };
-        self.submitted.push(Submitted {
+        self.submitted_batches.push(SubmittedBatch {
             node,
-            reads,
-            committed: self.log.len(),
+            is_read_only,
+            committed_log_len: self.log.len(),
             outcome: None,
         });
         let submission = Submission {
@@ -217,35 +219,35 @@ impl World {
         self.nodes[node].state.submit(submission, self.now_ms);
     }
 
-    /// Polls one node's sequencer.
+    /// Polls one node's sequencer, and queues the proposals and requests that it makes.
     fn poll(&mut self, node_index: usize) {
         let node = &mut self.nodes[node_index];
         node.state.poll(&node.group, self.now_ms);
-        for (tag, payload) in node.group.accepted.take() {
+        for (tag, payload) in node.group.accepted_proposals.take() {
             let raft_status = node.group.raft_status.get();
             if node_index == self.leader && raft_status.term == self.term {
-                self.uncommitted.push_back(Proposal {
+                self.uncommitted_entries.push_back(LogEntry {
                     term: self.term,
                     proposer: Some((node_index, tag)),
                     payload,
                 });
             } else {
                 // The node is no longer the leader, so its proposal will be superseded.
-                node.superseded.push(tag);
+                node.superseded_tags.push(tag);
             }
         }
         if let Some(forward) = node.state.take_forward() {
             let leader = forward.leader as usize - 1;
-            self.calls.push(Call::Request(node_index, leader, forward));
+            self.forward_messages.push(ForwardMessage::Request(node_index, leader, forward));
         }
         if let Some(round) = node.state.start_read_round(self.now_ms) {
-            self.rounds.push((node_index, round));
+            self.read_rounds.push((node_index, round));
         }
-        self.collect(node_index);
+        self.collect_outcomes(node_index);
     }
 
-    /// Records the outcomes that a node has produced.
-    fn collect(&mut self, node_index: usize) {
+    /// Records the outcome of each batch that a node has applied or failed.
+    fn collect_outcomes(&mut self, node_index: usize) {
         let mut applied_now = Vec::new();
         for outgoing in self.nodes[node_index].state.output.queued().drain(..) {
             match outgoing {
@@ -260,23 +262,23 @@ impl World {
             }
         }
         for (origin, outcome) in applied_now {
-            let submitted = &mut self.submitted[origin];
+            let submitted = &mut self.submitted_batches[origin];
             assert_eq!(submitted.node, node_index);
-            assert!(submitted.outcome.is_none(), "{origin} was answered twice");
+            assert!(submitted.outcome.is_none(), "batch {origin} was answered twice");
             submitted.outcome = Some(outcome);
         }
     }
 
     fn apply(&mut self, node_index: usize) {
         let node = &mut self.nodes[node_index];
-        let Some(entry) = self.log.get(node.applied) else {
+        let Some(entry) = self.log.get(node.applied_count) else {
             return;
         };
-        node.applied += 1;
+        node.applied_count += 1;
         let position = Position {
             term: entry.term,
             leader: 1,
-            index: node.applied as u64,
+            index: node.applied_count as u64,
         };
         if entry.payload.is_empty() {
             node.state.on_empty_entry(position);
@@ -288,17 +290,17 @@ impl World {
             node.state
                 .on_committed(position, tag, entry.payload.clone());
         }
-        self.collect(node_index);
+        self.collect_outcomes(node_index);
     }
 
-    fn deliver_call(&mut self) {
-        if self.calls.is_empty() {
+    fn deliver_random_forward_message(&mut self) {
+        if self.forward_messages.is_empty() {
             return;
         }
-        let position = self.random_below(self.calls.len());
+        let position = self.random_below(self.forward_messages.len());
         let lost = self.random_below(6);
-        match self.calls.swap_remove(position) {
-            Call::Request(from, _, forward) if lost == 0 => {
+        match self.forward_messages.swap_remove(position) {
+            ForwardMessage::Request(from, _, forward) if lost == 0 => {
                 let result = if self.random_below(2) == 0 {
                     Outcome::Refused
                 } else {
@@ -307,7 +309,7 @@ impl World {
                 let state = &mut self.nodes[from].state;
                 state.on_forward_done(forward.call, result, self.now_ms);
             }
-            Call::Request(from, to, forward) => {
+            ForwardMessage::Request(from, to, forward) => {
                 let leads = matches!(
                     self.nodes[to].group.raft_status.get().role,
                     RaftRole::Leader { .. }
@@ -329,13 +331,13 @@ impl World {
                         responder: responder.clone(),
                     });
                 }
-                self.calls
-                    .push(Call::Response(from, forward.call, receiver));
+                self.forward_messages
+                    .push(ForwardMessage::Response(from, forward.call, receiver));
             }
-            Call::Response(from, call, mut receiver) => {
+            ForwardMessage::Response(from, call, mut receiver) => {
                 let result = match receiver.try_recv() {
                     _ if lost == 0 => Outcome::Unknown,
-                    Ok(None) => return self.calls.push(Call::Response(from, call, receiver)),
+                    Ok(None) => return self.forward_messages.push(ForwardMessage::Response(from, call, receiver)),
                     Ok(Some(Ok(()))) => Outcome::Done(ForwardReply::Applied),
                     Ok(Some(Err(reason))) if reason.had_no_effect() => Outcome::Refused,
                     _ => Outcome::Unknown,
@@ -346,18 +348,18 @@ impl World {
         }
     }
 
-    fn end_round(&mut self) {
-        if self.rounds.is_empty() {
+    fn end_random_read_round(&mut self) {
+        if self.read_rounds.is_empty() {
             return;
         }
-        let position = self.random_below(self.rounds.len());
-        let (node_index, round) = self.rounds.swap_remove(position);
+        let position = self.random_below(self.read_rounds.len());
+        let (node_index, round) = self.read_rounds.swap_remove(position);
         let index = (self.random_below(5) > 0).then_some(self.log.len() as u64);
         let now_ms = self.now_ms;
         self.nodes[node_index]
             .state
             .on_read_round_done(round, index, now_ms);
-        self.collect(node_index);
+        self.collect_outcomes(node_index);
     }
 
     fn step(&mut self) {
@@ -368,12 +370,12 @@ impl World {
             8..18 => self.poll(node_index),
             18..26 => self.apply(node_index),
             26..32 => {
-                if let Some(entry) = self.uncommitted.pop_front() {
+                if let Some(entry) = self.uncommitted_entries.pop_front() {
                     self.log.push(entry);
                 }
             }
-            32..36 => self.deliver_call(),
-            36..38 => self.end_round(),
+            32..36 => self.deliver_random_forward_message(),
+            36..38 => self.end_random_read_round(),
             38 => match self.random_below(8) {
                 0 => self.nodes[node_index].group.is_transferring.set(true),
                 1..4 => self.nodes[node_index].group.is_transferring.set(false),
@@ -385,42 +387,42 @@ impl World {
     }
 
     /// Runs with a stable leader until every batch has an outcome.
-    fn drain(&mut self) {
+    fn run_until_settled(&mut self) {
         self.elect();
         for node in 0..NODES {
             self.learn_leader(node);
         }
         for iteration in 0..400 {
             self.now_ms += 5;
-            self.log.extend(self.uncommitted.drain(..));
+            self.log.extend(self.uncommitted_entries.drain(..));
             for node in 0..NODES {
                 self.learn_leader(node);
-                while self.nodes[node].applied < self.log.len() {
+                while self.nodes[node].applied_count < self.log.len() {
                     self.apply(node);
                 }
                 self.poll(node);
             }
             for _ in 0..4 {
-                self.deliver_call();
-                self.end_round();
+                self.deliver_random_forward_message();
+                self.end_random_read_round();
             }
             if iteration == 300 {
                 self.now_ms += 2 * BATCH_TIMEOUT_MS;
                 for node in 0..NODES {
                     self.nodes[node].state.check_timeouts(self.now_ms);
-                    self.collect(node);
+                    self.collect_outcomes(node);
                 }
             }
         }
     }
 
-    fn check(&self) {
+    fn check_invariants(&self) {
         let mut log_indexes: HashMap<usize, usize> = HashMap::new();
         let mut order = vec![Vec::new(); NODES];
         let mut names = HashSet::new();
         for (index, entry) in self.log.iter().enumerate() {
             for (name, range) in entry::decode_parts(&entry.payload).unwrap_or_default() {
-                assert!(names.insert((name.node, name.number)), "logged twice");
+                assert!(names.insert((name.node, name.number)), "a batch was logged twice");
                 let bytes = entry.payload[range][..8].try_into().unwrap();
                 let origin = u64::from_le_bytes(bytes) as usize;
                 log_indexes.insert(origin, index + 1);
@@ -428,10 +430,10 @@ impl World {
             }
         }
         for origins in order {
-            assert!(origins.is_sorted(), "out of order: {origins:?}");
+            assert!(origins.is_sorted(), "a node's batches were logged out of order: {origins:?}");
         }
         let mut before = [0; NODES];
-        for (origin, submitted) in self.submitted.iter().enumerate() {
+        for (origin, submitted) in self.submitted_batches.iter().enumerate() {
             let outcome = submitted
                 .outcome
                 .as_ref()
@@ -440,36 +442,36 @@ impl World {
                 Ok(index) => {
                     assert!(
                         *index >= before[submitted.node],
-                        "{origin} ran out of order"
+                        "batch {origin} ran out of order"
                     );
                     before[submitted.node] = *index;
-                    if submitted.reads {
-                        assert!(*index >= submitted.committed, "{origin} was a stale read");
+                    if submitted.is_read_only {
+                        assert!(*index >= submitted.committed_log_len, "batch {origin} was a stale read");
                     } else {
                         assert!(
-                            *index > submitted.committed,
-                            "{origin} precedes its submission"
+                            *index > submitted.committed_log_len,
+                            "batch {origin} ran at an index that was committed before its submission"
                         );
                         assert_eq!(log_indexes.get(&origin), Some(index), "{origin}");
                     }
                 }
-                Err(Unavailable::Uncertain) => assert!(!submitted.reads),
+                Err(Unavailable::Uncertain) => assert!(!submitted.is_read_only),
                 Err(reason) => {
                     assert_eq!(*reason, Unavailable::NoLeader);
                     assert_eq!(
                         log_indexes.get(&origin),
                         None,
-                        "{origin} was refused and logged"
+                        "batch {origin} was logged although it was refused"
                     );
                 }
             }
         }
         let served = self
-            .submitted
+            .submitted_batches
             .iter()
             .filter(|one| matches!(one.outcome, Some(Ok(_))));
         assert!(
-            2 * served.count() > self.submitted.len(),
+            2 * served.count() > self.submitted_batches.len(),
             "fewer than half of the batches succeeded"
         );
     }
@@ -478,11 +480,11 @@ impl World {
 #[test]
 fn every_batch_is_logged_once_in_order_or_not_at_all() {
     for seed in 1..=300 {
-        let mut world = World::new(seed);
+        let mut cluster = ModelCluster::new(seed);
         for _ in 0..2000 {
-            world.step();
+            cluster.step();
         }
-        world.drain();
-        world.check();
+        cluster.run_until_settled();
+        cluster.check_invariants();
     }
 }

@@ -1,4 +1,5 @@
-//! Tests of one sequencer, with a fake Raft group.
+//! Tests of one sequencer, with a fake Raft group. The sequencer puts *batches* of commands into the log. A follower
+//! *forwards* a batch for the leader to log, or *proxies* it for the leader to run and answer.
 
 use std::cell::RefCell;
 
@@ -16,7 +17,7 @@ use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{ForwardResponder, ForwardedBatch};
 use crate::node::order::proxied::REMOTE_ORIGIN;
 use crate::node::order::proxy::ProxyReplies;
-use crate::node::order::queue::{Queue, RunTarget};
+use crate::node::order::queue::{Queue, SendTarget};
 use crate::node::order::remote::{Outcome, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -24,7 +25,7 @@ use crate::rt::{Doorbell, Parker};
 use crate::shard::{BatchOrigin, Caller, INTERNAL_CLIENT};
 use crate::storage::log::Position;
 
-use super::{Outgoing, Sequencer, State};
+use super::{Outgoing, Sequencer, SequencerState};
 
 /// A group that accepts and records every proposal.
 #[derive(Default)]
@@ -55,7 +56,7 @@ impl Proposer for FakeGroup {
 }
 
 /// The commands of batch `number`. One batch in eight writes; the others only read.
-fn written(number: usize) -> Vec<u8> {
+fn commands_of_batch(number: usize) -> Vec<u8> {
     if number.is_multiple_of(8) {
         vec![number as u8]
     } else {
@@ -63,11 +64,11 @@ fn written(number: usize) -> Vec<u8> {
     }
 }
 
-fn batch(number: usize) -> Submission {
+fn numbered_batch(number: usize) -> Submission {
     let mut commands = Vec::new();
     if number.is_multiple_of(8) {
         commands.resize(RESERVED_HEADER_BYTES, 0);
-        commands.extend(written(number));
+        commands.extend(commands_of_batch(number));
     }
     Submission {
         commands,
@@ -84,18 +85,18 @@ fn batch(number: usize) -> Submission {
 #[test]
 fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
     for batches in [1, 2, 3, ENTRY_BATCHES_MAX, 70_000] {
-        let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
+        let (mut state, group) = (SequencerState::without_pipelining(7), FakeGroup::default());
         for number in 0..batches {
-            state.submit(batch(number), 1);
+            state.submit(numbered_batch(number), 1);
         }
         state.set_raft_status(group.raft_status());
         let (mut read, mut answered, mut index) = (Vec::new(), Vec::new(), 0);
         while state.propose(&group) {
             for (tag, payload) in group.0.take() {
-                let parts = entry::decode_parts(&payload).unwrap();
-                assert!(parts.len() <= ENTRY_BATCHES_MAX);
+                let entry_batches = entry::decode_parts(&payload).unwrap();
+                assert!(entry_batches.len() <= ENTRY_BATCHES_MAX);
                 read.extend(
-                    parts
+                    entry_batches
                         .iter()
                         .map(|(_, range)| payload[range.clone()].to_vec()),
                 );
@@ -114,7 +115,7 @@ fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
                 }
             }
         }
-        let submitted: Vec<Vec<u8>> = (0..batches).step_by(8).map(written).collect();
+        let submitted: Vec<Vec<u8>> = (0..batches).step_by(8).map(commands_of_batch).collect();
         assert!(read == submitted, "{batches} batches");
         assert!(answered.iter().copied().eq(0..batches), "{batches} batches");
     }
@@ -124,20 +125,20 @@ fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
 /// proceed.
 #[test]
 fn checkpoint_install_makes_batches_in_flight_uncertain() {
-    let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
+    let (mut state, group) = (SequencerState::without_pipelining(7), FakeGroup::default());
     let role = RaftRole::Leader { has_quorum: true };
     let raft_status = RaftStatus { term: 1, role };
     for number in [0, 8, 1] {
-        state.submit(batch(number), 1);
+        state.submit(numbered_batch(number), 1);
     }
     state.set_raft_status(raft_status);
     assert!(state.propose(&group));
     // The node loses leadership, and never learns the outcome of the first two batches.
     let (tag, _) = group.0.take()[0];
     for number in [16, 3] {
-        state.submit(batch(number), 1);
+        state.submit(numbered_batch(number), 1);
     }
-    state.skip_to(Position {
+    state.skip_to_position(Position {
         term: 5,
         leader: 9,
         index: 1000,
@@ -159,32 +160,33 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     let [(_, payload)] = &sent[..] else {
         panic!("expected exactly one entry");
     };
-    let parts = entry::decode_parts(payload).unwrap();
+    let entry_batches = entry::decode_parts(payload).unwrap();
     assert!(
-        parts
+        entry_batches
             .iter()
             .map(|(_, range)| payload[range.clone()].to_vec())
-            .eq([written(16)])
+            .eq([commands_of_batch(16)])
     );
 }
 
-/// Reads go to the new leader at once. Its first entry shows whether the hung leader logged the batch.
+/// Reads go to the new leader at once. A write batch waits for the new leader's first entry, which shows whether the
+/// hung leader logged the batch.
 #[test]
 fn new_term_abandons_calls_to_a_hung_leader() {
-    let mut state = State::unpipelined(7);
+    let mut state = SequencerState::without_pipelining(7);
     let follower = |term, leader| RaftStatus {
         term,
         role: RaftRole::Follower { leader },
     };
     state.set_raft_status(follower(1, 8));
-    state.submit(batch(8), 1);
-    state.prepare_forward(1);
+    state.submit(numbered_batch(8), 1);
+    state.prepare_call_to_leader(1);
     let hung = state.take_forward().unwrap();
-    state.submit(batch(1), 1);
+    state.submit(numbered_batch(1), 1);
     let old_round = state.start_read_round(1).unwrap();
     state.set_raft_status(follower(2, 9));
     // The batch is not resent yet: it may be in the log.
-    state.prepare_forward(2);
+    state.prepare_call_to_leader(2);
     assert!(state.take_forward().is_none());
     assert!(
         state
@@ -196,28 +198,28 @@ fn new_term_abandons_calls_to_a_hung_leader() {
         leader: 9,
         index: 1,
     });
-    state.prepare_forward(3);
+    state.prepare_call_to_leader(3);
     let resent = state.take_forward().unwrap();
     assert_eq!((resent.leader, resent.term), (9, 2));
     assert_eq!(entry::decode_parts(&resent.batches).unwrap().len(), 1);
     // Late responses from the hung leader are ignored.
     state.on_forward_done(hung.call, Outcome::Unknown, 4);
     state.on_read_round_done(old_round, Some(1), 4);
-    state.prepare_forward(100);
+    state.prepare_call_to_leader(100);
     assert!(state.take_forward().is_none());
     assert!(state.output.queued().is_empty());
 }
 
-/// A read index may be that of an uncommitted entry, which the next leader's log never reaches.
+/// A read index may belong to an uncommitted entry, and the next leader's log may never grow that far.
 #[test]
 fn a_read_index_of_an_older_term_is_requested_again() {
-    let mut state = State::unpipelined(7);
+    let mut state = SequencerState::without_pipelining(7);
     let follower = |term, leader| RaftStatus {
         term,
         role: RaftRole::Follower { leader },
     };
     state.set_raft_status(follower(1, 8));
-    state.submit(batch(1), 1);
+    state.submit(numbered_batch(1), 1);
     let first = state.start_read_round(1).unwrap();
     state.on_read_round_done(first, Some(105), 1);
     state.set_raft_status(follower(2, 9));
@@ -237,16 +239,16 @@ fn a_read_index_of_an_older_term_is_requested_again() {
 
 #[test]
 fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
-    let mut state = State::unpipelined(7);
+    let mut state = SequencerState::without_pipelining(7);
     state.set_raft_status(RaftStatus {
         term: 1,
         role: RaftRole::Follower { leader: 8 },
     });
-    state.submit(batch(8), 1);
-    state.prepare_forward(1);
+    state.submit(numbered_batch(8), 1);
+    state.prepare_call_to_leader(1);
     let lost = state.take_forward().unwrap();
     state.on_forward_done(lost.call, Outcome::Unknown, 2);
-    state.submit(batch(16), 2);
+    state.submit(numbered_batch(16), 2);
     let now_ms = 2 * crate::base::limits::BATCH_TIMEOUT_MS;
     state.timeouts.on_fragment(now_ms);
     state.check_timeouts(now_ms);
@@ -254,7 +256,7 @@ fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
         state.output.queued().make_contiguous(),
         [Outgoing::Refuse(_, Unavailable::Uncertain)]
     ));
-    state.prepare_forward(now_ms);
+    state.prepare_call_to_leader(now_ms);
     assert!(state.take_forward().is_some(), "the next write is sent");
 }
 
@@ -262,14 +264,14 @@ fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
 const LEADER_ID: u64 = 7;
 const FOLLOWER_ID: u64 = 8;
 
-/// Builds `entries` entries under constant load, and returns the node and size of each entry's batches. `own` and
-/// `other` give the batch size and queue depth of the leader and of the follower.
-fn lead_under_load(
+/// Builds `entries` entries on a leader under constant load, and returns the node and size of each entry's batches.
+/// `own` is the (batch size, number of waiting batches) of the leader, and `other` that of the follower.
+fn build_entries_under_load(
     own: (usize, usize),
     other: (usize, usize),
     entries: usize,
-) -> Vec<Vec<BatchSize>> {
-    let (mut state, group) = (State::unpipelined(LEADER_ID), FakeGroup::default());
+) -> Vec<Vec<NodeAndBatchSize>> {
+    let (mut state, group) = (SequencerState::without_pipelining(LEADER_ID), FakeGroup::default());
     let role = RaftRole::Leader { has_quorum: true };
     state.set_raft_status(RaftStatus { term: 1, role });
     let (mut numbers, mut built) = (0, Vec::new());
@@ -300,17 +302,17 @@ fn lead_under_load(
         (local_waiting, remote_waiting) = (own.1, other.1);
         assert!(state.propose(&group));
         for (tag, payload) in group.0.take() {
-            let parts = entry::decode_parts(&payload).unwrap();
-            let parts: Vec<BatchSize> = parts
+            let entry_batches = entry::decode_parts(&payload).unwrap();
+            let entry_batches: Vec<NodeAndBatchSize> = entry_batches
                 .into_iter()
                 .map(|(name, range)| (name.node, range.len()))
                 .collect();
-            local_waiting -= parts.iter().filter(|(node, _)| *node == LEADER_ID).count();
-            remote_waiting -= parts
+            local_waiting -= entry_batches.iter().filter(|(node, _)| *node == LEADER_ID).count();
+            remote_waiting -= entry_batches
                 .iter()
                 .filter(|(node, _)| *node == FOLLOWER_ID)
                 .count();
-            built.push(parts);
+            built.push(entry_batches);
             let position = Position {
                 term: 1,
                 leader: LEADER_ID,
@@ -324,44 +326,44 @@ fn lead_under_load(
 }
 
 /// The node that submitted a batch, and the batch's size in bytes.
-type BatchSize = (u64, usize);
+type NodeAndBatchSize = (u64, usize);
 
 /// Any two consecutive entries have batches of both nodes. An entry over the size limit holds one batch.
 #[test]
 fn local_and_forwarded_batches_do_not_starve_each_other() {
-    const SOFT: usize = ENTRY_BYTES_SOFT;
-    const MANY: usize = ENTRY_BATCHES_MAX + 1;
+    const ENTRY_BYTES: usize = ENTRY_BYTES_SOFT;
+    const OVER_BATCH_LIMIT: usize = ENTRY_BATCHES_MAX + 1;
     for (own, other) in [
-        ((8, 1), (SOFT + 1, 1)),
-        ((SOFT + 1, 1), (8, 1)),
+        ((8, 1), (ENTRY_BYTES + 1, 1)),
+        ((ENTRY_BYTES + 1, 1), (8, 1)),
         ((600 << 10, 1), (600 << 10, 2)),
-        ((SOFT + 1, 2), (SOFT + 1, 2)),
+        ((ENTRY_BYTES + 1, 2), (ENTRY_BYTES + 1, 2)),
         ((100 << 10, 20), (8, 1)),
         ((8, 1), (100 << 10, 20)),
-        ((100 << 10, 20), (SOFT, 2)),
-        ((8, MANY), (8, 2)),
-        ((8, 2), (8, MANY)),
-        ((8, MANY), (8, MANY)),
+        ((100 << 10, 20), (ENTRY_BYTES, 2)),
+        ((8, OVER_BATCH_LIMIT), (8, 2)),
+        ((8, 2), (8, OVER_BATCH_LIMIT)),
+        ((8, OVER_BATCH_LIMIT), (8, OVER_BATCH_LIMIT)),
     ] {
-        let built = lead_under_load(own, other, 12);
-        for parts in &built {
-            let bytes: usize = parts.iter().map(|(_, bytes)| bytes).sum();
-            assert!(bytes <= SOFT || parts.len() == 1, "{own:?} {other:?}");
-            assert!(parts.len() <= ENTRY_BATCHES_MAX, "{own:?} {other:?}");
+        let built = build_entries_under_load(own, other, 12);
+        for entry_batches in &built {
+            let bytes: usize = entry_batches.iter().map(|(_, bytes)| bytes).sum();
+            assert!(bytes <= ENTRY_BYTES || entry_batches.len() == 1, "{own:?} {other:?}");
+            assert!(entry_batches.len() <= ENTRY_BATCHES_MAX, "{own:?} {other:?}");
         }
         for node in [LEADER_ID, FOLLOWER_ID] {
-            let has_part = |parts: &Vec<BatchSize>| parts.iter().any(|(of, _)| *of == node);
-            let is_fair = built.windows(2).all(|two| two.iter().any(has_part));
-            assert!(is_fair, "{own:?} {other:?}: node {node} waits");
+            let has_batch = |entry_batches: &Vec<NodeAndBatchSize>| entry_batches.iter().any(|(of, _)| *of == node);
+            let is_fair = built.windows(2).all(|two| two.iter().any(has_batch));
+            assert!(is_fair, "{own:?} {other:?}: the batches of node {node} are starved");
         }
     }
     // Forwarded batches may also use the space that local batches leave unused in their half of the entry.
-    let built = lead_under_load((8, 1), (100 << 10, 20), 12);
-    assert!(built.iter().all(|parts| parts.len() == 11), "{built:?}");
+    let built = build_entries_under_load((8, 1), (100 << 10, 20), 12);
+    assert!(built.iter().all(|entry_batches| entry_batches.len() == 11), "{built:?}");
 }
 
 /// A batch of `SET`, `BLPOP` and `GET` for connection `client`.
-fn commands(client: u64) -> Submission {
+fn set_blpop_get_batch(client: u64) -> Submission {
     let caller = |seq, is_read| Caller {
         client,
         seq,
@@ -382,20 +384,20 @@ fn commands(client: u64) -> Submission {
 }
 
 #[test]
-fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
+fn proxy_call_to_a_deposed_leader_is_abandoned_early_and_unblocks_the_queue() {
     let follower = |leader| RaftRole::Follower { leader };
     for next in [follower(8), RaftRole::Leader { has_quorum: true }] {
-        let mut state = State::unpipelined(7);
+        let mut state = SequencerState::without_pipelining(7);
         let set_status =
-            |state: &mut State, term, role| state.set_raft_status(RaftStatus { term, role });
-        state.degraded = Some(Unavailable::DiskFull("full".to_string()));
+            |state: &mut SequencerState, term, role| state.set_raft_status(RaftStatus { term, role });
+        state.degraded_reason = Some(Unavailable::DiskFull("full".to_string()));
         set_status(&mut state, 1, follower(9));
-        state.submit(commands(1), 0);
-        state.prepare_forward(0);
-        state.degraded = None;
+        state.submit(set_blpop_get_batch(1), 0);
+        state.prepare_call_to_leader(0);
+        state.degraded_reason = None;
         state.check_timeouts(2000);
         set_status(&mut state, 2, next);
-        state.submit(commands(2), 2000);
+        state.submit(set_blpop_get_batch(2), 2000);
         for now_ms in [2000, 2000 + DEPOSED_LEADER_TIMEOUT_MS] {
             state.check_timeouts(now_ms);
             assert!(state.output.queued().is_empty());
@@ -408,7 +410,7 @@ fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
         assert_eq!(
             state
                 .queue
-                .next_run(RunTarget::Group, usize::MAX, 8)
+                .select_batches(SendTarget::LocalRaft, usize::MAX, 8)
                 .batches,
             1
         );
@@ -423,20 +425,20 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         index,
     };
     for round_ends_first in [true, false] {
-        let mut state = State::unpipelined(7);
-        state.degraded = Some(Unavailable::Loading);
+        let mut state = SequencerState::without_pipelining(7);
+        state.degraded_reason = Some(Unavailable::Loading);
         state.set_raft_status(RaftStatus {
             term: 1,
             role: RaftRole::Follower { leader: 9 },
         });
-        state.submit(commands(1), 0);
-        state.prepare_forward(0);
+        state.submit(set_blpop_get_batch(1), 0);
+        state.prepare_call_to_leader(0);
         let call = state.proxy.take_call().unwrap();
 
         // The node catches up to index 5 while the leader has yet to commit the write, at index 6.
-        state.degraded = None;
+        state.degraded_reason = None;
         state.on_empty_entry(at(5));
-        state.submit(batch(1), 1);
+        state.submit(numbered_batch(1), 1);
         let early = state.start_read_round(1).unwrap();
         if round_ends_first {
             state.on_read_round_done(early, Some(5), 2);
@@ -467,19 +469,19 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
 }
 
 #[test]
-fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
+fn outcome_of_a_proxied_batch_overtakes_entries_of_other_nodes_but_not_local_batches() {
     let replies = [&9u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(4)].concat();
     for end in [
         Outcome::Done(decode_replies(replies.into()).unwrap()),
         Outcome::Unknown,
     ] {
-        let mut state = State::unpipelined(7);
-        state.degraded = Some(Unavailable::Loading);
+        let mut state = SequencerState::without_pipelining(7);
+        state.degraded_reason = Some(Unavailable::Loading);
         state.set_raft_status(RaftStatus {
             term: 1,
             role: RaftRole::Follower { leader: 9 },
         });
-        let commit_remote_batch = |state: &mut State, index| {
+        let commit_remote_batch = |state: &mut SequencerState, index| {
             let mut writer = entry::EntryWriter::new(1, 1);
             writer.push(entry::LEADER_BATCH_ID, b"x");
             let position = Position {
@@ -489,14 +491,14 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
             state.on_committed(position, None, writer.seal(0, 0));
         };
         commit_remote_batch(&mut state, 1);
-        let mut stale_read = batch(1);
+        let mut stale_read = numbered_batch(1);
         stale_read.is_immediate = true;
         state.submit(stale_read, 0);
         commit_remote_batch(&mut state, 2);
         commit_remote_batch(&mut state, 3);
-        state.submit(commands(2), 0);
-        state.submit(commands(3), 0);
-        state.prepare_forward(0);
+        state.submit(set_blpop_get_batch(2), 0);
+        state.submit(set_blpop_get_batch(3), 0);
+        state.prepare_call_to_leader(0);
         let call = state.proxy.take_call().unwrap();
         state.on_proxy_done(call.call, end, 1);
 
@@ -519,21 +521,21 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
 /// Replies keep their order, and blocking commands are rejected.
 #[test]
 fn a_follower_with_a_full_disk_proxies_to_the_leader() {
-    let mut state = State::unpipelined(7);
-    state.degraded = Some(Unavailable::DiskFull("full".to_string()));
+    let mut state = SequencerState::without_pipelining(7);
+    state.degraded_reason = Some(Unavailable::DiskFull("full".to_string()));
     state.set_raft_status(RaftStatus {
         term: 1,
         role: RaftRole::Follower { leader: 9 },
     });
     let leader = Sequencer::new(9, Parker::new(Doorbell::new().unwrap()));
-    state.submit(commands(1), 1);
-    state.submit(commands(2), 1);
-    state.prepare_forward(2);
+    state.submit(set_blpop_get_batch(1), 1);
+    state.submit(set_blpop_get_batch(2), 1);
+    state.prepare_call_to_leader(2);
     let call = state.proxy.take_call().unwrap();
     assert_eq!(call.leader, 9);
     let request = call.request().to_bytes();
-    state.submit(commands(3), 3);
-    state.prepare_forward(3);
+    state.submit(set_blpop_get_batch(3), 3);
+    state.prepare_call_to_leader(3);
 
     // The leader gets one batch, without the blocking commands.
     let mut response = leader.submit_proxied(request.clone()).unwrap();
@@ -566,7 +568,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
 
     // A rejected call is retried; one with an unknown outcome is not.
     for end in [Outcome::Refused, Outcome::Unknown] {
-        state.prepare_forward(1000);
+        state.prepare_call_to_leader(1000);
         let call = state.proxy.take_call().unwrap();
         assert!(state.output.queued().is_empty());
         state.on_proxy_done(call.call, end, 4);
@@ -578,7 +580,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     assert_eq!(local.callers[0].client, 3);
     assert!(state.queue.is_empty() && state.proxy.is_idle());
 
-    // A deposed leader passes its proxied requests on to the new one.
+    // A deposed leader passes the requests that were proxied to it on to the new leader.
     let mut response = leader.submit_proxied(request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
     let proxy_replies = ProxyReplies {
@@ -601,14 +603,14 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
 #[test]
 fn internal_entries_are_synced_unless_a_client_recently_wrote_without_fsync() {
     let write = |client| {
-        let mut submission = batch(0);
+        let mut submission = numbered_batch(0);
         submission.local.callers.push(Caller {
             client,
             ..internal_caller(0)
         });
         submission
     };
-    let mut state = State::unpipelined(7);
+    let mut state = SequencerState::without_pipelining(7);
     // Builds an entry with a write of `client`, or with only a digest request if that is `None`.
     let mut is_synced = |client: Option<u64>, now_ms| {
         state.queue = Queue::new(7);
