@@ -1,4 +1,5 @@
-//! Parses `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and formats the replicas' lines in `INFO`.
+//! Parses `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and formats the `INFO` lines of the attached Redis
+//! replicas.
 
 use crate::base::metrics::Fields;
 use crate::catalog::Catalog;
@@ -8,10 +9,11 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::stream::{Replica, ReplicaView, StreamRequest};
 
-/// The `REPLCONF` option that asks which slots a snapshot holds. A release without partitioning answers `OK`.
+/// The `REPLCONF` option that asks which hash slots this node's snapshot would hold. Older releases, which cannot
+/// divide the slots among Raft groups, reply `OK` instead.
 pub const SLOTS_QUERY: &str = "quorate-slots";
 
-/// Length of the mark that ends a snapshot.
+/// The length of the random delimiter that ends a streamed snapshot, as in Redis' diskless replication.
 const EOF_MARK_BYTES: usize = 40;
 
 const EOF_CAPABILITY_REQUIRED: Error = Error::fixed(
@@ -27,7 +29,7 @@ pub struct SyncRequest {
 
 #[derive(Debug, Clone)]
 pub(super) enum SyncKind {
-    /// One snapshot, as for `redis-cli --rdb` and `quorate export`.
+    /// Only an RDB snapshot, without a command stream, as for `redis-cli --rdb` and `quorate export`.
     Snapshot(TargetServer),
     /// The command stream, after a snapshot unless a partial resync is possible.
     Stream(StreamRequest),
@@ -61,14 +63,14 @@ impl SyncRequest {
             .map_or("", |(host, _)| host);
         let kind = match is_psync || options.port.is_some() {
             false => {
-                SyncKind::Snapshot(announced_receiver(options).unwrap_or(TargetServer::Lossless))
+                SyncKind::Snapshot(announced_server_kind(options).unwrap_or(TargetServer::Lossless))
             }
             true => SyncKind::Stream(StreamRequest {
-                knows_offsets: is_psync,
+                uses_psync: is_psync,
                 resume_from,
                 address: host.trim_matches(['[', ']']).into(),
                 port: options.port.unwrap_or(0),
-                receiver: announced_receiver(options).unwrap_or(TargetServer::UnknownRedis),
+                receiver: announced_server_kind(options).unwrap_or(TargetServer::UnknownRedis),
                 connection,
             }),
         };
@@ -77,7 +79,8 @@ impl SyncRequest {
     }
 }
 
-/// Handles `REPLCONF option value ..`. `replica` is set once the connection has attached. `ACK` has no reply.
+/// Handles `REPLCONF option value ..`. `replica` is set once the connection has become a replica with `SYNC` or
+/// `PSYNC`. `ACK` has no reply.
 pub fn replconf(
     session: &mut Session,
     replica: Option<&Replica>,
@@ -127,7 +130,7 @@ pub fn replconf(
 }
 
 /// The kind of server that a connection has announced with `REPLCONF`. Redis announces no version, only capabilities.
-fn announced_receiver(options: ReplconfOptions) -> Option<TargetServer> {
+fn announced_server_kind(options: ReplconfOptions) -> Option<TargetServer> {
     if options.is_quorate {
         return Some(TargetServer::Lossless);
     }
@@ -142,8 +145,8 @@ fn new_eof_mark() -> Vec<u8> {
     eof_mark
 }
 
-/// Inserts the Redis replicas after the Raft members in `INFO replication`. Like the members' offsets, theirs are
-/// reported as log indexes.
+/// Inserts the Redis replicas after the Raft members in `INFO replication`. The `offset` of a replica is reported as a
+/// Raft log index, like that of a member.
 pub fn insert_replica_fields(fields: &mut Fields, replicas: &[ReplicaView]) {
     let found = fields
         .iter()
@@ -180,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_are_listed_after_the_members() {
+    fn info_lists_redis_replicas_after_raft_members() {
         let field = |name: &str, value: &str| (name.to_string(), value.to_string());
         let mut fields = vec![
             field("role", "master"),

@@ -1,5 +1,5 @@
-//! Streams the newest checkpoint as an RDB file: for `SYNC` (`redis-cli --rdb`, `quorate export`), for scheduled
-//! backups, and for the full sync of a replica, whose command stream follows it.
+//! Streams the newest checkpoint as an RDB file, called a *snapshot* here: for `SYNC` (`redis-cli --rdb`,
+//! `quorate export`), for scheduled backups, and for the full sync of a replica, whose command stream follows it.
 
 use std::sync::Arc;
 
@@ -22,35 +22,36 @@ use super::{LossCounter, Replica};
 /// The error for a snapshot that is requested while a new cluster is still dividing its slots among Raft groups.
 pub const GROUPS_FORMING_ERROR: &str = "the cluster is still forming its groups";
 
-/// The recipient of a snapshot. On a connection, `mark` delimits the file.
+/// The recipient of a snapshot. `eof_mark` is the random delimiter that is sent before (`$EOF:<mark>`) and after the
+/// file.
 pub enum Destination {
     /// A client that sent `SYNC`.
-    Client { mark: Vec<u8> },
-    /// A replica. `knows_offsets` is set if it sent `PSYNC` rather than `SYNC`.
+    Client { eof_mark: Vec<u8> },
+    /// A Redis replica. `uses_psync` is set if it sent `PSYNC` rather than `SYNC`, and so expects `+FULLRESYNC`.
     Replica {
         replica: Replica,
-        mark: Vec<u8>,
-        knows_offsets: bool,
+        eof_mark: Vec<u8>,
+        uses_psync: bool,
     },
     /// This node's backup thread. Only backups include users and settings.
     Backup,
 }
 
 /// A snapshot to be sent.
-pub struct Snapshot {
+pub struct SnapshotJob {
     destination: Destination,
     receiver: TargetServer,
     has_functions: bool,
-    /// The group's slots at the time of the request. The checkpoint's catalog, which is read after its keys, must
-    /// agree.
+    /// The Raft group's slots at the time of the request. The snapshot fails if the checkpoint records other slots in
+    /// its catalog (the replicated state other than keys), which is read only after the keys.
     slots: SlotRange,
 }
 
 /// Checks that the keyspace is complete enough to be sent as a snapshot.
 ///
 /// # Errors
-/// The cluster is loading the snapshot of its `REPLICAOF` source, or its groups do not have their slots yet.
-pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
+/// The cluster is loading the snapshot of its `REPLICAOF` source, or is still dividing its slots among Raft groups.
+pub fn check_keyspace_complete(catalog: &Catalog) -> Result<(), String> {
     match catalog.source() {
         Some(source) if source.position.phase == SourcePhase::Loading => {
             Err("the data is incomplete: a full sync from the source is in progress".into())
@@ -60,9 +61,9 @@ pub fn check_complete(catalog: &Catalog) -> Result<(), String> {
     }
 }
 
-impl Snapshot {
-    pub fn new(destination: Destination, receiver: TargetServer, catalog: &Catalog) -> Snapshot {
-        Snapshot {
+impl SnapshotJob {
+    pub fn new(destination: Destination, receiver: TargetServer, catalog: &Catalog) -> SnapshotJob {
+        SnapshotJob {
             destination,
             receiver,
             has_functions: catalog.libraries().next().is_some(),
@@ -95,24 +96,24 @@ impl Snapshot {
     }
 
     fn send(&self, scan: CheckpointScan, pipe: &PipeWriter) -> Result<(), Fatal> {
-        let framing = |mark: &[u8]| [b"$EOF:", mark, b"\r\n"].concat();
-        let (header, mark) = match &self.destination {
+        let framing = |eof_mark: &[u8]| [b"$EOF:", eof_mark, b"\r\n"].concat();
+        let (header, eof_mark) = match &self.destination {
             Destination::Backup => (Vec::new(), Vec::new()),
-            Destination::Client { mark } => (framing(mark), mark.clone()),
+            Destination::Client { eof_mark } => (framing(eof_mark), eof_mark.clone()),
             Destination::Replica {
                 replica,
-                mark,
-                knows_offsets,
+                eof_mark,
+                uses_psync,
             } => {
-                let Some((id, offset)) = replica.start_at(scan.index()) else {
+                let Some((id, offset)) = replica.start_at_checkpoint(scan.index()) else {
                     return Ok(());
                 };
                 let mut header = Vec::new();
-                if *knows_offsets {
+                if *uses_psync {
                     header = format!("+FULLRESYNC {id} {offset}\r\n").into_bytes();
                 }
-                header.extend(framing(mark));
-                (header, mark.clone())
+                header.extend(framing(eof_mark));
+                (header, eof_mark.clone())
             }
         };
         if !pipe.put(header) {
@@ -122,10 +123,10 @@ impl Snapshot {
             return Ok(());
         };
         if let Destination::Replica { replica, .. } = &self.destination {
-            // Must precede the end of the pipe, so that the connection stays open for the command stream.
+            // This must happen before the pipe is closed, so that the connection stays open for the command stream.
             replica.mark_snapshot_sent(omitted);
         }
-        pipe.put(mark);
+        pipe.put(eof_mark);
         Ok(())
     }
 
@@ -150,7 +151,7 @@ impl Snapshot {
             let mut reader = ChunkReader::new(&chunk).map_err(corrupt_value_error)?;
             while let Some((record, _)) = reader.next_record().map_err(corrupt_value_error)? {
                 match record {
-                    // Skip a key whose slot has moved to another Raft group, but that is not deleted yet.
+                    // Skip a leftover key whose slot has moved to another Raft group.
                     Record::Entry(entry)
                         if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
@@ -212,13 +213,13 @@ impl Snapshot {
         // A replica may get an incomplete snapshot: the keys still loading from the `REPLICAOF` source follow in its
         // command stream.
         if !matches!(self.destination, Destination::Replica { .. }) {
-            check_complete(catalog).map_err(Fatal::Setup)?;
+            check_keyspace_complete(catalog).map_err(Fatal::Setup)?;
         }
         for (_, library) in catalog.libraries() {
             writer.write_library(library.code);
         }
         if matches!(self.destination, Destination::Backup) {
-            for (name, value) in metadata(catalog).to_aux_fields() {
+            for (name, value) in backup_metadata(catalog).to_aux_fields() {
                 writer.write_aux(name, &value);
             }
         }
@@ -232,7 +233,7 @@ impl Snapshot {
     }
 }
 
-fn metadata(catalog: &Catalog) -> Metadata {
+fn backup_metadata(catalog: &Catalog) -> Metadata {
     let (users, settings) = (users(catalog).iter(), catalog.settings());
     let users = users.map(|user| (user.name().to_vec(), user.rules()));
     // Omit settings newer than the cluster version: after a rollback, the older release would report them as skipped.

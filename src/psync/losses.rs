@@ -1,12 +1,12 @@
-//! Counts the data omitted from a snapshot or command stream because the receiver cannot store it, for the log and
-//! `INFO`.
+//! Counts the data omitted from a snapshot or command stream because the receiving Redis or Valkey version cannot store
+//! it. The omissions are reported in the server log and in `INFO`.
 
 use crate::data::rdb::Loss;
 
 /// Keys in log messages are truncated to this length.
 const KEY_BYTES_MAX: usize = 128;
 
-/// Counts losses, and logs the first of each kind.
+/// Counts omissions, and logs a warning for the first of each kind.
 #[derive(Debug, Default)]
 pub struct LossCounter {
     logged_kinds: Vec<Loss>,
@@ -14,7 +14,7 @@ pub struct LossCounter {
 }
 
 impl LossCounter {
-    /// Records a loss. `receiver` is the recipient's name in the log message.
+    /// Records that data of `key` was omitted. `receiver` is the recipient's name in the log message.
     pub fn add(&mut self, receiver: &str, loss: Loss, key: &[u8]) {
         self.count += 1;
         if !self.logged_kinds.contains(&loss) {

@@ -1,7 +1,7 @@
-//! Builds the replication stream from the shards' commands. It merges them in log order, inserts `SELECT` and `MULTI`,
-//! and marks the positions of checkpoints.
+//! Builds the replication stream for Redis replicas from the commands that the shards propagate. It merges them in Raft
+//! log order, inserts `SELECT` and `MULTI`, and marks the positions of checkpoints.
 //!
-//! A *mutation* is one logged command. It may be propagated as several commands.
+//! A *mutation* is one write command in the Raft log. It may be propagated as several commands.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -12,8 +12,8 @@ use crate::net::resp::{Args, Decoder, encode_command};
 /// The encoded prefix of `HPEXPIREAT`. Redis before 7.4 does not know it, and aborts any `MULTI` that contains it.
 pub(super) const HPEXPIREAT_PREFIX: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
 
-/// A database and an encoded command.
-type Command<'c> = (u8, &'c [u8]);
+/// A database number and a RESP-encoded command.
+type PropagatedCommand<'c> = (u8, &'c [u8]);
 
 /// The changes that one shard has applied since it last sent any.
 pub struct ShardChanges {
@@ -29,12 +29,12 @@ pub struct StreamChunk {
     pub bytes: Vec<u8>,
     /// After this chunk, a replica has the state at this log index.
     pub index: u64,
-    /// A checkpoint starts at `index`, so a replica that loads it continues after this chunk.
+    /// A checkpoint is taken at `index`, so a replica that loads it receives the stream from the end of this chunk on.
     pub ends_at_checkpoint: bool,
 }
 
-/// Merges the shards' changes in log order. It buffers only what one shard has applied ahead of another, which the
-/// limit on unapplied writes bounds.
+/// Merges the shards' changes in log order. It buffers only what one shard has applied ahead of another. That amount is
+/// bounded by the limit on committed but unapplied writes.
 pub(super) struct ChangeMerger {
     merge: ShardMerger<PropagationBuffer>,
     /// Everything up to this log index has been emitted.
@@ -66,7 +66,8 @@ impl ChangeMerger {
         (self.db, self.has_started) = (None, false);
     }
 
-    /// Records that a checkpoint starts at this log index. No later entry has been delivered yet.
+    /// Records that a checkpoint is taken at this log index. No later entry may have been passed to the shards yet.
+    /// Returns an empty chunk that marks the checkpoint, if the merge has already reached the index.
     pub fn mark_checkpoint(&mut self, index: u64) -> Option<StreamChunk> {
         if self.emitted_index < index {
             self.pending_checkpoints.push_back(index);
@@ -75,7 +76,7 @@ impl ChangeMerger {
         Some(self.checkpoint_chunk(index, Vec::new()))
     }
 
-    /// Builds the chunk that ends where a checkpoint begins.
+    /// Builds the chunk that ends at the log index of a checkpoint.
     fn checkpoint_chunk(&mut self, index: u64, bytes: Vec<u8>) -> StreamChunk {
         // A replica that starts here has no database selected.
         (self.db, self.has_started) = (None, true);
@@ -121,7 +122,7 @@ impl ChangeMerger {
     fn drain_encoded(&mut self, upto: u64) -> Vec<u8> {
         let mut out = Vec::new();
         let mut put = |mutation: &PropagationBuffer| match mutation.mutation_at(0) {
-            commands if commands.len() < 2 => put_each(commands, &mut self.db, &mut out),
+            commands if commands.len() < 2 => put_commands_with_select(commands, &mut self.db, &mut out),
             commands => put_mutation(commands, &mut self.db, &mut out),
         };
         // A mutation that ran on several shards, such as `MSET`, has commands from each of them.
@@ -145,7 +146,7 @@ impl ChangeMerger {
 /// command touches a hash with a deferred expiry, the transaction ends before that command and a new one begins, so
 /// that the expiry comes first.
 fn put_mutation<'c>(
-    commands: impl Iterator<Item = Command<'c>>,
+    commands: impl Iterator<Item = PropagatedCommand<'c>>,
     selected: &mut Option<u8>,
     out: &mut Vec<u8>,
 ) {
@@ -164,31 +165,32 @@ fn put_mutation<'c>(
         };
         if !deferred.is_empty() && with_args(command, needs) {
             put_transaction(&std::mem::take(&mut atomic), selected, out);
-            put_each(deferred.drain(..), selected, out);
+            put_commands_with_select(deferred.drain(..), selected, out);
             hashes.clear();
         }
         atomic.push((db, command));
     }
     put_transaction(&atomic, selected, out);
-    put_each(deferred, selected, out);
+    put_commands_with_select(deferred, selected, out);
 }
 
 /// Appends commands, wrapped in `MULTI`/`EXEC` if there are several.
-fn put_transaction(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
+fn put_transaction(commands: &[PropagatedCommand<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
     if commands.len() < 2 {
-        return put_each(commands.iter().copied(), selected, out);
+        return put_commands_with_select(commands.iter().copied(), selected, out);
     }
     let before = *selected;
     put_command(&[b"MULTI"], out);
-    put_each(commands.iter().copied(), selected, out);
+    put_commands_with_select(commands.iter().copied(), selected, out);
     put_command(&[b"EXEC"], out);
-    // An old server aborts a transaction with an unknown command, including any `SELECT` in it.
+    // An older replica discards a whole transaction that has an unknown command, including any `SELECT` in it. So if
+    // the transaction changed the database, select it again before the next command.
     *selected = selected.filter(|db| Some(*db) == before);
 }
 
 /// Appends commands, with a `SELECT` wherever the database changes.
-fn put_each<'c>(
-    commands: impl IntoIterator<Item = Command<'c>>,
+fn put_commands_with_select<'c>(
+    commands: impl IntoIterator<Item = PropagatedCommand<'c>>,
     selected: &mut Option<u8>,
     out: &mut Vec<u8>,
 ) {
@@ -209,7 +211,7 @@ fn with_args<R>(command: &[u8], inspect: impl FnOnce(Args<'_>) -> R) -> R {
     inspect(Args::new(command, decoder.spans()))
 }
 
-/// Appends a command.
+/// Appends a RESP-encoded command.
 pub(super) fn put_command(words: &[&[u8]], out: &mut Vec<u8>) {
     encode_command(words, out);
 }
@@ -234,7 +236,8 @@ mod tests {
         }
     }
 
-    /// Renders each chunk as its words, then its log index. The words are in parentheses if a checkpoint starts there.
+    /// Renders each chunk as the text of its commands, then its log index. The text is in parentheses if the chunk ends
+    /// at a checkpoint.
     fn render(chunks: Vec<StreamChunk>) -> Vec<String> {
         let chunks = chunks.into_iter().map(|chunk| {
             let text = String::from_utf8(chunk.bytes).unwrap();
@@ -277,7 +280,8 @@ mod tests {
             render_mutation(&["HSET h f v", expiry]),
             format!("HSET h f v {expiry}")
         );
-        // Each command must follow the expiry, because it clears the expiry, renames the hash, or moves the hash.
+        // `HPEXPIREAT` must not be deferred past these commands, which clear the field's TTL, rename the hash, or move
+        // it to another database.
         for next in ["HSET h f w", "RENAME h i", "swapdb 0 1"] {
             assert_eq!(
                 render_mutation(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
@@ -287,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cross_shard_mutation_becomes_one_transaction() {
+    fn a_multi_shard_command_is_streamed_as_one_transaction() {
         let mut merger = ChangeMerger::new(2);
         merger.mark_checkpoint(0);
         let first = shard_changes(

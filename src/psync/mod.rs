@@ -4,18 +4,19 @@
 //! shards --ShardChanges--> merge.rs (Raft core) --StreamChunk--> stream.rs --> the cores of the replicas' connections
 //! ```
 //! Each core has one [`Primary`]. Only while there are replicas, every shard records its changes as commands
-//! (`command/propagation.rs`), and the core that runs Raft (the *Raft core*) merges them in log order. A full sync
+//! (`command/propagation.rs`), and the core that runs Raft (the *Raft core*) merges them in Raft log order. A full sync
 //! sends a checkpoint as an RDB file (`full_sync.rs`), then the commands after its log index.
 //!
 //! Invariants
 //! - A checkpoint plus the commands after its index reproduce this node's state: no command is missing or repeated.
-//! - A snapshot holds the keys of its group's slots and no others. It fails if its checkpoint has other slots.
-//! - Replicas that read the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
+//! - An RDB snapshot holds the keys of the slots that this node's Raft group serves, and no others. It fails if the
+//!   group's slots change between the request and the checkpoint.
+//! - Replicas that support the same RDB types share a stream, with its id, offsets and backlog (`translate.rs`).
 //! - A stream belongs to one node and ends when that node stops. A replica that comes from another node gets a full
 //!   sync.
 //! - A replica that exceeds `client-output-buffer-limit replica` is disconnected.
 //!
-//! Not done here: writing to the socket (`server/socket/connection.rs`).
+//! `server/socket/connection.rs` writes the data to the replicas' sockets.
 
 mod commands;
 mod full_sync;
@@ -65,8 +66,8 @@ type ReplicaConnection = (usize, u64);
 /// The replication streams, owned by the Raft core.
 pub struct Replicas {
     merger: RefCell<ChangeMerger>,
-    /// One stream for each kind of replica that is attached, or was within `repl-backlog-ttl`. There are only a few
-    /// kinds.
+    /// One stream for each kind of replica (server product and version) that is attached now, or was attached within
+    /// the last `repl-backlog-ttl`. There are only a few kinds.
     streams: RefCell<Vec<(TargetServer, ReplicationStream)>>,
     limits: Cell<(BacklogLimits, OutputLimit)>,
 }
@@ -116,7 +117,7 @@ impl Replicas {
         }
     }
 
-    /// Records that a checkpoint starts at this log index.
+    /// Records that a checkpoint is taken at this log index.
     pub fn mark_checkpoint(&self, index: u64) {
         if self.has_streams()
             && let Some(chunk) = self.merger.borrow_mut().mark_checkpoint(index)
@@ -125,7 +126,8 @@ impl Replicas {
         }
     }
 
-    /// Forces a full resync of all replicas, after this node installed a Raft snapshot or the stream has a gap.
+    /// Forces a full resync of all replicas. Needed when the stream has a gap, such as after this node installed a Raft
+    /// snapshot.
     pub fn force_full_resync(&self) {
         if self.has_streams() {
             self.merger.borrow_mut().reset();

@@ -1,4 +1,4 @@
-//! A bounded byte pipe from the thread that writes a snapshot to its reader, a connection or another thread.
+//! A bounded byte pipe from the thread that produces an RDB snapshot to the connection or thread that consumes it.
 //!
 //! The writer blocks while the pipe is full. An event-loop thread never blocks: it reads the available data when the
 //! socket is writable, and polls about ten times a second.
@@ -130,8 +130,8 @@ impl PipeWriter {
         !state.is_reader_dropped
     }
 
-    /// Sends a newline, which a replica skips before its snapshot. Never blocks. Returns false, and sends nothing, once
-    /// [`PipeWriter::put`] was called or the reader was dropped.
+    /// Sends a newline as a keepalive; a Redis replica ignores newlines before the snapshot. Never blocks. Returns
+    /// false, and sends nothing, once [`PipeWriter::put`] was called or the reader was dropped.
     pub fn keep_alive(&self) -> bool {
         let mut state = self.0.state.lock();
         let is_preparing = !state.has_started && !state.is_reader_dropped;
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_keep_alive_follows_the_first_data() {
+    fn pipe_sends_no_keep_alive_after_the_first_data() {
         let (pipe, writer) = Pipe::new();
         assert!(writer.keep_alive() && writer.keep_alive());
         writer.put(b"$EOF".to_vec());

@@ -14,13 +14,13 @@ use crate::shard::Shard;
 use crate::storage::checkpoint::Store;
 
 use super::commands::{SyncKind, SyncRequest};
-use super::full_sync::{Destination, Snapshot, check_complete};
+use super::full_sync::{Destination, SnapshotJob, check_keyspace_complete};
 use super::merge::ShardChanges;
 use super::pipe::{Pipe, PipeWriter};
 use super::stream::{Replica, ReplicaView};
 use super::{HasReplicas, ReplicaConnection, Replicas};
 
-/// How often a newline is sent while a snapshot is prepared.
+/// How often a keepalive newline is sent while a snapshot is prepared.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Replication traffic between two cores.
@@ -28,20 +28,23 @@ pub enum Message {
     /// To the Raft core: the propagated commands of the sender's shard.
     Changes(Box<ShardChanges>),
     /// The stream has more data for this connection on the receiving core.
-    HasMore(u64),
+    ReplicaHasData(u64),
 }
 
 /// The provider of the checkpoints that snapshots are made from. The Raft core implements it.
 pub trait Checkpoints {
+    /// Whether this node is a witness: a Raft voter that stores no data.
     fn is_witness(&self) -> bool;
 
     fn store(&self) -> Arc<Store>;
 
-    /// Calls `done` once a checkpoint that begins after this call is complete.
+    /// Requests a new checkpoint, and calls `done` once it is complete. A checkpoint that is already in progress does
+    /// not satisfy the request.
     fn save(&self, done: impl FnOnce(Result<(), String>) + 'static);
 }
 
-/// What a connection is sent after `SYNC` or `PSYNC`: a snapshot, then the command stream. Either may be missing.
+/// What a connection is sent after `SYNC` or `PSYNC`: a snapshot, then the command stream. A partial resync has no
+/// snapshot, and a snapshot-only `SYNC` has no stream.
 #[derive(Debug)]
 pub struct SyncOutput {
     pub snapshot: Option<Pipe>,
@@ -110,11 +113,12 @@ impl Primary {
         out.send(self.raft_core, Message::Changes(changes.into()));
     }
 
-    /// Handles a message of another core. Returns the connection that has more to send, if any.
+    /// Handles a message from another core. Returns the client id of the replica connection that now has data to send,
+    /// if any.
     pub fn receive(&self, message: Message, out: &mut impl Outbox<Message>) -> Option<u64> {
         match message {
-            Message::HasMore(client) => return Some(client),
-            Message::Changes(changes) => wake(self.replicas.as_ref()?.add_changes(*changes), out),
+            Message::ReplicaHasData(client) => return Some(client),
+            Message::Changes(changes) => wake_replica_connections(self.replicas.as_ref()?.add_changes(*changes), out),
         }
         None
     }
@@ -124,11 +128,11 @@ impl Primary {
         if let Some(replicas) = &self.replicas {
             let (has_replicas, waiting) = replicas.tick(config, now_ms);
             self.has_replicas.set(has_replicas);
-            wake(waiting, out);
+            wake_replica_connections(waiting, out);
         }
     }
 
-    /// The replicas, for `INFO`. The last write is at `last_command_index`.
+    /// The replicas, for `INFO`. The last write is at log index `last_command_index`.
     pub fn views(&self, last_command_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let replicas = self.replicas.as_ref();
         replicas.map_or(Vec::new(), |replicas| {
@@ -139,7 +143,7 @@ impl Primary {
     /// Starts a full or partial sync. Runs on the Raft core.
     ///
     /// # Errors
-    /// This node is a witness, or its data is incomplete.
+    /// This node is a witness (a voter that stores no data), or its data is incomplete.
     pub fn start_sync(
         &self,
         SyncRequest { eof_mark, kind }: SyncRequest,
@@ -151,9 +155,9 @@ impl Primary {
             SyncKind::Snapshot(receiver) => {
                 check_can_snapshot(source, catalog)
                     .map_err(|error| Error::new(format!("ERR {error}")))?;
-                let destination = Destination::Client { mark: eof_mark };
+                let destination = Destination::Client { eof_mark };
                 (
-                    Some(Snapshot::new(destination, receiver, catalog)),
+                    Some(SnapshotJob::new(destination, receiver, catalog)),
                     None,
                     "ERR",
                 )
@@ -163,16 +167,16 @@ impl Primary {
                 let replicas = replicas.ok_or(Error::fixed(
                     "ERR a witness has no data: replicate from another node",
                 ))?;
-                let (knows_offsets, receiver) = (request.knows_offsets, request.receiver);
+                let (uses_psync, receiver) = (request.uses_psync, request.receiver);
                 let (replica, is_partial) = replicas.attach(request, now_ms);
                 // Make every shard record its changes before the checkpoint begins, so that none is missed.
                 self.has_replicas.set(true);
                 let destination = Destination::Replica {
                     replica: replica.clone(),
-                    mark: eof_mark,
-                    knows_offsets,
+                    eof_mark,
+                    uses_psync,
                 };
-                let snapshot = (!is_partial).then(|| Snapshot::new(destination, receiver, catalog));
+                let snapshot = (!is_partial).then(|| SnapshotJob::new(destination, receiver, catalog));
                 // Errors get the prefix `LOADING`, which makes a Redis replica retry.
                 (snapshot, Some(replica), "LOADING")
             }
@@ -191,7 +195,7 @@ pub fn back_up(
     if let Err(error) = check_can_snapshot(source, catalog) {
         return on_ready(Err(error));
     }
-    let snapshot = Snapshot::new(Destination::Backup, TargetServer::Lossless, catalog);
+    let snapshot = SnapshotJob::new(Destination::Backup, TargetServer::Lossless, catalog);
     let store = source.store();
     source.save(move |saved| {
         let (pipe, writer) = Pipe::new();
@@ -205,15 +209,15 @@ fn check_can_snapshot(source: &impl Checkpoints, catalog: &Catalog) -> Result<()
     if source.is_witness() {
         return Err("a witness has no data: ask another node".into());
     }
-    check_complete(catalog)
+    check_keyspace_complete(catalog)
 }
 
 /// Writes a checkpoint and sends it to a connection. A failure before the RDB file begins is sent as an error reply,
 /// with `code` as its prefix.
-fn send_snapshot(snapshot: Snapshot, source: &impl Checkpoints, code: &'static str) -> Pipe {
+fn send_snapshot(snapshot: SnapshotJob, source: &impl Checkpoints, code: &'static str) -> Pipe {
     let (pipe, writer) = Pipe::new();
     let (writer, store) = (Arc::new(writer), source.store());
-    keep_alive(&writer);
+    spawn_keep_alive_task(&writer);
     source.save(move |saved| {
         if let Err(error) = saved.and_then(|()| snapshot.spawn(&store, writer.clone())) {
             writer.put(format!("-{code} {error}\r\n").into_bytes());
@@ -223,7 +227,7 @@ fn send_snapshot(snapshot: Snapshot, source: &impl Checkpoints, code: &'static s
 }
 
 /// Sends a newline periodically until the snapshot starts.
-fn keep_alive(writer: &Arc<PipeWriter>) {
+fn spawn_keep_alive_task(writer: &Arc<PipeWriter>) {
     writer.keep_alive();
     let writer = Arc::downgrade(writer);
     rt::spawn(async move {
@@ -236,8 +240,8 @@ fn keep_alive(writer: &Arc<PipeWriter>) {
     });
 }
 
-fn wake(waiting: Vec<ReplicaConnection>, out: &mut impl Outbox<Message>) {
+fn wake_replica_connections(waiting: Vec<ReplicaConnection>, out: &mut impl Outbox<Message>) {
     for (core, client) in waiting {
-        out.send(core, Message::HasMore(client));
+        out.send(core, Message::ReplicaHasData(client));
     }
 }

@@ -23,10 +23,11 @@ use super::merge::{StreamChunk, put_command};
 /// Blocks of at least this size are freed on another thread.
 const BACKGROUND_FREE_BYTES_MIN: usize = 1 << 20;
 
-/// The number of checkpoint offsets retained. A checkpoint is sent soon or not at all, so a few suffice.
+/// For how many recent checkpoints the stream offset is remembered. A full sync looks up the offset soon after its
+/// checkpoint was taken, so a few suffice.
 const CHECKPOINT_OFFSETS_MAX: usize = 16;
 
-/// How long a full sync waits for all shards to report the changes before its checkpoint.
+/// How long a full sync waits for all shards to report their changes up to the log index of its checkpoint.
 const CHECKPOINT_OFFSET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits of the backlog that is retained for partial resyncs.
@@ -45,8 +46,9 @@ pub struct StreamRequest {
     /// The replica's IP address, and its announced port.
     pub address: String,
     pub port: u16,
-    /// The replica sent `PSYNC`, so it tracks offsets.
-    pub knows_offsets: bool,
+    /// The replica sent `PSYNC` rather than `SYNC`, so it tracks replication offsets.
+    pub uses_psync: bool,
+    /// The replica's server product and version.
     pub receiver: TargetServer,
     pub connection: ReplicaConnection,
 }
@@ -57,7 +59,7 @@ pub struct ReplicaView {
     pub address: String,
     pub port: u16,
     pub state: &'static str,
-    /// The log index that the replica has acknowledged. `None` if it is fully caught up.
+    /// The Raft log index that the replica has acknowledged. `None` if it is fully caught up.
     pub acked_index: Option<u64>,
     /// Time since the replica was last active.
     pub idle_ms: u64,
@@ -71,15 +73,15 @@ pub(super) struct ReplicationStream(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    state: Mutex<State>,
+    state: Mutex<StreamState>,
     checkpoint_marked: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct StreamState {
     /// The replication id, 40 hex digits. Empty while the stream is inactive.
     id: String,
-    blocks: VecDeque<Block>,
+    blocks: VecDeque<BacklogBlock>,
     /// The stream's end offset, and the end offset of the last command that is not a ping.
     end_offset: u64,
     commands_end_offset: u64,
@@ -96,11 +98,11 @@ struct State {
     last_attached_ms: u64,
     /// Counts the data omitted from the commands because the replicas cannot store it.
     losses: LossCounter,
-    /// The highest number of omissions in any snapshot that was sent for this stream.
-    snapshot_omitted_max: u64,
+    /// The largest number of values and databases that were omitted from any one snapshot sent for this stream.
+    snapshot_omitted_count_max: u64,
 }
 
-struct Block {
+struct BacklogBlock {
     start_offset: u64,
     bytes: Vec<u8>,
     /// At the block's end, the stream is complete up to this log index.
@@ -108,7 +110,7 @@ struct Block {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum SyncStage {
     /// The replica's snapshot is being written or sent.
     AwaitingSnapshot,
     /// The snapshot was sent, and the replica is loading it.
@@ -121,7 +123,7 @@ enum Stage {
 struct ReplicaState {
     id: u64,
     request: StreamRequest,
-    stage: Stage,
+    stage: SyncStage,
     /// The offset sent so far; later bytes are retained. Until the checkpoint is ready, this is the stream's end offset
     /// at the time the replica attached.
     sent_offset: u64,
@@ -133,13 +135,13 @@ struct ReplicaState {
     omitted_count: u64,
 }
 
-impl Block {
+impl BacklogBlock {
     fn end_offset(&self) -> u64 {
         self.start_offset + self.bytes.len() as u64
     }
 }
 
-impl State {
+impl StreamState {
     fn start_offset(&self) -> u64 {
         self.blocks
             .front()
@@ -148,7 +150,7 @@ impl State {
 
     fn connected_replica(&mut self, replica_id: u64) -> Option<&mut ReplicaState> {
         let mut replicas = self.replicas.iter_mut();
-        replicas.find(|replica| replica.id == replica_id && replica.stage != Stage::Disconnected)
+        replicas.find(|replica| replica.id == replica_id && replica.stage != SyncStage::Disconnected)
     }
 
     fn append(&mut self, bytes: Vec<u8>, index: u64) {
@@ -160,7 +162,7 @@ impl State {
                 last.index = index;
             }
             // A large chunk becomes its own block, without a copy.
-            _ => self.blocks.push_back(Block {
+            _ => self.blocks.push_back(BacklogBlock {
                 start_offset,
                 bytes,
                 index,
@@ -169,7 +171,7 @@ impl State {
         let (end, limit) = (self.end_offset, self.limit);
         for replica in &mut self.replicas {
             let lag_bytes = end - replica.first_needed_offset(&self.checkpoint_offsets, end);
-            if replica.stage != Stage::Disconnected && limit.is_exceeded(lag_bytes as usize) {
+            if replica.stage != SyncStage::Disconnected && limit.is_exceeded(lag_bytes as usize) {
                 replica.disconnect("client-output-buffer-limit exceeded (hard limit)");
             }
         }
@@ -181,7 +183,7 @@ impl State {
         let connected = self
             .replicas
             .iter()
-            .filter(|replica| replica.stage != Stage::Disconnected);
+            .filter(|replica| replica.stage != SyncStage::Disconnected);
         let backlog = self.end_offset.saturating_sub(self.backlog.bytes);
         let needed = connected
             .map(|replica| replica.first_needed_offset(&self.checkpoint_offsets, self.end_offset));
@@ -191,7 +193,7 @@ impl State {
             .partition_point(|block| block.end_offset() <= retain_from);
         let obsolete = self.blocks.drain(..obsolete);
         let large = obsolete.filter(|block| block.bytes.len() >= BACKGROUND_FREE_BYTES_MIN);
-        let large: Vec<Block> = large.collect();
+        let large: Vec<BacklogBlock> = large.collect();
         if !large.is_empty() {
             rt::discard(large);
         }
@@ -199,7 +201,7 @@ impl State {
 
     /// A lower bound for the log index that a replica has reached once it has the stream up to `offset`. `None` if
     /// `offset` covers everything up to the last write, at `last_command_index`.
-    fn index_at(&self, offset: u64, last_command_index: u64) -> Option<u64> {
+    fn log_index_at_offset(&self, offset: u64, last_command_index: u64) -> Option<u64> {
         if offset >= self.commands_end_offset {
             return (self.index < last_command_index).then_some(self.index);
         }
@@ -212,8 +214,8 @@ impl State {
 }
 
 impl ReplicaState {
-    /// The first offset that this replica still needs. A waiting replica uses the first checkpoint that starts after it
-    /// attached.
+    /// The first offset that this replica still needs. A replica that still waits for its snapshot will start at the
+    /// first checkpoint taken after it attached.
     fn first_needed_offset(&self, checkpoint_offsets: &VecDeque<(u64, u64)>, end: u64) -> u64 {
         if self.has_start_offset {
             return self.sent_offset;
@@ -227,7 +229,7 @@ impl ReplicaState {
     fn disconnect(&mut self, reason: &str) {
         let (address, port) = (&self.request.address, self.request.port);
         tracing::warn!("disconnecting replica {address}:{port}: {reason}");
-        self.stage = Stage::Disconnected;
+        self.stage = SyncStage::Disconnected;
     }
 
     /// Enforces the soft output limit and the replication timeout.
@@ -254,7 +256,7 @@ impl ReplicationStream {
         !self.0.state.lock().id.is_empty()
     }
 
-    /// Starts a new history with a new id, and disconnects all replicas.
+    /// Starts a new replication history with a new replication id, and disconnects all replicas.
     pub fn reset(&self) {
         let mut state = self.0.state.lock();
         let state = &mut *state;
@@ -270,7 +272,7 @@ impl ReplicationStream {
         self.0.checkpoint_marked.notify_all();
     }
 
-    /// See [`Replicas::attach`](super::Replicas::attach).
+    /// Attaches a replica to this stream. Returns its handle, and whether a partial resync is possible.
     pub fn attach(&self, request: StreamRequest, now_ms: u64) -> (Replica, bool) {
         let mut state = self.0.state.lock();
         let wanted = request.resume_from.as_ref();
@@ -282,13 +284,13 @@ impl ReplicationStream {
         state.next_replica_id += 1;
         let sent_offset = resume_offset.unwrap_or(state.end_offset);
         let omitted_count =
-            resume_offset.map_or(0, |_| state.snapshot_omitted_max + state.losses.count());
+            resume_offset.map_or(0, |_| state.snapshot_omitted_count_max + state.losses.count());
         state.replicas.push(ReplicaState {
             id: replica_id,
             request,
             stage: match resume_offset {
-                Some(_) => Stage::Online,
-                None => Stage::AwaitingSnapshot,
+                Some(_) => SyncStage::Online,
+                None => SyncStage::AwaitingSnapshot,
             },
             sent_offset,
             has_start_offset: resume_offset.is_some(),
@@ -297,9 +299,9 @@ impl ReplicationStream {
             over_soft_limit_since_ms: None,
             omitted_count,
         });
-        let handle = Handle {
+        let handle = ReplicaHandle {
             shared: self.0.clone(),
-            number: replica_id,
+            replica_id,
         };
         (Replica(handle.into()), resume_offset.is_some())
     }
@@ -321,7 +323,7 @@ impl ReplicationStream {
         }
     }
 
-    /// Records that the next chunk omits data of a key.
+    /// Records that data of `key` is omitted from the next chunk, because the replicas cannot store it.
     pub fn record_loss(&self, loss: Loss, key: &[u8]) {
         let mut state = self.0.state.lock();
         state.losses.add("a replica", loss, key);
@@ -336,12 +338,13 @@ impl ReplicationStream {
         let state = self.0.state.lock();
         let waiting = state.replicas.iter();
         let waiting = waiting.filter(|replica| {
-            replica.stage == Stage::Online && replica.sent_offset < state.end_offset
+            replica.stage == SyncStage::Online && replica.sent_offset < state.end_offset
         });
         waiting.map(|replica| replica.request.connection).collect()
     }
 
-    /// See [`Replicas::tick`](super::Replicas::tick). Returns whether a ping was appended.
+    /// Periodic maintenance: applies the given limits, disconnects idle or slow replicas, expires the backlog and
+    /// appends pings. Returns whether a ping was appended.
     pub fn tick(&self, backlog: BacklogLimits, mut limit: OutputLimit, now_ms: u64) -> bool {
         let mut state = self.0.state.lock();
         let state = &mut *state;
@@ -354,7 +357,7 @@ impl ReplicationStream {
             return false;
         }
         for replica in &mut state.replicas {
-            if replica.stage != Stage::Disconnected {
+            if replica.stage != SyncStage::Disconnected {
                 let lag_bytes = state.end_offset
                     - replica.first_needed_offset(&state.checkpoint_offsets, state.end_offset);
                 replica.check_timeouts(lag_bytes, limit, now_ms);
@@ -387,17 +390,17 @@ impl ReplicationStream {
         let connected = state
             .replicas
             .iter()
-            .filter(|replica| replica.stage != Stage::Disconnected);
+            .filter(|replica| replica.stage != SyncStage::Disconnected);
         let views = connected.map(|replica| ReplicaView {
             address: replica.request.address.clone(),
             port: replica.request.port,
             state: match replica.stage {
-                Stage::AwaitingSnapshot => "wait_bgsave",
-                Stage::Loading => "send_bulk",
+                SyncStage::AwaitingSnapshot => "wait_bgsave",
+                SyncStage::Loading => "send_bulk",
                 _ => "online",
             },
             acked_index: match replica.stage {
-                Stage::Online => state.index_at(replica.acked_offset, last_command_index),
+                SyncStage::Online => state.log_index_at_offset(replica.acked_offset, last_command_index),
                 _ => Some(0),
             },
             idle_ms: now_ms.saturating_sub(replica.last_active_ms),
@@ -409,16 +412,16 @@ impl ReplicationStream {
 
 /// A handle to an attached replica. Dropping the last clone detaches it.
 #[derive(Clone)]
-pub struct Replica(Arc<Handle>);
+pub struct Replica(Arc<ReplicaHandle>);
 
-struct Handle {
+struct ReplicaHandle {
     shared: Arc<Shared>,
-    number: u64,
+    replica_id: u64,
 }
 
 impl std::fmt::Debug for Replica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Replica({})", self.0.number)
+        write!(f, "Replica({})", self.0.replica_id)
     }
 }
 
@@ -430,10 +433,10 @@ impl Replica {
 
     /// Positions the replica after the checkpoint at this log index, and returns the replication id and offset. Blocks
     /// until every shard has reported the earlier changes. `None` if the stream cannot continue from there.
-    pub fn start_at(&self, index: u64) -> Option<(String, u64)> {
+    pub fn start_at_checkpoint(&self, index: u64) -> Option<(String, u64)> {
         let shared = &self.0.shared;
-        let is_missing = |state: &mut State| {
-            let is_attached = state.connected_replica(self.0.number).is_some();
+        let is_missing = |state: &mut StreamState| {
+            let is_attached = state.connected_replica(self.0.replica_id).is_some();
             is_attached && !state.checkpoint_offsets.iter().any(|mark| mark.0 == index)
         };
         let waited = shared.checkpoint_marked.wait_timeout_while(
@@ -451,7 +454,7 @@ impl Replica {
             return None;
         }
         let id = state.id.clone();
-        let replica = state.connected_replica(self.0.number)?;
+        let replica = state.connected_replica(self.0.replica_id)?;
         (replica.sent_offset, replica.acked_offset) = (offset, offset);
         (replica.has_start_offset, replica.last_active_ms) = (true, clock::now_ms());
         Some((id, offset))
@@ -461,18 +464,18 @@ impl Replica {
     /// part.
     pub fn mark_snapshot_sent(&self, omitted: u64) {
         let mut state = self.0.shared.state.lock();
-        state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
-        if let Some(replica) = state.connected_replica(self.0.number) {
-            replica.stage = Stage::Loading;
+        state.snapshot_omitted_count_max = state.snapshot_omitted_count_max.max(omitted);
+        if let Some(replica) = state.connected_replica(self.0.replica_id) {
+            replica.stage = SyncStage::Loading;
             replica.omitted_count += omitted;
         }
     }
 
-    /// Whether the replica is past its snapshot transfer.
+    /// Whether the replica is connected and its whole snapshot was sent, or it needed none.
     pub fn is_snapshot_sent(&self) -> bool {
         let mut state = self.0.shared.state.lock();
-        let replica = state.connected_replica(self.0.number);
-        replica.is_some_and(|one| one.stage != Stage::AwaitingSnapshot)
+        let replica = state.connected_replica(self.0.replica_id);
+        replica.is_some_and(|one| one.stage != SyncStage::AwaitingSnapshot)
     }
 
     pub fn is_disconnected(&self) -> bool {
@@ -480,7 +483,7 @@ impl Replica {
             .shared
             .state
             .lock()
-            .connected_replica(self.0.number)
+            .connected_replica(self.0.replica_id)
             .is_none()
     }
 
@@ -489,8 +492,8 @@ impl Replica {
         let mut state = self.0.shared.state.lock();
         let state = &mut *state;
         let replicas = state.replicas.iter_mut();
-        let mut replicas = replicas.filter(|one| one.stage == Stage::Online);
-        let Some(replica) = replicas.find(|one| one.id == self.0.number) else {
+        let mut replicas = replicas.filter(|one| one.stage == SyncStage::Online);
+        let Some(replica) = replicas.find(|one| one.id == self.0.replica_id) else {
             return;
         };
         let first = state
@@ -510,27 +513,27 @@ impl Replica {
 
     /// Records activity: the replica has read data, or sent a keepalive while loading.
     pub fn mark_active(&self, now_ms: u64) {
-        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.number) {
+        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.replica_id) {
             replica.last_active_ms = now_ms;
         }
     }
 
-    /// Handles `REPLCONF ACK`. The first one also signals that the snapshot is loaded.
+    /// Handles `REPLCONF ACK`. The first ack also signals that the snapshot is loaded.
     pub fn acknowledge(&self, offset: u64, now_ms: u64) {
-        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.number) {
+        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.replica_id) {
             replica.acked_offset = offset.min(replica.sent_offset);
             replica.last_active_ms = now_ms;
-            if replica.stage == Stage::Loading {
-                replica.stage = Stage::Online;
+            if replica.stage == SyncStage::Loading {
+                replica.stage = SyncStage::Online;
             }
         }
     }
 }
 
-impl Drop for Handle {
+impl Drop for ReplicaHandle {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.replicas.retain(|replica| replica.id != self.number);
+        state.replicas.retain(|replica| replica.id != self.replica_id);
     }
 }
 

@@ -1,8 +1,9 @@
-//! Rewrites the command stream for one kind of replica.
+//! Rewrites the replication stream so that a given Redis, Valkey or quorate version can apply it.
 //!
-//! The shards propagate commands that preserve all data. Three kinds depend on the receiver: `RESTORE`, whose payload
-//! must have an RDB type that the receiver can read; `HPEXPIREAT`; and commands marked with
-//! [`PropagationBuffer::LOSSLESS_PREFIX`]. Redis 7.0 understands all others.
+//! The shards propagate commands that preserve all data. Three kinds of command may need rewriting: `RESTORE`, whose
+//! payload must have an RDB type that the receiver can read; `HPEXPIREAT`, which needs hash field expiry; and commands
+//! marked with [`PropagationBuffer::LOSSLESS_PREFIX`], which are sent only to quorate replicas. Redis 7.0
+//! understands all others.
 
 use memchr::memmem;
 
@@ -19,7 +20,7 @@ use super::merge::{HPEXPIREAT_PREFIX, put_command};
 /// The start of `RESTORE key time payload REPLACE ABSTTL`.
 const RESTORE_PREFIX: &[u8] = b"*6\r\n$7\r\nRESTORE\r\n";
 
-/// Bytes of a payload's version and checksum.
+/// The size of the footer of a `RESTORE` payload: RDB version and checksum.
 const FOOTER_BYTES: usize = 10;
 
 /// Returns the commands rewritten for `receiver`, or `None` if they need no change. Calls `on_loss` for each key whose
@@ -81,7 +82,8 @@ pub(super) fn translate(
     })
 }
 
-/// Reads the words of the first command and returns its length. `None` at the end.
+/// Parses the first command's name and arguments into `words`, and returns its encoded length. `None` if no command is
+/// left.
 fn parse_command<'c>(commands: &'c [u8], words: &mut Vec<&'c [u8]>) -> Option<usize> {
     let mut rest = commands;
     let Token::Array(count) = Token::take(&mut rest)? else {
@@ -97,7 +99,8 @@ fn parse_command<'c>(commands: &'c [u8], words: &mut Vec<&'c [u8]>) -> Option<us
     Some(commands.len() - rest.len())
 }
 
-/// The replacement for a `RESTORE` whose payload the receiver cannot read.
+/// Rewrites a `RESTORE` whose payload the receiver cannot read: to one with an RDB type that it supports, or to `DEL`
+/// if there is none. `None` if the command is left unchanged.
 fn rewrite_restore(
     key: &[u8],
     time: &[u8],

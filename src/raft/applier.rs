@@ -1,4 +1,5 @@
-//! The traits that a group's owner implements: the state machine and the vote store.
+//! The traits that the user of a Raft group implements: the state machine ([`Applier`]) and the vote store. A
+//! *checkpoint* is what Raft calls a snapshot.
 
 use std::io;
 
@@ -16,32 +17,34 @@ pub type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
 /// Identifies a complete checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointMeta {
-    /// The checkpoint is the state after exactly this entry.
+    /// The last log entry that the checkpoint includes.
     pub position: Position,
-    /// The newest membership at or before `position`, as passed to [`Applier::skip`]. Empty if there was none.
+    /// The newest serialized membership at or before `position`, as passed to [`Applier::skip`]. Empty if
+    /// there was none.
     pub membership: Bytes,
 }
 
 /// Applies a group's committed entries. Runs on the group's executor; nothing here is `Send`.
 ///
 /// Every committed index is seen exactly once and in order, by [`apply`](Applier::apply),
-/// [`on_fragment`](Applier::on_fragment) or [`skip`](Applier::skip), starting after the checkpoint that the group was
-/// started from.
+/// [`on_fragment`](Applier::on_fragment) or [`skip`](Applier::skip), starting after the
+/// checkpoint that the group was started from.
 pub trait Applier {
-    /// Applies the committed normal entry at `position`. `tag` is set if this member proposed the entry since it
-    /// started. Nothing may be awaited here. A panic stops the group as a storage failure does, and does not reach the
-    /// executor.
+    /// Applies the payload of the committed entry at `position`. `tag` is the id that was passed to `Group::propose`;
+    /// it is set only if this process proposed the entry. Nothing may be awaited here. A panic stops the group as a
+    /// storage failure does, and does not reach the executor.
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes);
 
     /// Reports a non-final fragment of a large payload at `position`. The payload is applied with its last fragment;
     /// until then, checkpoints end before the first fragment.
     fn on_fragment(&self, _position: Position) {}
 
-    /// Reports a blank or membership entry at `position`. The newest `membership`, which is opaque, must be stored with
-    /// the next checkpoint.
+    /// Reports a blank or membership entry at `position`. It has no payload to apply, but the newest `membership`,
+    /// which is opaque, must be stored with the next checkpoint.
     fn skip(&self, position: Position, membership: Option<Bytes>);
 
-    /// As [`skip`](Applier::skip), for a membership entry that is a step in splitting the group (see `lineage.rs`).
+    /// As [`skip`](Applier::skip), for a membership entry that is a step in splitting the
+    /// Raft group in two (see `lineage.rs`).
     fn on_split(&self, position: Position, membership: Bytes, _split: Split) {
         self.skip(position, Some(membership));
     }
@@ -55,7 +58,7 @@ pub trait Applier {
     /// Resolves when [`has_capacity`](Applier::has_capacity) may have become true.
     ///
     /// # Errors
-    /// Nothing more will be applied: the state machine stops.
+    /// If the applier will never accept entries again. The state machine then stops.
     fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async {
             crate::rt::yield_now().await;
@@ -80,9 +83,9 @@ pub trait Applier {
     /// content must stay stable however long reading takes. Nothing is read until the first chunk is polled.
     fn export(&self) -> Option<(CheckpointMeta, Chunks)>;
 
-    /// Stages a checkpoint from another node without changing the state. Pass the result to
-    /// [`install`](Applier::install), or drop it to discard the checkpoint. By default nothing is staged, and the
-    /// chunks are received during the install.
+    /// Stores a checkpoint from another node in a staging area, without changing the state machine's state. Pass the
+    /// result to [`install`](Applier::install), or drop it to discard the checkpoint. By default nothing is staged, and
+    /// the chunks are received during the install.
     ///
     /// # Errors
     /// If the checkpoint is incomplete or corrupt, or the disk fails; `WouldBlock` if another one is being received.
@@ -101,9 +104,9 @@ pub trait Applier {
     /// Any error stops the group: a half-replaced state must not be served.
     fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// The proposal with this tag will not be applied here under this tag: it was refused ([`Unavailable::NoLeader`]),
-    /// or its outcome is not known ([`Unavailable::Uncertain`]). Called at most once for a tag, and never for one that
-    /// [`apply`](Applier::apply) has seen. It must not panic.
+    /// Reports that [`apply`](Applier::apply) will never be called with `tag`: the proposal was refused
+    /// ([`Unavailable::NoLeader`]), or its outcome is not known ([`Unavailable::Uncertain`]). Called at most once for a
+    /// tag, and never for one that [`apply`](Applier::apply) has seen. It must not panic.
     fn on_proposal_failed(&self, tag: u64, reason: Unavailable);
 }
 

@@ -1,19 +1,20 @@
-//! Serializes votes and memberships. Integers are little-endian.
+//! Serializes Raft votes and memberships. Integers are little-endian.
 //!
 //! ```text
 //! vote               version u8 (2) | term u64 | node id u64 | committed u8
 //! membership         version u8 (2) | config count u16 | configs | node count u16 | nodes
 //! config             voter count u16 | voter ids, u64 each
 //! node               id u64 | address length u16 | address | zone length u16 | zone | kind
-//! kind               0                           a data node
+//! kind               0                           a node that stores data
 //!                    1                           a witness
-//!                    2 | group u16               leaves for that group in a split (cluster version 2)
-//!                    3 | group u16 | epoch u32   leaves in a split that can be aborted (cluster version 3)
+//!                    2 | group u16               a learner leaving for `group` in a split (since cluster version 2)
+//!                    3 | group u16 | epoch u32   as 2, but the split can be aborted (since cluster version 3)
 //! stored membership  version u8 (2) | has position u8 | term u64 | leader id u64 | index u64 | membership
 //! ```
 //!
 //! A membership has one config (set of voters), or two in a joint configuration. A node in no config is a learner. A
-//! stored membership includes its log position, which is valid only if `has position` is 1.
+//! witness is a voter that stores no data. In a split, some learners leave to form a new Raft group (see `lineage.rs`).
+//! A stored membership includes its log position, which is valid only if `has position` is 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,9 +27,9 @@ use crate::storage::log::Position;
 
 const VERSION: u8 = 2;
 
-/// Values of the `kind` byte for a node that leaves in a split.
+/// Values of the `kind` byte for a node that leaves for a new Raft group in a split.
 const KIND_LEAVING: u8 = 2;
-const KIND_LEAVING_IN_EPOCH: u8 = 3;
+const KIND_LEAVING_WITH_EPOCH: u8 = 3;
 
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(18);
@@ -77,7 +78,7 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         match node.split_target {
             None => out.put_u8(node.is_witness.into()),
             Some(SplitTarget { group, epoch }) => {
-                out.put_u8(epoch.map_or(KIND_LEAVING, |_| KIND_LEAVING_IN_EPOCH));
+                out.put_u8(epoch.map_or(KIND_LEAVING, |_| KIND_LEAVING_WITH_EPOCH));
                 out.put_u16_le(group);
                 epoch.into_iter().for_each(|epoch| out.put_u32_le(epoch));
             }
@@ -110,9 +111,9 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
         let (addr, zone) = (fields.text()?, fields.text()?);
         let (is_witness, split_target) = match fields.u8()? {
             kind @ (0 | 1) => (kind == 1, None),
-            kind @ (KIND_LEAVING | KIND_LEAVING_IN_EPOCH) => {
+            kind @ (KIND_LEAVING | KIND_LEAVING_WITH_EPOCH) => {
                 let group = fields.u16()?;
-                let epoch = (kind == KIND_LEAVING_IN_EPOCH)
+                let epoch = (kind == KIND_LEAVING_WITH_EPOCH)
                     .then(|| fields.u32())
                     .transpose()?;
                 if epoch > Some(EPOCH_MAX) {

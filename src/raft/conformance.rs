@@ -19,18 +19,18 @@ use super::types::TypeConfig;
 use crate::storage::log::{Backend, Log, Options};
 
 /// A resource that must outlive a store's test, such as a temporary directory.
-pub type Guard = Box<dyn Any + Send + Sync>;
+pub type TestResource = Box<dyn Any + Send + Sync>;
 
 /// A fresh, empty log and vote store.
-pub type TestStores = (Guard, Rc<dyn Log>, Rc<dyn VoteStore>);
+pub type TestStores = (TestResource, Rc<dyn Log>, Rc<dyn VoteStore>);
 
-struct Builder<F>(F);
+struct TestStoreBuilder<F>(F);
 
-impl<F> StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder<F>
+impl<F> StoreBuilder<TypeConfig, LogStore, StateMachine, TestResource> for TestStoreBuilder<F>
 where
     F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
-    async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
+    async fn build(&self) -> Result<(TestResource, LogStore, StateMachine), StorageError<TypeConfig>> {
         let (guard, log, votes) = (self.0)().await;
         let applier = TestApplier::new();
         applier.allows_gaps.set(true);
@@ -55,7 +55,7 @@ where
     F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
     Glommio::run(async {
-        let passed = Suite::test_all(Builder(make)).await;
+        let passed = Suite::test_all(TestStoreBuilder(make)).await;
         passed.expect("openraft's log-store suite");
     });
 }
@@ -64,7 +64,7 @@ where
 fn memory_log_passes_openraft_suite() {
     run_log_suite(|| {
         Box::pin(async {
-            let guard: Guard = Box::new(());
+            let guard: TestResource = Box::new(());
             let log: Rc<dyn Log> = MemoryLog::new();
             let votes: Rc<dyn VoteStore> = MemoryVotes::new();
             (guard, log, votes)

@@ -1,4 +1,4 @@
-//! Recovery from permanent quorum loss: forces a new group from one member's disk.
+//! Recovery from permanent quorum loss: creates a new Raft group from the disk of one surviving member.
 //!
 //! The survivor becomes the only voter, under a new node id, through a membership entry appended in a new term. Old
 //! members keep addressing the old id and cannot reach it: whatever they still commit is a separate history.
@@ -15,7 +15,7 @@ use crate::storage::log::{Log, Position, Record};
 
 use super::applier::{CheckpointMeta, VoteStore};
 use super::codec;
-use super::group::{Member, append, write_membership};
+use super::group::{Member, append_offline, write_membership};
 use super::lineage::{SplitTarget, encode_term, epoch_of, group_of};
 use super::types::{
     KIND_FIRST, KIND_LAST, KIND_MEMBERSHIP, KIND_MIDDLE, KIND_NORMAL, LeaderId, StoredMembership,
@@ -25,7 +25,7 @@ use super::types::{
 /// The Raft state on one member's disk.
 #[derive(Debug, Clone)]
 pub struct SurvivorState {
-    /// The last entry; `None` if there never was one.
+    /// The last entry in the log or the checkpoint; `None` if there never was one.
     pub last_position: Option<Position>,
     /// The last proposed payload, if the log still has it.
     pub last_payload: Option<Bytes>,
@@ -37,9 +37,10 @@ pub struct SurvivorState {
 /// The initial state of a recovered group.
 pub struct RecoveryPlan {
     pub group: u16,
-    /// The epoch of the recovered group (see `lineage.rs`). Must not be lower than the epoch in the log.
+    /// The epoch of the recovered group, which distinguishes its history from earlier ones with the same group id (see
+    /// `lineage.rs`). Must not be lower than the epoch in the log.
     pub epoch: u32,
-    /// An entry that is applied before any client is served.
+    /// The payload of an entry to append after the new membership. It is applied before any client is served.
     pub payload: Option<Bytes>,
 }
 
@@ -98,7 +99,7 @@ impl SurvivorState {
         voters.collect()
     }
 
-    /// The learners, each with the new group that a split is moving it to, if any.
+    /// The learners, each with the new Raft group that it is about to join in a group split, if any.
     pub fn learners(&self) -> Vec<(Member, Option<SplitTarget>)> {
         let is_learner = |id: u64| self.membership.voter_ids().all(|voter| voter != id);
         let learners = self.membership.nodes().filter(|(id, _)| is_learner(**id));
@@ -119,7 +120,8 @@ impl SurvivorState {
     /// interrupted, it can be repeated with another id.
     ///
     /// # Errors
-    /// On an I/O error, or if the node already has a term of a later group or epoch.
+    /// On an I/O error, or if the node's term already belongs to a later group or epoch than that of `plan` (a term
+    /// encodes both).
     pub async fn force_new_cluster(
         &self,
         log: &dyn Log,
@@ -149,7 +151,7 @@ impl SurvivorState {
             leader: member.id,
             index: self.last_position.map_or(0, |end| end.index + 1),
         };
-        // Leave the disk like that of an elected leader that has written one entry.
+        // Persist the same state as a newly elected leader would: a committed vote, and one entry of its term.
         let vote = Vote {
             leader_id: LeaderId {
                 term,
@@ -183,7 +185,7 @@ async fn append_payload(log: &dyn Log, position: Position, payload: Bytes) -> io
         sync: true,
         payload: payload.slice_ref(part),
     };
-    append(
+    append_offline(
         log,
         payload
             .chunks(PROPOSAL_PART_BYTES)

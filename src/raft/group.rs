@@ -1,4 +1,5 @@
-//! The handle of a Raft group: start, proposals, reads, membership changes and status.
+//! [`Group`], the handle to this node's member of a Raft group: startup, proposals, reads, membership changes and
+//! status.
 
 mod apply_lag;
 mod confirm_leader;
@@ -46,12 +47,13 @@ pub use followers::MemberProgress;
 pub use membership::{ChangeError, witness_ratio_error};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
-pub(super) use start::{append, write_membership};
+pub(super) use start::{append_offline, write_membership};
 pub use state::{GroupState, MemberState, Role};
 pub use status::GroupStatus;
 use vote_state::VoteState;
 
-/// Why a node that has not joined a cluster cannot write a checkpoint.
+/// The error text when a checkpoint is requested before any entry was applied, as on a node that has not joined a
+/// cluster yet.
 pub const NOTHING_APPLIED: &str = "nothing is applied yet";
 
 /// One member of one Raft group, running on the executor that started it.
@@ -62,7 +64,7 @@ pub struct Group {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
-    /// Weak, so that a handle that outlives the group does not keep the directory locked.
+    /// Weak, so that a handle that outlives the group does not keep the log's directory locked.
     log: Weak<dyn Log>,
     pending_io: Rc<PendingIo>,
     is_stopping: Rc<Cell<bool>>,
@@ -117,7 +119,7 @@ impl Group {
                 sync,
                 part: kind,
             };
-            self.submit_part(term, part, ProposalResponder::for_non_final_part())?;
+            self.submit_entry(term, part, ProposalResponder::for_non_final_part())?;
         }
         let last = Proposal {
             payload,
@@ -127,15 +129,15 @@ impl Group {
                 _ => PayloadPart::Last,
             },
         };
-        self.submit_part(
+        self.submit_entry(
             term,
             last,
             ProposalResponder::new(tag, self.proposals.clone()),
         )
     }
 
-    /// Puts one entry into the queue of openraft's core.
-    fn submit_part(
+    /// Puts one entry (a whole payload, or a fragment of one) into the queue of openraft's core task.
+    fn submit_entry(
         &self,
         term: u64,
         proposal: Proposal,
@@ -156,7 +158,7 @@ impl Group {
         }
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Whether this node is the leader, as far as it knows.
     pub fn is_leader(&self) -> bool {
         self.raft.is_leader() && self.leader_hint().is_none()
     }
@@ -170,13 +172,13 @@ impl Group {
         let wait = self.raft.wait(None);
         let has_leader = wait.metrics(|now| now.current_leader.is_some(), "a leader is known");
         has_leader.await.map_err(|_| self.stop_reason())?;
-        // This wait alone is not enough: a node whose checkpoint covers its entire log counts as recovered without a
-        // leader.
+        // Waiting only for recovery would not be enough: openraft considers a node whose checkpoint covers its entire
+        // log to be recovered even without a leader.
         let recovered = self.raft.wait_for_recovery(None).await;
         recovered.map(|_metrics| ()).map_err(|_| self.stop_reason())
     }
 
-    /// Has the applier write a checkpoint, then purges the log that it covers.
+    /// Makes the applier write a checkpoint (a Raft snapshot), then purges the log entries that the checkpoint covers.
     ///
     /// The purge happens soon after this resolves, but spares the entries that reachable followers still need (see
     /// `retention`). A follower that lags further receives the checkpoint. Calls must not overlap.
@@ -213,7 +215,7 @@ impl Group {
     pub async fn stop(&self) {
         self.is_stopping.set(true);
         self.voter_client.close();
-        self.shut_down_core().await;
+        self.shut_down_openraft().await;
     }
 
     /// The reason why nothing can be proposed any more.

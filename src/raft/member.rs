@@ -1,19 +1,20 @@
-//! The description of a node in a group's membership.
+//! The description of a node in a Raft group's membership.
 
-/// A node of a group.
+/// A voter or learner of a Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,
-    /// The client address, from which the peer address is derived.
+    /// The address that clients connect to. The address of the node's peer port is derived from it.
     pub address: String,
     /// The failure domain; empty if not configured.
     pub zone: String,
-    /// A witness votes and stores log ids without payloads, and never leads. Fixed for the member's lifetime.
+    /// Whether the node is a witness: it votes and stores the term and index of each entry, but stores no payloads and
+    /// never becomes leader. Fixed for the member's lifetime.
     pub is_witness: bool,
 }
 
 impl Member {
-    /// A data node without a zone.
+    /// A member that is not a witness and has no zone.
     pub fn new(id: u64, address: impl Into<String>) -> Member {
         Member {
             id,

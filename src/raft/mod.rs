@@ -3,35 +3,36 @@
 //! A payload passed to [`Group::propose`] reaches [`Applier::apply`] on every member, in the same order, once a quorum
 //! has it. openraft implements the protocol. This module gives it a runtime (glommio), a log
 //! ([`Log`](crate::storage::log::Log)), a vote store, a state machine (an [`Applier`]) and a network, and hides its
-//! types.
+//! types. A *checkpoint* is what Raft calls a snapshot.
 //!
 //! ```text
-//! propose -> core (openraft) -> store -> Log            the entry is written
-//!                            -> network -> peers        the entry is replicated
-//!            once committed  -> machine -> Applier      the entry is applied, in order
+//! propose -> openraft       -> log store -> Log            the entry is written
+//!                           -> network -> peers            the entry is replicated
+//!            once committed -> state machine -> Applier    the entry is applied, in order
 //! ```
 //!
 //! Everything runs on the executor that started the group, and nothing is `Send`. A single voter takes the same path,
 //! without the peers.
 //!
 //! Invariants
-//! - Every index is applied or skipped exactly once and in order, from the checkpoint on.
-//! - An accepted proposal ends in exactly one call with its tag: `apply` or `on_proposal_failed`. If its outcome is
-//!   unknown, it fails as uncertain, never as rejected.
+//! - Every committed index is reported to the applier exactly once and in order, from the checkpoint on.
+//! - For each accepted proposal, the applier gets exactly one call with the proposal's tag (the id that the proposer
+//!   gave it): `apply` or `on_proposal_failed`. If its outcome is unknown, it fails as uncertain, never as rejected.
 //! - The first storage failure, or a panic of the applier, poisons the group: it accepts nothing more, proposals in
 //!   flight fail, and the executor keeps running.
 //! - A vote is on disk before any peer learns of it. Blank and membership entries are always synced; for other entries
 //!   the proposer chooses.
 //! - A vote is saved only after all earlier appends have completed.
 //! - A node that may have lost acknowledged entries, or its vote, does not vote.
-//! - A witness is a voter that stores log ids but no payloads. It never leads.
+//! - A witness is a voter that stores the term and index of each entry but no payloads. It never becomes leader.
 //! - Membership changes run one at a time, and voter changes use a joint configuration.
-//! - A node that moves to a new group in a split (`lineage.rs`) holds no entry of the old group after the split entry.
+//! - When a group splits in two (`lineage.rs`), a node that moves to the new group holds no entry of the old group
+//!   after the membership entry that started the split.
 //! - The log that a checkpoint covers is purged only once the checkpoint is complete.
 //! - This module exports no openraft type.
 //!
-//! `node/` interprets the payloads, and decides when to write a checkpoint (by bytes and time) and when to change the
-//! membership. The caller that starts a group chooses its core and task queue.
+//! `node/` interprets the payloads, and decides when to write a checkpoint (based on log growth and elapsed time) and
+//! when to change the membership. The caller that starts a group chooses its CPU core and glommio task queue.
 
 mod applier;
 mod codec;

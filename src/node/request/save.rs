@@ -32,8 +32,8 @@ pub(super) fn save_in_background(
     )
 }
 
-/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Acknowledged writes are already in the log, so only `SAVE` takes a
-/// checkpoint, and `NOW` has no effect.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Acknowledged writes are already in the Raft log, so only `SAVE`
+/// takes a checkpoint, and `NOW` has no effect.
 pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let has = |word: &str| (1..args.len()).any(|index| args.is(index, word));
@@ -53,8 +53,8 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
         );
     }
     if has("save") {
-        // Only a failure gets a reply. On success the connection closes. The flag marks the client as blocked
-        // meanwhile, as in `WAIT`.
+        // Only a failure gets a reply. On success the connection closes. `awaits_replicas` is reused here to mark the
+        // client as blocked until then, as it is during `WAIT`.
         client.awaits_replicas = true;
         let continuation = Continuation::Shutdown {
             force: has("force"),

@@ -1,11 +1,12 @@
-//! The scripting commands that the connection's core handles itself.
+//! `SCRIPT KILL`, `FUNCTION KILL` and `SCRIPT DEBUG`, which get fixed replies without reaching a shard.
 
 use crate::client::reply_now;
 use crate::net::resp::{Error, Reply};
 
 use super::handlers::SessionHandlers;
 
-/// Scripts cannot be killed: each must stop at the same instruction on every replica.
+/// The reply to both `KILL` commands. Scripts cannot be killed, because a script must stop at the same instruction on
+/// every replica.
 const NOT_BUSY: Error = Error::fixed("NOTBUSY No scripts in execution right now.");
 
 pub(super) const HANDLERS: SessionHandlers = &[

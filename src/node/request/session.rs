@@ -27,7 +27,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         Flow::Close
     }),
     ("reset", |engine, client, request| {
-        if client.awaits_version() || !leave_role(engine, client, request.id) {
+        if client.awaits_version() || !leave_subscriber_or_monitor_mode(engine, client, request.id) {
             return Flow::Wait;
         }
         engine.outbox.tracking.end_tracking(client, request.id);
@@ -39,7 +39,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         let parts = [now_us / 1_000_000, now_us % 1_000_000];
         reply_now(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
     }),
-    ("with", with_levels),
+    ("with", run_with_overrides),
     // As in Redis, READONLY opts in to stale reads from a follower.
     ("readonly", |_, client, _| {
         client.session.consistency = Some(Consistency::Stale);
@@ -158,7 +158,7 @@ fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
 }
 
 /// `WITH [DURABILITY level] [CONSISTENCY level] command ..`
-fn with_levels(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+fn run_with_overrides(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let (levels, index) = match parse_with_prefix(args) {
         Ok(split) => split,
@@ -220,20 +220,21 @@ pub(super) fn parse_database(number: &[u8]) -> Option<u8> {
     (usize::from(number) < crate::base::limits::DATABASES).then_some(number)
 }
 
-/// Ends a connection's subscriptions or monitoring. Returns false while it has messages to write first.
-fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
+/// Ends a connection's subscriptions or its `MONITOR` mode, for `RESET`. Returns false if `RESET` has to wait, because
+/// the connection still has output to write or belongs to a replica.
+fn leave_subscriber_or_monitor_mode(engine: &mut Engine, client: &Client, id: u64) -> bool {
     match client.session.role {
         Role::Normal => {}
         _ if !engine.outbox.pubsub.can_change_subscriptions(client) => return false,
         Role::Subscriber => engine.outbox.pubsub.unsubscribe_all(id),
         Role::Monitor => engine.outbox.remove_monitor(id),
-        // A replica connection keeps its role.
+        // A connection that receives the replication stream cannot be reset.
         Role::Replica => return false,
     }
     true
 }
 
-/// The `PING` reply for a subscribed RESP2 connection, which has the shape of a message.
+/// The `PING` reply for a subscribed RESP2 connection, which is an array, like a pub/sub message.
 fn subscriber_pong(args: Args<'_>) -> Reply<'_> {
     let text = args.try_get(1).unwrap_or_default();
     Reply::Array(vec![Reply::bulk(b"pong"), Reply::bulk(text)])

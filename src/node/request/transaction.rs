@@ -1,14 +1,16 @@
 //! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
 //! Queued commands run at EXEC. None of them runs after DISCARD, or if EXEC is rejected.
-//! - Commands on keys are logged as one write, or run as one read, so they are atomic.
-//! - Node and connection commands (`INFO`, `CONFIG SET`, `CLIENT KILL`) are *unlogged*. They run right after the
-//!   commands on keys, in order, and before the connection's next request. So a setting takes effect at the end of the
-//!   transaction, wherever it was queued. Only `SELECT` affects the commands queued after it.
+//! - The commands that access keys (*key commands*) go through the Raft log as one write, or run as one read, so they
+//!   are atomic.
+//! - Node and connection commands (`INFO`, `CONFIG SET`, `CLIENT KILL`) are *unlogged*: they are not part of that
+//!   write. They run right after the key commands, in order, and before the connection's next request. So a setting
+//!   takes effect at the end of the transaction, wherever it was queued. Only `SELECT` affects the commands queued
+//!   after it.
 //! - Commands on eventually consistent databases are unlogged too. They run one by one, not atomically.
 //! - Replies are in the order of the queued commands.
-//! - The unlogged commands do not run if the commands on keys failed as a whole (`-CLUSTERDOWN`, `-UNCERTAIN`), or if
-//!   the connection was killed meanwhile.
+//! - The unlogged commands do not run if the key commands failed as a whole (`-CLUSTERDOWN`, `-UNCERTAIN`), or if the
+//!   connection was killed meanwhile.
 //! - ACL permissions are checked again at EXEC (`admit.rs`).
 //!
 //! `WITH` is not supported inside a transaction: one durability and one consistency level apply to all of its commands.
@@ -97,7 +99,7 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
         }
         flow
     }),
-    // The commands on keys run first, so they would run as the previous user.
+    // Logging in is rejected: key commands run before `AUTH` or `HELLO` would, so they would run as the old user.
     ("auth", reject_in_multi),
     ("hello", |engine, client, request| {
         let logs_in = (2..request.args.len()).any(|index| request.args.is(index, "auth"));
@@ -117,7 +119,8 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
     }),
 ];
 
-/// Rejects a command that should affect the ones queued after it, but cannot, because commands on keys run first.
+/// Rejects a connection command that is meant to affect the commands queued after it. It could not affect the key
+/// commands, because those run first.
 fn reject_in_multi(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     engine.refuse(client, NOT_ALLOWED)
 }
@@ -186,11 +189,11 @@ impl Engine {
         reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
 
-    /// Sends the queued commands on keys as one logged write, or as one read if none of them writes. If there are
-    /// unlogged commands, EXEC is dispatched again until they have run too.
+    /// Submits the queued key commands as one write to the Raft log, or as one read if none of them writes. If there
+    /// are unlogged commands, the EXEC request is retried until they have run too.
     fn exec(&mut self, client: &mut Client, id: u64) -> Flow {
         if client.session.is_executing() {
-            return self.execute_unlogged(client, id);
+            return self.run_unlogged_commands(client, id);
         }
         // Wait for the key versions that WATCH requested.
         let held = client.awaits_version() || client.has_remote_in_flight();
@@ -200,7 +203,7 @@ impl Engine {
         let target = self.placement_of_transaction(client);
         let is_local = self.runs_here(target);
         let has_capacity = match is_local {
-            true => self.has_capacity() || self.is_all_unlogged(client),
+            true => self.has_capacity() || self.has_only_unlogged_commands(client),
             false => !self.must_wait_to_forward(client, target),
         };
         if !has_capacity {
@@ -219,13 +222,12 @@ impl Engine {
             transaction
                 .queued
                 .iter()
-                .any(|one| self.is_queued_unlogged(one))
+                .any(|one| self.is_queued_command_unlogged(one))
         };
         let has_unlogged =
             transaction.has_session_commands || self.eventual.is_enabled() && has_eventual();
         if has_unlogged && !client.is_idle() {
-            // The reply to the commands on keys is intercepted to build EXEC's array, so it must be the only one
-            // pending.
+            // The key commands' reply is intercepted to build EXEC's array, so no other reply may be pending.
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
@@ -240,12 +242,12 @@ impl Engine {
             monitor::feed_queued(self, client, &transaction);
         }
         let watched = client.session.unwatch();
-        // The logged `EXEC` has the watched keys, then the queued commands.
+        // Build the internal `EXEC` command. Its arguments are the watched keys, then the queued key commands.
         let mut exec = OwnedArgs::unnamed([encode_watched_keys(&watched)]);
         let logged = transaction
             .queued
             .iter()
-            .filter(|one| !self.is_queued_unlogged(one));
+            .filter(|one| !self.is_queued_command_unlogged(one));
         logged.for_each(|queued| exec.push(queued));
         let args = exec.args();
         let writes = transaction.has_writes;
@@ -257,7 +259,7 @@ impl Engine {
             };
             client.session.transaction = Some(transaction);
             if nothing_to_send {
-                return self.execute_unlogged(client, id);
+                return self.run_unlogged_commands(client, id);
             }
         }
         self.send_transaction(client, id, args, target, writes);
@@ -270,7 +272,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// The slot or group in which a connection's transaction must run, given its queued commands and watched keys.
+    /// The slot or Raft group in which a connection's transaction must run, given its queued commands and watched keys.
     fn placement_of_transaction(&self, client: &Client) -> Placement {
         let queued = client.session.transaction.as_ref().map(|one| one.placement);
         let watched = client.session.watched.iter();
@@ -295,7 +297,7 @@ impl Engine {
         })
     }
 
-    /// Sends the logged `EXEC` to the group that runs it.
+    /// Submits the internal `EXEC` command locally, or forwards it to the Raft group that serves its keys.
     fn send_transaction(
         &mut self,
         client: &mut Client,
@@ -332,9 +334,9 @@ impl Engine {
         }
     }
 
-    /// Continues a transaction whose commands on keys were sent. Once their reply has arrived, runs the unlogged
+    /// Continues a transaction whose key commands were submitted. Once their reply has arrived, runs the unlogged
     /// commands and merges all replies in queue order.
-    fn execute_unlogged(&mut self, client: &mut Client, id: u64) -> Flow {
+    fn run_unlogged_commands(&mut self, client: &mut Client, id: u64) -> Flow {
         let Some(transaction) = &mut client.session.transaction else {
             return Flow::Continue;
         };
@@ -401,28 +403,28 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Whether a queued command runs outside the logged transaction: a node or connection command, or one on an
-    /// eventually consistent database.
+    /// Whether a queued command runs separately from the transaction's atomic write or read: a node or connection
+    /// command, or one on an eventually consistent database.
     fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
         spec.route == Route::Session
             || (self.eventual.is_eventually_consistent(db) && runs_on_eventual_database(spec))
     }
 
-    fn is_queued_unlogged(&self, queued: &[u8]) -> bool {
+    fn is_queued_command_unlogged(&self, queued: &[u8]) -> bool {
         let header = mutation::parse_header(queued);
         let found = header.and_then(|header| Some((by_id(header.id)?, header.db)));
         found.is_some_and(|(spec, db)| self.is_unlogged(spec, db))
     }
 
-    /// Whether a transaction has nothing for the log.
+    /// Whether the client's transaction has no watched keys and only unlogged commands.
     #[cold]
-    fn is_all_unlogged(&self, client: &Client) -> bool {
+    fn has_only_unlogged_commands(&self, client: &Client) -> bool {
         let transaction = client.session.transaction.as_ref();
         let mut queued = transaction.iter().flat_map(|one| &one.queued);
-        client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_unlogged(one))
+        client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_command_unlogged(one))
     }
 
-    /// WATCH: records the keys' versions, ordered after this connection's writes.
+    /// WATCH: reads and records the version of each key. These reads run after the connection's earlier writes.
     fn watch(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, args, .. } = request;
         if self.eventual.is_eventually_consistent(client.session.db) {
@@ -482,7 +484,8 @@ impl Engine {
     }
 }
 
-/// Watched keys count toward the size limit, because they are sent with the commands.
+/// The error for a transaction over the size limit. Watched keys count towards that limit, because they are sent with
+/// the queued commands.
 fn too_large_error() -> Error {
     Error::fixed("ERR the transaction is too large")
 }

@@ -1,8 +1,9 @@
 //! `WAIT` and `WAITAOF`, which count the other nodes that have a connection's last write. Also `CLIENT UNBLOCK`, which
 //! ends these waits and those of blocking commands (`blocking`).
 //!
-//! Only the connection blocks, not its core. The Raft core is polled in short rounds until the timeout, so that it does
-//! not keep waiting on behalf of a closed connection.
+//! Only the connection blocks, not its core. The connection's core long-polls the *Raft core* (the CPU core that runs
+//! Raft) for the number of acks. Each poll is short, so that the Raft core does not keep waiting on behalf of a closed
+//! connection.
 
 use crate::base::clock;
 use crate::base::limits::WAIT_ROUND_MS;
@@ -17,7 +18,7 @@ use crate::shard::{DEMOTED, UnblockReason};
 /// Upper bound for the `replicas` argument; larger than any cluster.
 const REPLICAS_MAX: i64 = 254;
 
-/// `WAIT replicas timeout`: runs after the connection's writes. A timeout of 0 waits forever.
+/// `WAIT replicas timeout`: starts once the connection's earlier commands have completed. A timeout of 0 waits forever.
 pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let Some(replicas) = parse_int(args.get(1)) else {
@@ -25,7 +26,7 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
     };
     match parse_timeout_ms(args.get(2), clock::now_ms()) {
         Err(error) => client.reply_error(error),
-        Ok(_) if !may_wait(client) => return Flow::Wait,
+        Ok(_) if !can_start_wait(client) => return Flow::Wait,
         Ok(timeout) => {
             return wait_for_acks(engine, client, id, replicas, timeout, false);
         }
@@ -33,7 +34,8 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
     Flow::Continue
 }
 
-/// `WAITAOF local replicas timeout`: fsyncs the logs if the writes did not.
+/// `WAITAOF local replicas timeout`: also makes the nodes fsync their Raft logs, if the connection's writes were
+/// acknowledged without an fsync.
 pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let [Some(local), Some(replicas)] = [1, 2].map(|index| parse_int(args.get(index))) else {
@@ -49,7 +51,7 @@ pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request
     }
     match parse_timeout_ms(args.get(3), clock::now_ms()) {
         Err(error) => engine.refuse(client, error),
-        Ok(_) if !may_wait(client) => Flow::Wait,
+        Ok(_) if !can_start_wait(client) => Flow::Wait,
         Ok(timeout) => wait_for_acks(engine, client, id, replicas, timeout, true),
     }
 }
@@ -101,7 +103,8 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
 }
 
 /// Unblocks a client of this core. Returns the number of clients unblocked, 0 or 1; or `None` if the client is blocked
-/// on a key, in which case the shard responds to `requester`.
+/// on a key, in which case the key's shard unblocks it and sends that number to `requester`, the core that received
+/// `CLIENT UNBLOCK`.
 pub(super) fn unblock_client(
     engine: &mut Engine,
     session: u64,
@@ -148,8 +151,9 @@ fn poll_timeout_ms(awaited: &ReplicaWait) -> u64 {
     remaining_ms.min(WAIT_ROUND_MS)
 }
 
-/// Polls again if too few nodes have the write, the timeout has not passed and the connection is open; or ends the wait
-/// if the cluster has become a replica. Returns whether it did either.
+/// Handles the result of one poll. If too few nodes have the write, the timeout has not passed and the connection is
+/// open, it polls again, or replies with an error if `REPLICAOF` has made the cluster a replica meanwhile. Returns true
+/// in those two cases, and false if the caller is to reply.
 pub(super) fn continue_wait(
     engine: &mut Engine,
     gather: &mut Gather,
@@ -205,6 +209,6 @@ impl ReplicaWait {
 
 /// Whether the wait can start: all earlier replies are complete. In a transaction, as in Redis, the command does not
 /// block and returns the current count.
-fn may_wait(client: &Client) -> bool {
+fn can_start_wait(client: &Client) -> bool {
     client.is_idle() || client.session.is_executing()
 }

@@ -1,4 +1,5 @@
-//! Appends writes to the batch of the current event-loop iteration.
+//! Appends clients' writes to this core's current batch. A batch collects the writes of one event-loop iteration, and
+//! is submitted to the Raft log as a unit.
 
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
@@ -93,14 +94,15 @@ impl Engine {
             .max(floor)
     }
 
-    /// The `requested` or default level, raised to the cluster's `min-durability`. No per-command minimum applies.
+    /// The durability level of an ordinary write to keys: the `requested` or default one, raised to the cluster's
+    /// `min-durability`. No per-command minimum applies.
     pub(super) fn keyspace_write_durability(&self, requested: Option<Durability>) -> Durability {
         let level = requested.unwrap_or(self.default_levels.durability);
         level.max(self.catalog.min_durability())
     }
 
-    /// Prepares the batch for a write at `level`. Returns whether its replies wait for every voter; `None` if the
-    /// leader is known to reject such a batch.
+    /// Makes the current batch suitable for a write at durability `level`. Returns whether the batch's replies are held
+    /// until every voter has it, or `None` if that is required but a voter is known to be unreachable.
     #[inline]
     pub(in crate::node) fn prepare_batch(&mut self, level: Durability) -> Option<bool> {
         let needs_all_voters =
@@ -110,9 +112,9 @@ impl Engine {
         .then_some(needs_all_voters)
     }
 
-    /// Starts a new batch, whose replies wait if `needs_all_voters` is set. Writes at durability `all` get batches of
-    /// their own, because the leader rejects such a batch if a voter is unreachable. Returns false if a voter is
-    /// already known to be unreachable.
+    /// Starts a new batch, whose replies are held until every voter has it if `needs_all_voters` is set. Writes at
+    /// durability `all` get batches of their own, because the leader rejects such a batch if a voter is unreachable.
+    /// Returns false if a voter is already known to be unreachable.
     #[cold]
     fn start_batch(&mut self, needs_all_voters: bool) -> bool {
         if needs_all_voters && self.status.degraded.voters_missing {

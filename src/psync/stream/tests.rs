@@ -12,7 +12,7 @@ fn request(resume_from: Option<(String, u64)>) -> StreamRequest {
         resume_from,
         address: "here".into(),
         port: 1,
-        knows_offsets: true,
+        uses_psync: true,
         receiver: TargetServer::UnknownRedis,
         connection: (0, 7),
     }
@@ -48,7 +48,7 @@ fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
     assert!(!is_partial && take_unsent(&first).is_empty());
     stream.append(chunk("before", 5, true));
     stream.append(chunk("behind", 6, false));
-    let (id, offset) = first.start_at(5).unwrap();
+    let (id, offset) = first.start_at_checkpoint(5).unwrap();
     assert_eq!((id.len(), offset), (40, 6));
     assert!(!first.is_snapshot_sent());
     first.mark_snapshot_sent(0);
@@ -97,11 +97,11 @@ fn a_slow_replica_is_disconnected_and_its_data_released() {
     let stream = stream_with_limit(3 * BACKLOG_BLOCK_BYTES as u64);
     let (slow, _) = stream.attach(request(None), 0);
     let block = "x".repeat(BACKLOG_BLOCK_BYTES);
-    // Data before the replica's checkpoint does not count towards its limit.
+    // Data before the replica's checkpoint does not count towards the replica's output buffer limit.
     for index in 1..9 {
         stream.append(chunk(&block, index, index == 8));
     }
-    assert!(slow.start_at(8).is_some());
+    assert!(slow.start_at_checkpoint(8).is_some());
     for index in 9..12 {
         stream.append(chunk(&block, index, false));
     }
@@ -110,7 +110,7 @@ fn a_slow_replica_is_disconnected_and_its_data_released() {
     stream.append(chunk("x", 12, false));
     assert!(slow.is_disconnected() && stream.views(0, 0).is_empty());
     assert_eq!(stream.0.state.lock().blocks.len(), 2);
-    assert!(slow.start_at(8).is_none());
+    assert!(slow.start_at_checkpoint(8).is_none());
     drop(slow);
     // The backlog TTL passes without a replica.
     let limit = stream.0.state.lock().limit;

@@ -1,4 +1,4 @@
-//! Keeps a slow follower's state machine queue short: openraft's core blocks while that queue is full.
+//! Keeps a slow follower's state machine queue short: openraft's core task blocks while that queue is full.
 
 use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -9,9 +9,9 @@ use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
 use crate::raft::types::TypeConfig;
 
 impl Group {
-    /// Removes the commit index from `request` while many committed entries are not applied. Later requests and
-    /// heartbeats repeat it.
-    pub(super) fn defer_commit(
+    /// Removes the commit index from `request` while many committed entries are not applied. Nothing is lost, because
+    /// later requests and heartbeats carry the commit index too.
+    pub(super) fn withhold_commit_index_if_lagging(
         &self,
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> AppendEntriesRequest<TypeConfig> {

@@ -1,4 +1,4 @@
-//! The ReadIndex fast path: confirms leadership by asking the nearest quorum for its current vote.
+//! The ReadIndex fast path: confirms leadership by asking the lowest-latency quorum of voters for their current votes.
 //!
 //! A read only has to know that no other leader had been elected when it arrived. That is certain if a quorum, this
 //! node included, had not voted in a later term by then. So the leader queries as many voters as it needs, the nearest
@@ -25,8 +25,8 @@ use crate::raft::types::Vote;
 
 use super::Group;
 
-/// The candidate or leader that a node last voted for or accepted. The vote is on disk, and the node has sent no later
-/// vote.
+/// The candidate or leader that a node last voted for or accepted. The vote is on disk, and the node has not granted a
+/// vote in any later term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CurrentVote {
     pub term: u64,
@@ -46,8 +46,8 @@ pub(super) struct VoterClient {
 /// Response statistics of another voter.
 #[derive(Default)]
 struct VoterStats {
-    /// The typical round-trip time. It decays in each round that skips the voter, so that the voter is eventually tried
-    /// again.
+    /// The typical round-trip time. It decays each time that other voters are queried instead of this one, so that the
+    /// voter is eventually tried again.
     round_trip: Duration,
     /// The time of the last request, if it failed.
     failed_at: Option<Instant>,
@@ -71,7 +71,7 @@ impl VoterClient {
         self.vote.get()
     }
 
-    /// Drops the peers. No more requests are sent.
+    /// Drops the handle to the network. No more requests are sent.
     pub(super) fn close(&self) {
         self.peers.take();
     }
@@ -102,8 +102,9 @@ impl VoterClient {
         matches!(Glommio::timeout(timeout, request).await, Ok(Ok(true)))
     }
 
-    /// The `count` nearest of `voters`, and the round-trip time of the slowest. `None` if too few are available.
-    fn nearest(&self, mut voters: Vec<u64>, count: usize) -> Option<(Vec<u64>, Duration)> {
+    /// The `count` voters with the lowest round-trip times, and the highest of their round-trip times. Voters that
+    /// failed recently are skipped; `None` if too few remain.
+    fn nearest_voters(&self, mut voters: Vec<u64>, count: usize) -> Option<(Vec<u64>, Duration)> {
         let mut stats = self.stats.borrow_mut();
         let backoff = Duration::from_millis(READ_ROUND_BACKOFF_MS);
         let is_backing_off =
@@ -133,7 +134,7 @@ impl Group {
         })
     }
 
-    /// Whether this node's last vote is still for the leader of `vote`.
+    /// Whether this node's last persisted vote is for the leader and term in `vote`.
     pub(in crate::raft) fn follows(&self, vote: Vote) -> bool {
         let saved = self.voter_client.vote.get();
         saved.is_some_and(|saved| saved.leader_id == vote.leader_id)
@@ -158,7 +159,7 @@ impl Group {
             return None;
         }
         // Safety does not depend on this lease check, but on the voters' responses.
-        let index = self.linearize(ReadPolicy::LeaseRead).await.ok()?;
+        let index = self.openraft_read_index(ReadPolicy::LeaseRead).await.ok()?;
         let confirms = |requester: CurrentVote| {
             (requester.term, requester.leader) == (leader.term, leader.node_id)
         };
@@ -167,7 +168,7 @@ impl Group {
         if missing == 0 {
             return Some(index);
         }
-        let (requests, round_trip) = self.voter_client.nearest(others, missing)?;
+        let (requests, round_trip) = self.voter_client.nearest_voters(others, missing)?;
         let timeout = (round_trip * READ_ROUND_TRIPS).max(Duration::from_millis(READ_ROUND_MS));
         let timeout = timeout.min(self.lease() / 4);
         let requests = requests
@@ -206,7 +207,7 @@ mod tests {
     use crate::raft::peers::NoPeers;
 
     #[test]
-    fn nearest_voters_are_preferred_and_others_are_retried() {
+    fn lowest_latency_voters_are_queried_first_and_slower_ones_are_eventually_retried() {
         let voters = VoterClient::new(Rc::new(NoPeers), Addresses::default(), Rc::default());
         let learn = |id, ms, failed_at| {
             let round_trip = Duration::from_millis(ms);
@@ -219,7 +220,7 @@ mod tests {
                 },
             );
         };
-        let nearest = |count| voters.nearest(vec![1, 2, 3], count).map(|(ids, _)| ids);
+        let nearest = |count| voters.nearest_voters(vec![1, 2, 3], count).map(|(ids, _)| ids);
         learn(1, 30, None);
         learn(2, 10, None);
         // A voter without statistics is tried first.

@@ -1,4 +1,4 @@
-//! The leader's view of its followers' replication progress, and waits on that progress.
+//! The leader's view of its followers' replication progress, and functions that wait for followers to catch up.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,7 +13,8 @@ use crate::base::limits::CAUGHT_UP_ENTRIES_MAX;
 use crate::raft::types::{LogId, TypeConfig};
 
 impl Group {
-    /// Waits up to one lease period for node `id`, if it is reachable, to receive the change that demoted it.
+    /// Waits for node `id`, if it is reachable, to receive the membership entry that made it a learner. Gives up after
+    /// one leader lease period.
     pub(super) async fn wait_for_demotion_ack(&self, id: u64) -> Result<(), ChangeError> {
         let changed = self.current_membership().log_id().map(|at| at.index);
         let lease = self.lease();
@@ -21,11 +22,11 @@ impl Group {
             let unreachable = !is_reachable(current, id, lease);
             (unreachable || matched_log_id(current, id).map(|at| at.index) >= changed).then_some(())
         };
-        self.watch_until(Instant::now() + lease, informed).await?;
+        self.wait_for_metrics(Instant::now() + lease, informed).await?;
         Ok(())
     }
 
-    /// Waits until `id` has nearly all of the log, or this node no longer leads.
+    /// Waits until node `id` has nearly all of the log, or this node is no longer the leader.
     pub(super) async fn wait_caught_up(
         &self,
         id: u64,
@@ -38,7 +39,7 @@ impl Group {
             (near || !current.state.is_leader()).then_some(())
         };
         let deadline = Instant::now() + timeout;
-        if self.watch_until(deadline, caught_up).await?.is_some() {
+        if self.wait_for_metrics(deadline, caught_up).await?.is_some() {
             return Ok(());
         }
         let metrics = self.raft.metrics();
@@ -67,7 +68,7 @@ impl Group {
                 .count();
             (reached > voters.len() / 2).then_some(())
         };
-        match self.watch_until(Instant::now() + lease, quorum).await? {
+        match self.wait_for_metrics(Instant::now() + lease, quorum).await? {
             Some(()) => Ok(()),
             None => Err(ChangeError::Timeout(format!(
                 "only {reached} of the resulting {} voters are reachable",
@@ -81,11 +82,11 @@ impl Group {
     /// The replication progress of the other members; `None` if this node is not the leader.
     pub fn progress(&self) -> Option<Vec<MemberProgress>> {
         let metrics = self.raft.metrics();
-        progress_of(&metrics.borrow_watched())
+        progress_from_metrics(&metrics.borrow_watched())
     }
 
-    /// As [`progress`](Group::progress), but waits until `enough` accepts it or `deadline` passes. `enough` is called
-    /// after every change.
+    /// As [`progress`](Group::progress), but waits until `enough` returns true or `deadline` passes. `enough` is called
+    /// whenever openraft's metrics change.
     ///
     /// # Errors
     /// If this member is not the leader, or the group stopped.
@@ -94,11 +95,11 @@ impl Group {
         deadline: Instant,
         mut enough: impl FnMut(&[MemberProgress]) -> bool,
     ) -> Result<Vec<MemberProgress>, Unavailable> {
-        let ready = |current: &RaftMetrics<TypeConfig>| match progress_of(current) {
+        let ready = |current: &RaftMetrics<TypeConfig>| match progress_from_metrics(current) {
             Some(progress) => enough(&progress).then_some(Some(progress)),
             None => Some(None),
         };
-        let found = self.watch_until(deadline, ready).await?;
+        let found = self.wait_for_metrics(deadline, ready).await?;
         let found = found.unwrap_or_else(|| self.progress());
         found.ok_or(Unavailable::NoLeader)
     }
@@ -109,7 +110,7 @@ impl Group {
 pub struct MemberProgress {
     pub id: u64,
     pub is_voter: bool,
-    /// The member stores log ids but no payloads.
+    /// Whether the member is a witness, which stores the term and index of each entry but not its payload.
     pub is_witness: bool,
     /// The index of the last entry replicated to the member. That entry is on its disk if it was proposed with `sync`.
     pub matched_index: Option<u64>,
@@ -123,7 +124,7 @@ impl MemberProgress {
     }
 }
 
-fn progress_of(current: &RaftMetrics<TypeConfig>) -> Option<Vec<MemberProgress>> {
+fn progress_from_metrics(current: &RaftMetrics<TypeConfig>) -> Option<Vec<MemberProgress>> {
     if !current.state.is_leader() || current.running_state.is_err() {
         return None;
     }

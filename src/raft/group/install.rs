@@ -1,4 +1,4 @@
-//! Installs a checkpoint that the leader sends.
+//! Installs a checkpoint (a Raft snapshot) that the leader sends.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use super::Group;
 use super::serve::to_io_error;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
-use crate::raft::lineage::check_vote_visible;
+use crate::raft::lineage::check_may_reveal_vote;
 use crate::raft::peers::Checkpoint;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::storage::log::Position;
@@ -18,8 +18,8 @@ use crate::storage::log::Position;
 impl Group {
     /// Receives a checkpoint from the leader of `vote`, then installs it.
     ///
-    /// The checkpoint is fully received before openraft sees it, because from then on any error stops the group, and a
-    /// broken connection must not.
+    /// The checkpoint is fully received before openraft sees it, because from then on any error stops the group. A
+    /// broken connection must not stop it.
     ///
     /// # Errors
     /// If the group has stopped, or the transfer failed. In the latter case nothing has changed, and the sender may
@@ -48,7 +48,7 @@ impl Group {
         };
         let last = meta.last_log_id;
         if wanted && let Some(last) = last {
-            self.truncate_conflict(vote, last).await?;
+            self.truncate_conflicting_entries(vote, last).await?;
         }
         let checkpoint = Snapshot { meta, snapshot };
         #[cfg(feature = "sim")]
@@ -61,9 +61,10 @@ impl Group {
         }
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
         let response = installed.map_err(to_io_error)?;
-        check_vote_visible(vote, response.vote)?;
-        // openraft responds immediately if it knows these entries to be committed, even while they are being written.
-        // The leader would then wrongly count this node for durability `all` and `WAIT`.
+        check_may_reveal_vote(vote, response.vote)?;
+        // openraft responds immediately if it knows the checkpoint's entries to be committed, even while they are still
+        // being written to the log. The leader would then wrongly count this node as having stored them, for writes at
+        // durability `all` and for `WAIT`.
         if response.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
             return Err(io::Error::other(
                 "the checkpoint's entries are not durable yet",
@@ -76,7 +77,7 @@ impl Group {
     ///
     /// During an install, openraft would otherwise truncate every entry that it does not know to be committed. After a
     /// restart that includes committed membership entries, which it cannot revert.
-    async fn truncate_conflict(&self, vote: Vote, last: LogId) -> io::Result<()> {
+    async fn truncate_conflicting_entries(&self, vote: Vote, last: LogId) -> io::Result<()> {
         let local = self
             .raft
             .with_raft_state(move |state| state.log_ids.get(last.index));

@@ -1,4 +1,4 @@
-//! Membership changes, one at a time.
+//! Raft membership changes. Only one runs at a time.
 //!
 //! Every change is made on the leader, and is committed when it returns `Ok`. A voter joins as a learner, and is
 //! demoted before it is removed. An interrupted change may leave the node as a learner; repeating the request completes
@@ -19,7 +19,7 @@ use crate::base::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, TypeConfig};
 
-use super::vote_state::ChangeGuard;
+use super::vote_state::MembershipChangeGuard;
 use super::{Group, Member};
 
 /// Why a change of membership was not made.
@@ -27,7 +27,7 @@ use super::{Group, Member};
 pub enum ChangeError {
     /// The change is invalid in the current state, for the given reason. Nothing was done.
     Invalid(String),
-    /// The described precondition was not met in time. The change may be retried.
+    /// A precondition, which the text describes, was not met in time. The change may be retried.
     Timeout(String),
     /// The change was refused or its outcome is unknown, for the same reasons as a proposal.
     Unavailable(Unavailable),
@@ -53,9 +53,9 @@ pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
     Err(ChangeError::Invalid(reason.into()))
 }
 
-type Changes = ChangeMembers<u64, Node>;
+type MembershipChanges = ChangeMembers<u64, Node>;
 
-/// Returns an error message if more than half of `voters` are witnesses, so that too few store data.
+/// Returns an error message if more than half of `voters` are witnesses (voters that store no data).
 pub fn witness_ratio_error(voters: &[Member]) -> Option<String> {
     let witnesses = voters.iter().filter(|voter| voter.is_witness).count();
     let others = voters.len() - witnesses;
@@ -94,9 +94,10 @@ impl Group {
     /// Adds a learner. Does nothing if the node is already a member at that address.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if a member has the same id at another address, or another id at this address.
+    /// [`ChangeError::Invalid`] if a member has the same id at another address, or another id at this
+    /// address.
     pub async fn add_learner(&self, member: Member) -> Result<(), ChangeError> {
-        let _guard = self.start_change().await?;
+        let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         match members.get_node(&member.id) {
             Some(known) if known.addr == member.address => {
@@ -106,7 +107,7 @@ impl Group {
             None => check_address_free(&members, &member)?,
         }
         let node = Node::from(&member);
-        self.commit_change(Changes::AddNodes([(member.id, node)].into()))
+        self.commit_membership_change(MembershipChanges::AddNodes([(member.id, node)].into()))
             .await
     }
 
@@ -114,10 +115,10 @@ impl Group {
     /// so the address never looks free to another group.
     ///
     /// # Errors
-    /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if a split is moving `old` to a new group, which must
-    /// then do the replacement.
+    /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if a group split is moving `old` to a new Raft
+    /// group, which must then do the replacement.
     pub async fn replace_member(&self, old: u64, member: Member) -> Result<(), ChangeError> {
-        let guard = self.start_change().await?;
+        let guard = self.start_membership_change().await?;
         let members = self.current_membership();
         check_not_leaving(&members, old)?;
         if let Some(known) = members.get_node(&member.id) {
@@ -127,9 +128,9 @@ impl Group {
             return invalid(format!("node {old} is not at {}", member.address));
         }
         self.demote_locked(old, &guard).await?;
-        self.commit_change(Changes::Batch(vec![
-            Changes::RemoveNodes([old].into()),
-            Changes::AddNodes([(member.id, Node::from(&member))].into()),
+        self.commit_membership_change(MembershipChanges::Batch(vec![
+            MembershipChanges::RemoveNodes([old].into()),
+            MembershipChanges::AddNodes([(member.id, Node::from(&member))].into()),
         ]))
         .await
     }
@@ -137,8 +138,8 @@ impl Group {
     /// Makes a learner a voter once it has nearly all of the log. Does nothing to a voter.
     ///
     /// # Errors
-    /// [`ChangeError::Timeout`] if it has not caught up within a minute, or the reachable voters would not be a quorum;
-    /// [`ChangeError::Invalid`] if it is not a member, or too many voters would be witnesses.
+    /// [`ChangeError::Timeout`] if it has not caught up within a minute, or the reachable voters would not be
+    /// a quorum; [`ChangeError::Invalid`] if it is not a member, or too many voters would be witnesses.
     pub async fn promote(&self, id: u64) -> Result<(), ChangeError> {
         self.promote_within(id, Duration::from_millis(CATCH_UP_MS_MAX))
             .await
@@ -156,7 +157,7 @@ impl Group {
         check_not_leaving(&self.current_membership(), id)?;
         // Other membership changes may run during this wait.
         self.wait_caught_up(id, timeout).await?;
-        let _guard = self.start_change().await?;
+        let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         if members.voter_ids().any(|voter| voter == id) {
             return self.wait_membership_committed(&members).await;
@@ -165,19 +166,19 @@ impl Group {
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
         check_witness_ratio(&members, &voters)?;
         self.require_reachable_quorum(voters).await?;
-        self.commit_change(Changes::AddVoterIds([id].into())).await
+        self.commit_membership_change(MembershipChanges::AddVoterIds([id].into())).await
     }
 
     /// Demotes a voter to a learner. Does nothing to a learner. The leader transfers leadership instead of demoting
     /// itself.
     ///
     /// # Errors
-    /// - [`ChangeError::Invalid`] if it is not a member or is the only voter, or too many remaining voters would be
-    ///   witnesses.
+    /// - [`ChangeError::Invalid`] if it is not a member or is the only voter, or too many remaining voters
+    ///   would be witnesses.
     /// - [`ChangeError::Timeout`] if the reachable voters would not be a quorum.
     /// - [`Unavailable::NotLeader`] if it was the leader: retry on the new one.
     pub async fn demote(&self, id: u64) -> Result<(), ChangeError> {
-        let guard = self.start_change().await?;
+        let guard = self.start_membership_change().await?;
         self.demote_locked(id, &guard).await
     }
 
@@ -190,10 +191,10 @@ impl Group {
     /// # Errors
     /// As [`demote`](Group::demote).
     pub async fn remove(&self, id: u64) -> Result<(), ChangeError> {
-        let guard = self.start_change().await?;
+        let guard = self.start_membership_change().await?;
         self.demote_locked(id, &guard).await?;
         self.wait_for_demotion_ack(id).await?;
-        self.commit_change(Changes::RemoveNodes([id].into())).await
+        self.commit_membership_change(MembershipChanges::RemoveNodes([id].into())).await
     }
 
     /// Updates a member's address and zone, if they changed. If another member was recorded at the new address, it must
@@ -202,7 +203,7 @@ impl Group {
     /// # Errors
     /// [`ChangeError::Invalid`] if it is not a member, or would change between witness and data node.
     pub async fn update_member(&self, member: Member) -> Result<(), ChangeError> {
-        let _guard = self.start_change().await?;
+        let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         let Some(known) = members.get_node(&member.id) else {
             return invalid(format!("node {} is not a member", member.id));
@@ -229,16 +230,16 @@ impl Group {
             };
             changed.insert(id, moved);
         }
-        self.commit_change(Changes::SetNodes(changed)).await
+        self.commit_membership_change(MembershipChanges::SetNodes(changed)).await
     }
 
     /// Takes the membership change lock on the leader, and completes any leftover joint configuration.
-    pub(super) async fn start_change(&self) -> Result<ChangeGuard, ChangeError> {
+    pub(super) async fn start_membership_change(&self) -> Result<MembershipChangeGuard, ChangeError> {
         self.require_leader()?;
         let busy = Unavailable::Busy("another membership change is in progress");
-        let guard = self.vote_state.try_lock_change().ok_or(busy)?;
+        let guard = self.vote_state.try_lock_membership_change().ok_or(busy)?;
         if self.current_membership().get_joint_config().len() > 1 {
-            self.complete_joint().await?;
+            self.leave_joint_configuration().await?;
         }
         Ok(guard)
     }
@@ -255,12 +256,12 @@ impl Group {
     }
 
     /// Moves from a joint configuration to its new voter set.
-    pub(super) async fn complete_joint(&self) -> Result<(), ChangeError> {
-        self.commit_change(Changes::AddVoterIds(BTreeSet::new()))
+    pub(super) async fn leave_joint_configuration(&self) -> Result<(), ChangeError> {
+        self.commit_membership_change(MembershipChanges::AddVoterIds(BTreeSet::new()))
             .await
     }
 
-    async fn demote_locked(&self, id: u64, guard: &ChangeGuard) -> Result<(), ChangeError> {
+    async fn demote_locked(&self, id: u64, guard: &MembershipChangeGuard) -> Result<(), ChangeError> {
         let members = self.current_membership();
         if members.get_node(&id).is_none() {
             return invalid(format!("node {id} is not a member"));
@@ -279,7 +280,7 @@ impl Group {
             return Err(Unavailable::NotLeader { leader, address }.into());
         }
         self.require_reachable_quorum(rest).await?;
-        self.commit_change(Changes::RemoveVoters([id].into())).await
+        self.commit_membership_change(MembershipChanges::RemoveVoters([id].into())).await
     }
 
     pub(super) fn current_membership(&self) -> Arc<StoredMembership> {
@@ -287,8 +288,8 @@ impl Group {
         metrics.borrow_watched().membership_config.clone()
     }
 
-    /// Waits until this node, as leader, has applied every committed entry. Call it before deciding on a change. A
-    /// lease read is safe here even with clock drift, because a deposed leader could not commit that change.
+    /// Waits until this node, as leader, has applied every committed entry. Call it before deciding on a membership
+    /// change. A lease read is safe here even with clock drift, because a deposed leader could not commit that change.
     ///
     /// # Errors
     /// As [`lease_read_index`](Group::lease_read_index) and [`wait_applied`](Group::wait_applied).
@@ -325,12 +326,12 @@ impl Group {
             (current.committed_membership_config.log_id() == members.log_id()).then_some(())
         };
         let deadline = Instant::now() + self.lease();
-        let committed = self.watch_until(deadline, is_committed).await?;
+        let committed = self.wait_for_metrics(deadline, is_committed).await?;
         committed.ok_or(Unavailable::Uncertain.into())
     }
 
     /// Commits a change, through a joint configuration if the voters change.
-    pub(super) async fn commit_change(&self, changes: Changes) -> Result<(), ChangeError> {
+    pub(super) async fn commit_membership_change(&self, changes: MembershipChanges) -> Result<(), ChangeError> {
         let before = *self.current_membership().log_id();
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         let change = self.raft.change_membership(changes, true);

@@ -1,4 +1,4 @@
-//! Startup options of a group member, and the openraft configuration derived from them.
+//! Startup options of a Raft group member, and the openraft configuration derived from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +23,14 @@ pub struct GroupOptions {
     /// The leader's heartbeat interval. It must exceed the round-trip time, because an ack is ignored if it arrives
     /// after the next heartbeat is due. openraft's timer ticks five times per interval, except in a single-node group.
     pub heartbeat_ms: u64,
-    /// Bounds of the election timeout. The upper bound is also the leader's lease, and how long a leader stays in
-    /// office without responses from a quorum.
+    /// Bounds of the election timeout. The upper bound is also the leader's lease, and how long a leader remains leader
+    /// without responses from a quorum.
     pub election_ms_min: u64,
     pub election_ms_max: u64,
     /// Whether this node votes and campaigns from the start; see [`set_may_vote`](super::Group::set_may_vote). A sole
     /// voter always does.
     pub may_vote: bool,
-    /// This node is a witness, see [`Member::is_witness`].
+    /// Whether this node is a witness, a voter that stores no data; see [`Member::is_witness`].
     pub is_witness: bool,
 }
 
@@ -75,16 +75,16 @@ impl GroupOptions {
             // Below durability `high`, a machine crash can lose acknowledged entries from a follower's log. The leader
             // sends them again; until then that node must not vote, see `set_may_vote`.
             allow_log_reversion: Some(true),
-            // Keep the backoff short, so that it adds little to a returning follower's lag.
+            // Keep the backoff short, so that replication resumes soon after a follower becomes reachable again.
             backoff: self.backoff(),
-            // The node triggers checkpoints itself, by bytes and time.
+            // The node triggers checkpoints (Raft snapshots) itself, based on log growth and elapsed time.
             snapshot_policy: SnapshotPolicy::Never,
             // The log is purged explicitly; see `retention`.
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: REPLICATE_ENTRIES_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
-            // One batch must fit the whole queue plus the message that openraft's core already holds, so that the
-            // fragments of a large proposal are accepted or rejected together.
+            // One batch of openraft's core task must have room for the whole proposal queue, plus the message that the
+            // task has already dequeued, so that the fragments of a large proposal are accepted or rejected together.
             api_batch_capacity: PROPOSALS_QUEUED_MAX + 1,
             notification_channel_size: Some(RAFT_NOTIFICATIONS_QUEUED_MAX),
             state_machine_channel_size: Some(STATE_MACHINE_QUEUED_MAX),

@@ -22,7 +22,7 @@ pub struct Leadership {
 }
 
 impl Group {
-    /// The known term and leader. Costs a few loads, so it can be polled in every event-loop iteration.
+    /// The known term and leader. Costs only a few memory reads, so it can be polled in every event-loop iteration.
     pub fn leadership(&self) -> Leadership {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -60,15 +60,15 @@ impl Group {
         Some(node.to_member(id))
     }
 
-    /// The id of the group that [`leader`](Group::leader) leads. In a split, it changes before the new group's first
-    /// entry arrives.
+    /// The id of the Raft group that [`leader`](Group::leader) belongs to. When a group split moves this node to a new
+    /// group, this id changes before that group's first entry arrives.
     pub fn leader_group(&self) -> u16 {
         let hinted = self.leader_hint().map(|leader| leader.term);
         group_of(hinted.unwrap_or_else(|| self.raft.metrics().borrow_watched().current_term))
     }
 
     /// Whether a quorum appears available. On the leader: a quorum responded within the maximum election timeout. On a
-    /// follower: the leader made contact within it. Costs a few loads and a clock read.
+    /// follower: the leader made contact within that time. Costs a few memory reads and a clock read.
     ///
     /// If false, proposals will not commit soon, and all but stale reads will fail.
     pub fn has_quorum(&self) -> bool {
@@ -114,11 +114,12 @@ impl Group {
         self.update_candidacy();
     }
 
-    /// Lets a non-voting node vote for candidates whose log reaches `end`, and vote normally once its own log does.
+    /// Lets a node that withholds its vote (see [`set_may_vote`](Group::set_may_vote)) vote for candidates whose log
+    /// reaches `end`, and vote normally once its own log does.
     ///
     /// `end` must be the largest [`log_end`](Group::log_end) of all known voters, each queried after this node started.
-    /// A log that reaches it has every surviving entry. Without this, a group whose unaffected nodes are not a quorum
-    /// (all lost power, or one of two did) would wait forever for a leader.
+    /// A log that reaches it has every surviving entry. Without this, a group would wait forever for a leader if the
+    /// nodes that may still vote are not a quorum, as when all nodes lost power, or one of two did.
     pub fn set_vote_floor(&self, end: Option<Position>) {
         if self.vote_state.may_vote.get() {
             return;

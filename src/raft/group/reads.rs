@@ -1,11 +1,12 @@
 //! The read index for linearizable reads.
 //!
 //! A read is linearizable once this node has applied everything that was committed before the read arrived. The leader
-//! knows that index, but must confirm that it is still the leader. There are four ways, cheapest first:
+//! knows that index, but must confirm that it is still the leader. There are four ways to confirm that, cheapest first:
 //!
 //! 1. The node is the group's only member.
-//! 2. The lease, if the operator allows it: a quorum recently promised not to elect another leader. Not valid in a term
-//!    in which this node started a leadership transfer, because that election ignores leases.
+//! 2. The leader holds a lease, and the operator allows lease reads: a quorum recently promised not to elect another
+//!    leader. Not valid in a term in which this node started a leadership transfer, because that election ignores
+//!    leases.
 //! 3. Enough voters report their vote ([`confirm_leader`](super::confirm_leader)).
 //! 4. openraft sends a heartbeat to all members. The acks are counted by this node's
 //!    [`AckTracker`](crate::raft::peers::AckTracker), not by openraft.
@@ -31,8 +32,8 @@ impl Group {
     /// The index that any node must apply ([`wait_applied`](Group::wait_applied)) before it serves a linearizable read.
     /// It covers every write acknowledged before this call.
     ///
-    /// A single-node group returns immediately; others need a round trip to a quorum. Concurrent calls share a round,
-    /// but one call for many reads is still cheaper.
+    /// A single-node group returns immediately; others need a round trip to a quorum. Concurrent calls share a round of
+    /// heartbeats, but one call for many reads is still cheaper.
     ///
     /// # Errors
     /// [`Unavailable::NotLeader`] if another node leads. [`Unavailable::NoLeader`] if no leader is known, or no quorum
@@ -50,7 +51,7 @@ impl Group {
         &self,
         requester: Option<(u64, CurrentVote)>,
     ) -> Result<u64, Unavailable> {
-        match self.single_node_index() {
+        match self.single_node_read_index() {
             Some(index) => Ok(index),
             None => self.quorum_read_index(requester).await,
         }
@@ -72,11 +73,11 @@ impl Group {
         {
             return self.applied_index().ok_or(Unavailable::NoLeader);
         }
-        match self.single_node_index() {
+        match self.single_node_read_index() {
             Some(index) => Ok(index),
             None if self.started_transfer_this_term() => self.quorum_read_index(None).await,
             None if !self.holds_lease() => Err(Unavailable::NoLeader),
-            None => self.linearize(ReadPolicy::LeaseRead).await,
+            None => self.openraft_read_index(ReadPolicy::LeaseRead).await,
         }
     }
 
@@ -100,7 +101,7 @@ impl Group {
             (applied >= Some(index)).then_some(())
         };
         let timed_out = Unavailable::Busy("timed out waiting for this node to catch up");
-        self.watch_until(deadline, applied).await?.ok_or(timed_out)
+        self.wait_for_metrics(deadline, applied).await?.ok_or(timed_out)
     }
 
     /// Whether a quorum is still bound by its promise not to vote for another node.
@@ -109,11 +110,11 @@ impl Group {
         self.is_quorum(|voter| self.vote_state.is_lease_valid(acks.last_acked_at(voter)))
     }
 
-    /// Confirms leadership with a quorum. openraft runs the round but may consider it complete too early, so the result
-    /// is checked against the [`AckTracker`]. If openraft was right, the acks are already recorded and the check does
-    /// not wait.
+    /// Confirms leadership with a quorum. openraft sends the heartbeats, but may consider the confirmation complete too
+    /// early, so the result is checked against the [`AckTracker`]. If openraft was right, the acks are already recorded
+    /// and the check does not wait.
     ///
-    /// A quorum that accepted this leader's requests after the call cannot have elected another one before it.
+    /// If a quorum accepts requests that this leader sent after the call, no other leader was elected before the call.
     ///
     /// [`AckTracker`]: crate::raft::peers::AckTracker
     async fn quorum_read_index(
@@ -125,18 +126,18 @@ impl Group {
         }
         let mark = self.vote_state.acks.mark();
         let deadline = Instant::now() + self.lease();
-        let index = self.linearize(ReadPolicy::ReadIndex).await?;
-        if !self.is_confirmed(mark) {
-            let confirmed = Glommio::with_deadline(deadline, self.wait_confirmed(mark));
+        let index = self.openraft_read_index(ReadPolicy::ReadIndex).await?;
+        if !self.has_quorum_acked_after_mark(mark) {
+            let confirmed = Glommio::with_deadline(deadline, self.wait_for_quorum_ack(mark));
             confirmed.await.unwrap_or(Err(Unavailable::NoLeader))?;
         }
         Ok(index)
     }
 
-    async fn wait_confirmed(&self, mark: SendWatermark) -> Result<(), Unavailable> {
+    async fn wait_for_quorum_ack(&self, mark: SendWatermark) -> Result<(), Unavailable> {
         let mut updates = self.vote_state.acks.subscribe();
         let mut server = self.raft.server_metrics();
-        while !self.is_confirmed(mark) {
+        while !self.has_quorum_acked_after_mark(mark) {
             if !self.is_leader() {
                 return Err(Unavailable::NoLeader);
             }
@@ -149,7 +150,7 @@ impl Group {
     }
 
     /// Whether a quorum has acknowledged requests sent after `mark`.
-    fn is_confirmed(&self, mark: SendWatermark) -> bool {
+    fn has_quorum_acked_after_mark(&self, mark: SendWatermark) -> bool {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
             return true;
@@ -170,11 +171,11 @@ impl Group {
     }
 
     pub(super) fn started_transfer_this_term(&self) -> bool {
-        self.vote_state.transfer_term.get() == self.status().term
+        self.vote_state.last_transfer_term.get() == self.status().term
     }
 
-    pub(super) async fn linearize(&self, policy: ReadPolicy) -> Result<u64, Unavailable> {
-        if self.is_core_stuck() {
+    pub(super) async fn openraft_read_index(&self, policy: ReadPolicy) -> Result<u64, Unavailable> {
+        if self.is_blocked_on_disk() {
             return Err(Unavailable::NoLeader);
         }
         let linearizer = self.raft.get_read_linearizer(policy).await;
@@ -188,9 +189,9 @@ impl Group {
         Ok(linearizer.read_log_id().index())
     }
 
-    /// The read index if no other node can have acknowledged a write: this node is the only member, leads, and has
-    /// applied an entry of its current term.
-    fn single_node_index(&self) -> Option<u64> {
+    /// The read index if no other node can have acknowledged a write: this node is the only member, is the leader, and
+    /// has applied an entry of its current term.
+    fn single_node_read_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_single_node = metrics.membership_config.nodes().count() == 1
@@ -202,7 +203,7 @@ impl Group {
     }
 
     /// Waits until `ready` returns a value for the group's metrics. Returns `None` at `deadline`.
-    pub(super) async fn watch_until<T>(
+    pub(super) async fn wait_for_metrics<T>(
         &self,
         deadline: Instant,
         mut ready: impl FnMut(&RaftMetrics<TypeConfig>) -> Option<T>,
@@ -223,7 +224,8 @@ impl Group {
         }
     }
 
-    /// Sleeps until `deadline`, but wakes early if the group stops, so that the task does not keep it alive.
+    /// Sleeps until `deadline`, but wakes early if the group stops, so that the sleeping task does not keep the group
+    /// alive.
     ///
     /// # Errors
     /// If the group stopped first.

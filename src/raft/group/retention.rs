@@ -1,4 +1,4 @@
-//! Decides how much of the log to keep once a checkpoint covers it.
+//! Decides how much of the log to keep once a checkpoint (a Raft snapshot) covers it.
 //!
 //! The covered log is purged unless a follower needs it. The leader retains entries for a reachable, lagging follower,
 //! for a limited number of checkpoints. Otherwise a follower that just installed a checkpoint would find the entries
@@ -39,10 +39,10 @@ pub(super) struct Retention {
 /// The purge bounds of a completed checkpoint.
 #[derive(Debug, Clone, Copy)]
 struct PurgeBounds {
-    /// The checkpoint's last index.
+    /// The last log index that the checkpoint covers.
     index: u64,
     /// The log is purged up to here even if a follower needs it.
-    floor: u64,
+    forced_purge_index: u64,
     /// The checkpoint's sequence number.
     sequence: u64,
 }
@@ -55,7 +55,7 @@ impl Retention {
         if ends.back() != Some(&index) {
             ends.push_back(index);
         }
-        let floor = match ends.len() > LAGGING_CHECKPOINTS_MAX {
+        let forced_purge_index = match ends.len() > LAGGING_CHECKPOINTS_MAX {
             true => ends.pop_front().unwrap_or(0),
             false => 0,
         };
@@ -63,7 +63,7 @@ impl Retention {
         self.completed_count.set(sequence);
         PurgeBounds {
             index,
-            floor,
+            forced_purge_index,
             sequence,
         }
     }
@@ -91,11 +91,11 @@ impl Group {
             (end >= Some(index)).then_some(())
         };
         let deadline = Instant::now() + Duration::from_millis(CHECKPOINT_REGISTER_TIMEOUT_MS);
-        self.watch_until(deadline, known).await.ok();
+        self.wait_for_metrics(deadline, known).await.ok();
     }
 
-    /// Purges all that the newest checkpoint covers, even if a follower lacks it. Call it repeatedly while the disk
-    /// is short of space.
+    /// Purges all log entries that the newest checkpoint covers, even those that a follower still needs. Call it
+    /// repeatedly while the disk is short of space.
     pub fn reclaim_log(&self) {
         let (Some(log), Some(checkpoint)) = (self.log.upgrade(), self.applier.checkpoint()) else {
             return;
@@ -104,9 +104,9 @@ impl Group {
         if log.purged().is_some_and(|purged| purged.index >= end.index) {
             return;
         }
-        // Purge directly to break a deadlock: openraft's core waits for appends before it saves a vote, the appends
-        // wait for disk space, and only the core would purge.
-        if self.is_core_stuck() && log.last().is_some_and(|last| last.index >= end.index) {
+        // Purge directly, bypassing openraft, to break a deadlock: openraft's core task waits for appends before it
+        // saves a vote, the appends wait for disk space, and normally only that task purges.
+        if self.is_blocked_on_disk() && log.last().is_some_and(|last| last.index >= end.index) {
             let group = self.clone();
             rt::spawn(async move {
                 group.pending_io.removal_count.update(|count| count + 1);
@@ -136,13 +136,13 @@ impl Group {
             let is_done =
                 |current: &RaftMetrics<TypeConfig>| (purged(current) >= Some(index)).then_some(());
             let deadline = Instant::now() + self.lease();
-            self.watch_until(deadline, is_done).await.ok()?;
+            self.wait_for_metrics(deadline, is_done).await.ok()?;
             let known = purged(&self.raft.metrics().borrow_watched());
             if known >= Some(self.applier.checkpoint()?.position.index) {
                 break;
             }
-            // If this node was elected before openraft learned of a direct purge, it would try forever to replicate the
-            // purged entries.
+            // If this node was elected before openraft learned of a purge that bypassed it (see `reclaim_log`), it
+            // would try forever to replicate the purged entries. So it gives up leadership.
             let actual = self.log.upgrade()?.purged().map(|purged| purged.index);
             if known < actual && self.is_leader() && !self.pending_io.is_blocked() {
                 self.transfer(None).await.ok();
@@ -154,11 +154,11 @@ impl Group {
     /// Purges the log that `checkpoint` covers step by step, as followers catch up or become unreachable. Ends when a
     /// newer checkpoint completes.
     async fn purge_gradually(&self, checkpoint: PurgeBounds) {
-        let PurgeBounds { index, floor, .. } = checkpoint;
+        let PurgeBounds { index, forced_purge_index, .. } = checkpoint;
         let is_newest = || self.vote_state.retention.is_newest(checkpoint);
         let mut purged = 0;
         while is_newest() && !self.is_stopping.get() {
-            let upto = index.min(self.min_matched_index()).max(floor);
+            let upto = index.min(self.min_matched_index()).max(forced_purge_index);
             // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
             if upto > purged && self.raft.trigger().purge_log(upto).await.is_err() {
                 return;
@@ -190,18 +190,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_is_limited_to_a_few_checkpoints() {
+    fn log_is_retained_for_followers_for_only_the_last_few_checkpoints() {
         let retention = Retention::default();
-        let floor = |end| retention.record_checkpoint(end).floor;
+        let floor = |end| retention.record_checkpoint(end).forced_purge_index;
         let floors: Vec<u64> = (1..=8).map(|end| floor(end * 10)).collect();
         assert_eq!(floors, [0, 0, 0, 0, 10, 20, 30, 40]);
     }
 
     #[test]
-    fn repeated_checkpoints_at_one_index_do_not_raise_the_floor() {
+    fn repeated_checkpoints_at_one_index_do_not_force_a_purge() {
         let retention = Retention::default();
         let all: Vec<PurgeBounds> = (0..9).map(|_| retention.record_checkpoint(10)).collect();
-        assert!(all.iter().all(|bounds| bounds.floor == 0), "{all:?}");
+        assert!(all.iter().all(|bounds| bounds.forced_purge_index == 0), "{all:?}");
         // Only one purge task stays active, even if the indexes are equal.
         let newest = all.iter().filter(|bounds| retention.is_newest(**bounds));
         assert_eq!(newest.count(), 1);

@@ -1,4 +1,4 @@
-//! Handlers for peers' Raft requests. All requests pass through here before openraft's core, to enforce voting
+//! Handlers for peers' Raft requests. All requests pass through here before they reach openraft, to enforce voting
 //! restrictions and to record contact with the leader.
 
 use std::io;
@@ -10,11 +10,11 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use crate::raft::lineage::check_vote_visible;
+use crate::raft::lineage::check_may_reveal_vote;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 
 use super::Group;
-use super::split::FORK_POLL;
+use super::split::FORK_POLL_INTERVAL;
 
 impl Group {
     /// Handles a leader's entries or heartbeat.
@@ -23,10 +23,10 @@ impl Group {
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> io::Result<AppendEntriesResponse<TypeConfig>> {
         let vote = request.vote;
-        // openraft records the commit index even of a request that it rejects. If this node has moved to a new group in
-        // a split, a request from the old group would thus set the new group's commit index.
+        // openraft records the commit index even of a request that it rejects. If a group split has moved this node to
+        // a new Raft group, a request from the old group would thus set the new group's commit index.
         if let Some(local_vote) = self.voter_client.saved_vote() {
-            check_vote_visible(vote, local_vote)?;
+            check_may_reveal_vote(vote, local_vote)?;
         }
         self.reject_if_diverged(&request)?;
         let stopped_at = self.truncate_at_split(&mut request);
@@ -36,7 +36,7 @@ impl Group {
         }
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
-        let response = self.raft.append_entries(self.defer_commit(request)).await;
+        let response = self.raft.append_entries(self.withhold_commit_index_if_lagging(request)).await;
         let response = response.map_err(to_io_error)?;
         if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
             #[cfg(feature = "sim")]
@@ -44,12 +44,13 @@ impl Group {
             self.assert_written(vote, last);
         }
         match response {
-            AppendEntriesResponse::HigherVote(local_vote) => check_vote_visible(vote, local_vote)?,
+            AppendEntriesResponse::HigherVote(local_vote) => check_may_reveal_vote(vote, local_vote)?,
             _ => self.record_leader_contact(),
         }
         if stopped_at.is_some() && matches!(response, AppendEntriesResponse::Success) {
-            // Delay the response: the leader immediately resends the dropped entries, until the split is committed.
-            crate::rt::sleep(FORK_POLL).await;
+            // Delay the response: until the split is committed, the leader keeps resending the entries that
+            // `truncate_at_split` removed, without any pause of its own.
+            crate::rt::sleep(FORK_POLL_INTERVAL).await;
             return Ok(AppendEntriesResponse::PartialSuccess(stopped_at));
         }
         Ok(response)
@@ -74,7 +75,8 @@ impl Group {
         Err(io::Error::other(reason))
     }
 
-    /// Asserts that storage has completed `last` before it is acknowledged to the leader of `vote`.
+    /// Asserts that entry `last` has been written to the log, or is in a checkpoint, before it is acknowledged to the
+    /// leader of `vote`.
     fn assert_written(&self, vote: Vote, last: LogId) {
         // The simulator's own checks must detect this injected bug, so skip the assertion.
         #[cfg(feature = "sim")]
@@ -106,7 +108,7 @@ impl Group {
         let request = crate::raft::probe::inject_vote_bug(request);
         let candidate = request.vote;
         let response = self.raft.vote(request).await.map_err(to_io_error)?;
-        check_vote_visible(candidate, response.vote)?;
+        check_may_reveal_vote(candidate, response.vote)?;
         #[cfg(feature = "sim")]
         if response.vote_granted {
             crate::raft::probe::report_ack(response.vote, None);
@@ -128,14 +130,14 @@ impl Group {
         let request = crate::raft::probe::inject_vote_bug(request);
         let candidate = request.vote;
         let response = self.raft.pre_vote(request).await.map_err(to_io_error)?;
-        check_vote_visible(candidate, response.vote)?;
+        check_may_reveal_vote(candidate, response.vote)?;
         Ok(response)
     }
 
     /// Handles a leader's announcement that it transfers leadership, to this node or another.
     ///
     /// # Errors
-    /// If this node is stalled or stopped, or is the target and declines.
+    /// If this node's disk is full or stalled, the group has stopped, or this node is the target and declines.
     pub(in crate::raft) async fn handle_transfer(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
@@ -155,8 +157,8 @@ impl Group {
         Err(io::Error::other("this node is not voting at present"))
     }
 
-    /// Records contact with an accepted leader, for callers that do not wait for
-    /// [`handle_append`](Group::handle_append).
+    /// Records that this node's leader has just made contact. [`handle_append`](Group::handle_append) does so itself;
+    /// this is for callers that do not wait for its result.
     pub(in crate::raft) fn record_leader_contact(&self) {
         self.vote_state
             .last_leader_contact

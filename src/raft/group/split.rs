@@ -1,5 +1,6 @@
-//! Splits a Raft group: some of its learners become a new group, without a restart. `lineage.rs` describes the *split
-//! entry* and the *fork entry*.
+//! Splits a Raft group: some of its learners become a new group, without a restart. The *split entry* is a membership
+//! entry that marks those learners as leaving. The *fork entry* follows it, only in the new group's log, and makes them
+//! voters (see `lineage.rs`).
 //!
 //! 1. The leader appends the split entry.
 //! 2. A learner that the split entry names accepts no later entry from the old group.
@@ -29,14 +30,14 @@ use super::Group;
 use super::membership::{ChangeError, invalid};
 
 /// How long a node that has not forked yet delays a vote request from the new group, while it tries to fork.
-const FORK_WAIT: Duration = Duration::from_millis(200);
+const FORK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The polling interval while waiting for a fork.
-pub(super) const FORK_POLL: Duration = Duration::from_millis(2);
+pub(super) const FORK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A member's state during a split.
 #[derive(Default)]
 pub(super) struct SplitState {
-    /// The split entries that name this node and may be in its log, each with the id of the new group.
+    /// The split entries that mark this node as leaving and may be in its log, each with the id of the new group.
     split_entries: RefCell<Vec<(LogId, u16)>>,
     is_forking: Cell<bool>,
 }
@@ -49,7 +50,8 @@ impl Group {
         log_id.map_or(0, |log_id| group_of(log_id.leader_id.term))
     }
 
-    /// The epoch of this group. Like its id, it is derived from the term of the current membership entry.
+    /// The epoch of this group, which distinguishes different histories of one group id. Like the id, it is derived
+    /// from the term of the current membership entry.
     pub fn epoch(&self) -> u32 {
         let log_id = *self.current_membership().log_id();
         log_id.map_or(0, |log_id| epoch_of(log_id.leader_id.term))
@@ -85,14 +87,15 @@ impl Group {
     /// [`SplitTarget`]. On success or failure, [`Group::replicates_to`] is up to date when this returns.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if one of them is not a learner with data, or another split is in progress.
+    /// [`ChangeError::Invalid`] if a node in `ids` is unknown, a voter or a witness, if `group` or `epoch` is
+    /// not greater than the current one, or if another split is in progress.
     pub async fn split(
         &self,
         ids: &[u64],
         group: u16,
         epoch: Option<u32>,
     ) -> Result<(), ChangeError> {
-        let _guard = self.start_change().await?;
+        let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         if lineage::split_target(members.membership()).is_some() {
             return invalid("another split is in progress");
@@ -113,7 +116,7 @@ impl Group {
             };
             marked.insert(*id, node);
         }
-        let changed = self.commit_change(ChangeMembers::SetNodes(marked)).await;
+        let changed = self.commit_membership_change(ChangeMembers::SetNodes(marked)).await;
         self.wait_for_membership_metrics().await;
         changed
     }
@@ -135,7 +138,7 @@ impl Group {
     }
 
     /// Restores the split state at startup, if the log ends with a split entry.
-    pub(super) async fn restore_split(&self) {
+    pub(super) async fn restore_split_state(&self) {
         let query = self.raft.with_raft_state(|state| {
             let effective = state.membership_state.effective();
             (*effective.log_id(), effective.membership().clone())
@@ -155,8 +158,8 @@ impl Group {
         membership.get_node(self.raft.node_id())?.split_target
     }
 
-    /// Truncates an append request from the old group after a split entry that names this node. Returns that entry if
-    /// anything was removed.
+    /// Removes from an append request of the old group all entries after a split entry that marks this node as leaving.
+    /// Returns the log id of the split entry if anything was removed.
     pub(super) fn truncate_at_split(
         &self,
         request: &mut AppendEntriesRequest<TypeConfig>,
@@ -189,7 +192,7 @@ impl Group {
         is_truncated.then_some(stop)
     }
 
-    /// If the log ends with a split entry that names this node, returns its id and the fork entry to append.
+    /// If the log ends with a split entry that marks this node as leaving, returns its id and the fork entry to append.
     fn pending_fork(&self) -> Option<(LogId, Entry)> {
         let members = self.current_membership();
         let (split, to) = (
@@ -197,14 +200,14 @@ impl Group {
             self.local_split_target(members.membership())?,
         );
         let fork = Entry {
-            log_id: lineage::fork_id(split, to),
-            payload: EntryPayload::Membership(lineage::fork_membership(members.membership())?),
+            log_id: lineage::fork_entry_id(split, to),
+            payload: EntryPayload::Membership(lineage::fork_entry_membership(members.membership())?),
         };
         Some((split, fork))
     }
 
-    /// Forks if the split entry is known to be committed: openraft reports that, or an earlier attempt has saved the
-    /// fork's vote.
+    /// Forks if the split entry is known to be committed: either openraft reports it, or the persisted vote already has
+    /// the fork entry's term and leader id, as an interrupted attempt to fork leaves it.
     pub(super) fn fork_when_committed(&self) {
         let Some((split, fork)) = self.pending_fork() else {
             return;
@@ -263,8 +266,8 @@ impl Group {
     }
 
     /// Prepares for the vote request of a candidate whose log ends with a fork entry. Only a node that has forked may
-    /// grant the vote. Any other node would stop accepting the old group's entries, and could never get the split entry
-    /// if the candidate failed.
+    /// grant the vote. A node that granted it without having forked would stop accepting the old group's entries, and
+    /// could never get the split entry if the candidate failed.
     ///
     /// # Errors
     /// If this node has not forked in time.
@@ -273,10 +276,10 @@ impl Group {
         request: &VoteRequest<TypeConfig>,
     ) -> io::Result<()> {
         let last = request.last_log_id;
-        let Some(last) = last.filter(|last| lineage::is_fork(last.leader_id.node_id)) else {
+        let Some(last) = last.filter(|last| lineage::is_fork_leader_id(last.leader_id.node_id)) else {
             return Ok(());
         };
-        let deadline = Instant::now() + FORK_WAIT;
+        let deadline = Instant::now() + FORK_TIMEOUT;
         let voted = || self.voter_client.saved_vote().map(|vote| vote.leader_id);
         while voted() < Some(last.leader_id) {
             if Instant::now() > deadline {
@@ -287,7 +290,7 @@ impl Group {
             {
                 self.fork(split, fork);
             }
-            Glommio::sleep(FORK_POLL).await;
+            Glommio::sleep(FORK_POLL_INTERVAL).await;
         }
         Ok(())
     }

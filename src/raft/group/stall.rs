@@ -1,10 +1,10 @@
 //! Keeps a member responsive while its disk is full or stalled.
 //!
-//! Such a member cannot save a vote, so openraft's core blocks at the next election (see
-//! `pending_io.rs`). The others elect and commit without it. Until the disk recovers, the member
-//! rejects Raft requests instead of queueing them, and learns from the rejected heartbeats who leads,
-//! so that the node can proxy its clients there. That hint only routes requests: no vote,
-//! acknowledgement or read confirmation depends on it.
+//! Such a member cannot save a vote, so openraft's core task blocks at the next election (see `pending_io.rs`). The
+//! other members elect a leader and commit without it. Until the disk recovers, the member rejects Raft requests
+//! instead of queueing them, and learns from the rejected heartbeats which node is the leader, so that it can forward
+//! its clients' requests there. This *leader hint* only routes requests: no vote, acknowledgement or read confirmation
+//! depends on it.
 
 use std::io;
 use std::pin::pin;
@@ -19,13 +19,13 @@ use crate::raft::types::{LeaderId, Vote};
 use super::Group;
 
 impl Group {
-    /// Whether no pending write to the log or the vote store has completed for [`DISK_STALL_MS`].
+    /// Whether writes to the log or the vote store are pending, and none has completed for [`DISK_STALL_MS`].
     pub fn is_disk_stalled(&self) -> bool {
         self.pending_io.stalled_for() > Duration::from_millis(DISK_STALL_MS)
     }
 
-    /// Whether openraft's core waits for a disk that is full or stalled.
-    pub(super) fn is_core_stuck(&self) -> bool {
+    /// Whether openraft's core task is blocked on a disk that is full or stalled.
+    pub(super) fn is_blocked_on_disk(&self) -> bool {
         let is_full = || {
             self.log
                 .upgrade()
@@ -35,16 +35,18 @@ impl Group {
         self.pending_io.is_blocked() && (self.is_disk_stalled() || is_full())
     }
 
+    /// Checks that openraft can take a request.
+    ///
     /// # Errors
-    /// If openraft's core is stuck, so that a request to it would wait for the disk indefinitely.
+    /// If openraft is blocked on a full or stalled disk, so that a request to it would wait indefinitely.
     pub(in crate::raft) fn reject_if_stuck(&self) -> io::Result<()> {
-        match self.is_core_stuck() {
+        match self.is_blocked_on_disk() {
             true => Err(io::Error::other("the disk is full or stalled")),
             false => Ok(()),
         }
     }
 
-    /// Records the sender of an append or heartbeat that the core cannot handle now.
+    /// Records the sender of an append or heartbeat as the leader hint, while openraft is blocked on the disk.
     pub(super) fn record_leader_hint(&self, vote: Vote) {
         let known = self.vote_state.leader_hint.get().map(|(vote, _)| vote);
         if Some(vote) >= known && Some(vote) >= self.voter_client.saved_vote() {
@@ -54,9 +56,10 @@ impl Group {
         }
     }
 
-    /// The leader that made contact recently, if the core is stuck. It overrides openraft's metrics.
+    /// The leader that made contact recently, if openraft is blocked on the disk. It overrides the leader in openraft's
+    /// metrics, which are not updated meanwhile.
     pub(super) fn leader_hint(&self) -> Option<LeaderId> {
-        if !self.is_core_stuck() {
+        if !self.is_blocked_on_disk() {
             return None;
         }
         let (vote, received_at) = self.vote_state.leader_hint.get()?;
@@ -65,14 +68,15 @@ impl Group {
             .then_some(vote.leader_id)
     }
 
-    /// Stops openraft's core, even if it is stuck. The write that is then abandoned was never acknowledged.
-    pub(super) async fn shut_down_core(&self) {
+    /// Stops openraft's core task, even if it is blocked on the disk. The write that is then abandoned was never
+    /// acknowledged.
+    pub(super) async fn shut_down_openraft(&self) {
         let mut shutdown = pin!(self.raft.shutdown());
         loop {
             match Glommio::timeout(self.lease() / 8, &mut shutdown).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => return tracing::warn!("raft did not stop cleanly: {error}"),
-                Err(_elapsed) if self.is_core_stuck() => self.pending_io.abort(),
+                Err(_elapsed) if self.is_blocked_on_disk() => self.pending_io.abort(),
                 Err(_elapsed) => {}
             }
         }

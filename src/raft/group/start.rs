@@ -1,4 +1,4 @@
-//! Starts a group member from its log, vote and checkpoint.
+//! Starts a Raft group member from its log, vote and checkpoint (Raft snapshot).
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +27,8 @@ impl Group {
     /// Starts this member on the calling executor, in the same task queue as the caller. It reaches other nodes through
     /// `peers`.
     ///
-    /// A single voter stands for election at once. The applier's state must be that of its
-    /// checkpoint; the log after it is applied again before
-    /// [`wait_leader_and_recovered`](Group::wait_leader_and_recovered) resolves.
+    /// A sole voter starts an election immediately. The applier's state must be that of its checkpoint; the log after
+    /// it is applied again before [`wait_leader_and_recovered`](Group::wait_leader_and_recovered) resolves.
     ///
     /// # Errors
     /// [`Fatal::Corrupt`] if the log, vote and checkpoint are inconsistent; [`Fatal::Setup`] if the options are
@@ -45,7 +44,7 @@ impl Group {
         let is_witness = options.is_witness;
         let store = LogStore::open(log.clone(), votes, proposals.clone(), is_witness).await;
         let store = store.map_err(|error| corruption_error("the vote", &error))?;
-        let empty = check_no_gap(&*log, &*applier)?;
+        let empty = check_no_gap_after_checkpoint(&*log, &*applier)?;
         if empty && !options.initial_voters.is_empty() {
             if store.vote().is_some() {
                 let what = "the log is empty although this node has voted: its log was lost".into();
@@ -87,7 +86,7 @@ impl Group {
             vote_state,
             voter_client,
         };
-        group.restore_split().await;
+        group.restore_split_state().await;
         group.elect_if_sole_voter().await;
         group.spawn_watcher(addresses);
         Ok(group)
@@ -104,7 +103,7 @@ impl Group {
         });
         if is_sole_voter.await == Ok(true) {
             self.vote_state.abstain_until.set(None);
-            // An error means that the core stopped, which the first proposal will report.
+            // An error means that openraft has stopped, which the first proposal will report.
             self.raft.trigger().elect(false).await.ok();
         } else if let Some(until) = self.vote_state.abstain_until.get() {
             let group = self.clone();
@@ -126,7 +125,7 @@ fn corruption_error(what: &str, error: &dyn std::fmt::Display) -> Fatal {
 }
 
 /// Fails if entries are missing between the checkpoint and the log. Returns whether nothing was ever logged.
-fn check_no_gap(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
+fn check_no_gap_after_checkpoint(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     let checkpoint = applier.checkpoint().map(|meta| meta.position);
     let purged = log.purged();
     if purged > checkpoint {
@@ -154,11 +153,11 @@ pub(in crate::raft) async fn write_membership(
         log_id: position.into(),
         payload: EntryPayload::Membership(membership),
     };
-    append(log, vec![types::entry_to_record(entry)]).await
+    append_offline(log, vec![types::entry_to_record(entry)]).await
 }
 
 /// Appends to the log of a group that is not running.
-pub(in crate::raft) async fn append(log: &dyn Log, records: Vec<Record>) -> io::Result<()> {
+pub(in crate::raft) async fn append_offline(log: &dyn Log, records: Vec<Record>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     let done = move |result| {
         // Cannot fail: the receiver is awaited below.

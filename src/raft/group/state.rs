@@ -1,11 +1,11 @@
-//! A detailed view of a group's state, for `INFO raft` and other diagnostics.
+//! A detailed view of a Raft group's state, for `INFO raft` and other diagnostics.
 
 use std::fmt;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::raft::lineage::{display_term, is_fork};
+use crate::raft::lineage::{display_term, is_fork_leader_id};
 use crate::raft::types::Node;
 
 use super::followers::{last_acked, matched_log_id};
@@ -35,17 +35,17 @@ impl fmt::Display for Role {
     }
 }
 
-/// One member of a group as another sees it.
+/// The state of one group member, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberState {
     pub member: Member,
     pub is_voter: bool,
-    /// The group to which a split is moving this member.
+    /// The new Raft group to which a group split is moving this member, if any.
     pub destination_group: Option<u16>,
     /// The last entry that the member is known to have. Only the leader knows this for other members.
     pub matched_index: Option<u64>,
     /// Milliseconds since the last contact with this member; 0 for the local one. `None` if there has been no contact,
-    /// or if neither of the two is the leader.
+    /// or if neither that member nor this node is the leader.
     pub last_contact_ms: Option<u64>,
     /// Whether the member was in contact within the maximum election timeout.
     pub is_reachable: bool,
@@ -58,7 +58,7 @@ pub struct GroupState {
     pub node_id: u64,
     pub role: Role,
     pub term: u64,
-    /// The number of terms, and so of elections by any node, since this member started.
+    /// How many terms have begun since this member started, which is the number of elections called by any node.
     pub terms_started: u64,
     /// The leader, as far as this member knows.
     pub leader: Option<u64>,
@@ -94,7 +94,7 @@ impl Group {
             .map(|id| id.index)
     }
 
-    /// Whether this member votes and keeps no data, see [`Member::is_witness`].
+    /// Whether this member is a witness, a voter that stores no data; see [`Member::is_witness`].
     pub fn is_witness(&self) -> bool {
         self.vote_state.is_witness
     }
@@ -141,7 +141,7 @@ impl Group {
             term,
             terms_started: display_term(term)
                 .saturating_sub(display_term(self.vote_state.term_at_start)),
-            leader: leader.filter(|id| !is_fork(*id)),
+            leader: leader.filter(|id| !is_fork_leader_id(*id)),
             last_index: metrics.last_log_index,
             committed_index: metrics.local_committed.map(|id| id.index),
             applied_index: metrics.last_applied.map(|id| id.index),

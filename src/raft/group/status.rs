@@ -3,7 +3,7 @@
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::base::address::NodeAddress;
-use crate::raft::lineage::is_fork;
+use crate::raft::lineage::is_fork_leader_id;
 
 use super::Group;
 
@@ -14,10 +14,10 @@ pub struct GroupStatus {
     /// The leader of this term, as far as this member knows.
     pub leader: Option<u64>,
     pub is_leader: bool,
-    /// This node is the only member, leads, and has applied an entry of its current term, so no other node can have
-    /// acknowledged a write. Remains set after a failure.
+    /// This node is the only member, is the leader, and has applied an entry of its current term, so no other node can
+    /// have acknowledged a write. Remains set after a failure.
     pub is_single_node: bool,
-    /// openraft's core has stopped or failed.
+    /// openraft's core task has stopped or failed.
     pub has_failed: bool,
     /// See [`Group::has_quorum`].
     pub has_quorum: bool,
@@ -42,7 +42,7 @@ impl Group {
         let is_only_member = || metrics.membership_config.membership().nodes().count() == 1;
         GroupStatus {
             term: hint.map_or(metrics.current_term, |hint| hint.term),
-            leader: leader.filter(|id| is_running && !is_fork(*id)),
+            leader: leader.filter(|id| is_running && !is_fork_leader_id(*id)),
             is_leader,
             has_failed: !is_running,
             has_quorum: self.has_quorum(),

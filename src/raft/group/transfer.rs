@@ -1,8 +1,8 @@
 //! Leadership transfer.
 //!
 //! openraft sends the transfer request only once, and stops leading whatever the response. So the successor is first
-//! asked whether it would accept. A node that just started may still be bound by an earlier lease, and one that is
-//! shutting down would lead only briefly.
+//! asked whether it would accept. A node declines if it has just restarted, because it may still be bound by a leader
+//! lease that it granted earlier, or if it is shutting down, because it would lead only briefly.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::raft::types::{LogId, TypeConfig, Vote};
 
 use super::followers::{is_reachable, last_acked, matched_log_id};
 use super::membership::{ChangeError, invalid};
-use super::vote_state::ChangeGuard;
+use super::vote_state::MembershipChangeGuard;
 use super::{Group, Member};
 
 /// How many lease periods to wait for a new leader. Allows for an election if the successor dies.
@@ -34,10 +34,10 @@ impl Group {
     /// to date.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if `to` is not another voter. [`ChangeError::Timeout`] if it is unreachable or did not
-    /// take over; this node then stays leader, or an election follows.
+    /// [`ChangeError::Invalid`] if `to` is not another voter. [`ChangeError::Timeout`] if it is
+    /// unreachable or did not take over; this node then stays leader, or an election follows.
     pub async fn transfer(&self, to: Option<u64>) -> Result<Member, ChangeError> {
-        let guard = self.start_change().await?;
+        let guard = self.start_membership_change().await?;
         let leader = self.transfer_locked(to, &guard).await?;
         match to {
             Some(to) if to != leader.id => {
@@ -53,7 +53,7 @@ impl Group {
     pub(super) async fn transfer_locked(
         &self,
         to: Option<u64>,
-        _guard: &ChangeGuard,
+        _guard: &MembershipChangeGuard,
     ) -> Result<Member, ChangeError> {
         let to = self.choose_successor(to).await?;
         self.vote_state.is_transferring.set(true);
@@ -69,12 +69,12 @@ impl Group {
             (has >= current.last_log_index || !current.state.is_leader()).then_some(())
         };
         let deadline = Instant::now() + self.vote_state.transfer_timeout;
-        if self.watch_until(deadline, complete).await?.is_none() {
+        if self.wait_for_metrics(deadline, complete).await?.is_none() {
             let reason = format!("node {to} is lagging");
             return Err(ChangeError::Timeout(reason));
         }
         let term = self.status().term;
-        self.vote_state.transfer_term.set(term);
+        self.vote_state.last_transfer_term.set(term);
         let triggered = self.raft.trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.map_fatal(&fatal))?;
         let local_id = *self.raft.node_id();
@@ -84,10 +84,10 @@ impl Group {
         while Instant::now() < deadline {
             // Also poll: openraft's metrics do not change while its core is blocked on the disk.
             let recheck = Instant::now() + self.lease() / 16;
-            if let Some(leader) = self.watch_until(recheck, taken_over).await? {
+            if let Some(leader) = self.wait_for_metrics(recheck, taken_over).await? {
                 return Ok(leader);
             }
-            // Return early if this node was re-elected, because proposals are paused until then.
+            // Return early if this node was re-elected, because proposals stay paused until this function returns.
             if self.is_leader() && self.status().term > term {
                 let reason = format!("node {to} lost the election, and the leader was re-elected");
                 return Err(ChangeError::Timeout(reason));
@@ -98,23 +98,24 @@ impl Group {
     }
 
     /// Steps down after a failed transfer. openraft never times out a transfer, so the leader would neither serve nor
-    /// campaign again. If the successor is lost and the third voter is a witness, no other node campaigns either. So
-    /// this node votes in the next term for the nonexistent node 0, which every candidate outranks.
+    /// campaign again. If the successor has died and the only other voter is a witness, which never leads, no other
+    /// node campaigns either. So this node votes in the next term for the nonexistent node 0. That does not block an
+    /// election in that term, because openraft lets a candidate with a higher node id override the vote.
     pub(super) fn step_down_after_failed_transfer(&self) {
         let has_failed =
             self.started_transfer_this_term() && !self.vote_state.is_transferring.get();
         if !has_failed || !self.is_leader() || self.pending_io.is_blocked() {
             return;
         }
-        let vote = Vote::new(self.vote_state.transfer_term.get() + 1, 0);
+        let vote = Vote::new(self.vote_state.last_transfer_term.get() + 1, 0);
         let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
         let raft = self.raft.clone();
         // openraft rejects the vote while a lease is valid. The next call tries again.
         drop(Glommio::spawn(async move { raft.vote(request).await }));
     }
 
-    /// Picks the successor: `to`, or the most up-to-date voter that is reachable and willing. Retries for a while, so
-    /// that a new leader can get responses from its followers.
+    /// Picks the successor: `to`, or the most up-to-date voter that is reachable and would accept leadership. Retries
+    /// for a while, so that a new leader can get responses from its followers.
     async fn choose_successor(&self, to: Option<u64>) -> Result<u64, ChangeError> {
         let local_id = *self.raft.node_id();
         let members = self.current_membership();
@@ -135,7 +136,7 @@ impl Group {
         let is_eligible = |voter: &u64| *voter != local_id && to.is_none_or(|to| to == *voter);
         let candidates: Vec<u64> = voters.into_iter().filter(is_eligible).collect();
         loop {
-            let reachable = self.most_caught_up(&candidates);
+            let reachable = self.reachable_by_progress(&candidates);
             for voter in &reachable {
                 if self
                     .voter_client
@@ -159,7 +160,7 @@ impl Group {
     }
 
     /// The reachable `voters`, most up-to-date first.
-    fn most_caught_up(&self, voters: &[u64]) -> Vec<u64> {
+    fn reachable_by_progress(&self, voters: &[u64]) -> Vec<u64> {
         let metrics = self.raft.metrics();
         let current: &RaftMetrics<TypeConfig> = &metrics.borrow_watched();
         let lease = self.lease();
@@ -185,7 +186,7 @@ impl Group {
         self.vote_state.declines_leadership.set(declines);
     }
 
-    /// Prepares for shutdown: this node declines leadership from now on, and transfers it if it leads. It keeps
+    /// Prepares for shutdown: this node declines leadership from now on, and transfers it if it is the leader. It keeps
     /// replicating and voting until it is [stopped](Group::stop). Resolves within [`SHUTDOWN_TRANSFER_TIMEOUT_MS`],
     /// even if the transfer fails.
     pub async fn prepare_shutdown(&self) {

@@ -1,4 +1,5 @@
-//! A member's vote and lease state, beyond what openraft keeps.
+//! The state that a Raft member keeps in addition to openraft's: mainly its voting restrictions and leases, and also
+//! its progress in membership changes, leadership transfers, group splits and log purging.
 //!
 //! Leases are measured in real time, and shortened by twice the allowed clock drift. openraft's timers instead use the
 //! event loop's clock ([`CoreInstant`](crate::rt::CoreInstant)), which stops while the event loop is stalled.
@@ -17,18 +18,19 @@ use super::split::SplitState;
 
 /// Shared by a group's handle, its background task and its RPC handlers.
 pub(super) struct VoteState {
-    /// How long a follower refuses to vote for another node, by its own clock. Also how long a silent member counts as
-    /// reachable.
+    /// How long a follower refuses to vote for another node, by its own clock. Also how long a member counts as
+    /// reachable after its last message.
     pub lease: Duration,
     /// The part of `lease` that a leader may rely on, allowing for its clock running slow and the follower's fast.
     safe_lease: Duration,
-    /// How long a transfer waits for the successor to catch up.
+    /// How long a leadership transfer waits for the successor to catch up.
     pub transfer_timeout: Duration,
-    /// The term in which this member started.
+    /// The term at the time when this process started the member.
     pub term_at_start: u64,
-    /// A witness never leads.
+    /// Whether this member is a witness: a voter that stores no data and never becomes leader.
     pub is_witness: bool,
-    /// See [`Group::set_may_vote`](super::Group::set_may_vote).
+    /// False while this node withholds its vote, because it may have lost acknowledged entries; see
+    /// [`Group::set_may_vote`](super::Group::set_may_vote).
     pub may_vote: Cell<bool>,
     /// While `may_vote` is false, the log id that a candidate must have reached to get this node's vote, in addition to
     /// openraft's checks.
@@ -42,23 +44,24 @@ pub(super) struct VoteState {
     pub leader_hint: Cell<Option<(Vote, Instant)>>,
     pub retention: Retention,
     pub split_state: SplitState,
-    /// A leader has contradicted an applied entry, and the error has been reported.
+    /// Set once a leader has sent entries that conflict with entries applied here, so that the error is logged only
+    /// once.
     pub has_diverged: Cell<bool>,
     /// Set during a membership change or leadership transfer.
-    is_changing: Cell<bool>,
+    is_changing_membership: Cell<bool>,
     /// Set during a leadership transfer, which pauses proposals.
     pub is_transferring: Cell<bool>,
     /// This node is about to stop, and declines leadership.
     pub is_shutting_down: Cell<bool>,
     /// See [`Group::decline_leadership`](super::Group::decline_leadership).
     pub declines_leadership: Cell<bool>,
-    /// The followers' acks of this member's requests as leader.
+    /// Tracks the followers' acks of the requests that this member sends as leader.
     pub acks: AckTracker,
-    /// The voters that keep up with this leader.
+    /// The voters that are keeping up with this member's log while it is the leader.
     pub in_sync: InSyncVoters,
     /// The last term in which this member started a leadership transfer. The successor may be elected whenever the
     /// request reaches it, regardless of the lease.
-    pub transfer_term: Cell<u64>,
+    pub last_transfer_term: Cell<u64>,
 }
 
 impl VoteState {
@@ -78,13 +81,13 @@ impl VoteState {
             retention: Retention::default(),
             split_state: SplitState::default(),
             has_diverged: Cell::new(false),
-            is_changing: Cell::new(false),
+            is_changing_membership: Cell::new(false),
             is_transferring: Cell::new(false),
             is_shutting_down: Cell::new(false),
             declines_leadership: Cell::new(false),
             acks: AckTracker::default(),
             in_sync: InSyncVoters::new(Duration::from_millis(options.heartbeat_ms), lease),
-            transfer_term: Cell::new(0),
+            last_transfer_term: Cell::new(0),
         })
     }
 
@@ -116,24 +119,24 @@ impl VoteState {
     }
 
     /// Takes the membership change lock, if it is free.
-    pub fn try_lock_change(self: &Rc<Self>) -> Option<ChangeGuard> {
-        if self.is_changing.replace(true) {
+    pub fn try_lock_membership_change(self: &Rc<Self>) -> Option<MembershipChangeGuard> {
+        if self.is_changing_membership.replace(true) {
             return None;
         }
-        Some(ChangeGuard(self.clone()))
+        Some(MembershipChangeGuard(self.clone()))
     }
 
-    pub fn is_changing(&self) -> bool {
-        self.is_changing.get()
+    pub fn is_changing_membership(&self) -> bool {
+        self.is_changing_membership.get()
     }
 }
 
 /// A guard that serializes membership changes; released on drop.
-pub(super) struct ChangeGuard(Rc<VoteState>);
+pub(super) struct MembershipChangeGuard(Rc<VoteState>);
 
-impl Drop for ChangeGuard {
+impl Drop for MembershipChangeGuard {
     fn drop(&mut self) {
-        self.0.is_changing.set(false);
+        self.0.is_changing_membership.set(false);
         self.0.is_transferring.set(false);
     }
 }
@@ -152,7 +155,7 @@ mod tests {
         let drift = vote_state.lease * CLOCK_DRIFT_PERMILLE / 1000;
         let ago = |time: Duration| Instant::now().checked_sub(time);
         assert!(vote_state.is_lease_valid(ago(vote_state.lease / 2)));
-        // Both clocks are at their maximum drift.
+        // At this age the lease may have expired on the follower, if both clocks drift by the maximum.
         let nearly = ago(vote_state.lease - 2 * drift);
         assert!(vote_state.is_recent(nearly) && !vote_state.is_lease_valid(nearly));
         assert!(!vote_state.is_lease_valid(None));

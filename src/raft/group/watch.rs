@@ -9,17 +9,17 @@ use crate::raft::runtime::Glommio;
 use super::Group;
 
 impl Group {
-    /// Spawns the task, which runs until openraft's core stops.
+    /// Spawns the task, which runs until openraft's core task stops.
     pub(super) fn spawn_watcher(&self, addresses: Addresses) {
         let group = self.clone();
         drop(Glommio::spawn(async move {
             let mut server = group.raft.server_metrics();
             loop {
-                group.on_change(&addresses);
-                // Poll as well: no metric signals an unfinished joint configuration or transfer, or that the core is
-                // stuck on its disk.
+                group.on_server_state_change(&addresses);
+                // Poll as well: no metric signals an unfinished joint configuration or leadership transfer, or that
+                // openraft is blocked on the disk.
                 let interval = group.lease();
-                let changed = match group.is_joint() || group.needs_ticks() {
+                let changed = match group.is_in_committed_joint_configuration() || group.needs_ticks() {
                     true => Glommio::timeout(interval, server.changed()).await,
                     false => Ok(server.changed().await),
                 };
@@ -27,14 +27,14 @@ impl Group {
                     break;
                 }
             }
-            // A core that exits without reporting a reason has panicked.
+            // If openraft's core task exited without reporting a reason, it has panicked.
             if group.raft.metrics().borrow_watched().running_state.is_ok() {
                 group.proposals.poison(&"the raft core panicked");
             }
         }));
     }
 
-    fn on_change(&self, addresses: &Addresses) {
+    fn on_server_state_change(&self, addresses: &Addresses) {
         let members = self.current_membership();
         self.vote_state
             .in_sync
@@ -42,23 +42,23 @@ impl Group {
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
         self.update_candidacy();
         self.fork_when_committed();
-        // Disable timer ticks while openraft's core is stuck, or they would pile up in its queue.
-        let ticks = self.needs_ticks() && !self.is_core_stuck();
+        // Disable timer ticks while openraft is blocked on the disk, or they would pile up in its queue.
+        let ticks = self.needs_ticks() && !self.is_blocked_on_disk();
         self.raft.runtime_config().tick(ticks);
-        if self.is_joint() && self.is_leader() && !self.vote_state.is_changing() {
-            self.complete_abandoned_change();
+        if self.is_in_committed_joint_configuration() && self.is_leader() && !self.vote_state.is_changing_membership() {
+            self.complete_abandoned_membership_change();
         }
         self.step_down_after_failed_transfer();
     }
 
-    /// Completes a membership change that its leader left in a joint configuration.
-    fn complete_abandoned_change(&self) {
-        let Some(guard) = self.vote_state.try_lock_change() else {
+    /// Completes a membership change that was interrupted in its joint configuration, such as by a change of leader.
+    fn complete_abandoned_membership_change(&self) {
+        let Some(guard) = self.vote_state.try_lock_membership_change() else {
             return;
         };
         let group = self.clone();
         drop(Glommio::spawn(async move {
-            if let Err(error) = group.complete_joint().await {
+            if let Err(error) = group.leave_joint_configuration().await {
                 tracing::warn!("membership change not yet complete: {error}");
             }
             drop(guard);
@@ -66,15 +66,15 @@ impl Group {
     }
 
     /// Whether the membership is a committed joint configuration.
-    fn is_joint(&self) -> bool {
+    fn is_in_committed_joint_configuration(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         server.membership_config.get_joint_config().len() > 1
             && server.membership_config.log_id() == server.committed_membership_config.log_id()
     }
 
-    /// Whether this node needs timer ticks, to send heartbeats or to campaign. A single node or a learner wakes only
-    /// for requests.
+    /// Whether this node needs timer ticks, to send heartbeats or to campaign. A group's only member and a learner need
+    /// none: they only react to requests.
     fn needs_ticks(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();

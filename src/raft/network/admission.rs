@@ -4,8 +4,8 @@
 //! certificates. With neither, a node accepts only connections from its own machine, unless it is configured to accept
 //! all.
 //!
-//! The number of unauthenticated connections is limited. Addresses at which members were seen have a separate quota, so
-//! a restarted member can connect despite a flood from other addresses.
+//! The number of unauthenticated connections is limited. The IP addresses of earlier connections with members have a
+//! separate quota, so a restarted member can connect despite a flood from other addresses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use crate::rt::net::Stream;
 /// The hint for users when nodes on different machines cannot authenticate.
 pub(super) const SECRET_HINT: &str = "set the same cluster-secret on every node";
 
-/// The peer authentication settings that can change at run time. Certificates cannot.
+/// The peer authentication settings that can change at run time. The TLS certificates are not among them.
 #[derive(Clone, Default)]
 pub struct Admission {
     /// The secret shared by all nodes of the cluster. May be empty.
@@ -78,7 +78,7 @@ impl PeerAuth {
 pub(super) struct HandshakeLimiter {
     /// Pending handshakes from unknown addresses, and from members' addresses.
     pending_counts: [Cell<usize>; 2],
-    /// The addresses at which members were seen.
+    /// The IP addresses of earlier connections with members.
     member_addresses: RefCell<BTreeSet<IpAddr>>,
 }
 
@@ -89,7 +89,7 @@ pub(super) struct HandshakePermit {
 }
 
 impl HandshakeLimiter {
-    /// Records the peer of `stream` as a member's address.
+    /// Records the remote IP address of `stream` as that of a member.
     pub(super) fn record_member(&self, stream: &Stream) {
         let mut addresses = self.member_addresses.borrow_mut();
         if let Some(peer) = stream.peer()

@@ -1,6 +1,7 @@
 //! The CPU architecture that a node announces to its peers.
 //!
-//! Every replica runs every script, and Lua's floating-point results are equal only within one architecture.
+//! Every replica runs every script, and Lua's floating-point results are identical only on the same architecture. So
+//! nodes that run scripts must all have the same one.
 
 use std::fmt;
 
@@ -12,7 +13,8 @@ const OVERRIDE_VAR: &str = "QUORATE_ARCHITECTURE";
 pub struct Architecture(pub(super) u64);
 
 impl Architecture {
-    /// Compatible with every architecture. Sent by witnesses, which run no scripts, and by earlier releases.
+    /// Compatible with every architecture. Sent by witnesses (voters without data), which run no scripts, and by
+    /// earlier releases.
     pub const ANY: Architecture = Architecture(0);
 
     /// The architecture of this build.

@@ -1,4 +1,4 @@
-//! A peer connection's byte stream: TLS, Noise with the cluster's secret, or plaintext.
+//! A peer connection's byte stream: TLS, the Noise protocol keyed with the cluster's secret, or plaintext.
 //!
 //! rustls does no I/O, so its input and output pass through here. Reading may produce output (the end of the TLS
 //! handshake, a key update), so a lock serializes sends. A reader never waits for that lock: two nodes that both wait
@@ -22,10 +22,11 @@ use super::noise::{Cipher, NoiseStream};
 use crate::net::tls::{load_certificates, load_private_key, load_root_store};
 use crate::rt::net::Stream;
 
-/// Bytes encrypted at a time. Limits how long the executor's other tasks wait.
+/// The number of bytes encrypted per send, which limits how long encryption delays the executor's other tasks.
 const ENCRYPT_CHUNK_BYTES: usize = 256 * 1024;
 
-/// The PEM files for mutual TLS between nodes. The listening node's certificate must name its host.
+/// The PEM files for mutual TLS between nodes. The listening node's certificate must be valid for the host name or IP
+/// address that peers connect to.
 #[derive(Clone)]
 pub struct PeerCertificates {
     /// This node's certificate chain.
@@ -153,7 +154,7 @@ impl Channel {
 
     fn new(stream: Stream, connection: Option<Connection>) -> Channel {
         let tls = connection.map(|mut connection| {
-            // The outbox already bounds the unsent data.
+            // The connection's send queue (`Outbox`) already bounds the unsent data.
             connection.set_buffer_limit(None);
             Rc::new(TlsSession {
                 connection: RefCell::new(connection),
@@ -174,7 +175,7 @@ impl Channel {
 
     /// Encrypts all further traffic, in both directions, with `cipher`.
     pub(super) fn enable_encryption(&self, cipher: Cipher) {
-        // Cannot fail: a connection has only one handshake.
+        // Cannot fail: the cell is set only by the connection's one handshake.
         let _ = self.noise.set(NoiseSession {
             cipher: RefCell::new(cipher),
             receive_buffer: RefCell::default(),
@@ -344,7 +345,7 @@ impl TlsSession {
     /// available yet.
     fn decrypt(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let mut connection = self.connection.borrow_mut();
-        // Drain the decrypted data first, because the buffer of rustls is limited.
+        // Drain the decrypted data first, because rustls buffers only a limited amount of plaintext.
         if let Some(count) = read_plaintext(&mut connection, buffer)? {
             return Ok(Some(count));
         }

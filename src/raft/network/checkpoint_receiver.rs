@@ -1,4 +1,4 @@
-//! Receives a checkpoint: stages it on disk until it is complete, then installs it.
+//! Receives a checkpoint (a Raft snapshot) from the leader: stages it on disk until it is complete, then installs it.
 //!
 //! Received chunks survive a broken connection, so that any sender of the same checkpoint can resume. They are
 //! discarded if a write fails, since they may be what fills the disk. The group sees only complete checkpoints, so its
@@ -28,7 +28,7 @@ use super::inbound::{ResponseFuture, encode_response, reject};
 use crate::base::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
 use crate::raft::Group;
 use crate::raft::applier::Chunks;
-use crate::raft::lineage::check_vote_visible;
+use crate::raft::lineage::check_may_reveal_vote;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::raft::wire::{self, Meta};
 use crate::rt;
@@ -46,10 +46,11 @@ pub(super) struct CheckpointReceiver {
 
 struct IncomingCheckpoint {
     meta: Meta,
-    /// The leader's vote from the latest announcement.
+    /// The leader's vote from the latest announcement (the request that starts or resumes a transfer).
     vote: Vote,
     /// The connection that announced the checkpoint last. Only it may send chunks.
     connection_id: u64,
+    /// The temporary file that holds the received chunks.
     scratch: Scratch,
     scratch_bytes: u64,
     chunk_count: u64,
@@ -93,8 +94,8 @@ impl CheckpointReceiver {
         vote: Vote,
         meta: Meta,
     ) -> Result<AnnounceResponse, String> {
-        let (local_vote, committed) = vote_and_committed(group).await?;
-        check_vote_visible(vote, local_vote).map_err(|error| error.to_string())?;
+        let (local_vote, committed) = vote_and_last_committed(group).await?;
+        check_may_reveal_vote(vote, local_vote).map_err(|error| error.to_string())?;
         if local_vote > vote {
             return Ok(AnnounceResponse::Done(SnapshotResponse::new(local_vote)));
         }
@@ -228,9 +229,9 @@ impl CheckpointReceiver {
         self.current.borrow_mut().take();
     }
 
-    /// Makes the current transfer hit a full disk.
+    /// Makes further writes of the current transfer fail as on a full disk.
     #[cfg(test)]
-    pub(super) fn fill_disk(&self) {
+    pub(super) fn simulate_full_disk(&self) {
         let full = Scratch::full();
         let mut current = self.current.borrow_mut();
         current.as_mut().expect("a transfer is in progress").scratch = full;
@@ -302,8 +303,9 @@ async fn install(
     meta: Meta,
     snapshot: Chunks,
 ) -> Result<SnapshotResponse<TypeConfig>, String> {
-    // More may have been committed meanwhile, and a conflicting checkpoint would stop the core.
-    let (_, committed) = vote_and_committed(group).await?;
+    // More may have been committed meanwhile, and a checkpoint that conflicts with committed entries would stop
+    // openraft.
+    let (_, committed) = vote_and_last_committed(group).await?;
     let index = |id: Option<LogId>| id.map(|id| id.index);
     if meta.last_log_id > committed && index(meta.last_log_id) <= index(committed) {
         return Err("the checkpoint conflicts with entries committed on this node".into());
@@ -322,8 +324,8 @@ async fn install(
     installed.map_err(|error| error.to_string())
 }
 
-/// The group's vote, and the last committed entry in its log.
-async fn vote_and_committed(group: &Group) -> Result<(Vote, Option<LogId>), String> {
+/// This member's vote, and the last committed entry in its log.
+async fn vote_and_last_committed(group: &Group) -> Result<(Vote, Option<LogId>), String> {
     group.reject_if_stuck().map_err(|error| error.to_string())?;
     let (sender, receiver) = oneshot::channel();
     let requested = group.raft.external_request(move |state| {

@@ -1,16 +1,18 @@
-//! Sends a checkpoint to a follower.
+//! Sends a checkpoint (a Raft snapshot) to a follower.
 //!
 //! ```text
 //! request    payload                          response
 //! announce   vote and metadata (wire.rs)      0 | chunk count u64 | checksum u32   resume after these chunks
-//!                                             1 | the follower's vote              no chunks needed, or newer leader
+//!                                             1 | the follower's vote              send no chunks
 //! chunk      sequence number u64 | bytes      empty, once the chunk is stored
 //! install    chunk count u64 | checksum u32   the follower's vote, once installed; this request has no timeout
 //! ```
 //!
+//! The follower responds to an announcement with `1` if it needs no chunks or knows a newer leader.
+//!
 //! The checksum (crc32) covers the chunks in order. If the connection breaks, openraft retries with a new stream of the
-//! newest checkpoint. If that is the same checkpoint, the receiver requests only the rest, and the checksum verifies
-//! that both sides have the same prefix.
+//! newest checkpoint. If the retry is for the same checkpoint, the follower requests only the remaining chunks, and the
+//! checksum verifies that both sides have the same prefix.
 
 use std::collections::VecDeque;
 use std::io;

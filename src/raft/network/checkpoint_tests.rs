@@ -1,4 +1,4 @@
-//! Tests of checkpoint transfer between two transports.
+//! Tests of checkpoint (Raft snapshot) transfer between two transports.
 
 use futures::stream::StreamExt;
 use openraft::storage::Snapshot;
@@ -43,7 +43,7 @@ fn checkpoint_transfer_resumes_only_with_identical_chunks() {
         let vote = Vote::new_committed(5, 1);
         let install = |checkpoint| leader.transport.install_checkpoint(&peer, vote, checkpoint);
         let mut broken = chunks(3, 1000);
-        broken.push(Err(std::io::Error::other("the disk")));
+        broken.push(Err(std::io::Error::other("injected read error")));
         assert!(install(checkpoint(9, broken)).await.is_err());
         let received = || follower.transport.counters().checkpoint_bytes_received;
         wait_until(|| received() == 3000).await;
@@ -62,7 +62,7 @@ fn checkpoint_transfer_resumes_only_with_identical_chunks() {
         assert_eq!(received(), 3000 + 5 * 999);
         install(checkpoint(12, Vec::new())).await.unwrap();
         assert!(follower.applier.state().is_empty());
-        // A deposed leader gets the newer vote before it sends any chunk.
+        // A deposed leader learns of the follower's newer vote from the first response, before it sends any chunk.
         let old = Vote::new_committed(4, 1);
         let mut stale = checkpoint(20, chunks(1, 1));
         stale.meta.last_log_id = Some(LogId::new(
@@ -95,12 +95,12 @@ fn full_disk_discards_the_partial_checkpoint() {
                 .install_checkpoint(&peer, vote, checkpoint(9, chunks))
         };
         let mut broken = chunks(3, 1000);
-        broken.push(Err(std::io::Error::other("the disk")));
+        broken.push(Err(std::io::Error::other("injected read error")));
         assert!(install(broken).await.is_err());
         let received = || follower.transport.counters().checkpoint_bytes_received;
         wait_until(|| received() == 3000).await;
 
-        follower.transport.0.checkpoint_receiver.fill_disk();
+        follower.transport.0.checkpoint_receiver.simulate_full_disk();
         let error = install(chunks(5, 1000)).await.unwrap_err().to_string();
         assert!(error.contains("cannot store a chunk"), "{error}");
         // The next attempt starts over, with free space.

@@ -1,4 +1,4 @@
-//! The two halves of a connection: the frame reader and the outbox.
+//! The two halves of a peer connection: the frame reader, and the send queue ([`Outbox`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -116,7 +116,7 @@ impl Reader {
 #[derive(Default)]
 pub(super) struct Outbox {
     bytes: RefCell<Vec<u8>>,
-    /// Bytes passed to sends since the last [`Outbox::clear`].
+    /// The number of bytes that the writer task has taken from the queue since the last [`Outbox::clear`].
     submitted_bytes: Cell<u64>,
     closed: Cell<bool>,
     writer_waker: RefCell<Option<Waker>>,
@@ -178,7 +178,7 @@ impl Outbox {
         self.submitted_bytes.set(0);
     }
 
-    /// Stops the writer. Queued bytes are not sent.
+    /// Stops the writer task, which runs [`Outbox::write_to`]. Queued bytes are not sent.
     pub(super) fn close(&self) {
         self.closed.set(true);
         self.wake();

@@ -23,7 +23,8 @@ pub(super) enum ConnectionClass {
     Eventual,
 }
 
-/// A request's kind, by its number on the wire. A response repeats the request's id.
+/// The kind of a request. The discriminant is the `kind` byte of its frame. A response is matched to its request by the
+/// frame's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestKind {
     Append = 1,
@@ -108,7 +109,7 @@ impl ConnectionClass {
         }
     }
 
-    /// The maximum receive buffer on the side that reads requests.
+    /// The maximum size of the receive buffer on the side that reads requests.
     pub(super) fn request_buffer_bytes(self) -> usize {
         match self {
             ConnectionClass::Votes => 4 * 1024,
@@ -117,7 +118,7 @@ impl ConnectionClass {
         }
     }
 
-    /// The maximum receive buffer on the side that reads responses.
+    /// The maximum size of the receive buffer on the side that reads responses.
     pub(super) fn response_buffer_bytes(self) -> usize {
         match self {
             ConnectionClass::Votes | ConnectionClass::Entries | ConnectionClass::Bulk => 4 * 1024,

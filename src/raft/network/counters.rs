@@ -1,4 +1,4 @@
-//! Transport statistics.
+//! Statistics of the transport between nodes.
 
 use std::cell::Cell;
 
@@ -22,7 +22,7 @@ pub struct TransportCounters {
     pub checkpoint_bytes_sent: u64,
     /// Bytes of checkpoint chunks received and stored.
     pub checkpoint_bytes_received: u64,
-    /// Chunks that did not have to be sent again after a connection broke.
+    /// Checkpoint chunks that did not have to be sent again, because the transfer was resumed after a connection broke.
     pub checkpoint_chunks_resumed: u64,
 }
 

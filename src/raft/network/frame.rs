@@ -4,9 +4,9 @@
 //! length u32 | crc32 u32 | version u8 | kind u8 | request id u64 | payload
 //! ```
 //!
-//! Integers are little-endian. The length counts everything after the checksum, which covers the same bytes. Only the
-//! length is used before the checksum is verified. So the memory reserved for it up front is capped, and the rest is
-//! allocated as bytes arrive.
+//! Integers are little-endian. The length counts everything after the checksum, which covers the same bytes. The length
+//! is the only field that is used before the checksum is verified. As it may be corrupt, the memory reserved for a
+//! frame up front is capped, and the rest is allocated as bytes arrive.
 
 use std::fmt;
 
@@ -22,13 +22,13 @@ const CHECKSUM_OFFSET: usize = 4;
 const VERSION_OFFSET: usize = 8;
 const KIND_OFFSET: usize = 9;
 const ID_OFFSET: usize = 10;
-/// Bytes in front of the payload.
+/// The size of the frame header.
 pub(super) const HEADER_BYTES: usize = 18;
 /// The header bytes that the length field includes.
 const HEADER_BYTES_IN_LENGTH: usize = HEADER_BYTES - VERSION_OFFSET;
 
-/// The most that is reserved up front for a partly received frame. An append within the soft limits needs no
-/// reallocation.
+/// The most memory that is reserved up front for a partly received frame. An AppendEntries request within the soft
+/// limits on entry and request size fits without a reallocation.
 const RESERVE_BYTES_MAX: usize = REPLICATE_BYTES_MAX + ENTRY_BYTES_SOFT;
 
 /// A decoded frame. `id` matches a response to its request.
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_reassembled_from_any_split() {
+    fn frames_are_reassembled_wherever_the_input_is_cut() {
         let (frames, bytes) = sample_frames();
         for split in 0..=bytes.len() {
             let (mut deframer, mut found) = (Deframer::new(2000), Vec::new());
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn random_input_fails_with_bounded_memory() {
+    fn deframer_uses_bounded_memory_on_random_input_and_rejects_other_protocols() {
         let mut rng = rand::rng();
         for _ in 0..20_000 {
             let noise: Vec<u8> = (0..rng.random_range(1..100))
