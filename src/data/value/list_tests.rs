@@ -1,6 +1,6 @@
 use super::*;
 
-/// Checks a list against its model, and its internal totals.
+/// Asserts that the list has the same elements as `model`, and that its cached byte counts are correct.
 fn assert_matches_model(list: &List, model: &[Vec<u8>]) {
     assert_eq!(list.len(), model.len());
     assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
@@ -98,12 +98,13 @@ fn list_matches_a_vector_model() {
 }
 
 #[test]
-fn encoding_changes_at_the_size_limits() {
+fn list_converts_between_listpack_and_quicklist_at_the_size_limits() {
     let limits = |list_size| EncodingLimits {
         list_size,
         ..EncodingLimits::default()
     };
-    // Each case: the setting, the length of the longest listpack, and the length at which a quicklist converts back.
+    // Each case: the value of `list-max-listpack-size`, the most elements that a listpack holds, and the element count
+    // at which a shrinking quicklist converts back to a listpack.
     for (list_size, listpack_max, convert_back_len) in
         [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)]
     {

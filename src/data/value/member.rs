@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use crate::net::resp::Reply;
 
-/// A member in its stored form. An integer has no bytes to borrow.
+/// A set member as it is stored: a byte string, or an integer whose digits are formatted on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Member<'s> {
     Bytes(&'s [u8]),
-    /// An integer, which represents its decimal string.
+    /// A member that is a decimal integer, stored as a number.
     Int(i64),
 }
 

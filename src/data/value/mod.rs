@@ -1,17 +1,17 @@
-//! The value types and their compact encodings. Synchronous, with no clock and no randomness.
+//! The value types and their compact encodings. This code is synchronous and deterministic: its results depend on no
+//! clock and no random numbers.
 //!
 //! Invariants
-//! - Equal command histories give equal structures, including iteration order. A command's effect may depend on the
-//!   order of a set's members, so no structure iterates in hash order.
+//! - The same sequence of commands gives the same data structure, including its iteration order. A command's effect may
+//!   depend on the order of a set's members, so no data structure iterates in hash order.
 //! - A collection is never empty while it is in the keyspace, unless it is a stream.
-//! - Every structure, including its order, round-trips through its serialized form ([`Value::serialize`],
+//! - Every value, including its iteration order, round-trips through its serialized form ([`Value::serialize`],
 //!   [`Value::deserialize`]).
-//!
-//! - A collection grows and shrinks in steps of under a millisecond, however large it is. It releases memory as it
+//! - A collection resizes incrementally, in steps of under a millisecond, however large it is. It releases memory as it
 //!   shrinks, and tracks its allocated size.
 //!
-//! A small collection is packed into one allocation (`packed`). A large one has an allocation per member (`members`),
-//! which all its indexes share.
+//! A small collection is packed into one allocation (`packed`). A large one has one allocation per member (`members`),
+//! and all its lookup structures point to that one copy.
 //!
 //! Commands are in `command/`, and key expiry is in `data/keyspace/`.
 
@@ -106,21 +106,21 @@ impl Value {
     }
 }
 
-/// A Rust type that implements one of the [`Value`] variants.
+/// The Rust type held by one of the [`Value`] variants, such as [`List`] or [`Set`].
 pub trait ValueKind: Sized {
     fn into_value(self) -> Value;
 
     /// The estimated heap bytes outside the keyspace entry. O(1).
     fn heap_bytes(&self) -> usize;
 
-    /// Whether any field has its own expiry. O(log n).
+    /// Whether the value is a hash in which some field has a TTL. O(log n).
     #[inline]
     fn has_volatile_fields(&self) -> bool {
         false
     }
 
-    /// Reallocates the value if `is_sparse` returns true for its address, to free an underused page. Large values are
-    /// not moved.
+    /// Defragmentation: reallocates the value if `is_sparse` reports that its address is in an underused allocator
+    /// page, so that the page can be freed. Large values are not moved.
     fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }
 

@@ -1,8 +1,8 @@
-//! Samples values for the background check that compares replicas' digests: a small value in full, a large one a part
-//! at a time.
+//! Samples values for the background check that compares checksums (digests) of the replicas' data. A small value is
+//! serialized in full; a large one, one range of elements at a time.
 //!
-//! Serializing ten million members takes a second. Each round of the check therefore samples a different part, the same
-//! on every replica, until the entire value is covered.
+//! Serializing ten million members at once would take a second. Each round of the check therefore samples a different
+//! range, the same on every replica, until the entire value is covered.
 
 use crate::base::limits::{DIGEST_SAMPLE_BYTES, DIGEST_SAMPLE_ELEMENTS};
 
@@ -10,52 +10,53 @@ use super::Value;
 use super::field::{put_count, put_field};
 
 /// The number of string bytes that count as one element towards the sample size.
-const ELEMENT_BYTES: usize = DIGEST_SAMPLE_BYTES / DIGEST_SAMPLE_ELEMENTS;
+const STRING_BYTES_PER_ELEMENT: usize = DIGEST_SAMPLE_BYTES / DIGEST_SAMPLE_ELEMENTS;
 
 /// The number of elements that a stream block counts as, assuming a block size of 4 kB.
-const BLOCK_ELEMENTS: usize = 4096 / ELEMENT_BYTES;
+const ELEMENTS_PER_STREAM_BLOCK: usize = 4096 / STRING_BYTES_PER_ELEMENT;
 
 impl Value {
-    /// Appends the value's sample for `round`, which may be any number. O(size of the sample).
+    /// Appends the value's sample to `out`. `round` selects the range of elements, modulo the number of ranges. O(size
+    /// of the sample).
     pub fn write_sample(&self, round: u64, out: &mut Vec<u8>) {
         let len = match self {
-            Value::String(text) => text.len().div_ceil(ELEMENT_BYTES),
+            Value::String(text) => text.len().div_ceil(STRING_BYTES_PER_ELEMENT),
             Value::List(list) => list.len(),
             Value::Set(set) => set.len(),
             Value::Hash(hash) => hash.len(),
             Value::SortedSet(set) => set.len(),
             Value::Stream(stream) => {
-                stream.block_count() * BLOCK_ELEMENTS + stream.group_part_count()
+                stream.block_count() * ELEMENTS_PER_STREAM_BLOCK + stream.metadata_item_count()
             }
             Value::Custom(custom) => return custom.write_sample(out),
         };
         if len <= DIGEST_SAMPLE_ELEMENTS {
             return self.serialize(out);
         }
-        let parts = (len.div_ceil(DIGEST_SAMPLE_ELEMENTS)) as u64;
-        let start = (round % parts) as usize * DIGEST_SAMPLE_ELEMENTS;
-        let part = start..(start + DIGEST_SAMPLE_ELEMENTS).min(len);
+        let range_count = (len.div_ceil(DIGEST_SAMPLE_ELEMENTS)) as u64;
+        let start = (round % range_count) as usize * DIGEST_SAMPLE_ELEMENTS;
+        let sampled_range = start..(start + DIGEST_SAMPLE_ELEMENTS).min(len);
         out.extend_from_slice(self.type_name().as_bytes());
         put_count(len, out);
         match self {
             Value::String(text) => {
                 put_count(text.len(), out);
                 let bytes = text.bytes().unwrap_or_default();
-                let end = (part.end * ELEMENT_BYTES).min(bytes.len());
-                out.extend_from_slice(&bytes[part.start * ELEMENT_BYTES..end]);
+                let end = (sampled_range.end * STRING_BYTES_PER_ELEMENT).min(bytes.len());
+                out.extend_from_slice(&bytes[sampled_range.start * STRING_BYTES_PER_ELEMENT..end]);
             }
             Value::List(list) => {
-                let elements = list.range(part.start, part.end);
+                let elements = list.range(sampled_range.start, sampled_range.end);
                 elements.for_each(|element| put_field(element, out));
             }
             Value::Set(set) => {
                 let mut digits = itoa::Buffer::new();
-                for member in part.filter_map(|index| set.get_index(index)) {
+                for member in sampled_range.filter_map(|index| set.get_index(index)) {
                     put_field(member.bytes(&mut digits), out);
                 }
             }
             Value::Hash(hash) => {
-                for (field, value) in part.filter_map(|index| hash.get_index(index)) {
+                for (field, value) in sampled_range.filter_map(|index| hash.get_index(index)) {
                     put_field(field, out);
                     put_field(value, out);
                     if let Some(at_ms) = hash.expiry_ms(field) {
@@ -64,19 +65,20 @@ impl Value {
                 }
             }
             Value::SortedSet(set) => {
-                for (member, score) in part.filter_map(|index| set.get_index(index)) {
+                for (member, score) in sampled_range.filter_map(|index| set.get_index(index)) {
                     put_field(member, out);
                     out.extend_from_slice(&score.to_bits().to_le_bytes());
                 }
             }
             Value::Stream(stream) => {
-                // In the element numbering, a stream's consumer groups follow its blocks.
-                let blocks = stream.block_count() * BLOCK_ELEMENTS;
+                // A stream's blocks take the first element indexes. Its metadata items (consumer groups and idempotency
+                // state) take the rest.
+                let blocks = stream.block_count() * ELEMENTS_PER_STREAM_BLOCK;
                 let [start, end] =
-                    [part.start, part.end].map(|index| index.min(blocks) / BLOCK_ELEMENTS);
-                stream.write_blocks(start..end, out);
-                let [start, end] = [part.start, part.end].map(|index| index.saturating_sub(blocks));
-                stream.write_group_parts(start..end, out);
+                    [sampled_range.start, sampled_range.end].map(|index| index.min(blocks) / ELEMENTS_PER_STREAM_BLOCK);
+                stream.serialize_header_and_blocks(start..end, out);
+                let [start, end] = [sampled_range.start, sampled_range.end].map(|index| index.saturating_sub(blocks));
+                stream.serialize_metadata_items(start..end, out);
             }
             Value::Custom(_) => {}
         }
@@ -90,7 +92,7 @@ mod tests {
         EncodingLimits, Hash, List, Set, SortedSet, Stream, StreamId, Text, ValueKind,
     };
 
-    const LEN: usize = 10 * DIGEST_SAMPLE_ELEMENTS + 7;
+    const ELEMENT_COUNT: usize = 10 * DIGEST_SAMPLE_ELEMENTS + 7;
 
     /// Large values of every type, identical except for the element at `differing_index`.
     fn large_values(differing_index: usize) -> [Value; 6] {
@@ -99,8 +101,8 @@ mod tests {
         let mut stream = Stream::default();
         let limits = EncodingLimits::default();
         let mut text = vec![b'x'; 20 * DIGEST_SAMPLE_BYTES];
-        text[differing_index * 20 * DIGEST_SAMPLE_BYTES / LEN] = b'o';
-        for n in 0..LEN {
+        text[differing_index * 20 * DIGEST_SAMPLE_BYTES / ELEMENT_COUNT] = b'o';
+        for n in 0..ELEMENT_COUNT {
             let element = format!("{n}{}", if n == differing_index { "!" } else { "" });
             list.push_back(element.as_bytes());
             set.insert(element.as_bytes(), &limits);
@@ -126,18 +128,18 @@ mod tests {
         ]
     }
 
-    /// Also checks that the sample size is bounded.
+    /// Some round's samples differ when two values differ in one element, and the size of a sample is bounded.
     #[test]
-    fn any_difference_is_detected_in_some_round() {
+    fn samples_of_differing_values_differ_in_some_round() {
         let sample = |value: &Value, round| {
             let mut out = Vec::new();
             value.write_sample(round, &mut out);
             out
         };
-        for differing_index in [0, DIGEST_SAMPLE_ELEMENTS, LEN - 1] {
+        for differing_index in [0, DIGEST_SAMPLE_ELEMENTS, ELEMENT_COUNT - 1] {
             for (one, other) in large_values(differing_index)
                 .iter()
-                .zip(&large_values(LEN / 2))
+                .zip(&large_values(ELEMENT_COUNT / 2))
             {
                 let rounds = 0..22;
                 let differ = rounds.filter(|round| sample(one, *round) != sample(other, *round));

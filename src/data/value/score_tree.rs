@@ -1,16 +1,17 @@
-//! The score order of a sorted set: a B+ tree with subtree counts.
+//! Keeps the members of a large sorted set in score order: a B+ tree with subtree counts for rank queries.
 
 use crate::rt::memory::good_size;
 
 use super::Text;
 use super::members::NamePtr;
 
-/// The maximum items of a leaf or children of an inner node. A node below a quarter of that is merged with a neighbour.
+/// The maximum width of a node: the number of items in a leaf, or of children in an inner node. A node that falls below
+/// a quarter of this width is merged with a neighbour.
 const NODE_WIDTH_MAX: usize = 64;
 const NODE_WIDTH_MIN: usize = NODE_WIDTH_MAX / 4;
 
-/// The step by which a node's capacity grows.
-const CAPACITY_STEP: usize = 16;
+/// A node's vectors grow by this many elements at a time.
+const CAPACITY_INCREMENT: usize = 16;
 
 /// A member with its score. The order is by score, then by the member's bytes.
 #[derive(Debug, Clone, Copy)]
@@ -19,7 +20,7 @@ pub(super) struct Item {
     pub(super) member: NamePtr<true>,
 }
 
-/// A separator key between two children. It owns its bytes, since the member may be removed.
+/// A separator key between two children. It owns a copy of the member's name, since the member may be removed.
 #[derive(Debug)]
 struct Separator {
     score: f64,
@@ -41,7 +42,7 @@ impl Separator {
 
     /// Whether (score, member) sorts before this separator.
     #[inline]
-    fn is_above(&self, score: f64, member: &[u8]) -> bool {
+    fn sorts_after_key(&self, score: f64, member: &[u8]) -> bool {
         score < self.score || (score == self.score && member < self.member())
     }
 
@@ -63,9 +64,10 @@ fn lower_bound(items: &[Item], score: f64, member: &[u8]) -> usize {
     }
 }
 
-/// How many of the items, which all have one score, come before `member`.
+/// How many of the items, which all have the same score, come before `member`.
 ///
-/// Comparing a member's name costs a cache miss, so this 8-ary search prefetches each round's probes together.
+/// Reading a member's name costs a cache miss. So instead of a binary search, each iteration prefetches 8 evenly spaced
+/// names together and then compares them.
 fn lower_bound_by_name(items: &[Item], member: &[u8]) -> usize {
     const PROBES: usize = 8;
     let (mut start, mut end) = (0, items.len());
@@ -114,19 +116,19 @@ struct Child {
     node: Box<Node>,
 }
 
-/// Inserts into a vector that grows by [`CAPACITY_STEP`].
+/// Inserts into a vector that grows by [`CAPACITY_INCREMENT`].
 #[inline]
-fn insert_at<T>(items: &mut Vec<T>, index: usize, item: T) {
+fn insert_and_grow<T>(items: &mut Vec<T>, index: usize, item: T) {
     if items.len() == items.capacity() {
-        items.reserve_exact(CAPACITY_STEP - items.len() % CAPACITY_STEP);
+        items.reserve_exact(CAPACITY_INCREMENT - items.len() % CAPACITY_INCREMENT);
     }
     items.insert(index, item);
 }
 
-/// Appends `more`, rounding the capacity up to a multiple of [`CAPACITY_STEP`].
+/// Appends `more`, rounding the capacity up to a multiple of [`CAPACITY_INCREMENT`].
 fn append<T>(items: &mut Vec<T>, mut more: Vec<T>) {
     let len = items.len() + more.len();
-    items.reserve_exact(len.next_multiple_of(CAPACITY_STEP) - items.len());
+    items.reserve_exact(len.next_multiple_of(CAPACITY_INCREMENT) - items.len());
     items.append(&mut more);
 }
 
@@ -185,7 +187,7 @@ impl ScoreTree {
     /// The number of leading items that satisfy `before`, which must be true only for a prefix.
     #[inline]
     pub(super) fn partition_point(&self, before: impl Fn(&[u8], f64) -> bool) -> usize {
-        self.search(
+        self.find_rank(
             |items| items.partition_point(|item| before(item.member.name(), item.score)),
             |separator| before(separator.member(), separator.score),
         )
@@ -193,14 +195,16 @@ impl ScoreTree {
 
     /// How many items come before (score, member).
     pub(super) fn rank_of(&self, score: f64, member: &[u8]) -> usize {
-        self.search(
+        self.find_rank(
             |items| lower_bound(items, score, member),
-            |separator| !separator.is_above(score, member),
+            |separator| !separator.sorts_after_key(score, member),
         )
     }
 
+    /// Descends to a leaf and returns a rank. `left` says whether a separator is left of the target, and `leaf_index`
+    /// finds the target within the leaf.
     #[inline]
-    fn search(
+    fn find_rank(
         &self,
         leaf_index: impl Fn(&[Item]) -> usize,
         left: impl Fn(&Separator) -> bool,
@@ -231,9 +235,9 @@ impl ScoreTree {
         let mut slices = Vec::new();
         let end = end.min(self.len);
         if start < end {
-            self.root.collect_slices(start, end, &mut slices);
+            self.root.collect_leaf_slices(start, end, &mut slices);
         }
-        // Names are out of line, so prefetch all of a leaf's names before reading the first.
+        // Each name is a separate allocation, so prefetch all of a leaf's names before reading the first.
         slices.into_iter().flat_map(|slice: &[Item]| {
             slice.iter().for_each(|item| item.member.prefetch());
             slice
@@ -279,7 +283,8 @@ impl Node {
         }
     }
 
-    /// Inserts an item and updates `bytes`. If the node splits, returns the separator and the right half.
+    /// Inserts an item and updates `bytes`, the tree's heap size. If the node splits, returns the separator and the
+    /// right half.
     fn insert(&mut self, item: Item, bytes: &mut usize) -> Option<(Separator, Node)> {
         match self {
             Node::Leaf(items) => {
@@ -327,7 +332,7 @@ impl Node {
         }
     }
 
-    /// Removes an item and updates `bytes`. Returns whether it existed.
+    /// Removes an item and updates `bytes`, the tree's heap size. Returns whether it existed.
     fn remove(&mut self, score: f64, member: &[u8], bytes: &mut usize) -> bool {
         match self {
             Node::Leaf(items) => {
@@ -353,7 +358,7 @@ impl Node {
         }
     }
 
-    fn collect_slices<'o>(&'o self, start: usize, end: usize, out: &mut Vec<&'o [Item]>) {
+    fn collect_leaf_slices<'o>(&'o self, start: usize, end: usize, out: &mut Vec<&'o [Item]>) {
         match self {
             Node::Leaf(items) => out.push(&items[start..end.min(items.len())]),
             Node::Inner(inner) => {
@@ -364,7 +369,7 @@ impl Node {
                         let from = start.saturating_sub(first);
                         child
                             .node
-                            .collect_slices(from, (end - first).min(child.count), out);
+                            .collect_leaf_slices(from, (end - first).min(child.count), out);
                     }
                     first = child_end;
                 }
@@ -378,19 +383,19 @@ impl Node {
 fn insert_into_leaf(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Node)> {
     let index = lower_bound(items, item.score, item.member.name());
     if items.len() < NODE_WIDTH_MAX {
-        insert_at(items, index, item);
+        insert_and_grow(items, index, item);
         return None;
     }
-    // An append usually precedes more appends, so leave the left part fuller.
+    // An insertion at the end is usually followed by more (ascending scores), so keep the left leaf fuller.
     let half = match index {
         NODE_WIDTH_MAX => NODE_WIDTH_MAX - NODE_WIDTH_MIN,
         _ => NODE_WIDTH_MAX / 2,
     };
     let mut right = items.split_off(half);
     if index > half {
-        insert_at(&mut right, index - half, item);
+        insert_and_grow(&mut right, index - half, item);
     } else {
-        insert_at(items, index, item);
+        insert_and_grow(items, index, item);
     }
     Some((Separator::new(&right[0]), Node::Leaf(right)))
 }
@@ -406,22 +411,23 @@ impl InnerNode {
         boxes + members + vec_bytes(&self.separators) + vec_bytes(&self.children)
     }
 
-    /// The index of the child that covers (score, member). A key equal to a separator belongs to its right.
+    /// The index of the child that covers (score, member). A key equal to a separator is in the right-hand child.
     #[inline]
     fn child_index(&self, score: f64, member: &[u8]) -> usize {
         self.separators
-            .partition_point(|separator| !separator.is_above(score, member))
+            .partition_point(|separator| !separator.sorts_after_key(score, member))
     }
 
     /// Inserts the node that was split off child `index`.
     fn insert_split_child(&mut self, index: usize, separator: Separator, right: Node) {
         let right = Child::new(right);
         self.children[index].count -= right.count;
-        insert_at(&mut self.separators, index, separator);
-        insert_at(&mut self.children, index + 1, right);
+        insert_and_grow(&mut self.separators, index, separator);
+        insert_and_grow(&mut self.children, index + 1, right);
     }
 
-    /// Merges the underfull child `index` with a neighbour, and splits the result if it is too large. Updates `bytes`.
+    /// Merges the underfull child `index` with a neighbour, and splits the result if it is too large. Updates `bytes`,
+    /// the tree's heap size.
     fn rebalance(&mut self, index: usize, bytes: &mut usize) {
         let left = if index + 1 < self.children.len() {
             index
@@ -448,7 +454,7 @@ impl InnerNode {
                 append(&mut inner.separators, more.separators);
                 append(&mut inner.children, more.children);
             }
-            _ => unreachable!("all leaves lie at one depth"),
+            _ => unreachable!("all leaves are at the same depth"),
         }
         let mut children = 1;
         if child.node.width() > NODE_WIDTH_MAX {

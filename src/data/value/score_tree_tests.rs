@@ -1,16 +1,16 @@
 use super::super::members::Record;
 use super::*;
 
-/// A model member. It owns the record that the tree's item points to.
-struct Member {
+/// A member of the reference model. It owns the record that the tree's item points to.
+struct ModelMember {
     score: f64,
     record: Record<true>,
 }
 
-impl Member {
+impl ModelMember {
     fn new(score: f64, name: &str) -> Self {
         let record = Record::new(name.as_bytes(), b"");
-        Member { score, record }
+        ModelMember { score, record }
     }
 
     fn item(&self) -> Item {
@@ -27,7 +27,7 @@ impl Member {
     }
 }
 
-/// Checks counts, widths and separators. Returns the depth and the allocated bytes.
+/// Checks a subtree's item counts, node sizes and number of separators. Returns its depth and its allocated bytes.
 fn check_invariants(node: &Node, root: bool) -> (usize, usize) {
     assert!(node.width() <= NODE_WIDTH_MAX && (root || node.width() >= NODE_WIDTH_MIN));
     match node {
@@ -61,8 +61,8 @@ fn tree_matches_a_sorted_vector_model() {
         (rng_state >> 33) as usize % bound
     };
     let mut order = ScoreTree::new();
-    let mut model: Vec<Member> = Vec::new();
-    let search = |model: &[Member], score: f64, name: &str| {
+    let mut model: Vec<ModelMember> = Vec::new();
+    let search = |model: &[ModelMember], score: f64, name: &str| {
         model.binary_search_by(|other| {
             let by_score = other.score.total_cmp(&score);
             by_score.then_with(|| other.record.name().cmp(name.as_bytes()))
@@ -78,7 +78,7 @@ fn tree_matches_a_sorted_vector_model() {
             };
             let (score, name) = (below(50) as f64, format!("m{}{long}", below(20_000)));
             if let Err(index) = search(&model, score, &name) {
-                model.insert(index, Member::new(score, &name));
+                model.insert(index, ModelMember::new(score, &name));
                 order.insert(model[index].item());
             }
         } else if !model.is_empty() {
@@ -120,9 +120,9 @@ fn tree_matches_a_sorted_vector_model() {
 
 /// Timestamps are a common case of ascending scores.
 #[test]
-fn ascending_scores_fill_the_leaves() {
+fn ascending_inserts_keep_the_leaves_densely_filled() {
     let members: Vec<_> = (0..20_000)
-        .map(|n| Member::new(f64::from(n), "m"))
+        .map(|n| ModelMember::new(f64::from(n), "m"))
         .collect();
     let mut order = ScoreTree::new();
     members

@@ -1,4 +1,4 @@
-//! Sets.
+//! Redis sets. A small set is packed into one allocation; a large one uses a hash table.
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::net::resp::parse_int;
@@ -7,7 +7,7 @@ use crate::rt::discard;
 use super::encoding::EncodingLimits;
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, scan_step};
-use super::packed::integers::{self, Width};
+use super::packed::integers::{self, IntegerWidth};
 use super::packed::{
     Block, BlockFull, Either, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, records,
 };
@@ -27,7 +27,7 @@ struct LargeSet {
     encoding: SetEncoding,
 }
 
-/// The encoding that Redis would use. It only ever changes to a later variant.
+/// The encoding that Redis would use, as `OBJECT ENCODING` reports it. It only ever changes to a later variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SetEncoding {
     Intset,
@@ -51,18 +51,18 @@ const ENCODING_MASK: u8 = 3;
 const WIDTH_SHIFT: u32 = 4;
 
 #[inline]
-fn integer_width(block: &Block) -> Option<Width> {
+fn integer_width(block: &Block) -> Option<IntegerWidth> {
     match block.flags() >> WIDTH_SHIFT {
-        1 => Some(Width::One),
-        2 => Some(Width::Two),
-        4 => Some(Width::Four),
-        8 => Some(Width::Eight),
+        1 => Some(IntegerWidth::OneByte),
+        2 => Some(IntegerWidth::TwoBytes),
+        4 => Some(IntegerWidth::FourBytes),
+        8 => Some(IntegerWidth::EightBytes),
         _ => None,
     }
 }
 
 #[inline]
-fn set_integer_width(block: &mut Block, width: Option<Width>) {
+fn set_integer_width(block: &mut Block, width: Option<IntegerWidth>) {
     let width = width.map_or(0, |width| width as u8);
     block.set_flags(block.flags() & ENCODING_MASK | width << WIDTH_SHIFT);
 }
@@ -76,7 +76,7 @@ impl Default for Set {
 impl Set {
     fn new(encoding: SetEncoding) -> Self {
         let mut block = Block::new(encoding as u8);
-        set_integer_width(&mut block, Some(Width::One));
+        set_integer_width(&mut block, Some(IntegerWidth::OneByte));
         Set(Thin::packed(block))
     }
 
@@ -134,7 +134,7 @@ impl Set {
             ViewMut::Packed(block) => insert_packed(block, member),
             ViewMut::Large(large) => Ok(large.members.insert(member, b"")),
         };
-        let is_new = is_new.unwrap_or_else(|BlockFull| self.convert_and_insert(member));
+        let is_new = is_new.unwrap_or_else(|BlockFull| self.convert_to_large_and_insert(member));
         if is_new && self.reported_encoding() != SetEncoding::Hashtable {
             self.update_encoding(member, limits);
         }
@@ -202,7 +202,7 @@ impl Set {
     /// All members in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
         match self.0.view() {
-            View::Packed(block) => Either::Packed(members(block)),
+            View::Packed(block) => Either::Packed(packed_members(block)),
             View::Large(large) => {
                 let records = large.members.iter();
                 Either::Large(records.map(|record| Member::Bytes(record.name())))
@@ -210,7 +210,7 @@ impl Set {
         }
     }
 
-    /// One step of a scan: the next cursor (0 at the end) and the members visited.
+    /// One `SSCAN` call: returns the next cursor (0 at the end) and the members visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Member<'_>>) {
         let count = match self.reported_encoding() {
             SetEncoding::Hashtable => count,
@@ -286,7 +286,7 @@ impl Set {
 
     /// Converts to the large form and adds a member. Returns whether it is new.
     #[cold]
-    fn convert_and_insert(&mut self, member: &[u8]) -> bool {
+    fn convert_to_large_and_insert(&mut self, member: &[u8]) -> bool {
         let encoding = self.reported_encoding();
         let (mut members, mut digits) = (Members::new(), itoa::Buffer::new());
         for member in self.iter() {
@@ -322,8 +322,8 @@ impl Set {
     }
 }
 
-/// The members of a packed set.
-fn members(block: &Block) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
+/// The members of a packed set. Here the variants of `Either` only distinguish integers from strings.
+fn packed_members(block: &Block) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
     match integer_width(block) {
         Some(width) => {
             let number = move |index| integers::get(block, width, index).unwrap_or_default();
@@ -352,7 +352,7 @@ fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, BlockFull> {
     records::insert::<false>(block, member, b"")
 }
 
-fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), BlockFull> {
+fn convert_to_strings(block: &mut Block, width: IntegerWidth) -> Result<(), BlockFull> {
     let mut names = Block::new(block.flags());
     let mut digits = itoa::Buffer::new();
     for number in (0..block.count()).filter_map(|index| integers::get(block, width, index)) {

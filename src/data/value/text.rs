@@ -10,7 +10,7 @@ use crate::rt::memory::good_size;
 
 use super::StringRef;
 
-const INLINE_MAX: usize = 22;
+const INLINE_BYTES_MAX: usize = 22;
 
 /// A byte string of 0 to 512 MB. Used for values and for keys.
 #[derive(Clone)]
@@ -21,28 +21,28 @@ enum Repr {
     Int(i64),
     Inline {
         len: u8,
-        bytes: [u8; INLINE_MAX],
+        bytes: [u8; INLINE_BYTES_MAX],
     },
     Boxed(Box<[u8]>),
     /// A long string, reference-counted so that replies can send it without copying.
     Shared(Box<Bytes>),
-    /// A string that was changed in place, with spare capacity for further changes.
+    /// A string that was modified in place (as by `APPEND`), with spare capacity to grow further.
     #[allow(clippy::box_collection)]
     Growable(Box<Vec<u8>>),
 }
 
 impl Text {
-    /// A string value. Canonical integers are stored as integers (Redis' `int` encoding).
+    /// Copies `bytes`, but stores a canonical decimal integer as a number (Redis' `int` encoding).
     #[inline]
     pub fn from_value(bytes: &[u8]) -> Text {
         StringRef::from_bytes(bytes).to_text()
     }
 
-    /// A byte string that is always stored as bytes, so that [`Text::as_bytes`] borrows.
+    /// Copies `bytes` without checking for an integer, so that [`Text::as_bytes`] never allocates.
     #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Text {
-        if bytes.len() <= INLINE_MAX {
-            let mut inline = [0; INLINE_MAX];
+        if bytes.len() <= INLINE_BYTES_MAX {
+            let mut inline = [0; INLINE_BYTES_MAX];
             inline[..bytes.len()].copy_from_slice(bytes);
             Text(Repr::Inline {
                 len: bytes.len() as u8,
@@ -121,7 +121,7 @@ impl Text {
         self.view().as_bytes()
     }
 
-    /// Length in bytes. O(1), or O(digits).
+    /// The length in bytes. O(1), or O(digits) for an integer.
     pub fn len(&self) -> usize {
         self.view().len()
     }
@@ -141,7 +141,7 @@ impl Text {
         }
     }
 
-    /// The bytes of a boxed or shared string.
+    /// The bytes of a `Boxed` or `Shared` string; `None` for the other representations.
     #[inline]
     pub fn heap_slice(&self) -> Option<&[u8]> {
         match &self.0 {

@@ -15,7 +15,7 @@ pub enum StringRef<'v> {
     /// An integer in canonical decimal form (Redis' `int` encoding).
     Int(i64),
     Bytes(&'v [u8]),
-    /// Bytes that were changed in place.
+    /// Bytes that were modified in place (as by `APPEND`). Redis encodes these as `raw`, whatever their length.
     Growable(&'v [u8]),
 }
 
@@ -83,7 +83,7 @@ impl<'v> StringRef<'v> {
         }
     }
 
-    /// Length in bytes. O(1), or O(digits).
+    /// The length in bytes. O(1), or O(digits) for an integer.
     pub fn len(self) -> usize {
         match self {
             StringRef::Int(number) => itoa::Buffer::new().format(number).len(),
@@ -196,10 +196,10 @@ pub enum Type {
     Custom,
 }
 
-/// A value that a keyspace entry stores by pointer: every [`ValueKind`] except strings.
+/// A list, set, hash, sorted set, stream or custom value. A keyspace entry stores these by pointer.
 ///
 /// # Safety
-/// `TYPE` must be unique to the implementor, since it alone determines the pointer's type.
+/// `TYPE` must be unique to the implementor, since a keyspace entry casts its pointer based on `TYPE` alone.
 pub unsafe trait Structure: ValueKind {
     const TYPE: Type;
 }

@@ -1,4 +1,4 @@
-//! Sorted sets: members with scores, in the order of score and then bytes.
+//! Sorted sets: members with scores, ordered by score and then lexicographically.
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
@@ -19,16 +19,18 @@ use super::{Text, Value, ValueKind};
 #[derive(Debug, Clone)]
 pub struct SortedSet(Thin<LargeSortedSet>);
 
-/// The large form: a table from member to score, and a tree in rank order that points to the table's names.
+/// A sorted set that is too large to be packed into one block: a hash table from member to score, and a tree in rank
+/// order that points to the member names in that table.
 #[derive(Debug)]
 struct LargeSortedSet {
     scores: Members<true>,
-    order: ScoreTree,
-    is_skiplist: bool,
+    score_tree: ScoreTree,
+    reports_skiplist: bool,
 }
 
-/// Block flag: Redis would have converted this sorted set to a `skiplist`. The conversion is permanent.
-const FLAG_SKIPLIST: u8 = 1;
+/// A flag in the header of a packed block: Redis would have converted this sorted set to a skiplist, so
+/// `OBJECT ENCODING` reports `skiplist`. As in Redis, the encoding never changes back.
+const FLAG_REPORTS_SKIPLIST: u8 = 1;
 
 impl Default for SortedSet {
     fn default() -> Self {
@@ -54,7 +56,7 @@ impl SortedSet {
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match self.0.view() {
             View::Packed(block) => scored::score(block, member),
-            View::Large(large) => large.scores.get(member).map(score_of),
+            View::Large(large) => large.scores.get(member).map(record_score),
         }
     }
 
@@ -63,7 +65,7 @@ impl SortedSet {
     /// # Panics
     /// `score` is NaN. Callers must check that.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
-        assert!(!score.is_nan(), "a score is a number");
+        assert!(!score.is_nan(), "a score must not be NaN");
         // Normalizes -0.0 to 0.0.
         let score = score + 0.0;
         let before = match self.0.view_mut() {
@@ -75,7 +77,7 @@ impl SortedSet {
         if before.is_none()
             && (self.len() > limits.zset_members || member.len() > limits.zset_bytes)
         {
-            self.set_skiplist(true);
+            self.set_reports_skiplist(true);
         }
         before
     }
@@ -97,7 +99,7 @@ impl SortedSet {
         let (member, score) = self.range(rank, rank + 1).next()?;
         let member = Text::from_bytes(member);
         match self.0.view_mut() {
-            ViewMut::Packed(block) => scored::remove_at(block, rank),
+            ViewMut::Packed(block) => scored::remove_at_rank(block, rank),
             ViewMut::Large(large) => {
                 large.remove(&member.as_bytes());
                 self.maybe_repack();
@@ -111,8 +113,8 @@ impl SortedSet {
         match self.0.view() {
             View::Packed(block) => scored::rank(block, member),
             View::Large(large) => {
-                let score = score_of(large.scores.get(member)?);
-                Some((large.order.rank_of(score, member), score))
+                let score = record_score(large.scores.get(member)?);
+                Some((large.score_tree.rank_of(score, member), score))
             }
         }
     }
@@ -122,7 +124,7 @@ impl SortedSet {
     pub fn partition_point(&self, before: impl Fn(&[u8], f64) -> bool) -> usize {
         match self.0.view() {
             View::Packed(block) => scored::partition_point(block, before),
-            View::Large(large) => large.order.partition_point(before),
+            View::Large(large) => large.score_tree.partition_point(before),
         }
     }
 
@@ -138,7 +140,7 @@ impl SortedSet {
                 Either::Packed(scored::range(block, start.min(end), end))
             }
             View::Large(large) => {
-                let items = large.order.range(start, end);
+                let items = large.score_tree.range(start, end);
                 Either::Large(items.map(|item| (item.member.name(), item.score)))
             }
         }
@@ -150,7 +152,7 @@ impl SortedSet {
             View::Packed(block) => scored::get(block, index),
             View::Large(large) => {
                 let record = large.scores.get_index(index);
-                record.map(|record| (record.name(), score_of(record)))
+                record.map(|record| (record.name(), record_score(record)))
             }
         }
     }
@@ -161,14 +163,14 @@ impl SortedSet {
             View::Packed(block) => Either::Packed(scored::iter(block)),
             View::Large(large) => {
                 let records = large.scores.iter();
-                Either::Large(records.map(|record| (record.name(), score_of(record))))
+                Either::Large(records.map(|record| (record.name(), record_score(record))))
             }
         }
     }
 
-    /// One step of a scan: the next cursor (0 when done) and the members visited.
+    /// One `ZSCAN` call: returns the next cursor (0 at the end) and the members visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], f64)>) {
-        let count = match self.is_skiplist() {
+        let count = match self.reports_skiplist() {
             true => count,
             false => self.len(),
         };
@@ -177,29 +179,29 @@ impl SortedSet {
     }
 
     #[inline]
-    fn is_skiplist(&self) -> bool {
+    fn reports_skiplist(&self) -> bool {
         match self.0.view() {
-            View::Packed(block) => block.flags() & FLAG_SKIPLIST != 0,
-            View::Large(large) => large.is_skiplist,
+            View::Packed(block) => block.flags() & FLAG_REPORTS_SKIPLIST != 0,
+            View::Large(large) => large.reports_skiplist,
         }
     }
 
-    fn set_skiplist(&mut self, is_skiplist: bool) {
+    fn set_reports_skiplist(&mut self, reports_skiplist: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(is_skiplist as u8 * FLAG_SKIPLIST),
-            ViewMut::Large(large) => large.is_skiplist = is_skiplist,
+            ViewMut::Packed(block) => block.set_flags(reports_skiplist as u8 * FLAG_REPORTS_SKIPLIST),
+            ViewMut::Large(large) => large.reports_skiplist = reports_skiplist,
         }
     }
 
     pub(super) fn encoding(&self) -> &'static str {
-        match self.is_skiplist() {
+        match self.reports_skiplist() {
             true => "skiplist",
             false => "listpack",
         }
     }
 
     pub(super) fn serialize(&self, out: &mut Vec<u8>) {
-        out.push(self.is_skiplist() as u8);
+        out.push(self.reports_skiplist() as u8);
         put_count(self.len(), out);
         for (member, score) in self.iter() {
             put_field(member, out);
@@ -208,7 +210,7 @@ impl SortedSet {
     }
 
     pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<SortedSet, DeserializeError> {
-        let is_skiplist = reader.byte()? != 0;
+        let reports_skiplist = reader.byte()? != 0;
         let mut set = SortedSet::default();
         for _ in 0..reader.u32()? {
             let member = reader.field()?;
@@ -218,7 +220,7 @@ impl SortedSet {
             }
             set.insert(member, score, &EncodingLimits::UNLIMITED);
         }
-        set.set_skiplist(is_skiplist);
+        set.set_reports_skiplist(reports_skiplist);
         Ok(set)
     }
 
@@ -227,8 +229,8 @@ impl SortedSet {
     fn convert_to_large(&mut self) -> &mut LargeSortedSet {
         let mut large = LargeSortedSet {
             scores: Members::new(),
-            order: ScoreTree::new(),
-            is_skiplist: self.is_skiplist(),
+            score_tree: ScoreTree::new(),
+            reports_skiplist: self.reports_skiplist(),
         };
         for (member, score) in self.iter() {
             large.insert(member, score);
@@ -250,7 +252,7 @@ impl SortedSet {
 
     #[cold]
     fn try_repack(&mut self) {
-        let mut block = Block::new(self.is_skiplist() as u8 * FLAG_SKIPLIST);
+        let mut block = Block::new(self.reports_skiplist() as u8 * FLAG_REPORTS_SKIPLIST);
         for (member, score) in self.iter() {
             let added = scored::insert(&mut block, member, score);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
@@ -262,7 +264,7 @@ impl SortedSet {
 }
 
 #[inline]
-fn score_of(record: &Record<true>) -> f64 {
+fn record_score(record: &Record<true>) -> f64 {
     record
         .value()
         .first_chunk()
@@ -274,33 +276,33 @@ impl LargeSortedSet {
     fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let (record, is_new) = self.scores.get_or_push(member, &score.to_le_bytes());
         if is_new {
-            self.order.insert(item_of(record));
+            self.score_tree.insert(tree_item(record));
             return None;
         }
-        let before = score_of(record);
+        let before = record_score(record);
         if before != score {
             record.set_value(&score.to_le_bytes());
-            let item = item_of(record);
-            self.order.remove(before, member);
-            self.order.insert(item);
+            let item = tree_item(record);
+            self.score_tree.remove(before, member);
+            self.score_tree.insert(item);
         }
         Some(before)
     }
 
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let order = &mut self.order;
+        let score_tree = &mut self.score_tree;
         // Remove from the tree first, because it points into the record.
-        let record = self.scores.remove_with(member, |record| {
-            order.remove(score_of(record), member);
+        let record = self.scores.inspect_and_remove(member, |record| {
+            score_tree.remove(record_score(record), member);
         });
-        record.as_ref().map(score_of)
+        record.as_ref().map(record_score)
     }
 }
 
 /// The tree item for a member.
-fn item_of(record: &Record<true>) -> Item {
+fn tree_item(record: &Record<true>) -> Item {
     Item {
-        score: score_of(record),
+        score: record_score(record),
         // SAFETY: every score has 8 bytes, and a member is removed from the tree before its record is freed.
         member: unsafe { record.name_ptr() },
     }
@@ -309,14 +311,14 @@ fn item_of(record: &Record<true>) -> Item {
 impl Clone for LargeSortedSet {
     fn clone(&self) -> Self {
         let scores = self.scores.clone();
-        let mut order = ScoreTree::new();
+        let mut score_tree = ScoreTree::new();
         scores
             .iter()
-            .for_each(|record| order.insert(item_of(record)));
+            .for_each(|record| score_tree.insert(tree_item(record)));
         LargeSortedSet {
             scores,
-            order,
-            is_skiplist: self.is_skiplist,
+            score_tree,
+            reports_skiplist: self.reports_skiplist,
         }
     }
 }
@@ -326,7 +328,7 @@ impl Drop for LargeSortedSet {
     fn drop(&mut self) {
         if self.scores.len() > INLINE_FREE_ELEMENTS_MAX {
             let scores = std::mem::replace(&mut self.scores, Members::new());
-            discard((std::mem::replace(&mut self.order, ScoreTree::new()), scores));
+            discard((std::mem::replace(&mut self.score_tree, ScoreTree::new()), scores));
         }
     }
 }
@@ -346,7 +348,7 @@ impl ValueKind for SortedSet {
             View::Large(large) => {
                 Thin::<LargeSortedSet>::LARGE_BYTES
                     + large.scores.heap_bytes()
-                    + large.order.heap_bytes()
+                    + large.score_tree.heap_bytes()
             }
         }
     }

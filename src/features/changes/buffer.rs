@@ -1,4 +1,4 @@
-//! Buffers one shard's changes on its core, and hands them to the feed writer.
+//! Buffers one shard's key change events on the shard's core, and sends them to the thread that writes the change feed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,16 +9,16 @@ use crate::base::key_version::Version;
 use crate::base::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_QUEUED_BYTES_MAX};
 use crate::base::slot::SlotRange;
 
-use super::position::History;
+use super::position::LogHistory;
 use super::writer::WriterMessage;
 
-/// Flag in the database byte: the event affects the entire database.
-pub(super) const DATABASE_WIDE: u8 = 1 << 7;
+/// Set in the database number of an encoded change if the event affects the entire database instead of one key.
+pub(super) const DATABASE_WIDE_FLAG: u8 = 1 << 7;
 
-/// The header of a buffered change: its version and length.
+/// The size of the header of a buffered change: its [`Version`] (8 bytes) and its length (4 bytes).
 pub(super) const CHANGE_HEADER_BYTES: usize = 12;
 
-/// A shard's changes since its last report, and its applied index.
+/// A shard's message to the writer thread: its changes since the previous report, and its applied log index.
 #[derive(Debug, Default)]
 pub(super) struct ShardReport {
     pub shard: usize,
@@ -26,24 +26,24 @@ pub(super) struct ShardReport {
     pub changes: Vec<u8>,
     /// The shard has applied the log through this index.
     pub applied_index: u64,
-    /// Some changes up to this index were not recorded.
-    pub lost_up_to: Option<u64>,
-    /// One item for each time the node's Raft group or recovery generation changed: the first log index after the
-    /// change, and the new values.
-    pub history_changes: Vec<(u64, History)>,
+    /// If set, some changes up to this log index were not recorded.
+    pub last_lost_index: Option<u64>,
+    /// One item for each time the node moved to another Raft group or went through a forced recovery: the log index
+    /// from which that applies, and the new group id and recovery generation.
+    pub history_changes: Vec<(u64, LogHistory)>,
 }
 
 /// One shard's buffer of changes for the feed.
 pub struct ChangeBuffer {
     report: ShardReport,
     sender: Sender<WriterMessage>,
-    /// Bytes from all shards that the writer has not consumed yet.
+    /// The total size of the changes that all shards have sent and the writer has not consumed yet.
     queued_bytes: Arc<AtomicUsize>,
     consumer_count: Arc<AtomicUsize>,
-    /// Changes up to this log index are lost, so no more of them are recorded.
-    lost_index: u64,
-    reported_index: Option<u64>,
-    history: History,
+    /// Some changes up to this log index were lost, so further changes up to it are not recorded either.
+    last_lost_index: u64,
+    last_reported_index: Option<u64>,
+    history: LogHistory,
 }
 
 impl ChangeBuffer {
@@ -61,9 +61,9 @@ impl ChangeBuffer {
             sender,
             queued_bytes,
             consumer_count,
-            lost_index: 0,
-            reported_index: None,
-            history: History::default(),
+            last_lost_index: 0,
+            last_reported_index: None,
+            history: LogHistory::default(),
         }
     }
 
@@ -71,8 +71,8 @@ impl ChangeBuffer {
         self.consumer_count.load(Ordering::Relaxed) > 0
     }
 
-    /// Records a change of a key, or of a whole database if `key` is `None`. `version` is the change's [`Version`],
-    /// `shard` owns the key, and `name` is the event name.
+    /// Records a change of a key, or of a whole database if `key` is `None`. `version` is the change's position in the
+    /// Raft log (a [`Version`]), `shard` is the shard that owns the key, and `name` is the event name.
     pub fn record(
         &mut self,
         (version, shard): (u64, usize),
@@ -82,7 +82,7 @@ impl ChangeBuffer {
     ) {
         let index = Version(version).index();
         // Every shard reports a database-wide event; record only shard 0's.
-        if index <= self.lost_index || (key.is_none() && shard != 0) {
+        if index <= self.last_lost_index || (key.is_none() && shard != 0) {
             return;
         }
         let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
@@ -91,7 +91,7 @@ impl ChangeBuffer {
         }
         let (flag, key) = match key {
             Some(key) => (0, key),
-            None => (DATABASE_WIDE, &b""[..]),
+            None => (DATABASE_WIDE_FLAG, &b""[..]),
         };
         // Only the name of a custom command can exceed 255 bytes.
         let name = &name.as_bytes()[..name.len().min(usize::from(u8::MAX))];
@@ -105,7 +105,8 @@ impl ChangeBuffer {
         changes.extend_from_slice(key);
     }
 
-    /// Records a step of a Raft group split that changed this node's slots from `before` to `after`.
+    /// Records that a Raft group split, or its abort, changed this node's hash slots from `before` to `after`. `origin`
+    /// is the version and shard, as in [`Self::record`].
     pub fn record_split(&mut self, origin: (u64, usize), before: SlotRange, after: SlotRange) {
         let name = match (after.start == before.start, after.end < before.end) {
             (false, _) => format!("group:{}", after.start),
@@ -122,7 +123,8 @@ impl ChangeBuffer {
         self.record(origin, 0, &name, None);
     }
 
-    /// Records a forced recovery as a gap, because a consumer may have read writes that the recovery discarded.
+    /// Records a forced recovery from quorum loss (`--cluster-recover`) as a gap in the feed, because a consumer may
+    /// have read writes that the recovery discarded. Each such recovery increases `generation`.
     pub fn record_recovery(&mut self, origin: (u64, usize), generation: u32) {
         let index = Version(origin.0).index();
         self.advance_history(index, self.history.group, generation);
@@ -132,11 +134,11 @@ impl ChangeBuffer {
     /// Sets the shard's Raft group and recovery generation, which loading a checkpoint may have changed. Call before
     /// `report_applied`.
     pub fn set_history(&mut self, group: u16, generation: u32) {
-        self.advance_history(self.lost_index, group, generation);
+        self.advance_history(self.last_lost_index, group, generation);
     }
 
     fn advance_history(&mut self, index: u64, group: u16, generation: u32) {
-        let history = History { group, generation };
+        let history = LogHistory { group, generation };
         if history > self.history {
             self.history = history;
             self.report.history_changes.push((index, history));
@@ -145,27 +147,27 @@ impl ChangeBuffer {
 
     /// Records that changes up to `index` are incomplete.
     pub fn mark_lost(&mut self, index: u64) {
-        if index > self.lost_index {
-            self.lost_index = index;
-            self.report.lost_up_to = Some(index);
+        if index > self.last_lost_index {
+            self.last_lost_index = index;
+            self.report.last_lost_index = Some(index);
             self.report.changes = Vec::new();
         }
     }
 
-    /// Sends the buffered changes and the applied index to the writer. While the writer lags, a report without changes
-    /// is deferred.
+    /// Sends the buffered changes and the applied index to the writer. A report without changes is deferred while the
+    /// writer's queue is long.
     pub fn report_applied(&mut self, index: u64) {
-        if self.reported_index == Some(index)
+        if self.last_reported_index == Some(index)
             && self.report.changes.is_empty()
-            && self.report.lost_up_to.is_none()
+            && self.report.last_lost_index.is_none()
         {
             return;
         }
-        let is_progress_only = self.reported_index.is_some() && self.report.changes.is_empty();
+        let is_progress_only = self.last_reported_index.is_some() && self.report.changes.is_empty();
         if is_progress_only && self.sender.len() >= CHANGES_PROGRESS_QUEUED_MAX {
             return;
         }
-        self.reported_index = Some(index);
+        self.last_reported_index = Some(index);
         self.report.applied_index = index;
         let next = ShardReport {
             shard: self.report.shard,
@@ -184,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_reports_do_not_pile_up_while_the_writer_stalls() {
+    fn reports_without_changes_do_not_pile_up_while_the_writer_stalls() {
         let (sender, receiver) = crossbeam::channel::unbounded();
         let mut change_buffer = ChangeBuffer::new(0, sender, Arc::default(), Arc::default());
         let last = 10 * CHANGES_PROGRESS_QUEUED_MAX as u64;

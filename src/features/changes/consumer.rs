@@ -1,4 +1,4 @@
-//! A feed consumer and its cursor.
+//! A consumer of the change feed, and its cursor.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,9 +14,10 @@ use super::{ChangeSet, Gone};
 /// A consumer's position in the feed.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cursor {
-    /// Read the changes after this log index. `None` starts at the current end.
+    /// The consumer reads the changes after this log index. `None` starts at the current end of the feed.
     pub after: Option<u64>,
-    /// Caches where to continue reading: the index that names the feed file, and a byte offset in that file.
+    /// Caches where to continue reading: the feed file, identified by the log index in its name, and a byte offset in
+    /// that file.
     pub(super) file_offset: Option<(u64, u64)>,
 }
 
@@ -26,7 +27,7 @@ pub type FeedResponse = (Result<Vec<ChangeSet>, Gone>, Cursor);
 /// A request for the changes after a cursor.
 pub(super) struct FeedRequest {
     pub cursor: Cursor,
-    /// Whether to wait for changes instead of responding with none.
+    /// If there are no changes yet, whether to wait for some instead of sending an empty response.
     pub may_wait: bool,
     pub response: oneshot::Sender<FeedResponse>,
 }
@@ -35,7 +36,7 @@ pub(super) struct FeedRequest {
 pub struct Consumer {
     sender: Sender<WriterMessage>,
     cursor: Cursor,
-    pending: Option<Receiver<FeedResponse>>,
+    pending_response: Option<Receiver<FeedResponse>>,
     /// The number of consumers, this one included.
     consumer_count: Arc<AtomicUsize>,
 }
@@ -47,7 +48,8 @@ impl Drop for Consumer {
 }
 
 impl Consumer {
-    /// Sends the first request immediately, which fixes the start position if `after` is `None`.
+    /// Creates a consumer and sends its first request immediately, so that with `after` set to `None` it starts at the
+    /// feed's end as of now, not as of the first poll.
     pub(super) fn new(
         sender: Sender<WriterMessage>,
         after: Option<u64>,
@@ -61,7 +63,7 @@ impl Consumer {
         let mut consumer = Consumer {
             sender,
             cursor,
-            pending: None,
+            pending_response: None,
             consumer_count,
         };
         consumer.send_request(false);
@@ -69,15 +71,15 @@ impl Consumer {
     }
 
     fn send_request(&mut self, may_wait: bool) {
-        let (response, pending) = oneshot::channel();
+        let (response, pending_response) = oneshot::channel();
         let message = WriterMessage::Request(FeedRequest {
             cursor: self.cursor,
             may_wait,
             response,
         });
-        // If the node has stopped, the dropped sender cancels the response.
+        // If the node has stopped, the send fails and drops `response`, which `poll_next` sees as a cancellation.
         let _ = self.sender.send(message);
-        self.pending = Some(pending);
+        self.pending_response = Some(pending_response);
     }
 
     /// Polls for the next changes. Only the first result may be empty. Returns `None` once the node has stopped.
@@ -88,14 +90,14 @@ impl Consumer {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
-        if self.pending.is_none() {
+        if self.pending_response.is_none() {
             self.send_request(true);
         }
-        let Some(pending) = &mut self.pending else {
+        let Some(pending_response) = &mut self.pending_response else {
             return Poll::Ready(None);
         };
-        let response = ready!(Pin::new(pending).poll(context));
-        self.pending = None;
+        let response = ready!(Pin::new(pending_response).poll(context));
+        self.pending_response = None;
         Poll::Ready(response.ok().map(|(result, cursor)| {
             self.cursor = cursor;
             result

@@ -1,4 +1,8 @@
 //! The change feed's files. `mod.rs` describes their format.
+//!
+//! Every "index" here is a feed position: a log index that also encodes the Raft group and the number of forced
+//! recoveries (see `position.rs`). A *gap* is a range of changes that a consumer cannot get; it is reported as
+//! [`Gone`].
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -9,20 +13,20 @@ use std::path::{Path, PathBuf};
 use crate::base::disk;
 use crate::base::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ_BYTES};
 
-use super::buffer::DATABASE_WIDE;
+use super::buffer::DATABASE_WIDE_FLAG;
 use super::consumer::Cursor;
 use super::merge::MergedRecord;
-use super::position::{generation_of, group_of, index_of};
+use super::position::{generation_of_position, group_of, log_index_of_position};
 use super::{Change, ChangeSet, Gone};
 
 /// The magic bytes at the start of each file.
 pub const MAGIC: [u8; 8] = *b"changes1";
 
-/// A record's header: length and checksum.
-const HEADER_BYTES: usize = 8;
+/// The size of a record's header: its length and its checksum.
+const RECORD_HEADER_BYTES: usize = 8;
 
-/// The target number of files. Retention deletes one file at a time.
-const FILE_COUNT: u64 = 8;
+/// The number of files into which the feed's size limit is divided. At the limit, the oldest file is deleted.
+const TARGET_FILE_COUNT: u64 = 8;
 
 /// The feed's files. After a failed operation, the caller may continue or [`reset`](Self::reset).
 pub(super) struct FeedFiles {
@@ -32,12 +36,12 @@ pub(super) struct FeedFiles {
     segments: VecDeque<FeedSegment>,
     newest_file: Option<File>,
     /// The offset of a trailing progress record (one without changes), which the next record overwrites.
-    progress_offset: Option<u64>,
-    /// The feed is complete through this log index.
-    complete_index: u64,
+    progress_record_offset: Option<u64>,
+    /// All changes up to and including this index have been written, except those in a gap.
+    last_covered_index: u64,
     is_synced: bool,
     /// The newest file is unreadable, so the next write starts a new one.
-    is_corrupt: bool,
+    is_newest_file_corrupt: bool,
 }
 
 /// One file of the feed.
@@ -58,7 +62,7 @@ struct Record<'f> {
 impl Record<'_> {
     /// Decodes the record at the start of `bytes`. `None` if it is corrupt or incomplete.
     fn decode(bytes: &[u8]) -> Option<Record<'_>> {
-        let length = HEADER_BYTES + payload_len(bytes)?;
+        let length = RECORD_HEADER_BYTES + payload_len(bytes)?;
         let (checksum, rest) = bytes.get(4..length)?.split_first_chunk()?;
         let (index, changes) = rest.split_first_chunk()?;
         let is_intact = crc32fast::hash(rest) == u32::from_le_bytes(*checksum);
@@ -75,8 +79,8 @@ impl Record<'_> {
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&index.to_le_bytes());
         out.extend_from_slice(changes);
-        let checksum = crc32fast::hash(&out[offset + HEADER_BYTES..]);
-        out[offset + 4..offset + HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
+        let checksum = crc32fast::hash(&out[offset + RECORD_HEADER_BYTES..]);
+        out[offset + 4..offset + RECORD_HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     }
 }
 
@@ -95,8 +99,8 @@ pub(super) fn decode_changes(mut bytes: &[u8]) -> Option<Vec<Change>> {
         let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key_bytes) as usize)?;
         bytes = rest;
         changes.push(Change {
-            database: database & !DATABASE_WIDE,
-            key: (database & DATABASE_WIDE == 0).then(|| key.to_vec()),
+            database: database & !DATABASE_WIDE_FLAG,
+            key: (database & DATABASE_WIDE_FLAG == 0).then(|| key.to_vec()),
             event: String::from_utf8_lossy(name).into_owned(),
         });
     }
@@ -133,24 +137,24 @@ impl FeedFiles {
             bytes_max,
             segments: segments.into(),
             newest_file: None,
-            progress_offset: None,
-            complete_index: 0,
+            progress_record_offset: None,
+            last_covered_index: 0,
             is_synced: true,
-            is_corrupt: false,
+            is_newest_file_corrupt: false,
         })
     }
 
-    /// The log index through which the feed is complete.
-    pub fn complete_index(&self) -> u64 {
-        self.complete_index
+    /// The index up to which all changes have been written.
+    pub fn last_covered_index(&self) -> u64 {
+        self.last_covered_index
     }
 
     fn path(&self, segment: FeedSegment) -> PathBuf {
         self.folder.join(format!("{:020}", segment.after_index))
     }
 
-    /// Resumes at `index`, after which the node replays its log. Truncates later changes, or resets the feed if it does
-    /// not reach `index`.
+    /// Prepares the files at startup, when the node is about to replay its log after `index`. Truncates the changes
+    /// after `index`, or resets the feed if the files end before `index`.
     pub fn resume(&mut self, index: u64) -> io::Result<()> {
         while let Some(last) = self.segments.back().copied()
             && last.after_index > index
@@ -185,8 +189,8 @@ impl FeedFiles {
         let file = disk::retry_open(&path, open)?;
         file.set_len(offset as u64)?;
         self.newest_file = Some(file);
-        self.set_newest_bytes(offset as u64);
-        (self.complete_index, self.progress_offset) = (index, None);
+        self.set_newest_file_size(offset as u64);
+        (self.last_covered_index, self.progress_record_offset) = (index, None);
         // Write a progress record for `index`.
         self.append_records(&[], index)
     }
@@ -199,11 +203,11 @@ impl FeedFiles {
                 _ => drop(self.segments.pop_front()),
             }
         }
-        self.complete_index = index;
+        self.last_covered_index = index;
         self.add_file_with_retry()
     }
 
-    /// Like [`add_file`](Self::add_file), but waits for a free descriptor.
+    /// Like [`add_file`](Self::add_file), but retries while the process is out of file descriptors.
     fn add_file_with_retry(&mut self) -> io::Result<()> {
         disk::retry_open(&self.folder.clone(), || self.add_file())
     }
@@ -211,34 +215,34 @@ impl FeedFiles {
     /// Starts a new file.
     fn add_file(&mut self) -> io::Result<()> {
         let segment = FeedSegment {
-            after_index: self.complete_index,
+            after_index: self.last_covered_index,
             bytes: MAGIC.len() as u64,
         };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         let file = options.open(self.path(segment))?;
         file.write_all_at(&MAGIC, 0)?;
-        (self.newest_file, self.progress_offset, self.is_corrupt) = (Some(file), None, false);
+        (self.newest_file, self.progress_record_offset, self.is_newest_file_corrupt) = (Some(file), None, false);
         self.segments.push_back(segment);
         Ok(())
     }
 
-    fn set_newest_bytes(&mut self, bytes: u64) {
+    fn set_newest_file_size(&mut self, bytes: u64) {
         if let Some(newest) = self.segments.back_mut() {
             newest.bytes = bytes;
         }
     }
 
-    /// Appends `records` and marks the feed complete through `complete_index`.
-    pub fn write(&mut self, records: &[MergedRecord], complete_index: u64) -> io::Result<()> {
-        if complete_index <= self.complete_index {
+    /// Appends `records`, which are all new changes up to `last_covered_index`. Rotates and deletes files as needed.
+    pub fn write(&mut self, records: &[MergedRecord], last_covered_index: u64) -> io::Result<()> {
+        if last_covered_index <= self.last_covered_index {
             return Ok(());
         }
-        if self.is_corrupt {
+        if self.is_newest_file_corrupt {
             self.add_file_with_retry()?;
         }
-        self.append_records(records, complete_index)?;
-        let file_bytes = self.bytes_max / FILE_COUNT;
+        self.append_records(records, last_covered_index)?;
+        let file_bytes = self.bytes_max / TARGET_FILE_COUNT;
         let file_bytes = file_bytes.clamp(CHANGES_FILE_BYTES_MIN, CHANGES_FILE_BYTES_MAX);
         if self
             .segments
@@ -267,27 +271,27 @@ impl FeedFiles {
         Ok(())
     }
 
-    fn append_records(&mut self, records: &[MergedRecord], complete_index: u64) -> io::Result<()> {
+    fn append_records(&mut self, records: &[MergedRecord], last_covered_index: u64) -> io::Result<()> {
         let (Some(file), Some(newest)) = (&self.newest_file, self.segments.back()) else {
             return Err(io::Error::other("no file of the change feed is open"));
         };
-        let offset = self.progress_offset.unwrap_or(newest.bytes);
+        let offset = self.progress_record_offset.unwrap_or(newest.bytes);
         let (mut bytes, mut last) = (Vec::new(), None);
         for item in records
             .iter()
-            .filter(|item| item.index > self.complete_index)
+            .filter(|item| item.index > self.last_covered_index)
         {
             Record::encode(item.index, &item.changes, &mut bytes);
             last = Some(item.index);
         }
-        let progress_offset = (last != Some(complete_index)).then_some(offset + bytes.len() as u64);
-        if progress_offset.is_some() {
-            Record::encode(complete_index, &[], &mut bytes);
+        let progress_record_offset = (last != Some(last_covered_index)).then_some(offset + bytes.len() as u64);
+        if progress_record_offset.is_some() {
+            Record::encode(last_covered_index, &[], &mut bytes);
         }
         file.write_all_at(&bytes, offset)?;
-        (self.complete_index, self.progress_offset, self.is_synced) =
-            (complete_index, progress_offset, false);
-        self.set_newest_bytes(offset + bytes.len() as u64);
+        (self.last_covered_index, self.progress_record_offset, self.is_synced) =
+            (last_covered_index, progress_record_offset, false);
+        self.set_newest_file_size(offset + bytes.len() as u64);
         Ok(())
     }
 
@@ -305,7 +309,7 @@ impl FeedFiles {
     /// # Errors
     /// Changes are missing or a file is unreadable. The cursor then moves past the gap.
     pub fn read(&mut self, cursor: &mut Cursor) -> Result<Vec<ChangeSet>, Gone> {
-        let after = *cursor.after.get_or_insert(self.complete_index);
+        let after = *cursor.after.get_or_insert(self.last_covered_index);
         let first = self
             .segments
             .front()
@@ -317,29 +321,29 @@ impl FeedFiles {
         if after < first {
             return skip_to(cursor, first);
         }
-        // The cursor is a position in a Raft group that has split off from this node's group. Report a gap.
-        if group_of(after) > group_of(self.complete_index)
-            && index_of(after) < index_of(self.complete_index)
+        // Report a gap if the cursor comes from the feed of a Raft group that has split off from this node's group.
+        if group_of(after) > group_of(self.last_covered_index)
+            && log_index_of_position(after) < log_index_of_position(self.last_covered_index)
         {
-            return skip_to(cursor, self.complete_index);
+            return skip_to(cursor, self.last_covered_index);
         }
         let mut sets = Vec::new();
-        while sets.is_empty() && cursor.after < Some(self.complete_index) {
-            if let Err(error) = self.read_next(cursor, &mut sets) {
+        while sets.is_empty() && cursor.after < Some(self.last_covered_index) {
+            if let Err(error) = self.read_next_records(cursor, &mut sets) {
                 tracing::warn!("cannot read a change feed file: {error}");
                 let mut next = self
                     .segments
                     .iter()
                     .map(|segment| Some(segment.after_index));
                 let next = next.find(|next| *next > cursor.after).flatten();
-                self.is_corrupt |= next.is_none();
-                return skip_to(cursor, next.unwrap_or(self.complete_index));
+                self.is_newest_file_corrupt |= next.is_none();
+                return skip_to(cursor, next.unwrap_or(self.last_covered_index));
             }
         }
-        // Report a gap if the cursor is from a log that has diverged from this one: that of the parent group after this
-        // node's group split off, or that of another recovery generation.
+        // Report a gap if the cursor comes from a Raft log that has diverged from this node's: the parent group's log
+        // after this node's group split off, or the log on the other side of a forced recovery.
         let is_other_history = |next: u64| {
-            index_of(next) <= index_of(after) || generation_of(next) != generation_of(after)
+            log_index_of_position(next) <= log_index_of_position(after) || generation_of_position(next) != generation_of_position(after)
         };
         match sets.first().map(|set| set.index) {
             Some(next) if is_other_history(next) => skip_to(cursor, next - 1),
@@ -347,9 +351,9 @@ impl FeedFiles {
         }
     }
 
-    /// Reads the next block of the cursor's file.
-    fn read_next(&self, cursor: &mut Cursor, sets: &mut Vec<ChangeSet>) -> io::Result<()> {
-        let mut after = cursor.after.unwrap_or(self.complete_index);
+    /// Reads up to about `CHANGES_READ_BYTES` from the cursor's file into `sets`, and advances the cursor.
+    fn read_next_records(&self, cursor: &mut Cursor, sets: &mut Vec<ChangeSet>) -> io::Result<()> {
+        let mut after = cursor.after.unwrap_or(self.last_covered_index);
         let found = self
             .segments
             .iter()
@@ -361,21 +365,21 @@ impl FeedFiles {
         let next = self.segments.get(found + 1);
         let end = match next {
             Some(_) => segment.bytes,
-            None => self.progress_offset.unwrap_or(segment.bytes),
+            None => self.progress_record_offset.unwrap_or(segment.bytes),
         };
         let offset = match cursor.file_offset {
             Some((file, offset)) if file == segment.after_index => offset,
             _ => MAGIC.len() as u64,
         };
         if offset >= end {
-            let upto = next.map_or(self.complete_index, |next| next.after_index);
+            let upto = next.map_or(self.last_covered_index, |next| next.after_index);
             (cursor.after, cursor.file_offset) = (
                 Some(upto),
                 next.is_none().then_some((segment.after_index, offset)),
             );
             return Ok(());
         }
-        let bytes = self.read_block(segment, offset, end)?;
+        let bytes = self.read_record_bytes(segment, offset, end)?;
         let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "corrupt change feed");
         let mut read = 0;
         while let Some(record) = Record::decode(&bytes[read..]) {
@@ -397,8 +401,8 @@ impl FeedFiles {
         Ok(())
     }
 
-    /// Reads a block at `offset`, extended to hold at least one complete record.
-    fn read_block(&self, segment: FeedSegment, offset: u64, end: u64) -> io::Result<Vec<u8>> {
+    /// Reads up to `CHANGES_READ_BYTES` at `offset`, or more if the first record is longer. Never reads past `end`.
+    fn read_record_bytes(&self, segment: FeedSegment, offset: u64, end: u64) -> io::Result<Vec<u8>> {
         let other;
         let file = match (&self.newest_file, self.segments.back()) {
             (Some(open), Some(newest)) if newest.after_index == segment.after_index => open,
@@ -410,7 +414,7 @@ impl FeedFiles {
         };
         let mut bytes = vec![0; CHANGES_READ_BYTES.min((end - offset) as usize)];
         file.read_exact_at(&mut bytes, offset)?;
-        let first = HEADER_BYTES + payload_len(&bytes).unwrap_or(0);
+        let first = RECORD_HEADER_BYTES + payload_len(&bytes).unwrap_or(0);
         if first > bytes.len() && offset + first as u64 <= end {
             bytes.resize(first, 0);
             file.read_exact_at(&mut bytes, offset)?;
@@ -481,7 +485,7 @@ mod tests {
             Ok(vec![])
         );
 
-        // A restart replays everything after the checkpoint.
+        // After a restart from a checkpoint at index 8, the node replays its log and writes the later changes again.
         let mut files = open();
         files.resume(8).unwrap();
         files.write(&[record(11, "other")], 11).unwrap();
@@ -525,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_of_the_parent_group_is_a_gap_unless_it_precedes_the_split() {
+    fn reading_from_a_parent_group_position_reports_a_gap_unless_it_precedes_the_split() {
         let (recovered, fork) = (2_000_000_000_000, 8_192_000_000_000_000_010);
         let folder = tempfile::tempdir().unwrap();
         let mut files = FeedFiles::open(folder.path(), 1 << 20).unwrap();

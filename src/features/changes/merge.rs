@@ -1,4 +1,4 @@
-//! Groups the shards' changes into one record per log index.
+//! Merges the key change events that the shards report into one change feed record per log index.
 
 use crate::base::key_version::Version;
 use crate::base::merge::{Batch, ShardMerger};
@@ -7,9 +7,9 @@ use super::buffer::{CHANGE_HEADER_BYTES, ShardReport};
 
 /// Changes that the shards have reported and that are not written yet.
 pub(super) struct ChangeMerger {
-    merge: ShardMerger<ShardReport>,
-    /// Each shard's log index at its first report.
-    first_indexes: Vec<Option<u64>>,
+    shard_merger: ShardMerger<ShardReport>,
+    /// The applied log index in each shard's first report.
+    first_reported_indexes: Vec<Option<u64>>,
     /// The total size of the fully consumed reports, which the writer subtracts from its count of queued bytes.
     pub freed_bytes: usize,
 }
@@ -24,31 +24,32 @@ pub(super) struct MergedRecord {
 impl ChangeMerger {
     pub fn new(shards: usize) -> ChangeMerger {
         ChangeMerger {
-            merge: ShardMerger::new(shards),
-            first_indexes: vec![None; shards],
+            shard_merger: ShardMerger::new(shards),
+            first_reported_indexes: vec![None; shards],
             freed_bytes: 0,
         }
     }
 
     pub fn add(&mut self, report: ShardReport) {
-        self.first_indexes[report.shard].get_or_insert(report.applied_index);
-        self.merge.add(report.shard, report.applied_index, report);
+        self.first_reported_indexes[report.shard].get_or_insert(report.applied_index);
+        self.shard_merger.add(report.shard, report.applied_index, report);
     }
 
-    /// The log index after which every change is reported; `None` until all shards have reported.
+    /// The log index at which the feed starts or resumes: the lowest applied index among the shards' first reports.
+    /// `None` until all shards have reported.
     pub fn start_index(&self) -> Option<u64> {
-        self.first_indexes.iter().copied().min().flatten()
+        self.first_reported_indexes.iter().copied().min().flatten()
     }
 
-    /// The log index through which all shards have reported.
-    pub fn complete_index(&self) -> Option<u64> {
-        self.merge.min_applied_index()
+    /// The highest log index up to which all shards have reported their changes.
+    pub fn min_reported_index(&self) -> Option<u64> {
+        self.shard_merger.min_applied_index()
     }
 
     /// Removes and returns the changes up to `last_index`, which all shards must have reported.
-    pub fn take(&mut self, last_index: u64) -> Vec<MergedRecord> {
+    pub fn take_records(&mut self, last_index: u64) -> Vec<MergedRecord> {
         let mut merged: Vec<MergedRecord> = Vec::new();
-        self.merge.drain(last_index, |version, report, offset| {
+        self.shard_merger.drain(last_index, |version, report, offset| {
             let (index, change) = (
                 version.index(),
                 report
@@ -112,8 +113,8 @@ mod tests {
                     merger.add(report);
                 }
             }
-            let complete = merger.complete_index().unwrap_or(0).min(last_index);
-            let formatted = merger.take(complete).into_iter().map(|merged| {
+            let complete = merger.min_reported_index().unwrap_or(0).min(last_index);
+            let formatted = merger.take_records(complete).into_iter().map(|merged| {
                 let changes = decode_changes(&merged.changes).unwrap();
                 let words = changes.iter().map(|change| {
                     let key = change.key.as_deref().unwrap_or(b"*");

@@ -1,4 +1,5 @@
-//! The change feed: which event happened to which key, in log order, retained up to `change-feed-size`.
+//! The change feed: a record of which event happened to which key, in Raft log order. The setting `change-feed-size`
+//! limits how much of it is kept on disk.
 //!
 //! ```text
 //! a shard's core                  thread `changes` (FeedWriter)       Consumer
@@ -6,15 +7,16 @@
 //! the applied log index           version, and writes the files       after a log index
 //! ```
 //!
-//! Every node applies every entry, so each produces the same feed independently, with the same indexes.
+//! Every node applies every log entry, so each produces the same feed independently, with the same indexes.
 //!
-//! In a cluster of several Raft groups, each group has its own feed. Files and consumers use feed *positions*
-//! (`position.rs`), which equal the log indexes in the first group until a forced recovery. A split appears as a change
-//! without a key: `split:SLOT` in both groups, then `group:SLOT` in the new one.
+//! In a cluster of several Raft groups, each group has its own feed. Files and consumers therefore use feed *positions*
+//! (`position.rs`): log indexes that also encode the group and the number of forced recoveries from quorum loss. In the
+//! first group, a position equals the log index until such a recovery. The split of a group appears as a change without
+//! a key: `split:SLOT` in both groups, then `group:SLOT` in the new one. `SLOT` is the new group's first hash slot.
 //!
-//! The files are in `changes/` of the node's directory. Each is named by a log index, in 20 digits, and holds the
-//! changes after that index, up to the next file's. It begins with the 8 bytes `files::MAGIC`, whose last digit is the
-//! format version. Records follow; numbers are little-endian:
+//! The files are in the folder `changes/` of the node's data directory. Each is named by a log index, in 20 digits, and
+//! holds the changes after that index, up to the index that names the next file. A file begins with the 8 bytes
+//! `files::MAGIC`, whose last digit is the format version. Records follow; numbers are little-endian:
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -29,12 +31,13 @@
 //!
 //! Invariants
 //! - A consumer gets each change once and in order, or is told that some are lost.
-//! - Resuming from a position in another group's log, after the groups have split, reports a gap. So does resuming from
-//!   before a forced recovery.
-//! - A node rewrites the changes that it replays at startup, so the files never keep changes of entries that the log
-//!   lost in a crash.
-//! - No core waits for the writer. Changes that it cannot accept in time are lost for all consumers, who are told so.
-//! - A slow consumer costs nothing: it reads from the files.
+//! - A consumer that resumes from a position that another group's log reached after the groups split is told of a gap.
+//!   So is one that resumes from a position before a forced recovery.
+//! - At startup, a node truncates the feed and writes it again as it replays its log. So the files never keep the
+//!   changes of log entries that were lost in a crash.
+//! - No core waits for the writer thread. If the writer's queue is full, changes are dropped, and all consumers are
+//!   told of the gap.
+//! - A slow consumer causes no buffering or backpressure, because it reads from the files.
 //!
 //! Event names are defined in `features/pubsub/notifications.rs`, and access control in `api/http/`.
 
@@ -55,9 +58,9 @@ use std::fmt;
 /// The changes at one log index, which take effect atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSet {
-    /// The log index. After processing this set, resume after it. A cluster of several Raft groups adds the group id
-    /// times 10<sup>15</sup>, since log indexes repeat across groups. A forced recovery adds a multiple of 2 ×
-    /// 10<sup>12</sup>, since they repeat after it too.
+    /// The log index. A consumer that has processed this set resumes after this value. To keep it unique, a cluster of
+    /// several Raft groups adds the group id times 10<sup>15</sup>, since log indexes repeat across groups. A forced
+    /// recovery from quorum loss also reuses log indexes, so it adds a multiple of 2 × 10<sup>12</sup>.
     pub index: u64,
     /// The changes, in execution order.
     pub changes: Vec<Change>,
@@ -68,8 +71,8 @@ pub struct ChangeSet {
 pub struct Change {
     /// The database index, 0 to 15.
     pub database: u8,
-    /// `None` if the database was flushed (`flushdb`) or swapped (`swapdb`), if the group gave away its slots from
-    /// `SLOT` on (`split:SLOT`), or if this node moved to the new group (`group:SLOT`).
+    /// The changed key. `None` if the database was flushed (`flushdb`) or swapped (`swapdb`), if the Raft group gave
+    /// away its hash slots from `SLOT` on (`split:SLOT`), or if this node moved to the new group (`group:SLOT`).
     pub key: Option<Vec<u8>>,
     /// The keyspace notification's event name (`set`, `del`, `expired`), or the command name if there is none, as for
     /// custom commands.

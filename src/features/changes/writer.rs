@@ -1,4 +1,4 @@
-//! The feed writer: the thread that merges the shards' changes, writes the files and serves consumers.
+//! The change feed's writer: the thread that merges the shards' changes, writes the files and serves consumers.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +17,7 @@ use super::files::FeedFiles;
 use super::merge::ChangeMerger;
 use super::position::HistoryTimeline;
 
-const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+const FSYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message to the writer thread.
 pub(super) enum WriterMessage {
@@ -47,10 +47,10 @@ impl FeedWriter {
             files: FeedFiles::open(folder, bytes_max)?,
             merger: ChangeMerger::new(shards),
             timeline: HistoryTimeline::default(),
-            requests: Vec::new(),
-            has_started: false,
-            lost_up_to: 0,
-            has_failed: false,
+            pending_requests: Vec::new(),
+            has_resumed_files: false,
+            last_lost_index: 0,
+            has_io_error: false,
             queued_bytes: queued_bytes.clone(),
         };
         let builder = std::thread::Builder::new().name("changes".into());
@@ -96,13 +96,13 @@ struct WriterThread {
     /// Converts log indexes, which `merger` uses, to feed positions, which `files` uses.
     timeline: HistoryTimeline,
     /// Requests that wait for changes.
-    requests: Vec<FeedRequest>,
-    /// Every shard has reported its start index.
-    has_started: bool,
-    /// Changes up to this index are missing.
-    lost_up_to: u64,
-    /// The last step failed with an I/O error.
-    has_failed: bool,
+    pending_requests: Vec<FeedRequest>,
+    /// `FeedFiles::resume` has succeeded. It runs once every shard has sent its first report.
+    has_resumed_files: bool,
+    /// The highest log index for which a shard has reported lost changes.
+    last_lost_index: u64,
+    /// The last call of `write_and_respond` failed with an I/O error.
+    has_io_error: bool,
     queued_bytes: Arc<AtomicUsize>,
 }
 
@@ -110,17 +110,17 @@ impl WriterThread {
     fn run(mut self, receiver: &Receiver<WriterMessage>) {
         let (mut last_sync, mut is_shutdown) = (Instant::now(), false);
         while !is_shutdown {
-            match receiver.recv_timeout(SYNC_INTERVAL) {
+            match receiver.recv_timeout(FSYNC_INTERVAL) {
                 Ok(first) => {
                     for message in std::iter::once(first).chain(receiver.try_iter()) {
                         match message {
                             WriterMessage::Report(report) => self.add_report(report),
                             WriterMessage::Request(mut request) => {
-                                // A consumer that starts "now" skips the changes already reported.
+                                // A consumer without a start position skips the changes already reported.
                                 let after = &mut request.cursor.after;
-                                let now = self.merger.complete_index();
+                                let now = self.merger.min_reported_index();
                                 *after = after.or(now.map(|now| self.timeline.position(now)));
-                                self.requests.push(request);
+                                self.pending_requests.push(request);
                             }
                             WriterMessage::Shutdown => is_shutdown = true,
                         }
@@ -130,16 +130,16 @@ impl WriterThread {
                 // All handles were dropped without a shutdown, because the node failed to start.
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            let sync_due = is_shutdown || last_sync.elapsed() >= SYNC_INTERVAL;
+            let sync_due = is_shutdown || last_sync.elapsed() >= FSYNC_INTERVAL;
             if sync_due {
                 last_sync = Instant::now();
             }
             // After an error, retry only once per sync interval.
-            if !self.has_failed || sync_due {
-                self.has_failed = match self.step(sync_due) {
+            if !self.has_io_error || sync_due {
+                self.has_io_error = match self.write_and_respond(sync_due) {
                     Ok(()) => false,
                     Err(error) => {
-                        if !self.has_failed {
+                        if !self.has_io_error {
                             tracing::error!("change feed stalled: {error}");
                         }
                         true
@@ -150,36 +150,36 @@ impl WriterThread {
     }
 
     fn add_report(&mut self, report: ShardReport) {
-        self.lost_up_to = self.lost_up_to.max(report.lost_up_to.unwrap_or(0));
+        self.last_lost_index = self.last_lost_index.max(report.last_lost_index.unwrap_or(0));
         for (start_index, history) in &report.history_changes {
             self.timeline.push(*start_index, *history);
         }
         self.merger.add(report);
     }
 
-    /// Writes the changes of all complete log indexes, then responds to consumers.
-    fn step(&mut self, sync_due: bool) -> io::Result<()> {
+    /// Writes the changes up to the highest log index that all shards have reported, then responds to consumers.
+    fn write_and_respond(&mut self, sync_due: bool) -> io::Result<()> {
         let (Some(first), Some(complete)) =
-            (self.merger.start_index(), self.merger.complete_index())
+            (self.merger.start_index(), self.merger.min_reported_index())
         else {
             return Ok(());
         };
-        if !self.has_started {
+        if !self.has_resumed_files {
             self.files.resume(self.timeline.position(first))?;
-            self.has_started = true;
+            self.has_resumed_files = true;
         }
-        // Changes taken from the merger before an error are lost.
-        let lost = self.timeline.position(match self.has_failed {
-            true => self.lost_up_to.max(complete),
-            false => self.lost_up_to,
+        // If the previous call failed, the changes that it took from the merger are lost.
+        let lost = self.timeline.position(match self.has_io_error {
+            true => self.last_lost_index.max(complete),
+            false => self.last_lost_index,
         });
-        if lost > self.files.complete_index() || self.has_failed {
+        if lost > self.files.last_covered_index() || self.has_io_error {
             self.files.reset(lost)?;
             tracing::warn!(
                 "change feed reset: changes up to index {lost} are lost; consumers must resync"
             );
         }
-        let mut records = self.merger.take(complete);
+        let mut records = self.merger.take_records(complete);
         for record in &mut records {
             record.index = self.timeline.position(record.index);
         }
@@ -194,15 +194,15 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Responds to the requests that have a result or may not wait.
+    /// Responds to the consumers' requests. A request that may wait stays queued while there are no changes for it.
     fn respond(&mut self) {
-        for mut request in std::mem::take(&mut self.requests) {
+        for mut request in std::mem::take(&mut self.pending_requests) {
             if request.response.is_canceled() {
                 continue;
             }
             let result = self.files.read(&mut request.cursor);
             if request.may_wait && matches!(&result, Ok(sets) if sets.is_empty()) {
-                self.requests.push(request);
+                self.pending_requests.push(request);
                 continue;
             }
             // The consumer may have been dropped.

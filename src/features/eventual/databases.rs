@@ -1,4 +1,7 @@
 //! One core's state for the eventually consistent ("eventual") databases.
+//!
+//! Writes to these databases bypass Raft: nodes sync them directly with each other. That sync runs on the *Raft core*,
+//! the core that runs the node's Raft group.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -20,7 +23,7 @@ use super::replica::{Replica, ReplicaStats};
 use super::stamp::Stamp;
 use super::sync::{PeerSync, SyncStatus};
 
-const LOADING: Error = Error::fixed(
+const LOADING_ERROR: Error = Error::fixed(
     "LOADING this node is waiting for the initial sync of its eventual databases from another node",
 );
 
@@ -37,19 +40,20 @@ pub struct EventualState {
     /// The sync with other nodes. `None` except on the Raft core of a cluster.
     pub(super) sync: Option<Rc<PeerSync>>,
     pub(super) status: SyncStatus,
-    /// Raft core: the status last broadcast to the cores.
-    sent_status: Option<SyncStatus>,
+    /// The status last broadcast to the cores. Used only on the Raft core.
+    last_broadcast_status: Option<SyncStatus>,
     /// Commands for other cores' replicas, indexed by core.
     pub(super) outbox: Vec<Commands>,
-    /// Commands of other cores that have not run yet.
+    /// Commands received from other cores that have not run yet.
     pub(super) inbox: VecDeque<Commands>,
     /// The monotonic time at which changes are next pushed to peers.
     pub(super) next_push_ms: u64,
-    /// This core is out of memory, and can evict nothing.
+    /// Memory use is above the limit, and this core can evict nothing.
     pub(super) is_memory_full: bool,
 }
 
-/// An [`EventualState`] together with its core's services, which are needed to run commands or change keys.
+/// An [`EventualState`] together with what it needs to run commands or change keys: its core (`host`), the catalog
+/// (replicated state other than keys), the configuration and the time.
 pub struct EventualRunner<'r, H> {
     pub state: &'r mut EventualState,
     pub host: H,
@@ -75,7 +79,7 @@ impl EventualState {
             replica: None,
             sync,
             status: SyncStatus::default(),
-            sent_status: None,
+            last_broadcast_status: None,
             outbox: (0..layout.cores).map(|_| Commands::default()).collect(),
             inbox: VecDeque::new(),
             next_push_ms: 0,
@@ -95,7 +99,7 @@ impl EventualState {
         self.database_mask != 0
     }
 
-    /// Applies the catalog's `eventual-databases`.
+    /// Applies the current value of the replicated setting `eventual-databases`.
     pub fn on_catalog_change(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
         let databases = catalog.eventually_consistent_db_mask();
         if databases == self.database_mask {
@@ -106,7 +110,7 @@ impl EventualState {
             self.status.is_loading = true;
         }
         self.database_mask = databases;
-        self.sent_status = None;
+        self.last_broadcast_status = None;
         if let Some(sync) = &self.sync {
             sync.set_enabled(self.is_enabled());
         }
@@ -156,7 +160,8 @@ impl EventualState {
         }
     }
 
-    /// Raft core, about ten times a second: drives the sync and broadcasts its status to the cores.
+    /// Drives the sync with other nodes and broadcasts its status to the cores. Called about ten times a second; does
+    /// nothing except on the Raft core.
     pub fn tick(&mut self, out: &mut impl Outbox<Message>) {
         if !self.is_enabled() || self.core != self.layout.raft_core {
             return;
@@ -165,12 +170,12 @@ impl EventualState {
             .sync
             .as_ref()
             .map_or_else(SyncStatus::default, PeerSync::tick);
-        if self.sent_status.replace(status) != Some(status) {
+        if self.last_broadcast_status.replace(status) != Some(status) {
             (0..self.layout.cores).for_each(|core| out.send(core, Message::Status(status)));
         }
     }
 
-    /// Sends this iteration's commands for other cores.
+    /// Sends the commands that this event-loop iteration has queued for other cores.
     pub fn flush(&mut self, out: &mut impl Outbox<Message>) {
         for (core, commands) in self.outbox.iter_mut().enumerate() {
             if !commands.callers.is_empty() {
@@ -191,7 +196,7 @@ impl EventualState {
         self.sync.as_ref().is_some_and(|sync| sync.has_requests())
     }
 
-    /// Milliseconds until the next push of changes, or `None` if this core pushes none.
+    /// Milliseconds until this core next pushes its changes to peers, or `None` if it has no replica or no peers.
     pub fn next_sync_ms(&self) -> Option<u64> {
         let sends = self.replica.is_some() && self.status.has_peers;
         sends.then(|| self.next_push_ms.saturating_sub(clock::monotonic_ms()))
@@ -217,7 +222,7 @@ impl EventualState {
     pub fn admission_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
         eventual_db_error(spec, args)
-            .or_else(|| self.status.is_loading.then_some(LOADING))
+            .or_else(|| self.status.is_loading.then_some(LOADING_ERROR))
             .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
     }
 
@@ -238,14 +243,15 @@ impl EventualState {
             .unwrap_or_default()
     }
 
-    /// Raft core: the `INFO` fields of the sync between nodes.
+    /// The `INFO` fields of the sync between nodes. Empty except on the Raft core.
     pub fn sync_fields(&self) -> Fields {
         let sync = self.sync.as_ref().filter(|_| self.is_enabled());
         sync.map_or(Vec::new(), |sync| sync.info_fields())
     }
 }
 
-/// The catalog change for a `CONFIG SET` that includes `eventual-databases`. `used` are the databases with keys.
+/// Validates a `CONFIG SET` that includes `eventual-databases`, and returns the catalog change to replicate. `used`
+/// yields the databases that have keys.
 ///
 /// # Errors
 /// A setting is invalid, or a database with keys would switch between Raft-replicated and eventual.

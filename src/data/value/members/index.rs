@@ -1,8 +1,10 @@
-//! A hash index from member names to their positions in the collection's member order.
+//! A hash index for large sets, hashes and sorted sets. It maps a member's name to the member's position in the
+//! collection's vector of members.
 //!
-//! Resizing is incremental: each change rehashes the members of one home bucket (the bucket that a hash maps to, before
-//! probing), in order. The mapping is monotonic, so a hash alone determines whether its member is in the old or the new
-//! table. Both tables consist of segments, which are allocated on demand and freed once rehashed.
+//! Resizing is incremental: each insertion or removal rehashes the members of the next home bucket (the bucket that a
+//! hash maps to, before probing). Higher hashes map to higher buckets, so comparing a hash's bucket with the rehash
+//! cursor shows whether its member is in the old or the new table. Both tables consist of segments, which are allocated
+//! on demand and freed once rehashed.
 
 use crate::rt::memory::good_size;
 
@@ -13,11 +15,11 @@ const BUCKET_SLOTS: usize = 12;
 /// The number of buckets per segment (2 KB).
 const SEGMENT_BUCKETS: usize = 32;
 
-/// The average members per bucket above which the table grows by half.
-const LOAD_MAX: usize = 10;
+/// The average number of members per bucket above which the table grows by 50%.
+const BUCKET_LOAD_MAX: usize = 10;
 
-/// The average members per bucket below which the table is halved.
-const LOAD_MIN: usize = 3;
+/// The average number of members per bucket below which the table is halved.
+const BUCKET_LOAD_MIN: usize = 3;
 
 /// A bucket, sized to one cache line.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +27,7 @@ const LOAD_MIN: usize = 3;
 struct Bucket {
     /// The low byte of each member's hash; 0 marks a free slot.
     tags: [u8; BUCKET_SLOTS],
-    /// The number of members that overflowed past this bucket.
+    /// The number of members that probed this bucket, found it full, and are stored in a later one.
     overflow_count: u32,
     positions: [u32; BUCKET_SLOTS],
 }
@@ -38,13 +40,14 @@ const EMPTY_BUCKET: Bucket = Bucket {
 
 const _: () = assert!(size_of::<Bucket>() == 64);
 
+/// The one-byte fingerprint of a hash. Never 0, which marks a free slot.
 #[inline]
 fn tag(hash: u64) -> u8 {
     (hash as u8).max(1)
 }
 
 impl Bucket {
-    /// Returns a mask with the high bit set in the byte of each slot that has this tag.
+    /// Returns a mask with one byte per slot. A byte's high bit is set if its slot has this tag.
     #[inline]
     fn match_tag(&self, tag: u8) -> u128 {
         const UNUSED_BITS: usize = 8 * (16 - BUCKET_SLOTS);
@@ -76,25 +79,25 @@ type Segment = Option<Box<[Bucket; SEGMENT_BUCKETS]>>;
 
 #[derive(Debug, Clone, Default)]
 struct Table {
-    /// Allocated on demand. Segments after the last home bucket hold overflow.
+    /// Allocated on demand. Buckets after the last home bucket hold only members that overflowed from earlier ones.
     segments: Vec<Segment>,
-    allocated_segments: usize,
+    allocated_segment_count: usize,
     /// The number of buckets that hashes map to.
-    home_buckets: usize,
+    home_bucket_count: usize,
 }
 
 impl Table {
-    fn new(home_buckets: usize) -> Self {
+    fn new(home_bucket_count: usize) -> Self {
         Table {
-            segments: vec![None; home_buckets.div_ceil(SEGMENT_BUCKETS)],
-            allocated_segments: 0,
-            home_buckets,
+            segments: vec![None; home_bucket_count.div_ceil(SEGMENT_BUCKETS)],
+            allocated_segment_count: 0,
+            home_bucket_count,
         }
     }
 
     #[inline]
-    fn home_index(&self, hash: u64) -> usize {
-        ((u128::from(hash) * self.home_buckets as u128) >> 64) as usize
+    fn home_bucket_index(&self, hash: u64) -> usize {
+        ((u128::from(hash) * self.home_bucket_count as u128) >> 64) as usize
     }
 
     #[inline]
@@ -113,7 +116,7 @@ impl Table {
             self.segments.push(None);
         }
         let segment = &mut self.segments[bucket_index / SEGMENT_BUCKETS];
-        self.allocated_segments += usize::from(segment.is_none());
+        self.allocated_segment_count += usize::from(segment.is_none());
         &mut segment.get_or_insert_with(|| Box::new([EMPTY_BUCKET; SEGMENT_BUCKETS]))
             [bucket_index % SEGMENT_BUCKETS]
     }
@@ -121,7 +124,7 @@ impl Table {
     /// Returns the bucket and slot that match this hash and whose position satisfies `is_wanted`.
     #[inline]
     fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<(usize, usize)> {
-        let mut bucket_index = self.home_index(hash);
+        let mut bucket_index = self.home_bucket_index(hash);
         loop {
             let bucket = self.bucket(bucket_index)?;
             if let Some(slot) = bucket.find(tag(hash), &is_wanted) {
@@ -136,7 +139,7 @@ impl Table {
 
     #[inline]
     fn insert(&mut self, hash: u64, position: u32) {
-        let mut bucket_index = self.home_index(hash);
+        let mut bucket_index = self.home_bucket_index(hash);
         loop {
             let bucket = self.bucket_mut(bucket_index);
             let free = bucket.match_tag(0);
@@ -153,7 +156,7 @@ impl Table {
 
     #[inline]
     fn remove(&mut self, hash: u64, (bucket_index, slot): (usize, usize)) {
-        for probed in self.home_index(hash)..bucket_index {
+        for probed in self.home_bucket_index(hash)..bucket_index {
             self.bucket_mut(probed).overflow_count -= 1;
         }
         self.bucket_mut(bucket_index).tags[slot] = 0;
@@ -164,11 +167,11 @@ impl Table {
             0 => 0,
             slots => good_size(slots * size_of::<Segment>()),
         };
-        segments + self.allocated_segments * good_size(size_of::<[Bucket; SEGMENT_BUCKETS]>())
+        segments + self.allocated_segment_count * good_size(size_of::<[Bucket; SEGMENT_BUCKETS]>())
     }
 }
 
-/// A member's slot in the index, and its position in the member order.
+/// The result of a lookup: a member's slot in the index, and its position in the vector of members.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexSlot {
     bucket: usize,
@@ -178,41 +181,42 @@ pub struct IndexSlot {
 
 /// Maps hashes to member positions. Each position occurs once.
 #[derive(Debug, Clone, Default)]
-pub struct Index {
+pub struct MemberIndex {
     table: Table,
     /// The previous table during a resize. It holds the members of home buckets `rehash_cursor..`.
     old_table: Table,
     rehash_cursor: usize,
 }
 
-impl Index {
+impl MemberIndex {
     /// The table that has the member with this hash.
     #[inline]
-    fn table(&self, hash: u64) -> &Table {
-        match self.is_in_old(hash) {
+    fn table_for_hash(&self, hash: u64) -> &Table {
+        match self.is_in_old_table(hash) {
             true => &self.old_table,
             false => &self.table,
         }
     }
 
     #[inline]
-    fn table_mut(&mut self, hash: u64) -> &mut Table {
-        match self.is_in_old(hash) {
+    fn table_for_hash_mut(&mut self, hash: u64) -> &mut Table {
+        match self.is_in_old_table(hash) {
             true => &mut self.old_table,
             false => &mut self.table,
         }
     }
 
     #[inline]
-    fn is_in_old(&self, hash: u64) -> bool {
-        self.rehash_cursor < self.old_table.home_buckets
-            && self.old_table.home_index(hash) >= self.rehash_cursor
+    fn is_in_old_table(&self, hash: u64) -> bool {
+        self.rehash_cursor < self.old_table.home_bucket_count
+            && self.old_table.home_bucket_index(hash) >= self.rehash_cursor
     }
 
-    /// Finds the member with this hash whose position satisfies `is_wanted`. The result is valid until the next change.
+    /// Finds the member with this hash whose position satisfies `is_wanted`. The result is valid until the index is
+    /// next modified.
     #[inline]
     pub fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<IndexSlot> {
-        let table = self.table(hash);
+        let table = self.table_for_hash(hash);
         let (bucket, slot) = table.find(hash, is_wanted)?;
         let position = table.bucket(bucket)?.positions[slot];
         Some(IndexSlot {
@@ -222,63 +226,64 @@ impl Index {
         })
     }
 
-    /// Inserts a position. `count` is the member count after the insertion.
+    /// Inserts a member's position. `count` is the member count after the insertion. `hash_of` returns the hash of the
+    /// member at a position, for rehashing.
     pub fn insert(&mut self, hash: u64, position: u32, count: usize, hash_of: impl Fn(u32) -> u64) {
-        if count > self.table.home_buckets * LOAD_MAX {
+        if count > self.table.home_bucket_count * BUCKET_LOAD_MAX {
             self.resize(
-                (self.table.home_buckets * 3 / 2).max(SEGMENT_BUCKETS),
+                (self.table.home_bucket_count * 3 / 2).max(SEGMENT_BUCKETS),
                 &hash_of,
             );
         }
-        self.table_mut(hash).insert(hash, position);
+        self.table_for_hash_mut(hash).insert(hash, position);
         self.rehash_step(hash_of);
     }
 
     /// Records that the member with this hash moved from position `from` to `to`.
     pub fn update_position(&mut self, hash: u64, from: u32, to: u32) {
-        let table = self.table_mut(hash);
+        let table = self.table_for_hash_mut(hash);
         if let Some((bucket, slot)) = table.find(hash, |position| position == from) {
             table.bucket_mut(bucket).positions[slot] = to;
         }
     }
 
-    /// Clears a slot returned by `find`. Call [`Index::shrink`] afterwards.
+    /// Clears a slot returned by `find`. Call [`MemberIndex::shrink`] afterwards.
     #[inline]
     pub fn remove(&mut self, hash: u64, found: IndexSlot) {
-        self.table_mut(hash)
+        self.table_for_hash_mut(hash)
             .remove(hash, (found.bucket, found.slot));
     }
 
     /// Prefetches the home bucket of `hash`.
     #[inline]
     pub fn prefetch(&self, hash: u64) {
-        let table = self.table(hash);
-        if let Some(bucket) = table.bucket(table.home_index(hash)) {
+        let table = self.table_for_hash(hash);
+        if let Some(bucket) = table.bucket(table.home_bucket_index(hash)) {
             prefetch(bucket);
         }
     }
 
     /// Starts shrinking a sparse table, and advances rehashing. Call after a removal, with the remaining member count.
     pub fn shrink(&mut self, count: usize, hash_of: impl Fn(u32) -> u64) {
-        if count < self.table.home_buckets * LOAD_MIN && self.table.home_buckets > SEGMENT_BUCKETS {
-            self.resize((self.table.home_buckets / 2).max(SEGMENT_BUCKETS), &hash_of);
+        if count < self.table.home_bucket_count * BUCKET_LOAD_MIN && self.table.home_bucket_count > SEGMENT_BUCKETS {
+            self.resize((self.table.home_bucket_count / 2).max(SEGMENT_BUCKETS), &hash_of);
         }
         self.rehash_step(hash_of);
     }
 
     #[cold]
-    fn resize(&mut self, home_buckets: usize, hash_of: &impl Fn(u32) -> u64) {
-        // Finish the previous rehash. At most one step of it is left by the time the new table needs resizing.
-        while self.rehash_cursor < self.old_table.home_buckets {
+    fn resize(&mut self, home_bucket_count: usize, hash_of: &impl Fn(u32) -> u64) {
+        // Finish the previous rehash first. At most one bucket remains to be moved when another resize is due.
+        while self.rehash_cursor < self.old_table.home_bucket_count {
             self.rehash_bucket(hash_of);
         }
-        self.old_table = std::mem::replace(&mut self.table, Table::new(home_buckets));
+        self.old_table = std::mem::replace(&mut self.table, Table::new(home_bucket_count));
         self.rehash_cursor = 0;
     }
 
     #[inline]
     fn rehash_step(&mut self, hash_of: impl Fn(u32) -> u64) {
-        if self.rehash_cursor < self.old_table.home_buckets {
+        if self.rehash_cursor < self.old_table.home_bucket_count {
             self.rehash_bucket(&hash_of);
         }
     }
@@ -290,7 +295,7 @@ impl Index {
         while let Some(bucket) = self.old_table.bucket(bucket_index).copied() {
             for slot in (0..BUCKET_SLOTS).filter(|slot| bucket.tags[*slot] != 0) {
                 let hash = hash_of(bucket.positions[slot]);
-                if self.old_table.home_index(hash) == home {
+                if self.old_table.home_bucket_index(hash) == home {
                     self.old_table.remove(hash, (bucket_index, slot));
                     self.table.insert(hash, bucket.positions[slot]);
                 }
@@ -301,19 +306,19 @@ impl Index {
             bucket_index += 1;
         }
         self.rehash_cursor += 1;
-        if self.rehash_cursor == self.old_table.home_buckets {
+        if self.rehash_cursor == self.old_table.home_bucket_count {
             self.old_table = Table::default();
             self.rehash_cursor = 0;
         } else if self.rehash_cursor.is_multiple_of(SEGMENT_BUCKETS) {
             let freed = self.old_table.segments[home / SEGMENT_BUCKETS].take();
-            self.old_table.allocated_segments -= usize::from(freed.is_some());
+            self.old_table.allocated_segment_count -= usize::from(freed.is_some());
         }
     }
 
     /// The member positions that the next rehash step will read.
     #[inline]
-    pub fn next_to_rehash(&self) -> impl Iterator<Item = u32> {
-        let is_rehashing = self.rehash_cursor < self.old_table.home_buckets;
+    pub fn next_rehash_positions(&self) -> impl Iterator<Item = u32> {
+        let is_rehashing = self.rehash_cursor < self.old_table.home_bucket_count;
         let bucket = is_rehashing
             .then(|| self.old_table.bucket(self.rehash_cursor))
             .flatten();
@@ -335,14 +340,14 @@ mod tests {
 
     #[test]
     fn lookups_succeed_during_incremental_resizes() {
-        // Every seventh position collides with its predecessor; the rest are evenly spread.
+        // Every seventh position has the same hash as its predecessor; the other hashes are evenly spread.
         let hash_of = |position: u32| {
             let position = position - u32::from(position % 7 == 6);
             (u64::from(position) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)
         };
         const MEMBER_COUNT: u32 = 30_000;
-        let mut index = Index::default();
-        let find = |index: &Index, position: u32| {
+        let mut index = MemberIndex::default();
+        let find = |index: &MemberIndex, position: u32| {
             let found = index.find(hash_of(position), |n| n == position);
             found.map(|found| found.position)
         };

@@ -1,7 +1,8 @@
-//! The members of a large set, hash or sorted set, in an order determined only by the operations applied.
+//! The members of a large set, hash or sorted set. Their iteration order depends only on the sequence of operations, so
+//! it is the same on every replica.
 //!
-//! Each member is one allocation (`record`). A sequence of pointers holds their order, and a hash index of 4-byte
-//! positions finds them by name. Both grow and shrink incrementally, at any size.
+//! Each member is one allocation (`record.rs`). A paged vector of pointers keeps the members in order, and a hash index
+//! maps each name to its 4-byte position in that vector. The vector and the index both resize incrementally.
 
 mod index;
 mod paged_vec;
@@ -11,26 +12,26 @@ use std::hash::{BuildHasher, Hasher};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use index::{Index, IndexSlot};
+use index::{MemberIndex, IndexSlot};
 use paged_vec::PagedVec;
 pub(super) use record::{NamePtr, Record};
 
-/// A set of byte strings (names), each with a value if `PAIRS` is true. Members are in insertion order, except that a
-/// removal moves the last member into the gap. So the same operations always give the same order. Lookup, insertion,
-/// removal and access by index are O(1).
+/// A set of byte strings (names), each with a value if `HAS_VALUES` is true. Members are in insertion order, except
+/// that a removal moves the last member into the gap. So the same operations always give the same order. Lookup,
+/// insertion, removal and access by index are O(1).
 #[derive(Debug, Clone)]
-pub(super) struct Members<const PAIRS: bool> {
-    records: PagedVec<Record<PAIRS>>,
-    index: Index,
+pub(super) struct Members<const HAS_VALUES: bool> {
+    records: PagedVec<Record<HAS_VALUES>>,
+    index: MemberIndex,
     /// The bytes allocated for the records.
     record_bytes: usize,
 }
 
-impl<const PAIRS: bool> Members<PAIRS> {
+impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     pub(super) fn new() -> Self {
         Members {
             records: PagedVec::new(),
-            index: Index::default(),
+            index: MemberIndex::default(),
             record_bytes: 0,
         }
     }
@@ -50,15 +51,15 @@ impl<const PAIRS: bool> Members<PAIRS> {
     }
 
     #[inline]
-    pub(super) fn get(&self, name: &[u8]) -> Option<&Record<PAIRS>> {
+    pub(super) fn get(&self, name: &[u8]) -> Option<&Record<HAS_VALUES>> {
         let found = self.find(hash(name), name)?;
         self.records.get(found.position as usize)
     }
 
-    /// Returns the member `name`, appended with `value` if absent, and whether it is new. The caller must not change
-    /// the value's length.
+    /// Returns the member `name` and whether it is new. If it is absent, appends it with `value`. The caller must not
+    /// change the length of the returned member's value.
     #[inline]
-    pub(super) fn get_or_push(&mut self, name: &[u8], value: &[u8]) -> (&mut Record<PAIRS>, bool) {
+    pub(super) fn get_or_push(&mut self, name: &[u8], value: &[u8]) -> (&mut Record<HAS_VALUES>, bool) {
         let hash = hash(name);
         let found = self.find(hash, name);
         if found.is_none() {
@@ -83,48 +84,48 @@ impl<const PAIRS: bool> Members<PAIRS> {
         false
     }
 
-    fn push_record(&mut self, hash: u64, record: Record<PAIRS>) {
+    fn push_record(&mut self, hash: u64, record: Record<HAS_VALUES>) {
         self.record_bytes += record.heap_bytes();
         let position = self.records.len() as u32;
         self.records.push(record);
         let (records, count) = (&self.records, self.records.len());
         self.index
-            .insert(hash, position, count, |position| hash_at(records, position));
-        self.prefetch_rehash();
+            .insert(hash, position, count, |position| name_hash_at_position(records, position));
+        self.prefetch_next_rehash_step();
     }
 
-    /// Removes a member; the last one takes its index.
-    pub(super) fn remove(&mut self, name: &[u8]) -> Option<Record<PAIRS>> {
-        self.remove_with(name, |_| ())
+    /// Removes a member; the last member moves into the gap.
+    pub(super) fn remove(&mut self, name: &[u8]) -> Option<Record<HAS_VALUES>> {
+        self.inspect_and_remove(name, |_| ())
     }
 
     /// Like `remove`, but first passes the member to `inspect`.
     #[inline]
-    pub(super) fn remove_with(
+    pub(super) fn inspect_and_remove(
         &mut self,
         name: &[u8],
-        inspect: impl FnOnce(&Record<PAIRS>),
-    ) -> Option<Record<PAIRS>> {
-        self.prefetch_last();
+        inspect: impl FnOnce(&Record<HAS_VALUES>),
+    ) -> Option<Record<HAS_VALUES>> {
+        self.prefetch_last_member();
         let hash = hash(name);
         let found = self.find(hash, name)?;
         inspect(self.records.get(found.position as usize)?);
-        self.remove_found(hash, found)
+        self.remove_at_slot(hash, found)
     }
 
     /// Removes the member at `index`; the last member moves into the gap.
-    pub(super) fn remove_at(&mut self, index: usize) -> Option<Record<PAIRS>> {
-        self.prefetch_last();
+    pub(super) fn remove_at(&mut self, index: usize) -> Option<Record<HAS_VALUES>> {
+        self.prefetch_last_member();
         let hash = hash(self.records.get(index)?.name());
         let found = self
             .index
             .find(hash, |position| position as usize == index)?;
-        self.remove_found(hash, found)
+        self.remove_at_slot(hash, found)
     }
 
-    fn remove_found(&mut self, hash: u64, found: IndexSlot) -> Option<Record<PAIRS>> {
+    fn remove_at_slot(&mut self, hash: u64, found: IndexSlot) -> Option<Record<HAS_VALUES>> {
         let last = self.records.len() as u32 - 1;
-        let last_hash = hash_at(&self.records, last);
+        let last_hash = name_hash_at_position(&self.records, last);
         self.index.prefetch(last_hash);
         self.index.remove(hash, found);
         let record = self.records.swap_remove(found.position as usize)?;
@@ -134,14 +135,14 @@ impl<const PAIRS: bool> Members<PAIRS> {
         }
         let (records, count) = (&self.records, self.records.len());
         self.index
-            .shrink(count, |position| hash_at(records, position));
-        self.prefetch_rehash();
+            .shrink(count, |position| name_hash_at_position(records, position));
+        self.prefetch_next_rehash_step();
         Some(record)
     }
 
-    /// Prefetches the last member, which a removal moves.
+    /// Prefetches the last member, because a removal moves it into the gap.
     #[inline]
-    fn prefetch_last(&self) {
+    fn prefetch_last_member(&self) {
         let last = self.records.len().wrapping_sub(1);
         self.records
             .get(last)
@@ -151,20 +152,20 @@ impl<const PAIRS: bool> Members<PAIRS> {
 
     /// Prefetches the records that the next rehash step reads.
     #[inline]
-    fn prefetch_rehash(&self) {
-        let positions = self.index.next_to_rehash();
+    fn prefetch_next_rehash_step(&self) {
+        let positions = self.index.next_rehash_positions();
         let records = positions.filter_map(|position| self.records.get(position as usize));
         records.for_each(Record::prefetch);
     }
 
     /// The member at `index`.
     #[inline]
-    pub(super) fn get_index(&self, index: usize) -> Option<&Record<PAIRS>> {
+    pub(super) fn get_index(&self, index: usize) -> Option<&Record<HAS_VALUES>> {
         self.records.get(index)
     }
 
     /// All members, in order.
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Record<PAIRS>> + Clone {
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Record<HAS_VALUES>> + Clone {
         self.records.iter()
     }
 
@@ -175,7 +176,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
 }
 
 #[inline]
-fn hash_at<const PAIRS: bool>(records: &PagedVec<Record<PAIRS>>, position: u32) -> u64 {
+fn name_hash_at_position<const HAS_VALUES: bool>(records: &PagedVec<Record<HAS_VALUES>>, position: u32) -> u64 {
     let record = records.get(position as usize);
     record.map_or(0, |record| hash(record.name()))
 }
@@ -200,8 +201,8 @@ pub(super) fn scan_step(len: usize, cursor: u64, count: usize) -> (u64, Range<us
 /// Hashes a name. No order depends on the hash, so each process uses a random seed to resist hash flooding.
 #[inline]
 pub(super) fn hash(name: &[u8]) -> u64 {
-    static STATE: LazyLock<foldhash::fast::RandomState> = LazyLock::new(Default::default);
-    let mut hasher = STATE.build_hasher();
+    static HASHER_STATE: LazyLock<foldhash::fast::RandomState> = LazyLock::new(Default::default);
+    let mut hasher = HASHER_STATE.build_hasher();
     hasher.write(name);
     hasher.finish()
 }

@@ -41,7 +41,7 @@ impl<T> PagedVec<T> {
     pub fn push(&mut self, item: T) {
         let page_index = self.len / PAGE_ITEMS;
         if page_index == self.pages.len() {
-            // Only the first page starts small.
+            // The first page grows on demand; later pages are allocated at full size.
             self.pages.push(Vec::with_capacity(if page_index == 0 {
                 4
             } else {
@@ -69,7 +69,7 @@ impl<T> PagedVec<T> {
 
     fn shrink(&mut self) {
         let full_pages = self.len / PAGE_ITEMS;
-        // Keep a spare page until the length falls further, to avoid repeated allocation.
+        // Keep the spare page until the page before it is half empty, to avoid repeated allocation.
         if self.pages.len() > full_pages + 1 && self.len % PAGE_ITEMS < PAGE_ITEMS / 2 {
             self.pages.truncate(full_pages + 1);
         }
@@ -77,7 +77,7 @@ impl<T> PagedVec<T> {
             && only.capacity() > 16
             && only.len() < only.capacity() / 4
         {
-            // Copy instead of shrinking in place, since the allocator may keep the old block.
+            // Copy instead of shrinking in place, since `realloc` may keep the larger allocation.
             let mut smaller = Vec::with_capacity(only.capacity() / 2);
             smaller.append(only);
             *only = smaller;

@@ -1,4 +1,4 @@
-//! A member with its value, on the heap.
+//! One member of a large set, hash or sorted set: its name and optional value, in one heap allocation.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
@@ -8,36 +8,36 @@ use crate::rt::memory::good_size;
 
 use crate::rt::memory::prefetch;
 
-/// A length of at least this value is stored in 4 extra bytes.
+/// In a length byte, this value means that the real length (255 or more) follows in 4 extra bytes.
 const LONG_LEN_MARKER: usize = 255;
 
-/// A member's name and, if `PAIRS` is true, its value, in one allocation with a thin pointer.
+/// A member's name and, if `HAS_VALUES` is true, its value, in one allocation with a thin pointer.
 ///
 /// | bytes | meaning |
 /// |---|---|
 /// | 1 | length of the name, or 255 if it is stored in 4 bytes below |
-/// | 0 or 1 | only if `PAIRS`: length of the value, or 255 if it is stored in 4 bytes below |
-/// | 0 or 4 | length of a long name, little-endian |
-/// | 0 or 4 | length of a long value, little-endian |
+/// | 0 or 1 | only if `HAS_VALUES`: length of the value, or 255 if it is stored in 4 bytes below |
+/// | 0 or 4 | only if the name has 255 bytes or more: its length, little-endian |
+/// | 0 or 4 | only if the value has 255 bytes or more: its length, little-endian |
 /// | .. | name, then value |
 #[repr(transparent)]
-pub struct Record<const PAIRS: bool>(NonNull<u8>);
+pub struct Record<const HAS_VALUES: bool>(NonNull<u8>);
 
 /// The byte offsets of the name and the value within a record.
 #[derive(Clone, Copy)]
-struct Span {
+struct RecordSpan {
     name_start: usize,
     value_start: usize,
     end: usize,
 }
 
-impl Span {
+impl RecordSpan {
     #[inline]
-    fn new<const PAIRS: bool>(name: usize, value: usize) -> Self {
+    fn new<const HAS_VALUES: bool>(name: usize, value: usize) -> Self {
         let long =
-            usize::from(name >= LONG_LEN_MARKER) + usize::from(PAIRS && value >= LONG_LEN_MARKER);
-        let start = 1 + PAIRS as usize + 4 * long;
-        Span {
+            usize::from(name >= LONG_LEN_MARKER) + usize::from(HAS_VALUES && value >= LONG_LEN_MARKER);
+        let start = 1 + HAS_VALUES as usize + 4 * long;
+        RecordSpan {
             name_start: start,
             value_start: start + name,
             end: start + name + value,
@@ -46,14 +46,14 @@ impl Span {
 }
 
 // SAFETY: a record owns its memory, and is only read through a shared reference.
-unsafe impl<const PAIRS: bool> Send for Record<PAIRS> {}
+unsafe impl<const HAS_VALUES: bool> Send for Record<HAS_VALUES> {}
 // SAFETY: as above.
-unsafe impl<const PAIRS: bool> Sync for Record<PAIRS> {}
+unsafe impl<const HAS_VALUES: bool> Sync for Record<HAS_VALUES> {}
 
-impl<const PAIRS: bool> Record<PAIRS> {
-    /// `value` must be empty unless `PAIRS`.
+impl<const HAS_VALUES: bool> Record<HAS_VALUES> {
+    /// Allocates a record. `value` must be empty unless `HAS_VALUES` is true.
     pub fn new(name: &[u8], value: &[u8]) -> Self {
-        let span = Span::new::<PAIRS>(name.len(), value.len());
+        let span = RecordSpan::new::<HAS_VALUES>(name.len(), value.len());
         // SAFETY: the size is non-zero, and cannot overflow because the name and value are existing slices.
         let memory = unsafe { alloc(layout(span.end)) };
         let Some(start) = NonNull::new(memory) else {
@@ -68,12 +68,12 @@ impl<const PAIRS: bool> Record<PAIRS> {
             }
         };
         put(0, &[name.len().min(LONG_LEN_MARKER) as u8]);
-        let mut long_len_offset = 1 + PAIRS as usize;
+        let mut long_len_offset = 1 + HAS_VALUES as usize;
         if name.len() >= LONG_LEN_MARKER {
             put(long_len_offset, &(name.len() as u32).to_le_bytes());
             long_len_offset += 4;
         }
-        if PAIRS {
+        if HAS_VALUES {
             put(1, &[value.len().min(LONG_LEN_MARKER) as u8]);
             if value.len() >= LONG_LEN_MARKER {
                 put(long_len_offset, &(value.len() as u32).to_le_bytes());
@@ -85,19 +85,19 @@ impl<const PAIRS: bool> Record<PAIRS> {
     }
 
     #[inline]
-    fn span(&self) -> Span {
-        // SAFETY: the bytes that are read were written when the record was made.
+    fn span(&self) -> RecordSpan {
+        // SAFETY: this reads only the length fields, which `Record::new` initialized.
         unsafe {
             let name = self.0.read() as usize;
-            let value = if PAIRS {
+            let value = if HAS_VALUES {
                 self.0.add(1).read() as usize
             } else {
                 0
             };
             if name < LONG_LEN_MARKER && value < LONG_LEN_MARKER {
-                return Span::new::<PAIRS>(name, value);
+                return RecordSpan::new::<HAS_VALUES>(name, value);
             }
-            let mut long = self.0.add(1 + PAIRS as usize).cast::<[u8; 4]>();
+            let mut long = self.0.add(1 + HAS_VALUES as usize).cast::<[u8; 4]>();
             let mut length = |short: usize| {
                 if short < LONG_LEN_MARKER {
                     return short;
@@ -107,7 +107,7 @@ impl<const PAIRS: bool> Record<PAIRS> {
                 length
             };
             let name = length(name);
-            Span::new::<PAIRS>(name, length(value))
+            RecordSpan::new::<HAS_VALUES>(name, length(value))
         }
     }
 
@@ -159,21 +159,21 @@ impl<const PAIRS: bool> Record<PAIRS> {
     /// # Safety
     /// While the result is in use, the record must not be dropped and its value must keep its length.
     #[inline]
-    pub unsafe fn name_ptr(&self) -> NamePtr<PAIRS> {
+    pub unsafe fn name_ptr(&self) -> NamePtr<HAS_VALUES> {
         NamePtr(self.0)
     }
 }
 
 /// A non-owning pointer to a record's name.
 #[derive(Clone, Copy)]
-pub struct NamePtr<const PAIRS: bool>(NonNull<u8>);
+pub struct NamePtr<const HAS_VALUES: bool>(NonNull<u8>);
 
 // SAFETY: a `NamePtr` reads only the name and the lengths, which do not change while it is in use.
-unsafe impl<const PAIRS: bool> Send for NamePtr<PAIRS> {}
+unsafe impl<const HAS_VALUES: bool> Send for NamePtr<HAS_VALUES> {}
 // SAFETY: as above.
-unsafe impl<const PAIRS: bool> Sync for NamePtr<PAIRS> {}
+unsafe impl<const HAS_VALUES: bool> Sync for NamePtr<HAS_VALUES> {}
 
-impl<const PAIRS: bool> NamePtr<PAIRS> {
+impl<const HAS_VALUES: bool> NamePtr<HAS_VALUES> {
     #[inline]
     pub fn prefetch(&self) {
         // SAFETY: the contract of `name_ptr` keeps the record alive.
@@ -183,12 +183,12 @@ impl<const PAIRS: bool> NamePtr<PAIRS> {
     #[inline]
     pub fn name(&self) -> &[u8] {
         // SAFETY: `Record` is a transparent pointer wrapper, and the contract of `name_ptr` keeps the record alive.
-        let record = unsafe { &*(&raw const self.0).cast::<Record<PAIRS>>() };
+        let record = unsafe { &*(&raw const self.0).cast::<Record<HAS_VALUES>>() };
         record.name()
     }
 }
 
-impl<const PAIRS: bool> fmt::Debug for NamePtr<PAIRS> {
+impl<const HAS_VALUES: bool> fmt::Debug for NamePtr<HAS_VALUES> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.name().escape_ascii())
     }
@@ -200,13 +200,13 @@ fn layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, 1).unwrap_or(Layout::new::<u8>())
 }
 
-impl<const PAIRS: bool> Clone for Record<PAIRS> {
+impl<const HAS_VALUES: bool> Clone for Record<HAS_VALUES> {
     fn clone(&self) -> Self {
         Record::new(self.name(), self.value())
     }
 }
 
-impl<const PAIRS: bool> Drop for Record<PAIRS> {
+impl<const HAS_VALUES: bool> Drop for Record<HAS_VALUES> {
     #[inline]
     fn drop(&mut self) {
         let layout = layout(self.span().end);
@@ -215,7 +215,7 @@ impl<const PAIRS: bool> Drop for Record<PAIRS> {
     }
 }
 
-impl<const PAIRS: bool> fmt::Debug for Record<PAIRS> {
+impl<const HAS_VALUES: bool> fmt::Debug for Record<HAS_VALUES> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, value) = (self.name().escape_ascii(), self.value().escape_ascii());
         write!(f, "\"{name}\": \"{value}\"")

@@ -1,4 +1,5 @@
-//! A byte buffer with a thin pointer.
+//! The byte buffer that holds a small (packed) collection. Its length and capacity are stored in the allocation, so the
+//! handle is a single pointer.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
@@ -10,7 +11,7 @@ use super::elements::ElementBuffer;
 
 /// A growable byte buffer and its header, in one allocation.
 ///
-/// It grows to the smallest size class that fits, and shrinks only when half the allocation would suffice, so
+/// It grows to the smallest allocator size class that fits, and shrinks only when half the allocation would suffice, so
 /// alternating insertions and removals do not allocate.
 ///
 /// | bytes | meaning |
@@ -29,20 +30,20 @@ pub struct Block(NonNull<u8>);
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct Header {
-    encoding_tag: u8,
+    representation_tag: u8,
     flags: u8,
     count: u16,
     len: u16,
     capacity: u16,
 }
 
-/// The maximum length, chosen so that the allocation size fits in 2 bytes.
-const BYTES_MAX: usize = 48_000;
+/// The maximum length of the content, chosen so that the allocation size fits in 2 bytes.
+const CONTENT_BYTES_MAX: usize = 48_000;
 
-const _: () = assert!(good_size(BYTES_MAX + size_of::<Header>()) <= u16::MAX as usize);
+const _: () = assert!(good_size(CONTENT_BYTES_MAX + size_of::<Header>()) <= u16::MAX as usize);
 
 /// Allocations up to this size never shrink.
-const CAPACITY_MIN: usize = 64;
+const SHRINK_THRESHOLD_BYTES: usize = 64;
 
 // SAFETY: a block owns its memory, which nothing else points to.
 unsafe impl Send for Block {}
@@ -56,7 +57,7 @@ impl Block {
         let capacity = good_size(Self::HEADER_BYTES);
         let mut block = Block(allocate(capacity));
         block.set_header(Header {
-            encoding_tag: 0,
+            representation_tag: 0,
             flags,
             count: 0,
             len: 0,
@@ -123,16 +124,16 @@ impl Block {
         let len = header.len as usize;
         assert!(
             offset <= len && removed <= len - offset,
-            "beyond the end of a block"
+            "the splice range extends past the end of the block"
         );
         let inserted: usize = parts.iter().map(|part| part.len()).sum();
         let tail = len - offset - removed;
         let new_len = offset + inserted + tail;
-        assert!(new_len <= BYTES_MAX, "a block exceeds its size limit");
+        assert!(new_len <= CONTENT_BYTES_MAX, "a block exceeds its size limit");
         let (capacity, needed) = (header.capacity as usize, Self::HEADER_BYTES + new_len);
         let old = self.0;
         let mut new_capacity = capacity;
-        if needed > capacity || (needed <= capacity / 2 && capacity > CAPACITY_MIN) {
+        if needed > capacity || (needed <= capacity / 2 && capacity > SHRINK_THRESHOLD_BYTES) {
             new_capacity = good_size(needed);
             self.0 = allocate(new_capacity);
         }
@@ -196,7 +197,7 @@ impl ElementBuffer for Block {
     }
 }
 
-/// A layout with an alignment of 1, since more would waste space.
+/// A layout with an alignment of 1, since a larger alignment would waste space.
 #[inline]
 fn layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, 1).unwrap_or(Layout::new::<u8>())
@@ -264,7 +265,7 @@ mod tests {
             assert_eq!(block.bytes(), model);
             assert_eq!((block.flags(), block.count()), (3, step));
             let needed = good_size(Block::HEADER_BYTES + model.len());
-            assert!((needed..=needed.max(CAPACITY_MIN) * 2).contains(&block.heap_bytes()));
+            assert!((needed..=needed.max(SHRINK_THRESHOLD_BYTES) * 2).contains(&block.heap_bytes()));
             if step % 100 == 0 {
                 block = block.clone();
             }

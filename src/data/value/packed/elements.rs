@@ -1,11 +1,14 @@
-//! Byte strings packed consecutively, traversable in both directions.
+//! The elements of a list: byte strings packed consecutively, traversable in both directions.
 //!
-//! An element is a header, its bytes and a trailer. The header encodes the length. A length below 64 takes one byte.
-//! One below 4096 takes two, big-endian, with 64 added to the first byte. Any other is the byte 128 followed by a
-//! little-endian `u32`. The trailer is the combined length of header and bytes, as a varint that is read backwards: 7
-//! bits per byte, with the top bit set if another byte precedes.
+//! An element consists of a header, the string's bytes and a trailer. The header encodes the string's length:
+//! - below 64: one byte;
+//! - below 4096: two bytes, big-endian, with 64 added to the first byte;
+//! - otherwise: the byte 128, followed by a little-endian `u32`.
 //!
-//! A string has the same size as in a Redis listpack, so the same byte limits apply.
+//! The trailer is the combined length of header and string, as a varint that is read backwards: 7 bits per byte, with
+//! the top bit set if another byte precedes.
+//!
+//! An encoded string has the same size as in a Redis listpack, so Redis' listpack size limits apply unchanged.
 
 /// A buffer that holds packed elements.
 pub trait ElementBuffer {
@@ -20,16 +23,16 @@ pub trait ElementBuffer {
     fn set_count(&mut self, count: usize);
 }
 
-/// An end of the sequence.
+/// The head or the tail of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Front,
     Back,
 }
 
-/// The offsets of an element's parts.
+/// The byte offsets of an element's header, string and trailer in the buffer.
 #[derive(Debug, Clone, Copy)]
-struct Span {
+struct ElementSpan {
     start: usize,
     data_start: usize,
     trailer_start: usize,
@@ -38,7 +41,7 @@ struct Span {
 
 /// The element that begins at `start`.
 #[inline]
-fn span_at(packed: &[u8], start: usize) -> Span {
+fn span_at_offset(packed: &[u8], start: usize) -> ElementSpan {
     let first = packed[start] as usize;
     let (header, len) = match first {
         0..64 => (1, first),
@@ -49,7 +52,7 @@ fn span_at(packed: &[u8], start: usize) -> Span {
         }
     };
     let trailer = start + header + len;
-    Span {
+    ElementSpan {
         start,
         data_start: start + header,
         trailer_start: trailer,
@@ -59,7 +62,7 @@ fn span_at(packed: &[u8], start: usize) -> Span {
 
 /// The element that ends at `end`.
 #[inline]
-fn span_before(packed: &[u8], end: usize) -> Span {
+fn span_ending_at_offset(packed: &[u8], end: usize) -> ElementSpan {
     let (mut offset, mut length, mut shift) = (end - 1, 0, 0);
     while packed[offset] >= 128 {
         length |= (packed[offset] as usize - 128) << shift;
@@ -67,7 +70,7 @@ fn span_before(packed: &[u8], end: usize) -> Span {
         offset -= 1;
     }
     length |= (packed[offset] as usize) << shift;
-    span_at(packed, offset - length)
+    span_at_offset(packed, offset - length)
 }
 
 #[inline]
@@ -122,21 +125,21 @@ fn write_element(block: &mut impl ElementBuffer, offset: usize, removed: usize, 
 }
 
 /// Finds the existing element `index`, walking from the nearer end.
-fn locate(block: &impl ElementBuffer, index: usize) -> Span {
+fn locate(block: &impl ElementBuffer, index: usize) -> ElementSpan {
     let (packed, count) = (block.bytes(), block.count());
     if index <= count / 2 {
         let start = (0..index).fold(0, |start, _| match packed[start] {
             // A short element has a one-byte header and a one-byte trailer.
             len @ ..64 => start + len as usize + 2,
-            _ => span_at(packed, start).end,
+            _ => span_at_offset(packed, start).end,
         });
-        span_at(packed, start)
+        span_at_offset(packed, start)
     } else {
         let end = (index + 1..count).fold(packed.len(), |end, _| match packed[end - 1] {
             length @ ..128 => end - length as usize - 1,
-            _ => span_before(packed, end).start,
+            _ => span_ending_at_offset(packed, end).start,
         });
-        span_before(packed, end)
+        span_ending_at_offset(packed, end)
     }
 }
 
@@ -168,8 +171,8 @@ pub fn pop<R>(
     let packed = block.bytes();
     let span = match end {
         _ if packed.is_empty() => return None,
-        End::Front => span_at(packed, 0),
-        End::Back => span_before(packed, packed.len()),
+        End::Front => span_at_offset(packed, 0),
+        End::Back => span_ending_at_offset(packed, packed.len()),
     };
     let converted = convert(&packed[span.data_start..span.trailer_start]);
     block.splice(span.start, span.end - span.start, []);
@@ -182,7 +185,8 @@ pub fn get(block: &impl ElementBuffer, index: usize) -> Option<&[u8]> {
     Some(&block.bytes()[span.data_start..span.trailer_start])
 }
 
-/// Replaces the existing element `index`, unless that adds more than `free_bytes`. Returns whether it was replaced.
+/// Replaces the existing element `index`, unless the buffer would grow by more than `free_bytes`. Returns whether it
+/// was replaced.
 pub fn set(block: &mut impl ElementBuffer, index: usize, bytes: &[u8], free_bytes: usize) -> bool {
     let span = locate(block, index);
     let old = span.end - span.start;
@@ -221,7 +225,8 @@ pub fn append(block: &mut impl ElementBuffer, other: &impl ElementBuffer) {
     block.set_count(block.count() + other.count());
 }
 
-/// Removes up to `limit` elements equal to `bytes`, starting at the end `from`. Returns their number.
+/// Removes up to `limit` elements equal to `bytes`, searching from the front or the back as `from` says. Returns how
+/// many were removed.
 pub fn remove_equal(
     block: &mut impl ElementBuffer,
     bytes: &[u8],
@@ -241,7 +246,7 @@ pub fn remove_equal(
     let (mut remaining, mut to, mut offset) = (removed, 0, 0);
     let packed = block.bytes_mut();
     while offset < packed.len() {
-        let span = span_at(packed, offset);
+        let span = span_at_offset(packed, offset);
         offset = span.end;
         if remaining > 0 && packed[span.data_start..span.trailer_start] == *bytes {
             if to_skip == 0 {
@@ -279,7 +284,7 @@ impl<'b> Iterator for Elements<'b> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let packed = self.0;
-        let span = (!packed.is_empty()).then(|| span_at(packed, 0))?;
+        let span = (!packed.is_empty()).then(|| span_at_offset(packed, 0))?;
         self.0 = &packed[span.end..];
         Some(&packed[span.data_start..span.trailer_start])
     }
@@ -289,7 +294,7 @@ impl DoubleEndedIterator for Elements<'_> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         let packed = self.0;
-        let span = (!packed.is_empty()).then(|| span_before(packed, packed.len()))?;
+        let span = (!packed.is_empty()).then(|| span_ending_at_offset(packed, packed.len()))?;
         self.0 = &packed[..span.start];
         Some(&packed[span.data_start..span.trailer_start])
     }

@@ -1,35 +1,36 @@
-//! Distinct integers packed into a block, unsorted, all with the width of the widest.
+//! A small set of integers, packed into a block in no sorted order. All are stored with the same byte width, which
+//! grows when a larger integer is added.
 //!
-//! Lookups scan linearly: up to [`INTEGER_BYTES_MAX`], vectorized comparison is faster than keeping them sorted.
+//! Lookups scan linearly: up to [`TOTAL_BYTES_MAX`], a vectorized scan is faster than keeping the integers sorted.
 
 use super::{Block, BlockFull};
 
-/// The maximum size of the packed integers.
-const INTEGER_BYTES_MAX: usize = 2048;
+/// The maximum total size of the integers in one block.
+const TOTAL_BYTES_MAX: usize = 2048;
 
 /// The number of bytes per stored integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Width {
-    One = 1,
-    Two = 2,
-    Four = 4,
-    Eight = 8,
+pub enum IntegerWidth {
+    OneByte = 1,
+    TwoBytes = 2,
+    FourBytes = 4,
+    EightBytes = 8,
 }
 
-impl Width {
+impl IntegerWidth {
     #[inline]
-    fn required_for(number: i64) -> Width {
+    fn smallest_fitting(number: i64) -> IntegerWidth {
         match number {
-            -0x80..=0x7F => Width::One,
-            -0x8000..=0x7FFF => Width::Two,
-            -0x8000_0000..=0x7FFF_FFFF => Width::Four,
-            _ => Width::Eight,
+            -0x80..=0x7F => IntegerWidth::OneByte,
+            -0x8000..=0x7FFF => IntegerWidth::TwoBytes,
+            -0x8000_0000..=0x7FFF_FFFF => IntegerWidth::FourBytes,
+            _ => IntegerWidth::EightBytes,
         }
     }
 }
 
 #[inline]
-fn position<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usize> {
+fn find_encoded_integer<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usize> {
     /// Integers compared per branch, so that the loop vectorizes.
     const CHUNK_LEN: usize = 16;
     let numbers = bytes.as_chunks::<N>().0;
@@ -52,37 +53,37 @@ fn position<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usize> {
 
 /// The index of `number`.
 #[inline]
-pub fn find(block: &Block, width: Width, number: i64) -> Option<usize> {
-    if Width::required_for(number) > width {
+pub fn find(block: &Block, width: IntegerWidth, number: i64) -> Option<usize> {
+    if IntegerWidth::smallest_fitting(number) > width {
         return None;
     }
     let bytes = block.bytes();
     match width {
-        Width::One => position(bytes, (number as i8).to_le_bytes()),
-        Width::Two => position(bytes, (number as i16).to_le_bytes()),
-        Width::Four => position(bytes, (number as i32).to_le_bytes()),
-        Width::Eight => position(bytes, number.to_le_bytes()),
+        IntegerWidth::OneByte => find_encoded_integer(bytes, (number as i8).to_le_bytes()),
+        IntegerWidth::TwoBytes => find_encoded_integer(bytes, (number as i16).to_le_bytes()),
+        IntegerWidth::FourBytes => find_encoded_integer(bytes, (number as i32).to_le_bytes()),
+        IntegerWidth::EightBytes => find_encoded_integer(bytes, number.to_le_bytes()),
     }
 }
 
 /// The integer at `index`.
 #[inline]
-pub fn get(block: &Block, width: Width, index: usize) -> Option<i64> {
+pub fn get(block: &Block, width: IntegerWidth, index: usize) -> Option<i64> {
     let size = width as usize;
     let bytes = block.bytes().get(index * size..(index + 1) * size)?;
     Some(match width {
-        Width::One => bytes[0] as i8 as i64,
-        Width::Two => i16::from_le_bytes(bytes.try_into().ok()?) as i64,
-        Width::Four => i32::from_le_bytes(bytes.try_into().ok()?) as i64,
-        Width::Eight => i64::from_le_bytes(bytes.try_into().ok()?),
+        IntegerWidth::OneByte => bytes[0] as i8 as i64,
+        IntegerWidth::TwoBytes => i16::from_le_bytes(bytes.try_into().ok()?) as i64,
+        IntegerWidth::FourBytes => i32::from_le_bytes(bytes.try_into().ok()?) as i64,
+        IntegerWidth::EightBytes => i64::from_le_bytes(bytes.try_into().ok()?),
     })
 }
 
 /// Appends an integer, which must be absent. Returns the new width.
 #[inline]
-pub fn push(block: &mut Block, width: Width, number: i64) -> Result<Width, BlockFull> {
-    let (count, wider) = (block.count(), width.max(Width::required_for(number)));
-    if (count + 1) * wider as usize > INTEGER_BYTES_MAX {
+pub fn push(block: &mut Block, width: IntegerWidth, number: i64) -> Result<IntegerWidth, BlockFull> {
+    let (count, wider) = (block.count(), width.max(IntegerWidth::smallest_fitting(number)));
+    if (count + 1) * wider as usize > TOTAL_BYTES_MAX {
         return Err(BlockFull);
     }
     if wider > width {
@@ -95,7 +96,7 @@ pub fn push(block: &mut Block, width: Width, number: i64) -> Result<Width, Block
 }
 
 #[cold]
-fn widen(block: &mut Block, width: Width, wider: Width) {
+fn widen(block: &mut Block, width: IntegerWidth, wider: IntegerWidth) {
     let numbers = (0..block.count()).filter_map(|index| get(block, width, index));
     let bytes: Vec<u8> = numbers
         .flat_map(|number| number.to_le_bytes().into_iter().take(wider as usize))
@@ -104,7 +105,7 @@ fn widen(block: &mut Block, width: Width, wider: Width) {
 }
 
 /// Removes the integer at `index`; the last integer moves into the gap.
-pub fn remove_at(block: &mut Block, width: Width, index: usize) {
+pub fn remove_at(block: &mut Block, width: IntegerWidth, index: usize) {
     let size = width as usize;
     let Some(last) = block.bytes().len().checked_sub(size) else {
         return;
@@ -128,10 +129,10 @@ mod tests {
             (rng_state >> 20) % bound
         };
         for bits in [6, 12, 28, 44] {
-            let (mut block, mut width) = (Block::new(0), Width::One);
+            let (mut block, mut width) = (Block::new(0), IntegerWidth::OneByte);
             let mut model: Vec<i64> = Vec::new();
             for step in 0..6000 {
-                // Grow to the limit and shrink again, starting with narrow integers.
+                // The set grows to its size limit and shrinks again. The integers start small, so the block widens.
                 let bits = bits.min(4 + step / 20);
                 let number = random_below(2 << bits) as i64 - (1 << bits);
                 let found = find(&block, width, number);
@@ -143,7 +144,7 @@ mod tests {
                             model.push(number);
                             width = wider;
                         }
-                        Err(BlockFull) => assert!((model.len() + 1) * 8 > INTEGER_BYTES_MAX),
+                        Err(BlockFull) => assert!((model.len() + 1) * 8 > TOTAL_BYTES_MAX),
                     },
                     Some(index) if !grows => {
                         remove_at(&mut block, width, index);

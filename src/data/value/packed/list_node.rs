@@ -4,11 +4,12 @@ use crate::rt::memory::good_size;
 
 use super::elements::{self, ElementBuffer, End};
 
-/// A node's capacity, unless its only element is longer. Balances the bytes moved per change against the nodes walked
-/// per lookup.
+/// A node's capacity, unless its only element is longer. A larger node moves more bytes per insertion or removal; a
+/// smaller one means more nodes to walk per lookup.
 pub const LIST_NODE_BYTES: usize = 2048;
 
-/// Packed `elements` with spare capacity at both ends, so that pushes and pops move no other element.
+/// Packed list elements (see `elements.rs`) with spare capacity at both ends, so that pushes and pops move no other
+/// element.
 #[derive(Debug, Clone)]
 pub struct ListNode {
     memory: Vec<u8>,
@@ -64,7 +65,7 @@ impl ListNode {
         good_size(self.memory.capacity())
     }
 
-    /// Releases the capacity left by a long element.
+    /// Releases the excess capacity that remains after an oversized element was removed or shortened.
     #[cold]
     fn shrink(&mut self) {
         let bytes = self.bytes();

@@ -1,33 +1,37 @@
 //! The members of a small set, hash or sorted set, packed into a block in insertion order. Each has a name and, if
-//! `PAIRS` is true, a value.
+//! `HAS_VALUES` is true, a value.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 48 per 16 members | the index, only above [`UNINDEXED_MAX`] members: 16 one-byte tags, 16 two-byte offsets |
-//! | .. | records |
+//! | 48 per 16 members | the lookup index, present only with more than [`UNINDEXED_MEMBERS_MAX`] members |
+//! | .. | the records, one per member |
 //!
-//! A record is the name's length, the value's length if `PAIRS`, then the name and the value. Each length takes one
-//! byte; 255 means that a 2-byte length follows the length bytes. Offsets are relative to the first record.
+//! The lookup index consists of groups of 16 members. A group holds their 16 tags (one-byte fingerprints of the names),
+//! followed by the 16 two-byte offsets of their records.
+//!
+//! A record consists of the name's length, the value's length (only if `HAS_VALUES` is true), the name and the value.
+//! Each length takes one byte; 255 means that the real length follows in 2 bytes, after the one-byte lengths. Offsets
+//! are relative to the first record.
 //!
 //! A removal puts the last record into the gap, as in a large collection.
 //!
-//! The caller may store its own bytes (a *tail*) after the records.
+//! The caller may store its own bytes (a *tail*) after the records. Sorted sets keep their rank order there.
 
 use super::{Block, BlockFull, PACKED_BYTES_MAX, PACKED_MEMBERS_MAX};
 
 /// The member count up to which a linear scan is faster than an index.
-pub const UNINDEXED_MAX: usize = 16;
+pub const UNINDEXED_MEMBERS_MAX: usize = 16;
 
 /// The number of members per index group, which holds their tags, then their offsets.
-const GROUP_MEMBERS: usize = 16;
-const GROUP_BYTES: usize = GROUP_MEMBERS * 3;
+const INDEX_GROUP_MEMBERS: usize = 16;
+const INDEX_GROUP_BYTES: usize = INDEX_GROUP_MEMBERS * 3;
 
 // Offsets take 2 bytes.
 const _: () = assert!(PACKED_BYTES_MAX <= u16::MAX as usize);
 
-/// The offsets of a record's parts, relative to the first record.
+/// The byte offsets of a record and of its name and value, relative to the first record.
 #[derive(Debug, Clone, Copy)]
-struct Span {
+struct RecordSpan {
     start: usize,
     name_start: usize,
     value_start: usize,
@@ -36,10 +40,10 @@ struct Span {
 
 /// The record that begins at `start`.
 #[inline]
-fn span_at<const PAIRS: bool>(records: &[u8], start: usize) -> Span {
-    let lengths = 1 + PAIRS as usize;
+fn span_at_offset<const HAS_VALUES: bool>(records: &[u8], start: usize) -> RecordSpan {
+    let lengths = 1 + HAS_VALUES as usize;
     let first = records[start];
-    let second = if PAIRS { records[start + 1] } else { 0 };
+    let second = if HAS_VALUES { records[start + 1] } else { 0 };
     let (mut name_start, mut first, mut second) =
         (start + lengths, first as usize, second as usize);
     if first == 255 {
@@ -50,7 +54,7 @@ fn span_at<const PAIRS: bool>(records: &[u8], start: usize) -> Span {
         second = u16_at(records, name_start);
         name_start += 2;
     }
-    Span {
+    RecordSpan {
         start,
         name_start,
         value_start: name_start + first,
@@ -68,13 +72,13 @@ struct LengthPrefix([u8; 6], usize);
 
 impl LengthPrefix {
     #[inline]
-    fn new<const PAIRS: bool>(name: usize, value: usize) -> Self {
+    fn new<const HAS_VALUES: bool>(name: usize, value: usize) -> Self {
         let mut lengths = LengthPrefix([name.min(255) as u8, value.min(255) as u8, 0, 0, 0, 0], 1);
-        lengths.1 += PAIRS as usize;
+        lengths.1 += HAS_VALUES as usize;
         if name >= 255 {
             lengths.push_u16(name);
         }
-        if PAIRS && value >= 255 {
+        if HAS_VALUES && value >= 255 {
             lengths.push_u16(value);
         }
         lengths
@@ -94,21 +98,23 @@ impl LengthPrefix {
 /// The size of the index for `count` members.
 #[inline]
 fn index_bytes(count: usize) -> usize {
-    if count <= UNINDEXED_MAX {
+    if count <= UNINDEXED_MEMBERS_MAX {
         0
     } else {
-        count.div_ceil(GROUP_MEMBERS) * GROUP_BYTES
+        count.div_ceil(INDEX_GROUP_MEMBERS) * INDEX_GROUP_BYTES
     }
 }
 
+/// The byte position, within the lookup index, of the record offset of member `index`.
 #[inline]
-fn offset_position(index: usize) -> usize {
-    index / GROUP_MEMBERS * GROUP_BYTES + GROUP_MEMBERS + index % GROUP_MEMBERS * 2
+fn record_offset_position(index: usize) -> usize {
+    index / INDEX_GROUP_MEMBERS * INDEX_GROUP_BYTES + INDEX_GROUP_MEMBERS + index % INDEX_GROUP_MEMBERS * 2
 }
 
+/// The byte position, within the lookup index, of the tag of member `index`.
 #[inline]
 fn tag_position(index: usize) -> usize {
-    index / GROUP_MEMBERS * GROUP_BYTES + index % GROUP_MEMBERS
+    index / INDEX_GROUP_MEMBERS * INDEX_GROUP_BYTES + index % INDEX_GROUP_MEMBERS
 }
 
 /// A name's one-byte fingerprint in the index.
@@ -117,24 +123,24 @@ fn tag(name: &[u8]) -> u8 {
     (crate::data::value::members::hash(name) >> 56) as u8
 }
 
-/// The result of a lookup: the member's index and record.
+/// The result of a lookup: the member's position in storage order, and the byte offsets of its record.
 #[derive(Debug, Clone, Copy)]
 pub struct RecordLocation {
     pub index: usize,
-    span: Span,
+    span: RecordSpan,
 }
 
-/// Looks for `name`.
+/// Looks up the member with this name.
 #[inline]
-pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<RecordLocation> {
+pub fn find<const HAS_VALUES: bool>(block: &Block, name: &[u8]) -> Option<RecordLocation> {
     let (bytes, count) = (block.bytes(), block.count());
-    if count > UNINDEXED_MAX {
-        return find_indexed::<PAIRS>(bytes, count, name);
+    if count > UNINDEXED_MEMBERS_MAX {
+        return find_using_index::<HAS_VALUES>(bytes, count, name);
     }
     let mut start = 0;
     for index in 0..count {
-        let span = span_at::<PAIRS>(bytes, start);
-        if is_equal(&bytes[span.name_start..span.value_start], name) {
+        let span = span_at_offset::<HAS_VALUES>(bytes, start);
+        if names_are_equal(&bytes[span.name_start..span.value_start], name) {
             return Some(RecordLocation { index, span });
         }
         start = span.end;
@@ -144,11 +150,11 @@ pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<RecordLocat
 
 /// Compares two names, last byte first, since names often share their prefix and length.
 #[inline]
-fn is_equal(found: &[u8], name: &[u8]) -> bool {
+fn names_are_equal(found: &[u8], name: &[u8]) -> bool {
     found.len() == name.len() && found.last() == name.last() && found == name
 }
 
-fn find_indexed<const PAIRS: bool>(
+fn find_using_index<const HAS_VALUES: bool>(
     bytes: &[u8],
     count: usize,
     name: &[u8],
@@ -156,7 +162,7 @@ fn find_indexed<const PAIRS: bool>(
     const ONES: u64 = u64::from_le_bytes([1; 8]);
     let wanted = ONES * tag(name) as u64;
     let (groups, records) = bytes.split_at(index_bytes(count));
-    for (group_index, group) in groups.as_chunks::<GROUP_BYTES>().0.iter().enumerate() {
+    for (group_index, group) in groups.as_chunks::<INDEX_GROUP_BYTES>().0.iter().enumerate() {
         for half in [0, 8] {
             let tags = group[half..].first_chunk().copied().unwrap_or_default();
             let differing = u64::from_le_bytes(tags) ^ wanted;
@@ -164,9 +170,9 @@ fn find_indexed<const PAIRS: bool>(
             let mut zeros = differing.wrapping_sub(ONES) & !differing & (ONES << 7);
             while zeros != 0 {
                 let within = half + zeros.trailing_zeros() as usize / 8;
-                let index = group_index * GROUP_MEMBERS + within;
+                let index = group_index * INDEX_GROUP_MEMBERS + within;
                 if index < count {
-                    let span = span_at::<PAIRS>(records, u16_at(group, GROUP_MEMBERS + within * 2));
+                    let span = span_at_offset::<HAS_VALUES>(records, u16_at(group, INDEX_GROUP_MEMBERS + within * 2));
                     if &records[span.name_start..span.value_start] == name {
                         return Some(RecordLocation { index, span });
                     }
@@ -179,21 +185,21 @@ fn find_indexed<const PAIRS: bool>(
 }
 
 /// Locates the member at `index`.
-pub fn locate<const PAIRS: bool>(block: &Block, index: usize) -> Option<RecordLocation> {
+pub fn locate<const HAS_VALUES: bool>(block: &Block, index: usize) -> Option<RecordLocation> {
     let (bytes, count) = (block.bytes(), block.count());
     if index >= count {
         return None;
     }
     let records = &bytes[index_bytes(count)..];
     let mut start = 0;
-    if count > UNINDEXED_MAX {
-        start = u16_at(bytes, offset_position(index));
+    if count > UNINDEXED_MEMBERS_MAX {
+        start = u16_at(bytes, record_offset_position(index));
     } else {
         for _ in 0..index {
-            start = span_at::<PAIRS>(records, start).end;
+            start = span_at_offset::<HAS_VALUES>(records, start).end;
         }
     }
-    let span = span_at::<PAIRS>(records, start);
+    let span = span_at_offset::<HAS_VALUES>(records, start);
     Some(RecordLocation { index, span })
 }
 
@@ -205,8 +211,8 @@ pub fn value(block: &Block, found: RecordLocation) -> &[u8] {
 
 /// Returns the name and value of the member at `index`. O(1) if the block is indexed, otherwise O(n).
 #[inline]
-pub fn get<const PAIRS: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u8])> {
-    let span = locate::<PAIRS>(block, index)?.span;
+pub fn get<const HAS_VALUES: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u8])> {
+    let span = locate::<HAS_VALUES>(block, index)?.span;
     let records = &block.bytes()[index_bytes(block.count())..];
     Some((
         &records[span.name_start..span.value_start],
@@ -216,29 +222,29 @@ pub fn get<const PAIRS: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u
 
 /// Sets the value of `name`, appending it if absent. Returns whether it is new.
 #[inline]
-pub fn insert<const PAIRS: bool>(
+pub fn insert<const HAS_VALUES: bool>(
     block: &mut Block,
     name: &[u8],
     value: &[u8],
 ) -> Result<bool, BlockFull> {
-    match find::<PAIRS>(block, name) {
-        Some(found) => replace::<PAIRS>(block, name, found, value).map(|()| false),
-        None => push::<PAIRS>(block, name, value, NO_TAIL).map(|()| true),
+    match find::<HAS_VALUES>(block, name) {
+        Some(found) => replace::<HAS_VALUES>(block, name, found, value).map(|()| false),
+        None => push::<HAS_VALUES>(block, name, value, NO_TAIL).map(|()| true),
     }
 }
 
-/// A change to the tail, the caller's bytes after the records: its current length, and the bytes that replace it.
-pub type Tail<'t> = (usize, &'t [u8]);
+/// Replaces the tail (the caller's bytes after the records). Holds the old tail's length and the new tail's bytes.
+pub type TailReplacement<'t> = (usize, &'t [u8]);
 
-/// For blocks without a tail.
-pub const NO_TAIL: Tail<'_> = (0, b"");
+/// The tail argument for a block that stores nothing after its records.
+pub const NO_TAIL: TailReplacement<'_> = (0, b"");
 
 /// Appends a member, which must be absent.
-pub fn push<const PAIRS: bool>(
+pub fn push<const HAS_VALUES: bool>(
     block: &mut Block,
     name: &[u8],
     value: &[u8],
-    (tail, new_tail): Tail<'_>,
+    (tail, new_tail): TailReplacement<'_>,
 ) -> Result<(), BlockFull> {
     let count = block.count();
     let lengths = name.len().saturating_add(value.len());
@@ -246,13 +252,13 @@ pub fn push<const PAIRS: bool>(
     {
         return Err(BlockFull);
     }
-    if count >= UNINDEXED_MAX {
-        extend_index::<PAIRS>(block, count);
+    if count >= UNINDEXED_MEMBERS_MAX {
+        extend_index::<HAS_VALUES>(block, count);
         let index = index_bytes(count + 1);
         let offset = (block.bytes().len() - tail - index) as u16;
-        set_entry(block.bytes_mut(), count, tag(name), offset);
+        set_index_entry(block.bytes_mut(), count, tag(name), offset);
     }
-    let lengths = LengthPrefix::new::<PAIRS>(name.len(), value.len());
+    let lengths = LengthPrefix::new::<HAS_VALUES>(name.len(), value.len());
     let end = block.bytes().len() - tail;
     block.splice(end, tail, [lengths.bytes(), name, value, new_tail]);
     block.set_count(count + 1);
@@ -260,34 +266,34 @@ pub fn push<const PAIRS: bool>(
 }
 
 /// Grows or creates the index for `count + 1` members.
-fn extend_index<const PAIRS: bool>(block: &mut Block, count: usize) {
+fn extend_index<const HAS_VALUES: bool>(block: &mut Block, count: usize) {
     let (before, after) = (index_bytes(count), index_bytes(count + 1));
     if before == after {
         return;
     }
     if before > 0 {
-        return block.splice(before, 0, [&[0; GROUP_BYTES]]);
+        return block.splice(before, 0, [&[0; INDEX_GROUP_BYTES]]);
     }
-    let mut index = [0; 2 * GROUP_BYTES];
+    let mut index = [0; 2 * INDEX_GROUP_BYTES];
     let mut start = 0;
     for member in 0..count {
-        let span = span_at::<PAIRS>(block.bytes(), start);
+        let span = span_at_offset::<HAS_VALUES>(block.bytes(), start);
         let tag = tag(&block.bytes()[span.name_start..span.value_start]);
-        set_entry(&mut index, member, tag, start as u16);
+        set_index_entry(&mut index, member, tag, start as u16);
         start = span.end;
     }
     block.splice(0, 0, [&index]);
 }
 
 #[inline]
-fn set_entry(index: &mut [u8], member: usize, tag: u8, offset: u16) {
+fn set_index_entry(index: &mut [u8], member: usize, tag: u8, offset: u16) {
     index[tag_position(member)] = tag;
-    index[offset_position(member)..offset_position(member) + 2]
+    index[record_offset_position(member)..record_offset_position(member) + 2]
         .copy_from_slice(&offset.to_le_bytes());
 }
 
-/// Replaces the value of `found`.
-pub fn replace<const PAIRS: bool>(
+/// Replaces the value of the member at `found`, whose name is `name`.
+pub fn replace<const HAS_VALUES: bool>(
     block: &mut Block,
     name: &[u8],
     found: RecordLocation,
@@ -303,7 +309,7 @@ pub fn replace<const PAIRS: bool>(
     if block.bytes().len().saturating_add(value.len()) > PACKED_BYTES_MAX + old {
         return Err(BlockFull);
     }
-    let lengths = LengthPrefix::new::<PAIRS>(name.len(), value.len());
+    let lengths = LengthPrefix::new::<HAS_VALUES>(name.len(), value.len());
     let parts = [lengths.bytes(), name, value];
     let new: usize = parts.iter().map(|part| part.len()).sum();
     let removed = span.end - span.start;
@@ -319,34 +325,34 @@ fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, delta: isiz
     }
     let bytes = block.bytes_mut();
     for member in members {
-        let offset = u16_at(bytes, offset_position(member)).wrapping_add_signed(delta) as u16;
-        bytes[offset_position(member)..offset_position(member) + 2]
+        let offset = u16_at(bytes, record_offset_position(member)).wrapping_add_signed(delta) as u16;
+        bytes[record_offset_position(member)..record_offset_position(member) + 2]
             .copy_from_slice(&offset.to_le_bytes());
     }
 }
 
-/// Removes a member; the last one takes its index. Returns whether it existed.
+/// Removes a member; the last member moves into the gap. Returns whether it existed.
 #[inline]
-pub fn remove<const PAIRS: bool>(block: &mut Block, name: &[u8]) -> bool {
-    let found = find::<PAIRS>(block, name);
+pub fn remove<const HAS_VALUES: bool>(block: &mut Block, name: &[u8]) -> bool {
+    let found = find::<HAS_VALUES>(block, name);
     if let Some(found) = found {
-        remove_found::<PAIRS>(block, found, NO_TAIL);
+        remove_at_location::<HAS_VALUES>(block, found, NO_TAIL);
     }
     found.is_some()
 }
 
-/// Removes member `index`; the last one takes its index.
-pub fn remove_at<const PAIRS: bool>(block: &mut Block, index: usize) {
-    if let Some(found) = locate::<PAIRS>(block, index) {
-        remove_found::<PAIRS>(block, found, NO_TAIL);
+/// Removes the member at `index`; the last member moves into the gap.
+pub fn remove_at<const HAS_VALUES: bool>(block: &mut Block, index: usize) {
+    if let Some(found) = locate::<HAS_VALUES>(block, index) {
+        remove_at_location::<HAS_VALUES>(block, found, NO_TAIL);
     }
 }
 
-/// Removes `found`; the last member takes its index.
-pub fn remove_found<const PAIRS: bool>(
+/// Removes the member at `found`; the last member moves into the gap.
+pub fn remove_at_location<const HAS_VALUES: bool>(
     block: &mut Block,
     found: RecordLocation,
-    (tail, new_tail): Tail<'_>,
+    (tail, new_tail): TailReplacement<'_>,
 ) {
     let RecordLocation { index, span } = found;
     let count = block.count();
@@ -358,9 +364,9 @@ pub fn remove_found<const PAIRS: bool>(
         let end = block.bytes().len() - tail - records;
         let start = match records {
             0 => (index..last).fold(span.start, |start, _| {
-                self::span_at::<PAIRS>(block.bytes(), start).end
+                self::span_at_offset::<HAS_VALUES>(block.bytes(), start).end
             }),
-            _ => u16_at(block.bytes(), offset_position(last)),
+            _ => u16_at(block.bytes(), record_offset_position(last)),
         };
         let moved = end - start;
         block.bytes_mut()[records + span.start..records + end].rotate_right(moved);
@@ -383,30 +389,30 @@ pub fn remove_found<const PAIRS: bool>(
     }
 }
 
-/// O(1) access to members by index.
+/// A view of a block with O(1) access to members by position, even if the block has no lookup index.
 #[derive(Debug, Clone)]
-pub struct RandomAccess<'b, const PAIRS: bool> {
+pub struct RandomAccessView<'b, const HAS_VALUES: bool> {
     bytes: &'b [u8],
     records: &'b [u8],
     /// The record offsets, if the block has no index.
-    starts: [u16; UNINDEXED_MAX],
+    record_offsets: [u16; UNINDEXED_MEMBERS_MAX],
 }
 
-impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
+impl<'b, const HAS_VALUES: bool> RandomAccessView<'b, HAS_VALUES> {
     pub fn new(block: &'b Block) -> Self {
         let (bytes, count) = (block.bytes(), block.count());
         let records = &bytes[index_bytes(count)..];
-        let (mut starts, mut next) = ([0; UNINDEXED_MAX], 0);
-        if count <= UNINDEXED_MAX {
-            for start in &mut starts[..count] {
+        let (mut record_offsets, mut next) = ([0; UNINDEXED_MEMBERS_MAX], 0);
+        if count <= UNINDEXED_MEMBERS_MAX {
+            for start in &mut record_offsets[..count] {
                 *start = next as u16;
-                next = span_at::<PAIRS>(records, next).end;
+                next = span_at_offset::<HAS_VALUES>(records, next).end;
             }
         }
-        RandomAccess {
+        RandomAccessView {
             bytes,
             records,
-            starts,
+            record_offsets,
         }
     }
 
@@ -414,10 +420,10 @@ impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
     #[inline]
     pub fn get(&self, index: usize) -> (&'b [u8], &'b [u8]) {
         let start = match self.bytes.len() == self.records.len() {
-            true => self.starts[index] as usize,
-            false => u16_at(self.bytes, offset_position(index)),
+            true => self.record_offsets[index] as usize,
+            false => u16_at(self.bytes, record_offset_position(index)),
         };
-        let span = span_at::<PAIRS>(self.records, start);
+        let span = span_at_offset::<HAS_VALUES>(self.records, start);
         (
             &self.records[span.name_start..span.value_start],
             &self.records[span.value_start..span.end],
@@ -427,7 +433,7 @@ impl<'b, const PAIRS: bool> RandomAccess<'b, PAIRS> {
 
 /// All members in order.
 #[inline]
-pub fn iter<const PAIRS: bool>(block: &Block) -> Records<'_, PAIRS> {
+pub fn iter<const HAS_VALUES: bool>(block: &Block) -> Records<'_, HAS_VALUES> {
     Records {
         rest: &block.bytes()[index_bytes(block.count())..],
         remaining: block.count(),
@@ -436,18 +442,18 @@ pub fn iter<const PAIRS: bool>(block: &Block) -> Records<'_, PAIRS> {
 
 /// An iterator over name-value pairs.
 #[derive(Debug, Clone)]
-pub struct Records<'b, const PAIRS: bool> {
+pub struct Records<'b, const HAS_VALUES: bool> {
     rest: &'b [u8],
     remaining: usize,
 }
 
-impl<'b, const PAIRS: bool> Iterator for Records<'b, PAIRS> {
+impl<'b, const HAS_VALUES: bool> Iterator for Records<'b, HAS_VALUES> {
     type Item = (&'b [u8], &'b [u8]);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.remaining = self.remaining.checked_sub(1)?;
-        let span = span_at::<PAIRS>(self.rest, 0);
+        let span = span_at_offset::<HAS_VALUES>(self.rest, 0);
         let record = (
             &self.rest[span.name_start..span.value_start],
             &self.rest[span.value_start..span.end],
@@ -462,7 +468,7 @@ impl<'b, const PAIRS: bool> Iterator for Records<'b, PAIRS> {
     }
 }
 
-impl<const PAIRS: bool> ExactSizeIterator for Records<'_, PAIRS> {}
+impl<const HAS_VALUES: bool> ExactSizeIterator for Records<'_, HAS_VALUES> {}
 
 #[cfg(test)]
 #[path = "records_tests.rs"]

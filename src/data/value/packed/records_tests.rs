@@ -1,19 +1,19 @@
 use super::*;
 
 /// Checks iteration, access by index and lookup against the model.
-fn assert_matches_model<const PAIRS: bool>(block: &Block, model: &[(Vec<u8>, Vec<u8>)]) {
+fn assert_matches_model<const HAS_VALUES: bool>(block: &Block, model: &[(Vec<u8>, Vec<u8>)]) {
     let pairs = model.iter().map(|(name, value)| (&name[..], &value[..]));
-    assert!(iter::<PAIRS>(block).eq(pairs.clone()));
+    assert!(iter::<HAS_VALUES>(block).eq(pairs.clone()));
     for (index, (name, wanted)) in pairs.enumerate() {
-        assert_eq!(get::<PAIRS>(block, index), Some((name, wanted)));
-        let found = find::<PAIRS>(block, name).unwrap();
+        assert_eq!(get::<HAS_VALUES>(block, index), Some((name, wanted)));
+        let found = find::<HAS_VALUES>(block, name).unwrap();
         assert_eq!((found.index, value(block, found)), (index, wanted));
     }
-    assert_eq!(get::<PAIRS>(block, model.len()), None);
-    assert!(block.bytes().len() <= PACKED_BYTES_MAX + 3 * GROUP_BYTES);
+    assert_eq!(get::<HAS_VALUES>(block, model.len()), None);
+    assert!(block.bytes().len() <= PACKED_BYTES_MAX + 3 * INDEX_GROUP_BYTES);
 }
 
-fn check_against_model<const PAIRS: bool>(names: usize, max_len: usize) {
+fn check_against_model<const HAS_VALUES: bool>(names: usize, max_len: usize) {
     let mut rng_state = names as u64;
     let mut random_below = |bound: usize| {
         rng_state = rng_state
@@ -28,7 +28,7 @@ fn check_against_model<const PAIRS: bool>(names: usize, max_len: usize) {
         name.resize(name.len() + random_below(2) * random_below(max_len), b'.');
         let value = vec![
             b'v';
-            if PAIRS {
+            if HAS_VALUES {
                 random_below(2) * random_below(max_len)
             } else {
                 0
@@ -36,7 +36,7 @@ fn check_against_model<const PAIRS: bool>(names: usize, max_len: usize) {
         ];
         let position = model.iter().position(|(found, _)| *found == name);
         if random_below(10) < if step % 2000 < 1250 { 8 } else { 3 } {
-            match insert::<PAIRS>(&mut block, &name, &value) {
+            match insert::<HAS_VALUES>(&mut block, &name, &value) {
                 Ok(is_new) => {
                     assert_eq!(is_new, position.is_none());
                     match position {
@@ -47,23 +47,23 @@ fn check_against_model<const PAIRS: bool>(names: usize, max_len: usize) {
                 Err(BlockFull) => full_errors += 1,
             }
         } else if step % 2 == 0 {
-            assert_eq!(remove::<PAIRS>(&mut block, &name), position.is_some());
+            assert_eq!(remove::<HAS_VALUES>(&mut block, &name), position.is_some());
             position.map(|position| model.swap_remove(position));
         } else if !model.is_empty() {
             let position = random_below(model.len());
-            remove_at::<PAIRS>(&mut block, position);
+            remove_at::<HAS_VALUES>(&mut block, position);
             model.swap_remove(position);
         }
         peak_len = peak_len.max(model.len());
-        if step % 25 == 0 || model.len().abs_diff(UNINDEXED_MAX) < 2 {
-            assert_matches_model::<PAIRS>(&block, &model);
+        if step % 25 == 0 || model.len().abs_diff(UNINDEXED_MEMBERS_MAX) < 2 {
+            assert_matches_model::<HAS_VALUES>(&block, &model);
         }
     }
-    assert!(peak_len > UNINDEXED_MAX && (full_errors > 0 || names < 500));
+    assert!(peak_len > UNINDEXED_MEMBERS_MAX && (full_errors > 0 || names < 500));
 }
 
 #[test]
-fn names_match_a_vector_model() {
+fn records_without_values_match_a_vector_model() {
     check_against_model::<false>(20, 4);
     check_against_model::<false>(50, 30);
     check_against_model::<false>(3000, 3);
@@ -71,7 +71,7 @@ fn names_match_a_vector_model() {
 }
 
 #[test]
-fn pairs_match_a_vector_model() {
+fn records_with_values_match_a_vector_model() {
     check_against_model::<true>(20, 4);
     check_against_model::<true>(40, 20);
     check_against_model::<true>(3000, 10);

@@ -1,16 +1,16 @@
-//! A packed sorted set: member-score [`records`] in insertion order, followed by the rank order: the members' indexes,
-//! one byte each, sorted by score and then by name.
+//! A small sorted set, packed into one block. The block holds member-score [`records`] in insertion order. They are
+//! followed by the *rank order*: an array of the members' indexes, one byte each, sorted by score and then by name.
 //!
-//! An integer score takes 1 to 6 bytes if it fits; any other takes 8.
+//! A score that is an integer of up to 48 bits takes 1 to 6 bytes. Any other score is stored as an 8-byte double.
 
-use super::records::{self, RandomAccess, UNINDEXED_MAX};
+use super::records::{self, RandomAccessView, UNINDEXED_MEMBERS_MAX};
 use super::{Block, BlockFull, PACKED_MEMBERS_MAX};
 
 // Member indexes take one byte.
 const _: () = assert!(PACKED_MEMBERS_MAX <= 256);
 
-/// Integer scores below this take fewer bytes than a double.
-const INTEGER_MAX: u64 = 1 << 47;
+/// Integer scores whose absolute value is below this are stored as integers, in fewer bytes than a double.
+const INTEGER_SCORE_LIMIT: u64 = 1 << 47;
 
 /// An encoded score: a buffer, and the number of bytes used in it.
 struct PackedScore([u8; 8], usize);
@@ -19,7 +19,7 @@ impl PackedScore {
     #[inline]
     fn new(score: f64) -> Self {
         let integer = score as i64;
-        if integer as f64 == score && integer.unsigned_abs() < INTEGER_MAX {
+        if integer as f64 == score && integer.unsigned_abs() < INTEGER_SCORE_LIMIT {
             // The significant bits, plus the sign.
             let bits = 65 - (integer ^ integer >> 63).leading_zeros() as usize;
             return PackedScore(integer.to_le_bytes(), bits.div_ceil(8));
@@ -80,17 +80,17 @@ pub fn iter(block: &Block) -> impl ExactSizeIterator<Item = (&[u8], f64)> {
     records::iter::<true>(block).map(|(member, score)| (member, unpack_score(score)))
 }
 
-/// The number of lowest-ranked members that satisfy `before`, which must be true only for a prefix.
+/// Counts the members that satisfy `before`, which must hold for a prefix of the rank order and no other member.
 #[inline]
 pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> usize {
-    if block.count() <= UNINDEXED_MAX {
-        // Without an index, a linear scan beats a binary search.
+    if block.count() <= UNINDEXED_MEMBERS_MAX {
+        // A block this small has no table of record offsets, so a linear scan beats a binary search.
         let members = iter(block);
         return members
             .filter(|(member, score)| before(member, *score))
             .count();
     }
-    let numbered = RandomAccess::<true>::new(block);
+    let numbered = RandomAccessView::<true>::new(block);
     rank_order(block).partition_point(|index| {
         let (member, score) = numbered.get(*index as usize);
         before(member, unpack_score(score))
@@ -98,7 +98,7 @@ pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> us
 }
 
 /// The number of members that sort before (score, member), which need not exist.
-fn rank_of(block: &Block, member: &[u8], score: f64) -> usize {
+fn insertion_rank(block: &Block, member: &[u8], score: f64) -> usize {
     partition_point(block, |name, other| {
         other < score || (other == score && name < member)
     })
@@ -121,7 +121,7 @@ pub fn range(
     start: usize,
     end: usize,
 ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
-    let members = RandomAccess::<true>::new(block);
+    let members = RandomAccessView::<true>::new(block);
     rank_order(block)[start..end].iter().map(move |index| {
         let (member, score) = members.get(*index as usize);
         (member, unpack_score(score))
@@ -132,7 +132,7 @@ pub fn range(
 pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64>, BlockFull> {
     let packed = PackedScore::new(score);
     let Some(found) = records::find::<true>(block, member) else {
-        let (rank, count) = (rank_of(block, member, score), block.count());
+        let (rank, count) = (insertion_rank(block, member, score), block.count());
         let (before, after) = rank_order(block).split_at(rank);
         let mut order = [0; PACKED_MEMBERS_MAX + 1];
         order[..rank].copy_from_slice(before);
@@ -147,10 +147,10 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
     }
     let (old, new) = (
         rank_of_index(block, found.index).unwrap_or_default(),
-        rank_of(block, member, score),
+        insertion_rank(block, member, score),
     );
     records::replace::<true>(block, member, found, packed.bytes())?;
-    // If the member moves up, the new rank includes the member itself.
+    // If the rank rises, `new` also counted the member itself at its old score, so the final rank is `new - 1`.
     if new > old {
         rank_order_mut(block)[old..new].rotate_left(1);
     } else {
@@ -164,20 +164,20 @@ pub fn remove(block: &mut Block, member: &[u8]) -> Option<f64> {
     let found = records::find::<true>(block, member)?;
     let score = unpack_score(records::value(block, found));
     let rank = rank_of_index(block, found.index)?;
-    remove_found(block, found, rank);
+    remove_at_location(block, found, rank);
     Some(score)
 }
 
 /// Removes the member at `rank`.
-pub fn remove_at(block: &mut Block, rank: usize) {
+pub fn remove_at_rank(block: &mut Block, rank: usize) {
     let index = rank_order(block).get(rank).copied();
     let found = index.and_then(|index| records::locate::<true>(block, index as usize));
     if let Some(found) = found {
-        remove_found(block, found, rank);
+        remove_at_location(block, found, rank);
     }
 }
 
-fn remove_found(block: &mut Block, found: records::RecordLocation, rank: usize) {
+fn remove_at_location(block: &mut Block, found: records::RecordLocation, rank: usize) {
     let last = block.count() - 1;
     let mut order = [0; PACKED_MEMBERS_MAX];
     order[..=last].copy_from_slice(rank_order(block));
@@ -186,7 +186,7 @@ fn remove_found(block: &mut Block, found: records::RecordLocation, rank: usize) 
     if let Some(position) = memchr::memchr(last as u8, &order[..last]) {
         order[position] = found.index as u8;
     }
-    records::remove_found::<true>(block, found, (last + 1, &order[..last]));
+    records::remove_at_location::<true>(block, found, (last + 1, &order[..last]));
 }
 
 #[cfg(test)]
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn scored_members_match_a_vector_model() {
+    fn packed_sorted_set_matches_a_vector_model() {
         let mut rng_state = 8u64;
         let mut random_below = |bound: usize| {
             rng_state = rng_state
@@ -247,7 +247,7 @@ mod tests {
             } else if !model.is_empty() {
                 let rank = random_below(model.len());
                 let name = range(&block, rank, rank + 1).next().unwrap().0.to_vec();
-                remove_at(&mut block, rank);
+                remove_at_rank(&mut block, rank);
                 let position = model.iter().position(|(found, _)| *found == name);
                 model.swap_remove(position.unwrap());
             }

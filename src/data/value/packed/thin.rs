@@ -21,11 +21,13 @@ struct TaggedLarge<L> {
     content: L,
 }
 
+/// A shared borrow of a collection's current representation.
 pub enum View<'t, L> {
     Packed(&'t Block),
     Large(&'t L),
 }
 
+/// A mutable borrow of a collection's current representation.
 pub enum ViewMut<'t, L> {
     Packed(&'t mut Block),
     Large(&'t mut L),
@@ -61,10 +63,10 @@ impl<L> Thin<L> {
     #[inline]
     pub fn view(&self) -> View<'_, L> {
         if self.is_large() {
-            // SAFETY: the tag shows that `Thin::large` created the allocation. The result borrows `self`.
+            // SAFETY: the tag shows that `Self::large` created the allocation. The result borrows `self`.
             View::Large(unsafe { &self.0.cast::<TaggedLarge<L>>().as_ref().content })
         } else {
-            // SAFETY: `Thin::packed` took this pointer from a `Block`, which is a transparent wrapper around it.
+            // SAFETY: `Self::packed` took this pointer from a `Block`, which is a transparent wrapper around it.
             View::Packed(unsafe { &*(&raw const self.0).cast::<Block>() })
         }
     }
@@ -75,12 +77,13 @@ impl<L> Thin<L> {
             // SAFETY: as in `view`; the result borrows `self` mutably.
             ViewMut::Large(unsafe { &mut self.0.cast::<TaggedLarge<L>>().as_mut().content })
         } else {
-            // SAFETY: as in `view`. When the block moves, its new address is written here.
+            // SAFETY: as in `view`. If the block reallocates, it updates `self.0` through this reference.
             ViewMut::Packed(unsafe { &mut *(&raw mut self.0).cast::<Block>() })
         }
     }
 
-    /// Reallocates a packed block if `is_sparse` returns true for its address. A large form is not moved.
+    /// Defragmentation: reallocates a packed block if `is_sparse` reports that its address is in an underused allocator
+    /// page. A large collection is not moved.
     pub fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         if is_sparse(self.0.as_ptr())
             && let ViewMut::Packed(block) = self.view_mut()
@@ -97,10 +100,10 @@ impl<L> Drop for Thin<L> {
     #[inline]
     fn drop(&mut self) {
         if self.is_large() {
-            // SAFETY: `large` leaked this box, and this is its only owner.
+            // SAFETY: `Self::large` leaked this box, and `self` is its only owner.
             drop(unsafe { Box::from_raw(self.0.cast::<TaggedLarge<L>>().as_ptr()) });
         } else {
-            // SAFETY: `packed` took this pointer out of a block, and this is its only owner.
+            // SAFETY: `Self::packed` took this pointer out of a block, and `self` is its only owner.
             drop(unsafe { std::mem::transmute::<NonNull<u8>, Block>(self.0) });
         }
     }

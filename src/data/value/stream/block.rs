@@ -2,14 +2,14 @@
 //!
 //! Each entry is a record of varints and length-prefixed strings (`packed.rs`):
 //!
-//! | part | meaning |
+//! | component | meaning |
 //! |---|---|
 //! | length | the size of the rest of the record |
-//! | header | bit 0: deleted; other bits: block offset of the field names, or 0 if they are in this record |
-//! | ms | the id's time, minus that of the block's first id |
-//! | seq | the id's sequence number; if the `ms` part is 0, minus that of the block's first id |
+//! | header | bit 0: the entry is deleted; other bits: offset of its field names in the block, or 0 if they follow |
+//! | ms | the id's milliseconds, minus the milliseconds of the block's first id |
+//! | seq | the id's sequence number; if `ms` is 0, minus the sequence number of the block's first id |
 //! | names | only if the header's offset is 0: the total size of the field names, then each name |
-//! | values | each value |
+//! | values | the value of each field |
 //!
 //! Entries with the same fields thus share one list of names. Deletion sets a flag, and [`Block::compact`] drops
 //! flagged records.
@@ -26,14 +26,14 @@ use super::packed::{
 };
 
 /// The number of field name lists per block that new entries can refer to instead of repeating them.
-const NAME_LISTS_MAX: usize = 8;
+const SHARED_NAME_LISTS_MAX: usize = 8;
 
 /// A record's maximum overhead, excluding names and values.
 const RECORD_OVERHEAD_MAX: usize = 32;
 
 const _: () = assert!(
     STREAM_BLOCK_BYTES_MAX <= 1 << u16::BITS,
-    "see `Block::name_list_offsets`"
+    "`Block::name_list_offsets` stores offsets as `u16`"
 );
 
 /// An entry of a stream.
@@ -62,23 +62,23 @@ pub(super) struct Block {
     pub live_count: u32,
     /// The number of records flagged as deleted.
     deleted_count: u32,
-    /// The offsets of the block's first field name lists, which new entries can share; 0 for unused slots.
-    name_list_offsets: [u16; NAME_LISTS_MAX],
+    /// The offsets of the earliest lists of field names in the block, which new entries can share; 0 for unused slots.
+    name_list_offsets: [u16; SHARED_NAME_LISTS_MAX],
 }
 
 /// A decoded record.
 struct Record<'b> {
     header_offset: usize,
     is_deleted: bool,
-    /// The offset of the name list, if the record has its own.
+    /// The offset of the list of field names, if the record stores one instead of sharing an earlier record's.
     names_offset: Option<usize>,
     entry: StreamEntry<'b>,
     /// The offset of the next record.
     end: usize,
 }
 
-/// The size limit of a block with more than one entry.
-pub(super) fn bytes_max(limits: &EncodingLimits) -> usize {
+/// The size limit of a block. Only a block with a single entry may exceed it.
+pub(super) fn block_bytes_max(limits: &EncodingLimits) -> usize {
     clamp_setting(limits.stream_bytes, STREAM_BLOCK_BYTES_MAX)
 }
 
@@ -112,7 +112,7 @@ impl Block {
     /// Whether an entry with `field_bytes` of fields fits within the block limits.
     pub fn fits(&self, field_bytes: usize, limits: &EncodingLimits) -> bool {
         let entries_max = clamp_setting(limits.stream_entries, STREAM_BLOCK_ENTRIES_MAX);
-        self.bytes.len() + RECORD_OVERHEAD_MAX + field_bytes <= bytes_max(limits)
+        self.bytes.len() + RECORD_OVERHEAD_MAX + field_bytes <= block_bytes_max(limits)
             && ((self.live_count + self.deleted_count) as usize) < entries_max
     }
 
@@ -167,7 +167,7 @@ impl Block {
     }
 
     /// Deletes the entries with these ids, which are sorted.
-    pub fn delete_all(&mut self, ids: &[StreamId]) {
+    pub fn delete_ids(&mut self, ids: &[StreamId]) {
         let is_target =
             |record: &Record<'_>| !record.is_deleted && ids.binary_search(&record.entry.id).is_ok();
         let found = self.records().filter(is_target);
@@ -177,7 +177,7 @@ impl Block {
     }
 
     /// Deletes the first `count` live entries.
-    pub fn delete_front(&mut self, count: usize) {
+    pub fn delete_oldest(&mut self, count: usize) {
         let (mut offset, mut remaining) = (0, count);
         while remaining > 0
             && let Some(Record {
@@ -226,8 +226,8 @@ impl Block {
     }
 
     /// # Errors
-    /// The entries are malformed or out of order, or the block is empty or oversized. The size is limited because each
-    /// entry may refer to a name list as long as the block.
+    /// The entries are malformed or out of order, or the block is empty or oversized. Oversized blocks are rejected
+    /// because every entry could share a name list almost as long as the block, which makes decoding quadratic.
     pub fn deserialize(reader: &mut ByteReader<'_>) -> Result<Block, DeserializeError> {
         let mut block = Block::new(StreamId::deserialize(reader)?, 0);
         block.last_id = StreamId::deserialize(reader)?;
@@ -322,7 +322,7 @@ impl Block {
         })
     }
 
-    /// The offset of an existing list of the same names.
+    /// The offset of an identical list of field names in this block, if one is cached.
     fn find_name_list<'f>(&self, names: impl Iterator<Item = &'f [u8]> + Clone) -> Option<u64> {
         let mut lists = self
             .name_list_offsets

@@ -1,10 +1,11 @@
 //! A consumer group and its pending entries list (PEL).
 //!
-//! A pending entry is a 32-byte record, sorted by id; its consumer also keeps the id in an index of its own. Records
-//! refer to consumers by number. These numbers are internal and may differ between replicas.
+//! The PEL holds one 32-byte record per pending entry, sorted by id. Each consumer also has an index of its own pending
+//! ids. A record refers to its consumer by a *consumer number*, which is an index into the group's vector of consumers.
+//! These numbers are internal and may differ between replicas.
 //!
-//! An entry that `XNACK` has released is pending without a consumer, and is claimed before all others. A
-//! delivery count that does not fit into a record's 32 bits is kept in a map beside the records.
+//! An entry that `XNACK` has *released* (taken from its consumer) stays pending without a consumer, and is claimed
+//! before all others. A delivery count that does not fit into a record's 32 bits is kept in a separate map.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,14 +15,14 @@ use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_fie
 use super::id_map::{IdMap, Record};
 use super::{StreamId, StreamRules};
 
-/// The serialized value for "unknown" and "never".
+/// The serialized form of `None`, for a group's `entries_read` and a consumer's `active_ms`.
 const NONE_SENTINEL: u64 = u64::MAX;
 
 /// The consumer number of a released entry, both in memory and serialized.
 const NO_CONSUMER: u32 = u32::MAX >> 1;
 
 /// Set in a serialized consumer number if a 64-bit delivery count follows.
-const WIDE_COUNT_FLAG: u32 = !NO_CONSUMER;
+const LARGE_DELIVERY_COUNT_FLAG: u32 = !NO_CONSUMER;
 
 /// Estimated bytes of an entry in one of a group's B-trees.
 const TREE_ENTRY_BYTES: usize = 48;
@@ -52,9 +53,9 @@ impl PendingEntry {
 #[derive(Debug, Clone, Copy)]
 struct PendingRecord {
     id: StreamId,
-    /// The delivery time or, for a released entry, its key in [`ConsumerGroup::released`].
-    time_or_sequence: u64,
-    /// `u32::MAX` if the count is in [`ConsumerGroup::wide_counts`].
+    /// The delivery time or, for a released entry, its sequence number in [`ConsumerGroup::released`].
+    delivery_time_or_release_seq: u64,
+    /// `u32::MAX` if the count is in [`ConsumerGroup::large_delivery_counts`].
     delivery_count: u32,
     consumer: u32,
 }
@@ -69,7 +70,7 @@ impl Record for PendingRecord {
     fn updated_ms(&self) -> u64 {
         match self.consumer {
             NO_CONSUMER => u64::MAX,
-            _ => self.time_or_sequence,
+            _ => self.delivery_time_or_release_seq,
         }
     }
 }
@@ -97,14 +98,14 @@ pub struct ConsumerGroup {
     /// The number of entries added to the stream up to `last_id`, if known.
     pub entries_read: Option<u64>,
     pending: IdMap<PendingRecord>,
-    /// Released entries in the order of their release.
+    /// The ids of the released entries, keyed by a sequence number that gives the order of their release.
     released: BTreeMap<u64, StreamId>,
     /// Delivery counts above `u32::MAX`.
-    wide_counts: BTreeMap<StreamId, u64>,
+    large_delivery_counts: BTreeMap<StreamId, u64>,
     /// Indexed by consumer number. No pending entry refers to an empty slot.
     consumers: Vec<Option<Consumer>>,
-    /// Consumer numbers, sorted by name.
-    by_name: Vec<u32>,
+    /// Consumer numbers, sorted by the consumers' names.
+    consumers_by_name: Vec<u32>,
     /// The total length of the consumer names.
     name_bytes: usize,
 }
@@ -125,7 +126,7 @@ impl ConsumerGroup {
 
     /// The pending entries with an id of at least `id`.
     pub fn pending_from_id(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
-        self.pending.iter_from(id).map(|stored| self.unpack(stored))
+        self.pending.iter_from(id).map(|stored| self.to_pending_entry(stored))
     }
 
     /// One consumer's pending entries with an id of at least `id`.
@@ -145,7 +146,7 @@ impl ConsumerGroup {
     }
 
     pub fn pending_entry(&self, id: StreamId) -> Option<PendingEntry> {
-        self.pending.get(id).map(|stored| self.unpack(stored))
+        self.pending.get(id).map(|stored| self.to_pending_entry(stored))
     }
 
     /// The released entries, in the order in which they are claimed.
@@ -158,8 +159,8 @@ impl ConsumerGroup {
         let released = self.released().take(limit);
         let mut found: Vec<PendingEntry> =
             released.filter_map(|id| self.pending_entry(id)).collect();
-        let owned = self.pending.oldest(until_ms, limit - found.len());
-        found.extend(owned.into_iter().map(|stored| self.unpack(stored)));
+        let owned = self.pending.least_recently_updated(until_ms, limit - found.len());
+        found.extend(owned.into_iter().map(|stored| self.to_pending_entry(stored)));
         found
     }
 
@@ -179,22 +180,22 @@ impl ConsumerGroup {
 
     /// The consumers, sorted by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
-        let numbers = self.by_name.iter();
+        let numbers = self.consumers_by_name.iter();
         numbers.filter_map(|number| self.consumer_by_number(*number))
     }
 
     pub fn consumer_count(&self) -> usize {
-        self.by_name.len()
+        self.consumers_by_name.len()
     }
 
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
-        let position = self.position_of(name).ok()?;
-        self.consumer_by_number(self.by_name[position])
+        let position = self.search_consumer_name(name).ok()?;
+        self.consumer_by_number(self.consumers_by_name[position])
     }
 
     /// Updates a consumer's seen time, creating it if absent. Returns whether it is new.
     pub fn touch_consumer(&mut self, name: &[u8], now_ms: u64) -> bool {
-        let is_new = self.position_of(name).is_err();
+        let is_new = self.search_consumer_name(name).is_err();
         let number = self.get_or_add_consumer(name, now_ms);
         if let Some(consumer) = &mut self.consumers[number as usize] {
             consumer.seen_ms = now_ms;
@@ -205,22 +206,23 @@ impl ConsumerGroup {
     /// Sets a consumer's active time.
     pub fn set_active_time(&mut self, name: &[u8], active_ms: Option<u64>) {
         let number = self
-            .position_of(name)
-            .map(|position| self.by_name[position] as usize);
+            .search_consumer_name(name)
+            .map(|position| self.consumers_by_name[position] as usize);
         if let Ok(Some(Some(consumer))) = number.map(|number| self.consumers.get_mut(number)) {
             consumer.active_ms = active_ms;
         }
     }
 
-    /// Removes a consumer and its pending entries. Returns their number, or `None` if there is no such consumer.
+    /// Removes a consumer and its pending entries. Returns how many entries were pending, or `None` if there is no such
+    /// consumer.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        let position = self.position_of(name).ok()?;
-        let number = self.by_name.remove(position);
+        let position = self.search_consumer_name(name).ok()?;
+        let number = self.consumers_by_name.remove(position);
         let consumer = self.consumers[number as usize].take()?;
         self.name_bytes -= name.len();
         for id in consumer.pending.iter() {
             self.pending.remove(id);
-            self.wide_counts.remove(&id);
+            self.large_delivery_counts.remove(&id);
         }
         Some(consumer.pending.len())
     }
@@ -235,7 +237,7 @@ impl ConsumerGroup {
         now_ms: u64,
     ) {
         let number = self.get_or_add_consumer(name, now_ms);
-        self.store(id, delivered_ms, deliveries, number);
+        self.upsert_pending(id, delivered_ms, deliveries, number);
         if let Some(consumer) = &mut self.consumers[number as usize] {
             consumer.active_ms = Some(now_ms);
         }
@@ -245,14 +247,14 @@ impl ConsumerGroup {
     pub fn release(&mut self, id: StreamId, deliveries: u64) {
         let last = self.released.last_key_value();
         let sequence = last.map_or(0, |(last, _)| last.saturating_add(1));
-        self.store(id, sequence, deliveries, NO_CONSUMER);
+        self.upsert_pending(id, sequence, deliveries, NO_CONSUMER);
     }
 
     /// Records another delivery of a pending entry to its current owner.
     pub fn redeliver(&mut self, id: StreamId, now_ms: u64, rules: StreamRules) {
         if let Some(pending) = self.pending_entry(id).filter(|entry| !entry.is_released()) {
             let deliveries = rules.clamp_delivery_count(pending.delivery_count.saturating_add(1));
-            self.store(id, now_ms, deliveries, pending.consumer);
+            self.upsert_pending(id, now_ms, deliveries, pending.consumer);
         }
     }
 
@@ -261,28 +263,28 @@ impl ConsumerGroup {
         let Some(stored) = self.pending.remove(id) else {
             return false;
         };
-        self.unlink(stored, None);
+        self.remove_from_indexes(stored, None);
         true
     }
 
     /// Inserts or replaces a pending entry, and updates the secondary indexes.
-    fn store(&mut self, id: StreamId, time_or_sequence: u64, deliveries: u64, number: u32) {
+    fn upsert_pending(&mut self, id: StreamId, delivery_time_or_release_seq: u64, deliveries: u64, number: u32) {
         let before = self.pending.get(id);
         if let Some(before) = before {
-            self.unlink(before, Some(number));
+            self.remove_from_indexes(before, Some(number));
         }
         let narrow = u32::try_from(deliveries).unwrap_or_else(|_| {
-            self.wide_counts.insert(id, deliveries);
+            self.large_delivery_counts.insert(id, deliveries);
             u32::MAX
         });
         self.pending.insert(PendingRecord {
             id,
-            time_or_sequence,
+            delivery_time_or_release_seq,
             delivery_count: narrow,
             consumer: number,
         });
         if number == NO_CONSUMER {
-            self.released.insert(time_or_sequence, id);
+            self.released.insert(delivery_time_or_release_seq, id);
         } else if before.is_none_or(|before| before.consumer != number)
             && let Some(consumer) = &mut self.consumers[number as usize]
         {
@@ -292,12 +294,12 @@ impl ConsumerGroup {
 
     /// Removes a record from the secondary indexes. If `next`, the entry's new consumer, is the same as the old one,
     /// the id stays in that consumer's index.
-    fn unlink(&mut self, stored: PendingRecord, next: Option<u32>) {
+    fn remove_from_indexes(&mut self, stored: PendingRecord, next: Option<u32>) {
         if stored.delivery_count == u32::MAX {
-            self.wide_counts.remove(&stored.id);
+            self.large_delivery_counts.remove(&stored.id);
         }
         if stored.consumer == NO_CONSUMER {
-            self.released.remove(&stored.time_or_sequence);
+            self.released.remove(&stored.delivery_time_or_release_seq);
         } else if next != Some(stored.consumer)
             && let Some(consumer) = &mut self.consumers[stored.consumer as usize]
         {
@@ -305,20 +307,20 @@ impl ConsumerGroup {
         }
     }
 
-    fn wide_count(&self, stored: PendingRecord) -> Option<u64> {
+    fn large_delivery_count(&self, stored: PendingRecord) -> Option<u64> {
         let may_be_wide = stored.delivery_count == u32::MAX;
-        may_be_wide.then(|| self.wide_counts.get(&stored.id).copied())?
+        may_be_wide.then(|| self.large_delivery_counts.get(&stored.id).copied())?
     }
 
-    fn unpack(&self, stored: PendingRecord) -> PendingEntry {
+    fn to_pending_entry(&self, stored: PendingRecord) -> PendingEntry {
         PendingEntry {
             id: stored.id,
             delivered_ms: match stored.consumer {
                 NO_CONSUMER => 0,
-                _ => stored.time_or_sequence,
+                _ => stored.delivery_time_or_release_seq,
             },
             delivery_count: self
-                .wide_count(stored)
+                .large_delivery_count(stored)
                 .unwrap_or(stored.delivery_count.into()),
             consumer: stored.consumer,
         }
@@ -328,20 +330,20 @@ impl ConsumerGroup {
         self.consumers.get(number as usize)?.as_ref()
     }
 
-    /// Binary-searches `by_name` for a consumer name.
-    fn position_of(&self, name: &[u8]) -> Result<usize, usize> {
+    /// Binary-searches `consumers_by_name` for a consumer name.
+    fn search_consumer_name(&self, name: &[u8]) -> Result<usize, usize> {
         let name_of = |number: &u32| {
             self.consumer_by_number(*number)
                 .map_or(&[][..], |consumer| &*consumer.name)
         };
-        self.by_name
+        self.consumers_by_name
             .binary_search_by(|number| name_of(number).cmp(name))
     }
 
     /// Returns a consumer's number, creating the consumer if absent.
     fn get_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> u32 {
-        let position = match self.position_of(name) {
-            Ok(position) => return self.by_name[position],
+        let position = match self.search_consumer_name(name) {
+            Ok(position) => return self.consumers_by_name[position],
             Err(position) => position,
         };
         let free = self.consumers.iter().position(Option::is_none);
@@ -355,7 +357,7 @@ impl ConsumerGroup {
             active_ms: None,
             pending: IdMap::default(),
         });
-        self.by_name.insert(position, number as u32);
+        self.consumers_by_name.insert(position, number as u32);
         self.name_bytes += name.len();
         number as u32
     }
@@ -366,28 +368,29 @@ impl ConsumerGroup {
             // Each consumer's copy of its pending ids.
             + self.pending.len() * size_of::<StreamId>()
             + self.consumers.capacity() * size_of::<Option<Consumer>>()
-            + self.by_name.capacity() * size_of::<u32>()
+            + self.consumers_by_name.capacity() * size_of::<u32>()
             + self.name_bytes
-            + (self.released.len() + self.wide_counts.len()) * TREE_ENTRY_BYTES
+            + (self.released.len() + self.large_delivery_counts.len()) * TREE_ENTRY_BYTES
     }
 
-    /// The number of separately serializable parts: the header, each consumer and each pending entry.
-    pub(super) fn part_count(&self) -> usize {
-        1 + self.by_name.len() + self.pending.len()
+    /// The number of items in the serialized group: the header, each consumer and each pending entry.
+    pub(super) fn serialized_item_count(&self) -> usize {
+        1 + self.consumers_by_name.len() + self.pending.len()
     }
 
-    /// Serializes a range of the parts that [`Self::part_count`] counts.
-    pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
-        if parts.start == 0 {
+    /// Serializes a range of the items that [`Self::serialized_item_count`] counts, so that a large group can be
+    /// sampled.
+    pub(super) fn serialize_items(&self, items: Range<usize>, out: &mut Vec<u8>) {
+        if items.start == 0 {
             self.last_id.serialize(out);
             out.extend_from_slice(&self.entries_read.unwrap_or(NONE_SENTINEL).to_le_bytes());
-            put_count(self.by_name.len(), out);
+            put_count(self.consumers_by_name.len(), out);
             put_count(self.pending.len(), out);
         }
-        let consumers = 1..1 + self.by_name.len();
+        let consumers = 1..1 + self.consumers_by_name.len();
         let within = |from: &Range<usize>| {
-            let start = parts.start.clamp(from.start, from.end) - from.start;
-            let end = parts.end.clamp(from.start, from.end) - from.start;
+            let start = items.start.clamp(from.start, from.end) - from.start;
+            let end = items.end.clamp(from.start, from.end) - from.start;
             (start, end - start)
         };
         let (skipped, taken) = within(&consumers);
@@ -396,20 +399,20 @@ impl ConsumerGroup {
             out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
             out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE_SENTINEL).to_le_bytes());
         }
-        // Consumers are serialized by their position in name order, which is the same on every replica.
+        // A serialized entry refers to its consumer by position in name order, which is the same on every replica.
         let mut positions = vec![0; self.consumers.len()];
-        for (position, number) in (0u32..).zip(&self.by_name) {
+        for (position, number) in (0u32..).zip(&self.consumers_by_name) {
             positions[*number as usize] = position;
         }
-        let (skipped, taken) = within(&(consumers.end..self.part_count()));
+        let (skipped, taken) = within(&(consumers.end..self.serialized_item_count()));
         for stored in self.pending.iter().skip(skipped).take(taken) {
-            let wide = self.wide_count(stored);
+            let wide = self.large_delivery_count(stored);
             let position = positions
                 .get(stored.consumer as usize)
                 .unwrap_or(&NO_CONSUMER);
-            let position = position | wide.map_or(0, |_| WIDE_COUNT_FLAG);
+            let position = position | wide.map_or(0, |_| LARGE_DELIVERY_COUNT_FLAG);
             stored.id.serialize(out);
-            out.extend_from_slice(&stored.time_or_sequence.to_le_bytes());
+            out.extend_from_slice(&stored.delivery_time_or_release_seq.to_le_bytes());
             out.extend_from_slice(&stored.delivery_count.to_le_bytes());
             out.extend_from_slice(&position.to_le_bytes());
             if let Some(count) = wide {
@@ -433,7 +436,7 @@ impl ConsumerGroup {
         for number in 0..consumers {
             let name = reader.field()?;
             let (seen_ms, active_ms) = (reader.u64()?, known(reader.u64()?));
-            if group.position_of(name) != Err(number as usize) {
+            if group.search_consumer_name(name) != Err(number as usize) {
                 return Err(DeserializeError("stream consumers out of order"));
             }
             group.get_or_add_consumer(name, seen_ms);
@@ -442,21 +445,21 @@ impl ConsumerGroup {
             }
         }
         for _ in 0..pending {
-            let (id, time_or_sequence) = (StreamId::deserialize(reader)?, reader.u64()?);
+            let (id, delivery_time_or_release_seq) = (StreamId::deserialize(reader)?, reader.u64()?);
             let (narrow, position) = (reader.u32()?, reader.u32()?);
-            let deliveries = match position & WIDE_COUNT_FLAG {
+            let deliveries = match position & LARGE_DELIVERY_COUNT_FLAG {
                 0 => narrow.into(),
                 _ => reader.u64()?,
             };
-            let number = position & !WIDE_COUNT_FLAG;
+            let number = position & !LARGE_DELIVERY_COUNT_FLAG;
             let is_known = match number {
-                NO_CONSUMER => !group.released.contains_key(&time_or_sequence),
+                NO_CONSUMER => !group.released.contains_key(&delivery_time_or_release_seq),
                 _ => number < consumers,
             };
             if !is_known || group.pending.last().is_some_and(|last| last.id >= id) {
                 return Err(DeserializeError("invalid pending stream entry"));
             }
-            group.store(id, time_or_sequence, deliveries, number);
+            group.upsert_pending(id, delivery_time_or_release_seq, deliveries, number);
         }
         Ok(group)
     }

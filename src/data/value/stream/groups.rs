@@ -5,10 +5,12 @@ use std::ops::Range;
 use super::group::{ConsumerGroup, PendingEntry};
 use super::{Idempotency, Stream, StreamId};
 
-/// The number of pending entries examined for each one to be claimed, since some may have been deleted from the stream.
+/// How many pending entries `claim_oldest` examines per entry requested, since some may have been deleted from the
+/// stream.
 const CANDIDATES_PER_CLAIM: usize = 10;
 
-/// The version of consumer group behaviour. A log entry is replayed with the version that it was written under.
+/// The version of consumer group behaviour. A Raft log entry is replayed with the version that was in effect when it
+/// was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRules {
     /// Cluster version 1: consumer group lag as in Redis 7.2, and delivery counts of 32 bits.
@@ -18,7 +20,7 @@ pub enum StreamRules {
 }
 
 impl StreamRules {
-    /// Clamps a delivery count to the maximum.
+    /// Clamps a delivery count to this version's maximum.
     pub fn clamp_delivery_count(self, deliveries: u64) -> u64 {
         deliveries.min(match self {
             StreamRules::V1 => u32::MAX.into(),
@@ -27,7 +29,7 @@ impl StreamRules {
     }
 }
 
-/// The parameters of a claim.
+/// The parameters for claiming pending entries, as in `XCLAIM`.
 #[derive(Debug, Clone, Copy)]
 pub struct Claim<'c> {
     pub group: &'c [u8],
@@ -95,8 +97,8 @@ impl Stream {
         Some(result)
     }
 
-    /// Delivers up to `limit` new entries to a consumer. They become pending if `needs_ack`. Returns the first and last
-    /// id.
+    /// Delivers up to `limit` new entries to a consumer. They become pending if `needs_ack` is true. Returns the first
+    /// and last delivered id, or `None` if nothing was delivered.
     pub fn deliver(
         &mut self,
         group: &[u8],
@@ -110,7 +112,7 @@ impl Stream {
         let entries = self.range(reader.last_id.next()?, StreamId::MAX);
         let ids: Vec<StreamId> = entries.take(limit).map(|entry| entry.id).collect();
         let (first, last) = (*ids.first()?, *ids.last()?);
-        let entries_read = self.entries_read_after(reader, &ids, rules);
+        let entries_read = self.entries_read_after_delivery(reader, &ids, rules);
         self.update_group(group, |group| {
             (group.last_id, group.entries_read) = (last, entries_read);
             for id in ids.into_iter().filter(|_| needs_ack) {
@@ -185,31 +187,31 @@ impl Stream {
         }
     }
 
-    /// The number of parts that the replica digest check (`sample.rs`) can sample separately: groups, consumers,
-    /// pending entries and producers' messages.
-    pub(in crate::data::value) fn group_part_count(&self) -> usize {
-        let messages = self.idempotency().map_or(0, Idempotency::part_count);
+    /// The number of metadata items: group headers, consumers, pending entries, and the header and messages of the
+    /// idempotency state. The check that compares replicas (`sample.rs`) samples ranges of these items.
+    pub(in crate::data::value) fn metadata_item_count(&self) -> usize {
+        let messages = self.idempotency().map_or(0, Idempotency::serialized_item_count);
         self.groups
             .values()
-            .map(ConsumerGroup::part_count)
+            .map(ConsumerGroup::serialized_item_count)
             .sum::<usize>()
             + messages
     }
 
-    /// Serializes a range of the parts that [`Self::group_part_count`] counts.
-    pub(in crate::data::value) fn write_group_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
+    /// Serializes a range of the items that [`Self::metadata_item_count`] counts.
+    pub(in crate::data::value) fn serialize_metadata_items(&self, items: Range<usize>, out: &mut Vec<u8>) {
         let mut start = 0;
         for (name, group) in &self.groups {
-            let end = start + group.part_count();
-            let within = parts.start.clamp(start, end) - start..parts.end.clamp(start, end) - start;
+            let end = start + group.serialized_item_count();
+            let within = items.start.clamp(start, end) - start..items.end.clamp(start, end) - start;
             if !within.is_empty() {
                 out.extend_from_slice(name);
-                group.write_parts(within, out);
+                group.serialize_items(within, out);
             }
             start = end;
         }
-        if let Some(idempotency) = self.idempotency().filter(|_| parts.end > start) {
-            idempotency.write_parts(parts.start.saturating_sub(start)..parts.end - start, out);
+        if let Some(idempotency) = self.idempotency().filter(|_| items.end > start) {
+            idempotency.serialize_items(items.start.saturating_sub(start)..items.end - start, out);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Records sorted by id, stored in a deque of pages.
+//! An ordered map of records keyed by stream id, stored in a deque of pages. Consumer groups keep their pending entries
+//! in it.
 //!
 //! Ids are mostly inserted and removed in order, which keeps all pages but the first and last full. After removals out
 //! of order, small neighbouring pages are merged.
@@ -35,7 +36,7 @@ impl Record for StreamId {
 #[derive(Debug, Clone)]
 struct Page<R> {
     records: Vec<R>,
-    /// A lower bound on the records' `updated_ms`. Exact after [`IdMap::oldest`] has visited the page.
+    /// A lower bound on the records' `updated_ms`. Exact after [`IdMap::least_recently_updated`] has visited the page.
     min_updated_ms: u64,
 }
 
@@ -173,7 +174,7 @@ impl<R: Record> IdMap<R> {
 
     /// Returns up to `limit` records last updated at or before `until_ms`, oldest first. O(pages + records of the
     /// candidate pages).
-    pub fn oldest(&mut self, until_ms: u64, limit: usize) -> Vec<R> {
+    pub fn least_recently_updated(&mut self, until_ms: u64, limit: usize) -> Vec<R> {
         // A min-heap of records and of pages not yet expanded.
         let mut next = BinaryHeap::new();
         for (page_index, page) in self.pages.iter().enumerate() {
@@ -251,7 +252,7 @@ impl<R: Record> IdMap<R> {
         }
     }
 
-    /// Applies `change` to a page and updates the capacity.
+    /// Applies `change` to a page's records and updates `self.capacity`.
     fn update_page(&mut self, page_index: usize, change: impl FnOnce(&mut Vec<R>)) {
         let records = &mut self.pages[page_index].records;
         self.capacity -= records.capacity();

@@ -1,13 +1,14 @@
 //! Tracks recent messages of idempotent producers (`XADD .. IDMP`) to detect duplicates.
 //!
-//! A producer tags each message with an idempotent id (iid). The stream maps it to the resulting entry id, even after
-//! that entry is deleted.
+//! A producer tags each message (one `XADD`) with an idempotent id (iid). The stream maps the iid to the id of the
+//! resulting entry, even after that entry is deleted. The idempotency *window* limits how long, and for how many
+//! messages per producer, this mapping is kept.
 //!
 //! Invariants
 //! - A producer's messages are dropped in arrival order: when they exceed the window's size, or when the time in the
 //!   entry id is older than the window's duration.
-//! - No clock is read here. Expired messages stay in memory until a write passes its log entry's timestamp to
-//!   [`Idempotency::expire`], and reads leave them out.
+//! - No clock is read here. Expired messages stay in memory until a write command passes the timestamp of its Raft log
+//!   entry to [`Idempotency::expire`]. Until then, lookups skip them.
 //! - Every producer has at least one message and a non-empty name.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,15 +20,16 @@ use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_fie
 
 use super::StreamId;
 
-/// The estimated overhead, excluding names, of a message and of a producer with its first B-tree node.
-const MESSAGE_BYTES: usize = 112;
-const PRODUCER_BYTES: usize = 560;
+/// The estimated memory per tracked message, excluding its iid.
+const MESSAGE_OVERHEAD_BYTES: usize = 112;
+/// The estimated memory per producer, including its first B-tree node and excluding its name.
+const PRODUCER_OVERHEAD_BYTES: usize = 560;
 
 #[derive(Debug, Clone, Default)]
 struct Producer {
     /// Each iid with its entry id, oldest first.
     queue: VecDeque<(Arc<[u8]>, StreamId)>,
-    by_iid: BTreeMap<Arc<[u8]>, StreamId>,
+    entry_ids_by_iid: BTreeMap<Arc<[u8]>, StreamId>,
 }
 
 /// A stream's deduplication state for idempotent producers.
@@ -39,10 +41,10 @@ pub struct Idempotency {
     pub duplicate_count: u64,
     producers: BTreeMap<Arc<[u8]>, Producer>,
     /// The producers, ordered by the time of their oldest message.
-    by_age: BTreeSet<(u64, Arc<[u8]>)>,
+    producers_by_age: BTreeSet<(u64, Arc<[u8]>)>,
     message_count: usize,
     /// The total length of all producers' names and iids.
-    name_bytes: usize,
+    name_and_iid_bytes: usize,
 }
 
 impl Idempotency {
@@ -52,9 +54,9 @@ impl Idempotency {
             added_count: 0,
             duplicate_count: 0,
             producers: BTreeMap::new(),
-            by_age: BTreeSet::new(),
+            producers_by_age: BTreeSet::new(),
             message_count: 0,
-            name_bytes: 0,
+            name_and_iid_bytes: 0,
         }
     }
 
@@ -69,7 +71,7 @@ impl Idempotency {
         is_unused && self.window == IdempotencyWindow::DEFAULT
     }
 
-    /// Sets the window. A change drops all messages, as in Redis.
+    /// Sets the window. If it differs from the current one, all tracked messages are dropped, as in Redis.
     pub fn set_window(&mut self, window: IdempotencyWindow) {
         if window != self.window {
             *self = Idempotency {
@@ -83,7 +85,7 @@ impl Idempotency {
     /// The entry id of a message, unless it has expired by `now_ms`. O(log n + expired messages of the producer).
     pub fn find(&self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
         let producer = self.producers.get(producer)?;
-        let id = *producer.by_iid.get(iid)?;
+        let id = *producer.entry_ids_by_iid.get(iid)?;
         let mut expired = self.expired_iids(producer, now_ms);
         (!expired.any(|other| other == iid)).then_some(id)
     }
@@ -91,7 +93,7 @@ impl Idempotency {
     /// The numbers of producers and messages tracked at `now_ms`. O(expired messages).
     pub fn tracked_counts(&self, now_ms: u64) -> (usize, usize) {
         let (mut producers, mut messages) = (self.producers.len(), self.message_count);
-        let oldest = self.by_age.iter();
+        let oldest = self.producers_by_age.iter();
         for (_, name) in oldest.take_while(|(ms, _)| self.window.has_expired(*ms, now_ms)) {
             let producer = &self.producers[name];
             let expired = self.expired_iids(producer, now_ms).count();
@@ -109,15 +111,15 @@ impl Idempotency {
         assert!(!producer.is_empty(), "the producer's name is empty");
         let (name, mut producer) = self.take_producer(producer);
         let iid: Arc<[u8]> = iid.into();
-        if producer.by_iid.insert(iid.clone(), id).is_some() {
+        if producer.entry_ids_by_iid.insert(iid.clone(), id).is_some() {
             producer.queue.retain(|(other, _)| *other != iid);
         } else {
             self.message_count += 1;
-            self.name_bytes += iid.len();
+            self.name_and_iid_bytes += iid.len();
         }
         producer.queue.push_back((iid, id));
         if producer.queue.len() > self.window.messages_max as usize {
-            self.drop_oldest(&mut producer);
+            self.drop_oldest_message(&mut producer);
         }
         self.put_producer(name, producer);
         self.added_count = self.added_count.saturating_add(1);
@@ -125,18 +127,18 @@ impl Idempotency {
 
     /// Frees the messages that have expired by `now_ms`. O(log n) for each.
     pub fn expire(&mut self, now_ms: u64) {
-        while let Some((ms, name)) = self.by_age.first()
+        while let Some((ms, name)) = self.producers_by_age.first()
             && self.window.has_expired(*ms, now_ms)
         {
             let (name, mut producer) = self.take_producer(&name.clone());
             for _ in 0..self.expired_iids(&producer, now_ms).count() {
-                self.drop_oldest(&mut producer);
+                self.drop_oldest_message(&mut producer);
             }
             self.put_producer(name, producer);
         }
     }
 
-    /// Each producer with its messages, the oldest first. Expired ones that are not yet freed are included.
+    /// Each producer with its messages, oldest message first. Includes expired messages that are not yet freed.
     pub fn producers(
         &self,
     ) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = (&[u8], StreamId)>)>
@@ -163,45 +165,46 @@ impl Idempotency {
             return (name.into(), Producer::default());
         };
         if let Some((_, oldest)) = producer.queue.front() {
-            self.by_age.remove(&(oldest.ms, name.clone()));
+            self.producers_by_age.remove(&(oldest.ms, name.clone()));
         }
-        self.name_bytes -= name.len();
+        self.name_and_iid_bytes -= name.len();
         (name, producer)
     }
 
     /// Puts a producer back, unless it has no messages left.
     fn put_producer(&mut self, name: Arc<[u8]>, producer: Producer) {
         if let Some((_, oldest)) = producer.queue.front() {
-            self.name_bytes += name.len();
-            self.by_age.insert((oldest.ms, name.clone()));
+            self.name_and_iid_bytes += name.len();
+            self.producers_by_age.insert((oldest.ms, name.clone()));
             self.producers.insert(name, producer);
         }
     }
 
-    fn drop_oldest(&mut self, producer: &mut Producer) {
+    fn drop_oldest_message(&mut self, producer: &mut Producer) {
         if let Some((iid, _)) = producer.queue.pop_front() {
-            producer.by_iid.remove(&iid);
+            producer.entry_ids_by_iid.remove(&iid);
             self.message_count -= 1;
-            self.name_bytes -= iid.len();
+            self.name_and_iid_bytes -= iid.len();
         }
     }
 
     /// Bytes on the heap, estimated. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
         size_of::<Idempotency>()
-            + self.producers.len() * PRODUCER_BYTES
-            + self.message_count * MESSAGE_BYTES
-            + self.name_bytes
+            + self.producers.len() * PRODUCER_OVERHEAD_BYTES
+            + self.message_count * MESSAGE_OVERHEAD_BYTES
+            + self.name_and_iid_bytes
     }
 
-    /// The number of separately serializable parts: the header and each message.
-    pub(super) fn part_count(&self) -> usize {
+    /// The number of items in the serialized state: the header and each message.
+    pub(super) fn serialized_item_count(&self) -> usize {
         1 + self.message_count
     }
 
-    /// Serializes a range of the parts that [`Self::part_count`] counts.
-    pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
-        if parts.start == 0 {
+    /// Serializes a range of the items that [`Self::serialized_item_count`] counts, so that a large state can be
+    /// sampled.
+    pub(super) fn serialize_items(&self, items: Range<usize>, out: &mut Vec<u8>) {
+        if items.start == 0 {
             out.extend_from_slice(&self.window.duration_s.to_le_bytes());
             out.extend_from_slice(&self.window.messages_max.to_le_bytes());
             out.extend_from_slice(&self.added_count.to_le_bytes());
@@ -212,8 +215,8 @@ impl Idempotency {
             let names = std::iter::once(name).chain(std::iter::repeat(&[][..]));
             names.zip(messages)
         });
-        let wanted = all.take(parts.end.saturating_sub(1));
-        for (name, (iid, id)) in wanted.skip(parts.start.saturating_sub(1)) {
+        let wanted = all.take(items.end.saturating_sub(1));
+        for (name, (iid, id)) in wanted.skip(items.start.saturating_sub(1)) {
             put_field(name, out);
             put_field(iid, out);
             id.serialize(out);

@@ -1,8 +1,8 @@
 //! How far a consumer group has read: `entries-read` and `lag` of `XINFO GROUPS`.
 //!
-//! A group counts the entries delivered to it. The count is exact while no entry ahead of the group is
-//! deleted or trimmed. Otherwise it is derived from the stream's own counters, which works only at the two
-//! ends of the stream.
+//! A group counts the entries delivered to it. That count is exact as long as no entry that the group has yet to read
+//! is deleted or trimmed. Otherwise it is derived from the stream's `entries-added` and length, which is possible only
+//! if the group is at the start or the end of the stream.
 
 use super::{ConsumerGroup, Stream, StreamId, StreamRules};
 
@@ -21,14 +21,14 @@ impl Stream {
             }
         }
         let read = match group.entries_read {
-            Some(read) if !self.has_gap_from(group.last_id) => Some(read),
+            Some(read) if !self.has_deletion_at_or_after_id(group.last_id) => Some(read),
             _ => self.entries_added_up_to(group.last_id, rules),
         };
         Some(self.entries_added.saturating_sub(read?))
     }
 
     /// A group's `entries-read` after the delivery of `ids`.
-    pub(super) fn entries_read_after(
+    pub(super) fn entries_read_after_delivery(
         &self,
         group: &ConsumerGroup,
         ids: &[StreamId],
@@ -38,8 +38,8 @@ impl Stream {
         let (mut read, mut previous) = (group.entries_read, group.last_id);
         for id in ids {
             let skips_nothing = match rules {
-                StreamRules::V1 => !self.has_gap_from(*id),
-                StreamRules::V2 => previous >= first && !self.has_gap_from(previous),
+                StreamRules::V1 => !self.has_deletion_at_or_after_id(*id),
+                StreamRules::V2 => previous >= first && !self.has_deletion_at_or_after_id(previous),
             };
             read = match read {
                 Some(read) if skips_nothing => Some(read.saturating_add(1)),
@@ -55,7 +55,7 @@ impl Stream {
     /// not replicate `entries-read`, so this repeats their calculation.
     pub fn count_replicated_read(&mut self, name: &[u8], id: StreamId) {
         if let Some(group) = self.group(name).filter(|group| id > group.last_id) {
-            let read = self.entries_read_after(group, &[id], StreamRules::V1);
+            let read = self.entries_read_after_delivery(group, &[id], StreamRules::V1);
             self.update_group(name, |group| group.entries_read = read);
         }
     }
@@ -84,7 +84,7 @@ impl Stream {
     }
 
     /// Whether an entry with this id, or a later one, was deleted.
-    fn has_gap_from(&self, id: StreamId) -> bool {
+    fn has_deletion_at_or_after_id(&self, id: StreamId) -> bool {
         !self.is_empty() && self.max_deleted_id != StreamId::MIN && id <= self.max_deleted_id
     }
 }

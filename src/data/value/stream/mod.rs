@@ -4,7 +4,7 @@
 //! binary-searches the blocks and scans one. Trimming frees blocks from the front.
 //!
 //! Invariants
-//! - Every new id is above `last_id`, which is retained when its entry is deleted.
+//! - Every new id is greater than `last_id`. Deleting the newest entry does not lower `last_id`.
 //! - No block is empty. An empty stream stays in the keyspace, to preserve its last id.
 //! - Block boundaries are part of the value and are serialized with it, so approximate trimming removes the same blocks
 //!   on every replica.
@@ -58,7 +58,8 @@ pub struct Stream {
     groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
     /// The memory used by all consumer groups.
     group_bytes: usize,
-    /// `None` while the stream has the default deduplication window and has never had an idempotent producer.
+    /// The deduplication state for `XADD .. IDMP`. `None` while the stream has the default idempotency window and has
+    /// never had an idempotent producer.
     idempotency: Option<Box<Idempotency>>,
 }
 
@@ -84,8 +85,8 @@ impl Stream {
         self.idempotency = (!idempotency.is_default()).then(|| Box::new(idempotency));
     }
 
-    /// Frees the idempotent producers' messages that have expired by `now_ms`, the timestamp of the log entry being
-    /// applied.
+    /// Frees the idempotent producers' messages that have expired by `now_ms`, the timestamp of the Raft log entry
+    /// being applied.
     #[inline]
     pub fn expire_messages(&mut self, now_ms: u64) {
         if let Some(idempotency) = &mut self.idempotency {
@@ -111,7 +112,7 @@ impl Stream {
         self.last_id
     }
 
-    /// The highest deleted id. Trimming does not count.
+    /// The highest id of a deleted entry. Trimming does not update it.
     pub fn max_deleted_id(&self) -> StreamId {
         self.max_deleted_id
     }
@@ -146,7 +147,7 @@ impl Stream {
         let field_bytes = strings.map(encoded_string_len).sum();
         let last = self.blocks.back();
         if !last.is_some_and(|last| last.fits(field_bytes, limits)) {
-            self.open_block(id, limits);
+            self.start_new_block(id, limits);
         }
         self.update_block(self.blocks.len() - 1, |block| block.push(id, fields));
         self.len += 1;
@@ -155,11 +156,11 @@ impl Stream {
     }
 
     /// Compacts the last block and starts a new one.
-    fn open_block(&mut self, first: StreamId, limits: &EncodingLimits) {
+    fn start_new_block(&mut self, first: StreamId, limits: &EncodingLimits) {
         let mut capacity = 0;
         if let Some(last) = self.blocks.len().checked_sub(1) {
             // The new block will probably reach the same size.
-            capacity = self.blocks[last].byte_len().min(block::bytes_max(limits));
+            capacity = self.blocks[last].byte_len().min(block::block_bytes_max(limits));
             self.update_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
@@ -172,7 +173,7 @@ impl Stream {
 
     /// Deletes an entry. Returns whether it existed. O(log n + entries of a block).
     pub fn delete(&mut self, id: StreamId) -> bool {
-        let block_index = self.block_index_of(id);
+        let block_index = self.find_block_index(id);
         if block_index >= self.blocks.len()
             || !self.update_block(block_index, |block| block.delete(id))
         {
@@ -186,7 +187,7 @@ impl Stream {
 
     /// The entries from `from` up to `to`, both included. Finding the first is O(log n + entries of a block).
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
-        let blocks = self.blocks.range(self.block_index_of(from)..);
+        let blocks = self.blocks.range(self.find_block_index(from)..);
         let entries = blocks.flat_map(Block::entries);
         entries
             .skip_while(move |entry| entry.id < from)
@@ -208,7 +209,8 @@ impl Stream {
             .take_while(move |entry| entry.id >= from)
     }
 
-    /// Sets the stream's counters, as `XSETID` does. `last_id` must not be below the id of any existing entry.
+    /// Sets the last id, the highest deleted id and the count of added entries, as `XSETID` does. `last_id` must not be
+    /// below the id of any existing entry.
     pub fn set_ids(
         &mut self,
         last_id: StreamId,
@@ -221,7 +223,7 @@ impl Stream {
     }
 
     /// The index of the first block that may hold an id of at least `id`.
-    fn block_index_of(&self, id: StreamId) -> usize {
+    fn find_block_index(&self, id: StreamId) -> usize {
         let after = self.blocks.partition_point(|block| block.first_id <= id);
         let block_index = after.saturating_sub(1);
         match self.blocks.get(block_index) {
@@ -230,7 +232,7 @@ impl Stream {
         }
     }
 
-    /// Applies `change` to a block and updates the byte count.
+    /// Applies `change` to a block and updates `entry_bytes`.
     fn update_block<R>(&mut self, block_index: usize, change: impl FnOnce(&mut Block) -> R) -> R {
         let block = &mut self.blocks[block_index];
         self.entry_bytes -= block.byte_len();
@@ -239,7 +241,7 @@ impl Stream {
         result
     }
 
-    /// Removes or compacts a block after deletions.
+    /// After entries were deleted from a block: removes the block if it is empty, or compacts it if it is sparse.
     fn reclaim_block(&mut self, block_index: usize) {
         let block = &self.blocks[block_index];
         if block.live_count == 0 {
@@ -252,19 +254,19 @@ impl Stream {
     }
 
     pub(super) fn serialize(&self, out: &mut Vec<u8>) {
-        self.write_blocks(0..self.blocks.len(), out);
+        self.serialize_header_and_blocks(0..self.blocks.len(), out);
         put_count(self.groups.len(), out);
         for (name, group) in &self.groups {
             put_field(name, out);
-            group.write_parts(0..group.part_count(), out);
+            group.serialize_items(0..group.serialized_item_count(), out);
         }
         if let Some(idempotency) = &self.idempotency {
-            idempotency.write_parts(0..idempotency.part_count(), out);
+            idempotency.serialize_items(0..idempotency.serialized_item_count(), out);
         }
     }
 
-    /// Appends the stream's counters and the given blocks.
-    pub(super) fn write_blocks(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
+    /// Serializes the stream's header (last id, highest deleted id, count of added entries) and the given blocks.
+    pub(super) fn serialize_header_and_blocks(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
         self.last_id.serialize(out);
         self.max_deleted_id.serialize(out);
         out.extend_from_slice(&self.entries_added.to_le_bytes());
@@ -321,7 +323,7 @@ impl Drop for Stream {
         }
         if let Some(large) = self
             .idempotency
-            .take_if(|state| state.part_count() > INLINE_FREE_ELEMENTS_MAX)
+            .take_if(|state| state.serialized_item_count() > INLINE_FREE_ELEMENTS_MAX)
         {
             discard(large);
         }

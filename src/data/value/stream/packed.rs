@@ -1,4 +1,4 @@
-//! The primitives of stream blocks: LEB128 integers and length-prefixed strings.
+//! The encodings used within stream blocks: LEB128 integers and length-prefixed strings.
 
 use std::iter;
 
@@ -72,7 +72,7 @@ mod tests {
                 assert_eq!(take_varint(&mut &packed[..]), Some(number));
             }
         }
-        assert_eq!(take_varint(&mut &[0xFF; 20][..]), None, "unterminated");
+        assert_eq!(take_varint(&mut &[0xFF; 20][..]), None, "an unterminated varint is rejected");
     }
 
     #[test]

@@ -149,7 +149,7 @@ impl Model {
         self.entries.drain(..trimmed[0]);
     }
 
-    fn check(&self, rng: &mut TestRng, stream: &Stream) {
+    fn assert_matches_stream(&self, rng: &mut TestRng, stream: &Stream) {
         assert_eq!(stream.len(), self.entries.len());
         assert_eq!(stream.last_id(), self.last_id);
         assert_eq!(stream.max_deleted_id(), self.max_deleted_id);
@@ -213,7 +213,7 @@ fn stream_matches_a_vector_model() {
                 _ => model.append(&mut rng, &mut streams, &limits),
             }
             if step % 10 == 0 {
-                model.check(&mut rng, &streams[step % 20 / 10]);
+                model.assert_matches_stream(&mut rng, &streams[step % 20 / 10]);
             }
             if step % 100 == 0 {
                 let serialized = serialize(&streams[0]);
@@ -227,7 +227,7 @@ fn stream_matches_a_vector_model() {
 /// A group's expected pending entries: consumer, delivery time and delivery count.
 type PendingModel = BTreeMap<StreamId, (String, u64, u64)>;
 
-fn model_of(group: &ConsumerGroup) -> PendingModel {
+fn pending_model(group: &ConsumerGroup) -> PendingModel {
     let pending = group.pending_from_id(StreamId::MIN);
     let to_item = |pending: PendingEntry| {
         let name = String::from_utf8_lossy(group.consumer_of(pending)).into_owned();
@@ -240,7 +240,7 @@ fn model_of(group: &ConsumerGroup) -> PendingModel {
 }
 
 fn check_group(group: &ConsumerGroup, expected: &PendingModel) {
-    assert_eq!(model_of(group), *expected);
+    assert_eq!(pending_model(group), *expected);
     assert_eq!(group.pending_count(), expected.len());
     let names: Vec<&[u8]> = group.consumers().map(|entry| &*entry.name).collect();
     assert!(names.is_sorted() && names.len() == group.consumer_count());
@@ -257,7 +257,7 @@ fn check_group(group: &ConsumerGroup, expected: &PendingModel) {
 
 /// Applies the same operations to a second group that is periodically serialized and reloaded.
 #[test]
-fn group_matches_a_map_model() {
+fn consumer_group_matches_a_map_model() {
     for seed in 0..8 {
         let mut rng = TestRng(seed);
         let (mut expected, mut streams) =
@@ -353,7 +353,7 @@ fn job_event_stream(count: u64) -> Stream {
 fn field_names_are_shared_and_trimming_and_deleting_free_memory() {
     let mut stream = job_event_stream(50_000);
     let full = stream.heap_bytes();
-    // The values take 9 + 5 + 7 bytes, plus 8 for lengths and other overhead.
+    // An entry's three values take 9 + 5 + 7 bytes, plus 8 for lengths and other overhead.
     assert!(full / 50_000 <= 30, "{full}");
     let trim = |length, is_approximate| Trim {
         threshold: TrimThreshold::MaxLen(length),
@@ -362,7 +362,7 @@ fn field_names_are_shared_and_trimming_and_deleting_free_memory() {
         references: ReferencePolicy::Keep,
     };
     let plan = stream.plan_trim(&trim(1050, true));
-    assert_eq!(stream.trim(plan), 48_900, "whole blocks");
+    assert_eq!(stream.trim(plan), 48_900, "approximate trimming removes only whole blocks");
     assert!(stream.heap_bytes() < full / 30);
     let plan = stream.plan_trim(&trim(1050, false));
     assert_eq!(stream.trim(plan), 50);
@@ -431,7 +431,7 @@ fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
         for name in names {
             stream.deliver(&name, b"three", 5, true, 8, StreamRules::V2);
             stream.update_group(&name, |group| {
-                let model = model_of(group);
+                let model = pending_model(group);
                 assert!(model.keys().step_by(2).all(|id| group.acknowledge(*id)));
                 group.remove_consumer(b"one");
             });

@@ -16,7 +16,7 @@ pub enum TrimThreshold {
 
 impl TrimThreshold {
     /// Whether the threshold trims all of `block`, when that is the first block of a stream of `len` entries.
-    fn covers(self, block: &Block, len: usize) -> bool {
+    fn removes_whole_block(self, block: &Block, len: usize) -> bool {
         match self {
             TrimThreshold::MaxLen(length) => {
                 len >= length.saturating_add(block.live_count as usize)
@@ -38,7 +38,7 @@ pub enum ReferencePolicy {
     Acked,
 }
 
-/// How a stream is trimmed.
+/// The trimming options of `XTRIM` and `XADD`.
 #[derive(Debug, Clone, Copy)]
 pub struct Trim {
     pub threshold: TrimThreshold,
@@ -54,10 +54,11 @@ pub struct Trim {
 #[derive(Debug, Clone, Default)]
 pub struct TrimPlan {
     /// The number of leading blocks to remove.
-    blocks: usize,
+    leading_blocks: usize,
     /// The number of entries to remove from the next block.
-    entries: usize,
-    /// Used instead of `blocks` and `entries` if some entries must stay: block indexes, each with the ids to remove.
+    entries_in_next_block: usize,
+    /// Used instead of `leading_blocks` and `entries_in_next_block` for `ACKED`, which skips unacknowledged entries.
+    /// Each item is a block index and the ids to remove from that block.
     ids_by_block: Vec<(usize, Vec<StreamId>)>,
     /// Removed ids whose pending records must be removed too.
     pending_ids: Vec<StreamId>,
@@ -65,11 +66,11 @@ pub struct TrimPlan {
 
 impl TrimPlan {
     pub fn is_empty(&self) -> bool {
-        self.blocks + self.entries == 0 && self.ids_by_block.is_empty()
+        self.leading_blocks + self.entries_in_next_block == 0 && self.ids_by_block.is_empty()
     }
 
-    /// Returns the ids that a plain `XTRIM MAXLEN` would not cover: those removed from the middle of the stream, and
-    /// those whose pending records are removed.
+    /// Returns the ids whose removal a plain `XTRIM MAXLEN` would not reproduce: entries that `ACKED` removes
+    /// individually, and entries whose pending records `DELREF` removes.
     pub fn into_ids(self) -> Vec<StreamId> {
         let scattered = self.ids_by_block.into_iter().flat_map(|(_, ids)| ids);
         scattered.chain(self.pending_ids).collect()
@@ -81,16 +82,16 @@ impl Stream {
     /// entries) per group.
     pub fn plan_trim(&self, trim: &Trim) -> TrimPlan {
         match trim.references {
-            ReferencePolicy::Acked if !self.groups.is_empty() => self.plan_acknowledged(trim),
+            ReferencePolicy::Acked if !self.groups.is_empty() => self.plan_acknowledged_trim(trim),
             ReferencePolicy::Delete => {
-                let plan = self.plan_front(trim);
+                let plan = self.plan_prefix_trim(trim);
                 let pending_ids = self.pending_ids_removed_by_plan(&plan);
                 TrimPlan {
                     pending_ids,
                     ..plan
                 }
             }
-            _ => self.plan_front(trim),
+            _ => self.plan_prefix_trim(trim),
         }
     }
 
@@ -99,8 +100,8 @@ impl Stream {
         let Some(first) = self.first().filter(|_| !plan.is_empty()) else {
             return Vec::new();
         };
-        let rest = self.blocks.range(plan.blocks..);
-        let first_kept = rest.flat_map(Block::entries).nth(plan.entries);
+        let rest = self.blocks.range(plan.leading_blocks..);
+        let first_kept = rest.flat_map(Block::entries).nth(plan.entries_in_next_block);
         let pending = self.groups.values().flat_map(|group| {
             let ids = group.pending_from_id(first.id).map(|pending| pending.id);
             ids.take_while(|id| first_kept.is_none_or(|first_kept| *id < first_kept.id))
@@ -108,9 +109,9 @@ impl Stream {
         pending.filter(|id| self.contains(*id)).collect()
     }
 
-    /// Skips entries that some group has not acknowledged. As in Redis, stops after the first block that an
-    /// unconditional trim would not remove entirely.
-    fn plan_acknowledged(&self, trim: &Trim) -> TrimPlan {
+    /// Plans an `ACKED` trim, which skips entries that some group has not acknowledged. As in Redis, it stops after the
+    /// first block that an unconditional trim would not remove entirely.
+    fn plan_acknowledged_trim(&self, trim: &Trim) -> TrimPlan {
         let read_by_all = self.groups.values().map(|group| group.last_id).min();
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for (block_index, block) in self.blocks.iter().enumerate() {
@@ -127,7 +128,7 @@ impl Stream {
                     .collect(),
                 TrimThreshold::MinId(min) => acknowledged.take_while(|id| *id < min).collect(),
             };
-            let is_last = !trim.threshold.covers(block, self.len - removed);
+            let is_last = !trim.threshold.removes_whole_block(block, self.len - removed);
             removed += ids.len();
             if !ids.is_empty() {
                 plan.ids_by_block.push((block_index, ids));
@@ -139,20 +140,20 @@ impl Stream {
         plan
     }
 
-    fn plan_front(&self, trim: &Trim) -> TrimPlan {
+    fn plan_prefix_trim(&self, trim: &Trim) -> TrimPlan {
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for block in &self.blocks {
             let live = block.live_count as usize;
             if removed + live > trim.limit {
                 break;
             }
-            if trim.threshold.covers(block, self.len - removed) {
-                plan.blocks += 1;
+            if trim.threshold.removes_whole_block(block, self.len - removed) {
+                plan.leading_blocks += 1;
                 removed += live;
                 continue;
             }
             if !trim.is_approximate || trim.references != ReferencePolicy::Keep {
-                plan.entries = match trim.threshold {
+                plan.entries_in_next_block = match trim.threshold {
                     TrimThreshold::MaxLen(length) => (self.len - removed).saturating_sub(length),
                     TrimThreshold::MinId(id) => {
                         block.entries().take_while(|entry| entry.id < id).count()
@@ -164,7 +165,8 @@ impl Stream {
         plan
     }
 
-    /// Applies a plan just computed by [`Stream::plan_trim`]. Returns the number of removed entries.
+    /// Applies a plan from [`Stream::plan_trim`]; the stream must not have changed since. Returns the number of removed
+    /// entries.
     pub fn trim(&mut self, plan: TrimPlan) -> usize {
         let before = self.len;
         for id in plan.pending_ids {
@@ -172,23 +174,23 @@ impl Stream {
         }
         // Go backwards, since removing a block shifts the later indexes.
         for (block_index, ids) in plan.ids_by_block.iter().rev() {
-            self.update_block(*block_index, |block| block.delete_all(ids));
+            self.update_block(*block_index, |block| block.delete_ids(ids));
             self.len -= ids.len();
             self.reclaim_block(*block_index);
         }
-        for block in self.blocks.range(..plan.blocks) {
+        for block in self.blocks.range(..plan.leading_blocks) {
             self.len -= block.live_count as usize;
             self.entry_bytes -= block.byte_len();
         }
-        let removed = self.blocks.drain(..plan.blocks);
+        let removed = self.blocks.drain(..plan.leading_blocks);
         if removed.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(removed.collect::<Vec<_>>());
         } else {
             drop(removed);
         }
-        if plan.entries > 0 {
-            self.update_block(0, |block| block.delete_front(plan.entries));
-            self.len -= plan.entries;
+        if plan.entries_in_next_block > 0 {
+            self.update_block(0, |block| block.delete_oldest(plan.entries_in_next_block));
+            self.len -= plan.entries_in_next_block;
             self.reclaim_block(0);
         }
         if self.blocks.len() < self.blocks.capacity() / 4 {
