@@ -1,5 +1,5 @@
-//! openraft's type configuration, and the conversions between its log ids and entries and the log's positions and
-//! records.
+//! openraft's type configuration, and conversions between openraft's types and those of the log storage: a log id is
+//! stored as a [`Position`], and an entry as a [`Record`].
 
 use std::any::Any;
 use std::fmt;
@@ -29,17 +29,17 @@ pub(super) type Entry = openraft::Entry<LeaderId, Payload>;
 pub(super) type Membership = openraft::Membership<u64, Node>;
 pub(super) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Node>;
 
-/// A blank record: a new leader's first entry.
+/// The record kind of a blank (no-op) entry, which a new leader appends first.
 pub(super) const KIND_BLANK: u8 = 0;
-/// A record that holds an entire proposed payload.
+/// The record kind of an entry that holds an entire proposed payload.
 pub(super) const KIND_NORMAL: u8 = 1;
-/// A membership change.
+/// The record kind of a membership change.
 pub(super) const KIND_MEMBERSHIP: u8 = 2;
-/// The first, middle and last parts of a payload that is too large for one record.
+/// The record kinds of the first, middle and last fragments of a payload that is too large for one record.
 pub(super) const KIND_FIRST: u8 = 30;
 pub(super) const KIND_MIDDLE: u8 = 31;
 pub(super) const KIND_LAST: u8 = 32;
-/// A proposal as a witness stores it: the log id without the payload.
+/// The record kind of a proposal on a witness (a voter that stores no data): the log id without the payload.
 pub(super) const KIND_ID_ONLY: u8 = 52;
 
 /// A node's record in a membership: a [`Member`] without the id.
@@ -48,7 +48,7 @@ pub(super) struct Node {
     pub addr: String,
     pub zone: String,
     pub is_witness: bool,
-    /// The new group that this learner moves to in a split; see `group/split.rs`.
+    /// While the Raft group is being split in two, the new group that this learner moves to; see `group/split.rs`.
     pub split_target: Option<super::lineage::SplitTarget>,
 }
 
@@ -77,7 +77,7 @@ impl From<&Member> for Node {
 
 /// openraft's type parameters.
 ///
-/// The leader id is the pair of term and node, so that a log id is exactly a [`Position`].
+/// The leader id is the pair of term and node id, so that a log id has the same fields as a [`Position`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TypeConfig;
 
@@ -106,8 +106,8 @@ pub(super) struct Proposal {
     pub part: PayloadPart,
 }
 
-/// Which part of a payload an entry holds. The parts are consecutive in the log. After a leader change, the last parts
-/// may be missing.
+/// Which part of a payload an entry holds. A payload that is too large for one entry is fragmented into consecutive
+/// entries. After a leader change, its last fragments may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PayloadPart {
     Unsplit,
@@ -222,11 +222,13 @@ pub(super) fn record_to_entry(record: Record) -> io::Result<Entry> {
 
 /// Receives the outcome of one proposal from openraft: committed, rejected or unknown.
 ///
-/// Exactly one of two things happens: the tag is passed on with the applied entry, or [`Proposals::report_failure`] is
-/// called. If it is dropped without a result, as when the core stops, the outcome is unknown.
+/// Exactly one of two things happens: the proposal's tag is passed to the state machine with the applied entry, or
+/// [`Proposals::report_failure`] is called. If the responder is dropped without a result, as when openraft's core task
+/// stops, the outcome is unknown.
 pub(super) struct ProposalResponder {
+    /// The proposer's id for the proposal.
     tag: u64,
-    /// Taken once the outcome is known.
+    /// Where the outcome is reported. `None` once that is done, or if there is nothing to report.
     proposals: Option<Rc<Proposals>>,
 }
 
@@ -238,7 +240,7 @@ impl ProposalResponder {
         }
     }
 
-    /// A no-op responder for a non-final part. The last part reports the outcome.
+    /// A no-op responder for any fragment of a payload but the last. The last fragment's responder reports the outcome.
     pub(super) fn for_non_final_part() -> Self {
         ProposalResponder {
             tag: 0,
@@ -275,7 +277,7 @@ impl Drop for ProposalResponder {
     }
 }
 
-/// Classifies a failed write as certainly rejected or as uncertain.
+/// Maps a failed write to an error that tells whether it was definitely rejected or may still be committed.
 fn classify_write_error(error: &ClientWriteError<TypeConfig>) -> Unavailable {
     match error {
         // The entry was truncated here, but may survive in a future leader's log.

@@ -1,27 +1,27 @@
 //! The wire format of openraft's requests and responses. Integers are little-endian. The messages have no version
-//! field; the frame has one (`network/frame.rs`).
+//! field; the frame that carries them has one (`network/frame.rs`).
 //!
 //! ```text
-//! log id             term u64 | leader id u64 | index u64
-//! optional id        present u8 | log id, if present is 1
-//! vote               term u64 | node id u64 | committed u8
-//! entry              log id | kind u8 | sync u8 | length u32 | payload, as stored in the log
+//! log id             term u64 | leader's node id u64 | index u64
+//! optional id        is present u8 | log id (only if present)
+//! vote               term u64 | node id u64 | is committed u8
+//! entry              log id | record kind u8 | needs fsync u8 | payload length u32 | payload, as stored in the log
 //!
-//! append request     vote | previous entry: optional id | commit: optional id | entry count u32 | entries
+//! append request     vote | previous entry: optional id | committed entry: optional id | entry count u32 | entries
 //!   response         0                                                   success
 //!                    1 | optional id                                     success up to this entry
 //!                    2                                                   log conflict
 //!                    3 | vote                                            the follower has a higher vote
 //! vote request       vote | last entry: optional id | is leadership transfer u8
 //!   response         vote | granted u8 | last entry: optional id
-//! confirm leader     vote
-//!   response         1 if the receiver still follows this leader, else 0
+//! leader query       the sender's vote
+//!   response         1 if the receiver still follows the leader of that vote, else 0
 //! transfer leader    vote | target node id u64 | last entry: optional id
 //!   response         0                                                   accepted
-//!                    1 | expected: vote | actual: vote                   the vote has changed
-//!                    2 | expected: optional id | actual: optional id     the log is not flushed far enough
+//!                    1 | expected: vote | actual: vote                   the target's vote has changed
+//!                    2 | expected: optional id | actual: optional id     the target's log is not flushed far enough
 //! checkpoint         vote | last entry: optional id | stored membership (codec.rs)
-//!   response         vote
+//!   response         the receiver's vote
 //! ```
 //!
 //! Decoding also validates: entries must be consecutive after the previous log id, and none may be newer than the
@@ -40,7 +40,7 @@ use super::codec::{self, FieldReader};
 use super::types::{self, Entry, LeaderId, LogId, Node, TypeConfig, Vote};
 use crate::storage::log::{Position, Record};
 
-/// The metadata that identifies a checkpoint between nodes.
+/// A checkpoint's last log id and membership. A checkpoint is what openraft calls a snapshot.
 pub(super) type Meta = SnapshotMeta<LeaderId, u64, Node>;
 
 fn put_log_id(out: &mut Vec<u8>, id: LogId) {
@@ -111,7 +111,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
     payload + 30
 }
 
-/// Decodes an append request. The payloads share `bytes`.
+/// Decodes an append request. The entries' payloads are slices of `bytes`, not copies.
 ///
 /// # Errors
 /// `InvalidData` if the request is malformed.
@@ -223,6 +223,8 @@ pub(super) fn decode_vote_response(bytes: &[u8]) -> io::Result<VoteResponse<Type
     Ok(response)
 }
 
+/// Decodes the request with which a leader asks a voter to confirm its leadership for a read.
+///
 /// # Errors
 /// `InvalidData` unless the bytes are exactly one vote.
 pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
@@ -298,6 +300,7 @@ pub(super) fn decode_transfer_response(
     Ok(response)
 }
 
+/// Encodes the announcement that precedes the data of a checkpoint.
 pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
     put_vote(out, vote);
     put_optional_log_id(out, meta.last_log_id);

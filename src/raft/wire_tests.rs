@@ -1,4 +1,4 @@
-//! Every request and response round-trips, and no input makes a decoder panic.
+//! Tests that every Raft request and response round-trips through its wire format, and no input makes a decoder panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,10 +65,10 @@ fn encoded(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     Bytes::from(out)
 }
 
-/// An encoded message, and a function that tells whether bytes decode as its kind.
-type Case = (Bytes, fn(&Bytes) -> bool);
+/// An encoded message, and a function that tells whether given bytes decode as that message type.
+type MessageCase = (Bytes, fn(&Bytes) -> bool);
 
-fn cases() -> Vec<Case> {
+fn message_cases() -> Vec<MessageCase> {
     let meta = Meta {
         last_log_id: Some(id(6, 40)),
         last_membership: StoredMembership::new(Some(id(6, 2)), membership()),
@@ -189,7 +189,7 @@ fn responses_round_trip() {
 #[test]
 fn truncated_messages_are_rejected_and_random_input_does_not_panic() {
     let mut rng = rand::rng();
-    for (bytes, decodes) in cases() {
+    for (bytes, decodes) in message_cases() {
         assert!(decodes(&bytes));
         for cut in 0..bytes.len() {
             assert!(!decodes(&bytes.slice(..cut)), "cut at {cut}");

@@ -1,4 +1,4 @@
-//! An allocator wrapper that counts allocated bytes, and the release of unused memory to the OS.
+//! Counts allocated bytes by wrapping the global allocator, and returns unused memory to the OS.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -8,34 +8,35 @@ use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 use super::discard::discard;
 use super::memory::good_size;
 
-/// A thread flushes its local count to the global one once it reaches this size.
-const FLUSH_BYTES: isize = 32 * 1024;
+/// A thread adds its local byte count to [`ALLOCATED_BYTES`] once that count reaches this magnitude.
+const FLUSH_THRESHOLD_BYTES: isize = 32 * 1024;
 
-/// The bytes allocated by all threads, except for their unflushed counts.
-static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
+/// The bytes allocated by all threads, except for the thread-local counts that were not added yet.
+static ALLOCATED_BYTES: AtomicIsize = AtomicIsize::new(0);
 
 thread_local! {
-    static UNFLUSHED: Cell<isize> = const { Cell::new(0) };
+    static UNFLUSHED_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 /// The bytes currently allocated through [`Counted`], accurate to 32 KiB per thread. `None` if the process uses another
 /// allocator. O(1).
 #[inline]
 pub fn allocated_bytes() -> Option<u64> {
-    let bytes = ALLOCATED.load(Relaxed);
+    let bytes = ALLOCATED_BYTES.load(Relaxed);
     (bytes > 0).then_some(bytes as u64)
 }
 
 /// Runs `allocate` and excludes its memory, which must never be freed, from [`allocated_bytes`]. Call it before other
 /// threads start.
 pub fn allocate_uncounted(allocate: impl FnOnce()) {
-    let before = (ALLOCATED.load(Relaxed), UNFLUSHED.get());
+    let before = (ALLOCATED_BYTES.load(Relaxed), UNFLUSHED_BYTES.get());
     allocate();
-    ALLOCATED.store(before.0, Relaxed);
-    UNFLUSHED.set(before.1);
+    ALLOCATED_BYTES.store(before.0, Relaxed);
+    UNFLUSHED_BYTES.set(before.1);
 }
 
-/// Wraps an allocator and counts its bytes, rounded up by [`good_size`]. Install it as the global allocator:
+/// Wraps an allocator and counts the allocated bytes, each allocation rounded up to its size class ([`good_size`]).
+/// Install it as the global allocator:
 ///
 /// ```ignore
 /// #[global_allocator]
@@ -46,13 +47,13 @@ pub struct Counted<A>(pub A);
 #[inline]
 fn adjust_allocated(bytes: isize) {
     // The thread-local may already be destroyed during thread exit.
-    let _ = UNFLUSHED.try_with(|unflushed| {
+    let _ = UNFLUSHED_BYTES.try_with(|unflushed| {
         let sum = unflushed.get() + bytes;
-        if sum.unsigned_abs() < FLUSH_BYTES as usize {
+        if sum.unsigned_abs() < FLUSH_THRESHOLD_BYTES as usize {
             return unflushed.set(sum);
         }
         unflushed.set(0);
-        ALLOCATED.fetch_add(sum, Relaxed);
+        ALLOCATED_BYTES.fetch_add(sum, Relaxed);
     });
 }
 
@@ -93,7 +94,7 @@ pub struct AllocatorHooks {
     /// Makes the allocator reclaim the calling thread's unused pages. With `true`, also returns all free memory to the
     /// OS, which can be slow.
     pub collect: fn(bool),
-    /// Whether an allocation of the calling thread is in an underused page.
+    /// Whether an allocation of the calling thread is in a sparsely used allocator page.
     pub is_sparse: fn(*const u8) -> bool,
 }
 
@@ -107,15 +108,15 @@ const FREED_BYTES_MIN: u64 = 1 << 20;
 
 thread_local! {
     /// Peak memory usage since this thread last called [`AllocatorHooks::collect`].
-    static HIGH_WATER: Cell<u64> = const { Cell::new(0) };
+    static HIGH_WATER_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
 impl AllocatorHooks {
-    /// Call once, at process start. Also disables huge pages until memory usage is high, because small datasets would
-    /// mostly waste them.
+    /// Installs the hooks. Call once, at process start. Also disables transparent huge pages until memory usage is
+    /// high, because small datasets would mostly waste them.
     pub fn install(self) {
         if HOOKS.set(self).is_ok() {
-            forbid_huge_pages(true);
+            set_huge_pages_disabled(true);
         }
     }
 }
@@ -130,17 +131,17 @@ pub(super) fn has_hooks() -> bool {
 /// the OS.
 pub fn maintain() {
     let Some(hooks) = HOOKS.get() else { return };
-    let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER.get());
+    let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER_BYTES.get());
     let freed = high.saturating_sub(now);
     if freed > (high / 4).max(FREED_BYTES_MIN) {
         (hooks.collect)(false);
         discard(PurgeOnDrop(hooks.collect));
-        HIGH_WATER.set(now);
+        HIGH_WATER_BYTES.set(now);
     } else {
-        HIGH_WATER.set(high.max(now));
+        HIGH_WATER_BYTES.set(high.max(now));
     }
     if now > HUGE_PAGES_BYTES_MIN && high <= HUGE_PAGES_BYTES_MIN {
-        forbid_huge_pages(false);
+        set_huge_pages_disabled(false);
     }
 }
 
@@ -151,14 +152,14 @@ pub fn release_unused_memory() {
     }
 }
 
-/// Whether an allocation should be moved, because it keeps an underused page from being released. O(1), with a cache
-/// miss or two.
+/// Whether an allocation should be moved, because it keeps a sparsely used allocator page from being released. O(1),
+/// with a cache miss or two.
 #[inline]
 pub fn is_in_sparse_page(pointer: *const u8) -> bool {
     HOOKS.get().is_some_and(|hooks| (hooks.is_sparse)(pointer))
 }
 
-/// Returns free memory to the OS when dropped.
+/// Returns free memory to the OS when dropped, so that passing it to [`discard`] does that on a background thread.
 struct PurgeOnDrop(fn(bool));
 
 impl Drop for PurgeOnDrop {
@@ -167,12 +168,12 @@ impl Drop for PurgeOnDrop {
     }
 }
 
-fn forbid_huge_pages(forbidden: bool) {
+fn set_huge_pages_disabled(is_disabled: bool) {
     // SAFETY: the call takes no pointers and only sets a hint. Old kernels reject it.
     unsafe {
         libc::prctl(
             libc::PR_SET_THP_DISABLE,
-            libc::c_ulong::from(forbidden),
+            libc::c_ulong::from(is_disabled),
             0,
             0,
             0,

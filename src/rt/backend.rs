@@ -1,4 +1,4 @@
-//! The I/O backends, and the choice between them.
+//! The I/O backends, io_uring and epoll, and the choice between them at startup.
 
 use std::fmt;
 use std::io;
@@ -11,12 +11,12 @@ use super::rlimits;
 
 /// How long io_uring setup is retried for lack of lockable memory. The kernel releases an exited process' locked memory
 /// only after a delay.
-const MEMLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+const MEMLOCK_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The lowest `RLIMIT_MEMLOCK` with which glommio starts.
 const MEMLOCK_BYTES_MIN: usize = 512 * 1024;
 
-/// How a core does its I/O.
+/// The kernel API through which a core thread does its I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Backend {
     #[default]
@@ -42,7 +42,7 @@ impl Backend {
     }
 }
 
-/// A backend that the kernel refused. Its text has the cause and the remedy.
+/// The error for a backend that could not be set up. Its `Display` text gives the cause and the remedy.
 #[derive(Debug)]
 pub struct BackendUnavailable(pub(super) Backend, pub(super) io::Error);
 
@@ -82,12 +82,14 @@ pub struct Runtime {
 }
 
 impl Runtime {
+    /// Creates the runtime of the calling thread. Other threads wake it through `doorbell`, an eventfd.
+    ///
     /// # Errors
     /// When the kernel refuses the backend.
     pub fn new(backend: Backend, doorbell: Doorbell) -> Result<Runtime, BackendUnavailable> {
         let unavailable = |error| BackendUnavailable(backend, error);
         if backend == Backend::Uring {
-            check_uring().map_err(unavailable)?;
+            check_uring_preconditions().map_err(unavailable)?;
         }
         // Create the ring first, to get an error on old kernels on which glommio would panic.
         let ring = retry_on_enomem(|| Ring::new(backend, Parker::new(doorbell.clone())));
@@ -96,7 +98,7 @@ impl Runtime {
         Ok(Runtime { executor, ring })
     }
 
-    /// Runs `main`, and the tasks that it spawns, until it ends.
+    /// Runs `main`, and the tasks that it spawns, until `main` returns.
     pub fn run<T>(self, main: impl AsyncFnOnce(Ring) -> T) -> T {
         let Runtime { executor, ring } = self;
         executor.run(async {
@@ -119,7 +121,8 @@ pub fn start_with_fallback<T>(
 ) -> Result<T, String> {
     let first = match wanted {
         Some(backend) => start(backend),
-        // If the seccomp probe fails, trying io_uring could kill the process. Only an explicit choice takes that risk.
+        // If the seccomp probe fails, trying io_uring could kill the process. That risk is taken only if io_uring was
+        // configured explicitly.
         None => seccomp_kills_uring()
             .map_err(|error| io::Error::other(format!("cannot probe the seccomp filter: {error}")))
             .map_err(|error| BackendUnavailable(Backend::Uring, error))
@@ -137,14 +140,14 @@ pub fn start_with_fallback<T>(
     started.map_err(|reason| reason.to_string())
 }
 
-/// Retries `make` on `ENOMEM`, for up to [`MEMLOCK_TIMEOUT`].
+/// Retries `make` on `ENOMEM`, for up to [`MEMLOCK_RETRY_TIMEOUT`].
 fn retry_on_enomem<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let started = Instant::now();
     loop {
         match make() {
             Err(error)
                 if error.raw_os_error() == Some(libc::ENOMEM)
-                    && started.elapsed() < MEMLOCK_TIMEOUT =>
+                    && started.elapsed() < MEMLOCK_RETRY_TIMEOUT =>
             {
                 std::thread::sleep(Duration::from_millis(50));
             }
@@ -153,8 +156,9 @@ fn retry_on_enomem<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// Detects the cases in which trying io_uring would kill the process, or retry in vain.
-fn check_uring() -> io::Result<()> {
+/// Detects the cases in which trying io_uring would kill the process, or would be retried in vain because
+/// `RLIMIT_MEMLOCK` is too low.
+fn check_uring_preconditions() -> io::Result<()> {
     if seccomp_kills_uring().unwrap_or(false) {
         return Err(io::Error::from_raw_os_error(libc::EPERM));
     }
@@ -170,7 +174,7 @@ fn check_uring() -> io::Result<()> {
 /// # Errors
 /// The child process cannot be created.
 fn seccomp_kills_uring() -> io::Result<bool> {
-    static IS_FATAL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+    static KILLS_PROCESS: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments that have no
     // effect. The parent passes `waitpid` a pointer to a local.
     let probe = || unsafe {
@@ -199,9 +203,9 @@ fn seccomp_kills_uring() -> io::Result<bool> {
     };
     // SAFETY: the call takes no pointers.
     let is_filtered = unsafe { libc::prctl(libc::PR_GET_SECCOMP) } > 0;
-    match IS_FATAL.get() {
+    match KILLS_PROCESS.get() {
         _ if !is_filtered => Ok(false),
         Some(is_fatal) => Ok(*is_fatal),
-        None => probe().map(|is_fatal| *IS_FATAL.get_or_init(|| is_fatal)),
+        None => probe().map(|is_fatal| *KILLS_PROCESS.get_or_init(|| is_fatal)),
     }
 }

@@ -1,11 +1,11 @@
-//! Inline syncs: durable writes that block the core.
+//! Inline syncs: durable writes that the core's own thread makes with a blocking system call.
 //!
 //! A synchronous direct write and its flush cost half the CPU time of an asynchronous one, and the completion is seen
 //! at once, because no kernel worker must be woken and scheduled. But nothing else runs on the core meanwhile. So
-//! inline syncs are used only on a fast disk, and only in event-loop iterations in which the core's main task reports
-//! that all its work waits for the disk anyway ([`allow`]).
+//! inline syncs are used only on a fast disk, and only in iterations for which the event loop reports that all its work
+//! waits for the disk anyway ([`allow`]).
 //!
-//! A write is queued here until the main task has submitted the iteration's other I/O
+//! A write is queued here until the event loop has submitted the iteration's other I/O
 //! ([`Ring::run_inline_writes`](super::Ring::run_inline_writes)).
 
 use std::cell::{Cell, RefCell};
@@ -26,47 +26,47 @@ struct QueuedWrite {
     fd: RawFd,
     buffer: AlignedBuffer,
     offset: u64,
-    done: oneshot::Sender<WriteResult>,
+    result_sender: oneshot::Sender<WriteResult>,
 }
 
 thread_local! {
-    static ALLOWED: Cell<bool> = const { Cell::new(false) };
+    static INLINE_SYNC_ALLOWED: Cell<bool> = const { Cell::new(false) };
     /// The moving average of this core's durable write latency.
-    static TYPICAL_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static AVERAGE_WRITE_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static QUEUED_WRITES: RefCell<VecDeque<QueuedWrite>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// Sets whether this core may sync inline, until the next call.
+/// Sets whether this core may sync inline, until this function is called again.
 pub fn allow(is_allowed: bool) {
-    ALLOWED.set(is_allowed);
+    INLINE_SYNC_ALLOWED.set(is_allowed);
 }
 
-/// Whether durable writes should use [`write()`].
+/// Whether durable writes should use [`write()`]: the event loop allows inline syncs, and the disk is fast enough.
 pub fn is_allowed() -> bool {
-    ALLOWED.get() && TYPICAL_LATENCY.get() <= Duration::from_micros(INLINE_SYNC_US_MAX)
+    INLINE_SYNC_ALLOWED.get() && AVERAGE_WRITE_LATENCY.get() <= Duration::from_micros(INLINE_SYNC_US_MAX)
 }
 
 /// Records the latency of a durable write, inline or not.
 pub fn record_latency(latency: Duration) {
-    TYPICAL_LATENCY.set(moving_average(TYPICAL_LATENCY.get(), latency));
+    AVERAGE_WRITE_LATENCY.set(moving_average(AVERAGE_WRITE_LATENCY.get(), latency));
 }
 
 /// Durably writes `buffer` at `offset` of `fd`, blocking this core. `fd` must be opened with `O_DIRECT`, and length and
 /// offset must be multiples of [`BLOCK_BYTES`](file::BLOCK_BYTES). Returns the number of bytes written, and the buffer.
 pub async fn write(fd: RawFd, buffer: AlignedBuffer, offset: u64) -> WriteResult {
-    let (done, written) = oneshot::channel();
+    let (result_sender, written) = oneshot::channel();
     let waiting = QueuedWrite {
         fd,
         buffer,
         offset,
-        done,
+        result_sender,
     };
     QUEUED_WRITES.with_borrow_mut(|queue| queue.push_back(waiting));
     let cancelled = |_| (Err(io::ErrorKind::Interrupted.into()), AlignedBuffer::new());
     written.await.unwrap_or_else(cancelled)
 }
 
-/// Whether any write is queued for the main task to perform.
+/// Whether any write is queued for the event loop to perform.
 pub(super) fn has_queued_writes() -> bool {
     QUEUED_WRITES.with_borrow(|queue| !queue.is_empty())
 }
@@ -76,7 +76,7 @@ pub(super) fn run_queued_writes() {
     while let Some(next) = QUEUED_WRITES.with_borrow_mut(VecDeque::pop_front) {
         let written = file::write_blocking(next.fd, &next.buffer, next.offset, libc::RWF_DSYNC);
         // The requesting future may have been dropped.
-        let _ = next.done.send((written, next.buffer));
+        let _ = next.result_sender.send((written, next.buffer));
     }
 }
 

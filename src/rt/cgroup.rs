@@ -1,6 +1,6 @@
-//! The memory limit and the CPU quota of this process' control group, in version 1 or 2.
+//! The memory limit and the CPU quota of this process' cgroup. Supports cgroup v1 and v2.
 //!
-//! Ancestors' limits also apply, so the effective limit is the lowest on the path to the root.
+//! The limits of ancestor cgroups also apply, so the effective limit is the lowest on the path to the root.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -15,7 +15,7 @@ pub fn cpu_quota() -> Option<f64> {
     CgroupMembership::current().cpu_quota()
 }
 
-/// The texts of `/proc/self/cgroup` and `/proc/self/mountinfo`.
+/// The contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
 struct CgroupMembership {
     cgroups: String,
     mounts: String,
@@ -53,15 +53,15 @@ impl CgroupMembership {
             .reduce(f64::min)
     }
 
-    /// The directories of the process' group and of its visible ancestors, in each hierarchy that
-    /// can have `controller`.
+    /// The directories of the process' cgroup and of its visible ancestors, in each hierarchy that can have
+    /// `controller`.
     fn cgroup_dirs(&self, controller: &str) -> Vec<PathBuf> {
         let has = |list: &str| list.split(',').any(|name| name == controller);
         let mut groups = Vec::new();
         for mount in self.mounts.lines().filter_map(Mount::parse) {
             let cgroup = self.cgroups.lines().find_map(|line| {
                 let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-                let is_match = match mount.kind {
+                let is_match = match mount.fs_type {
                     "cgroup2" => controllers.is_empty(),
                     "cgroup" => has(controllers) && has(mount.options),
                     _ => false,
@@ -73,18 +73,18 @@ impl CgroupMembership {
             let below = cgroup.and_then(|cgroup| cgroup.strip_prefix(&mount.root).ok());
             let is_visible = |below: &&Path| !below.components().any(|c| c == Component::ParentDir);
             if let Some(below) = below.filter(is_visible) {
-                groups.extend(below.ancestors().map(|group| mount.point.join(group)));
+                groups.extend(below.ancestors().map(|group| mount.mount_point.join(group)));
             }
         }
         groups
     }
 }
 
-/// A line of proc_pid_mountinfo(5).
+/// A line of `/proc/self/mountinfo`; see proc_pid_mountinfo(5).
 struct Mount<'l> {
     root: PathBuf,
-    point: PathBuf,
-    kind: &'l str,
+    mount_point: PathBuf,
+    fs_type: &'l str,
     options: &'l str,
 }
 
@@ -93,15 +93,15 @@ impl Mount<'_> {
         let (mount, file_system) = line.split_once(" - ")?;
         let (mut paths, mut fields) = (mount.split(' ').skip(3), file_system.split(' '));
         Some(Mount {
-            root: unescape(paths.next()?),
-            point: unescape(paths.next()?),
-            kind: fields.next()?,
+            root: unescape_mount_path(paths.next()?),
+            mount_point: unescape_mount_path(paths.next()?),
+            fs_type: fields.next()?,
             options: fields.nth(1)?,
         })
     }
 }
 
-fn unescape(path: &str) -> PathBuf {
+fn unescape_mount_path(path: &str) -> PathBuf {
     let path = path.replace("\\040", " ").replace("\\011", "\t");
     path.replace("\\012", "\n").replace("\\134", "\\").into()
 }
@@ -121,7 +121,7 @@ mod tests {
 
     /// Creates `files` in a temporary directory, and returns the memory and CPU limits. In `mounts`, `@` stands for
     /// that directory.
-    fn limits(cgroups: &str, mounts: &str, files: &[(&str, &str)]) -> (Option<u64>, Option<f64>) {
+    fn read_limits(cgroups: &str, mounts: &str, files: &[(&str, &str)]) -> (Option<u64>, Option<f64>) {
         let root = tempfile::Builder::new().prefix("a b").tempdir().unwrap();
         for (name, text) in files {
             let file = root.path().join(name);
@@ -136,11 +136,11 @@ mod tests {
         (membership.memory_limit_bytes(), membership.cpu_quota())
     }
 
-    const UNIFIED: &str = "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
-                           30 22 0:26 / @ rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
+    const CGROUP_V2_MOUNTINFO: &str = "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                                       30 22 0:26 / @ rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
 
     #[test]
-    fn a_service_has_the_lowest_limit_of_itself_and_its_slices() {
+    fn a_systemd_service_gets_the_lowest_limit_of_its_cgroup_and_its_parent_slices() {
         let files = [
             ("db.slice/memory.max", "1000"),
             ("db.slice/cpu.max", "400000 100000"),
@@ -149,16 +149,16 @@ mod tests {
             ("other.slice/memory.max", "5"),
         ];
         let cgroup = "0::/db.slice/a:b.service\n";
-        assert_eq!(limits(cgroup, UNIFIED, &files), (Some(1000), Some(1.5)));
-        assert_eq!(limits("0::/\n", UNIFIED, &files), (None, None));
+        assert_eq!(read_limits(cgroup, CGROUP_V2_MOUNTINFO, &files), (Some(1000), Some(1.5)));
+        assert_eq!(read_limits("0::/\n", CGROUP_V2_MOUNTINFO, &files), (None, None));
     }
 
     #[test]
     fn a_cgroup_namespace_has_its_limits_at_the_root() {
         let files = [("memory.max", "2000"), ("cpu.max", "max 100000")];
-        assert_eq!(limits("0::/\n", UNIFIED, &files), (Some(2000), None));
-        assert_eq!(limits("0::/../other\n", UNIFIED, &files), (None, None));
-        assert_eq!(limits("", "", &files), (None, None));
+        assert_eq!(read_limits("0::/\n", CGROUP_V2_MOUNTINFO, &files), (Some(2000), None));
+        assert_eq!(read_limits("0::/../other\n", CGROUP_V2_MOUNTINFO, &files), (None, None));
+        assert_eq!(read_limits("", "", &files), (None, None));
     }
 
     #[test]
@@ -172,8 +172,8 @@ mod tests {
             ("memory/memory.limit_in_bytes", "9223372036854771712"),
             ("memory/sub/memory.limit_in_bytes", "3000"),
         ];
-        assert_eq!(limits(cgroup, mounts, &files), (Some(3000), Some(2.5)));
+        assert_eq!(read_limits(cgroup, mounts, &files), (Some(3000), Some(2.5)));
         files[0].1 = "-1";
-        assert_eq!(limits(cgroup, mounts, &files), (Some(3000), None));
+        assert_eq!(read_limits(cgroup, mounts, &files), (Some(3000), None));
     }
 }

@@ -1,11 +1,12 @@
-//! A per-core clock that pauses while the core is stalled.
+//! A per-core clock that pauses while the core's thread is stalled.
 //!
 //! After a long command, or after being descheduled, a core finds all its timers due before it has read the messages
 //! that arrived meanwhile. Failure detectors would then wrongly time out their peers. This clock prevents that: it
-//! excludes the time for which a timer was overdue beyond [`CORE_STALL_MS`](crate::base::limits::CORE_STALL_MS).
+//! pauses once a timer is overdue by more than [`CORE_STALL_MS`](crate::base::limits::CORE_STALL_MS), until the core
+//! fires its timers again.
 //!
-//! The clock never runs faster than real time, so it is safe for leases that this node grants. Do not use it for leases
-//! that other nodes have granted.
+//! The clock never runs faster than real time, so it is safe for timing leases that this node grants: they can only
+//! expire late. Do not use it for leases that this node holds, which must never expire late.
 
 use std::cmp::Ordering;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -18,6 +19,7 @@ use super::timer;
 pub struct CoreInstant {
     /// The same instant on the system's monotonic clock.
     pub real: Instant,
+    /// `real` minus the total time for which the core has been stalled.
     core_time: Instant,
 }
 

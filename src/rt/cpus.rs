@@ -2,62 +2,62 @@
 
 use std::io;
 
-/// Words in a CPU mask. libc's `cpu_set_t` holds only 1024 CPUs, and a kernel that supports more rejects a mask of that
-/// size.
+/// The number of words in a CPU affinity mask. libc's `cpu_set_t` holds only 1024 CPUs, and a kernel that supports more
+/// CPUs rejects such a small mask.
 const MASK_WORDS: usize = 8192 / WORD_BITS;
 const WORD_BITS: usize = libc::c_ulong::BITS as usize;
 
-type Mask = [libc::c_ulong; MASK_WORDS];
+type CpuMask = [libc::c_ulong; MASK_WORDS];
 
 /// The CPUs of the main thread's affinity mask. Never empty.
 pub fn allowed() -> Vec<usize> {
-    let Some(mask) = process_mask() else {
+    let Some(mask) = process_affinity_mask() else {
         return vec![0];
     };
     let is_set = |cpu: &usize| mask[cpu / WORD_BITS] >> (cpu % WORD_BITS) & 1 == 1;
     (0..MASK_WORDS * WORD_BITS).filter(is_set).collect()
 }
 
-/// Pins the calling thread.
+/// Pins the calling thread to `cpu`.
 ///
 /// # Errors
 /// As sched_setaffinity(2).
 pub fn pin(cpu: usize) -> io::Result<()> {
-    let mut mask: Mask = [0; _];
+    let mut mask: CpuMask = [0; _];
     let word = mask.get_mut(cpu / WORD_BITS);
     *word.ok_or(io::ErrorKind::InvalidInput)? = 1 << (cpu % WORD_BITS);
-    set_mask(&mask)
+    set_thread_affinity(&mask)
 }
 
 /// Resets the calling thread's CPU affinity, which it inherited from a pinned core thread, to that of the process.
 pub(super) fn unpin() {
-    // SAFETY: the call fills a local of the size given.
-    let get_affinity = |mask: &mut Mask| unsafe {
-        libc::sched_getaffinity(0, size_of::<Mask>(), mask.as_mut_ptr().cast())
+    // SAFETY: the call writes only to `mask`, whose size it is given.
+    let get_affinity = |mask: &mut CpuMask| unsafe {
+        libc::sched_getaffinity(0, size_of::<CpuMask>(), mask.as_mut_ptr().cast())
     };
-    let mut inherited: Mask = [0; _];
+    let mut inherited: CpuMask = [0; _];
     // A seccomp filter may forbid `sched_setaffinity`, so it is called only if the thread really is pinned.
-    if let Some(mask) = process_mask()
+    if let Some(mask) = process_affinity_mask()
         && get_affinity(&mut inherited) == 0
         && inherited != mask
     {
-        let _ = set_mask(&mask);
+        let _ = set_thread_affinity(&mask);
     }
 }
 
-fn process_mask() -> Option<Mask> {
-    let mut mask: Mask = [0; _];
+fn process_affinity_mask() -> Option<CpuMask> {
+    let mut mask: CpuMask = [0; _];
     let main_thread = std::process::id() as libc::pid_t;
-    // SAFETY: the call fills a local of the size given.
+    // SAFETY: the call writes only to `mask`, whose size it is given.
     let got = unsafe {
-        libc::sched_getaffinity(main_thread, size_of::<Mask>(), mask.as_mut_ptr().cast())
+        libc::sched_getaffinity(main_thread, size_of::<CpuMask>(), mask.as_mut_ptr().cast())
     };
     (got == 0).then_some(mask)
 }
 
-fn set_mask(mask: &Mask) -> io::Result<()> {
-    // SAFETY: the call reads a mask of the size given.
-    match unsafe { libc::sched_setaffinity(0, size_of::<Mask>(), mask.as_ptr().cast()) } {
+fn set_thread_affinity(mask: &CpuMask) -> io::Result<()> {
+    // SAFETY: the call only reads `mask`, whose size it is given.
+    match unsafe { libc::sched_setaffinity(0, size_of::<CpuMask>(), mask.as_ptr().cast()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn a_child_of_a_pinned_thread_can_unpin_itself() {
         let count = || {
-            // SAFETY: zeros are an empty set, which the call fills.
+            // SAFETY: all zeros is a valid, empty `cpu_set_t`, which the call fills.
             unsafe {
                 let mut set: libc::cpu_set_t = std::mem::zeroed();
                 libc::sched_getaffinity(0, size_of_val(&set), &mut set);

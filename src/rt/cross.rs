@@ -1,8 +1,8 @@
 //! Wakes tasks from other threads.
 //!
-//! glommio delivers cross-thread wakes through its reactor, which never runs on a core that sleeps in quorate's own I/O
-//! queue ([`Ring`]). So the other thread only queues a task id and signals the core's doorbell (an eventfd), and the
-//! core's main task wakes the task.
+//! glommio delivers cross-thread wakes through its reactor, which never runs on a core thread, because that thread
+//! blocks in quorate's own io_uring or epoll instance ([`Ring`]). So the other thread only queues a task id and signals
+//! the core's doorbell (an eventfd), and the core's event loop wakes the task.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ struct WaitingTasks {
 }
 
 thread_local! {
-    static TASKS: RefCell<WaitingTasks> = RefCell::default();
+    static WAITING_TASKS: RefCell<WaitingTasks> = RefCell::default();
 }
 
 /// The waker that another thread holds.
@@ -47,11 +47,11 @@ impl WakeRegistration {
     /// Returns a waker with which another thread can wake the task of `context`. Every call returns the same waker.
     pub fn waker(&mut self, context: &Context<'_>) -> Waker {
         let Some(ring) = Ring::current() else {
-            // Without a ring, the executor handles cross-thread wakes itself.
+            // On a thread without a `Ring`, the executor handles cross-thread wakes itself.
             return context.waker().clone();
         };
         let (task_id, waker) = self.0.get_or_insert_with(|| {
-            let task_id = TASKS.with_borrow_mut(|tasks| {
+            let task_id = WAITING_TASKS.with_borrow_mut(|tasks| {
                 tasks.last_task_id += 1;
                 tasks.last_task_id
             });
@@ -62,7 +62,7 @@ impl WakeRegistration {
             )
         });
         let task = context.waker().clone();
-        let before = TASKS.with_borrow_mut(|tasks| tasks.wakers.insert(*task_id, task));
+        let before = WAITING_TASKS.with_borrow_mut(|tasks| tasks.wakers.insert(*task_id, task));
         drop(before);
         waker.clone()
     }
@@ -72,7 +72,7 @@ impl Drop for WakeRegistration {
     fn drop(&mut self) {
         if let Some((task_id, _)) = self.0.take() {
             // The thread-local may already be destroyed during thread exit.
-            let removed = TASKS.try_with(|tasks| tasks.borrow_mut().wakers.remove(&task_id));
+            let removed = WAITING_TASKS.try_with(|tasks| tasks.borrow_mut().wakers.remove(&task_id));
             drop(removed);
         }
     }
@@ -81,7 +81,7 @@ impl Drop for WakeRegistration {
 /// Wakes the tasks for which other threads have queued a wake.
 pub(super) fn wake_queued(doorbell: &Doorbell) {
     for task_id in doorbell.take_task_wakes() {
-        let waker = TASKS.with_borrow(|tasks| tasks.wakers.get(&task_id).cloned());
+        let waker = WAITING_TASKS.with_borrow(|tasks| tasks.wakers.get(&task_id).cloned());
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -109,7 +109,7 @@ mod tests {
     use crate::rt::net::run_test;
 
     #[test]
-    fn a_thread_wakes_a_core_that_sleeps() {
+    fn a_wake_from_another_thread_reaches_a_sleeping_core_promptly() {
         let latency = run_test(async {
             let mut latency = Duration::MAX;
             for _ in 0..20 {
@@ -122,7 +122,7 @@ mod tests {
                     std::thread::sleep(Duration::from_millis(10));
                     sender.send(Instant::now()).expect("the receiver is alive");
                 });
-                let sent = ended.await.expect("the task ends").expect("it was sent");
+                let sent = ended.await.expect("the task ends").expect("the thread sends its timestamp");
                 latency = latency.min(sent.elapsed());
                 thread.join().expect("the thread ends");
             }

@@ -1,7 +1,7 @@
 //! Cancellation of detached tasks.
 //!
-//! An executor that ends leaks the tasks that are waiting, with all that they own. A task that waits for a stopped
-//! main task would keep the node's directory locked for the life of the process.
+//! When an executor exits, it leaks its pending tasks and everything that they own. Unless it is cancelled, a task that
+//! waits for a stopped event loop would keep the node's data directory locked for the life of the process.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -16,14 +16,14 @@ type TaskSlot = RefCell<Option<Task>>;
 
 thread_local! {
     /// The cancellable tasks of this thread. Finished ones are pruned when the vector reaches its capacity.
-    static TASKS: RefCell<Vec<Weak<TaskSlot>>> = const { RefCell::new(Vec::new()) };
+    static CANCELLABLE_TASKS: RefCell<Vec<Weak<TaskSlot>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs `task` until it returns or [`cancel_spawned`] drops it.
+/// Wraps `task` in a future that runs it until it returns or [`cancel_spawned`] drops it.
 #[cfg_attr(feature = "sim", allow(dead_code))]
-pub(super) fn cancellable(task: Task) -> impl Future<Output = ()> {
+pub(super) fn make_cancellable(task: Task) -> impl Future<Output = ()> {
     let slot = Rc::new(RefCell::new(Some(task)));
-    TASKS.with_borrow_mut(|tasks| {
+    CANCELLABLE_TASKS.with_borrow_mut(|tasks| {
         if tasks.len() == tasks.capacity() {
             tasks.retain(|task| task.strong_count() > 0);
             // Leave room for as many tasks again, so that pruning costs amortized O(1) per task.
@@ -43,7 +43,7 @@ pub(super) fn cancellable(task: Task) -> impl Future<Output = ()> {
 /// If called from one of those tasks.
 pub fn cancel_spawned() {
     // Pop one task at a time, because dropping a task may spawn another.
-    while let Some(task) = TASKS.with_borrow_mut(Vec::pop) {
+    while let Some(task) = CANCELLABLE_TASKS.with_borrow_mut(Vec::pop) {
         drop(task.upgrade().and_then(|slot| slot.take()));
     }
 }
@@ -65,7 +65,7 @@ mod tests {
                 let held = Rc::downgrade(&mailbox);
                 rt::spawn(async move { drop((receiver.await, mailbox)) });
                 (0..1000).for_each(|_| rt::spawn(async {}));
-                assert!(TASKS.with_borrow(Vec::len) < 10);
+                assert!(CANCELLABLE_TASKS.with_borrow(Vec::len) < 10);
                 assert_eq!(held.strong_count(), 1);
                 cancel_spawned();
                 assert_eq!(held.strong_count(), 0);

@@ -1,30 +1,31 @@
 //! Lazy freeing: drops large values on a background thread, so that no core blocks.
 //!
 //! Freeing a collection of ten million members takes a second. Structures that can grow that large pass their content
-//! to this module in `Drop`, which covers every cause: deletes, overwrites, expiry, `FLUSHALL` and finished
-//! checkpoints.
+//! to this module in `Drop`, which covers every way in which they are freed: deletes, overwrites, expiry, `FLUSHALL`
+//! and finished checkpoints.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam::channel::{Sender, bounded};
 
-/// The queue length. When the queue is full, the caller frees the value itself, so freeing keeps up with allocation.
+/// The capacity of the queue of values to free. When the queue is full, the caller frees the value itself, so freeing
+/// keeps up with allocation.
 const QUEUE_LEN_MAX: usize = 1024;
 
 /// The nice(1) value of background threads.
 const NICENESS: i32 = 10;
 
 /// The number of values that are queued or being freed.
-static PENDING: AtomicUsize = AtomicUsize::new(0);
+static PENDING_DROPS: AtomicUsize = AtomicUsize::new(0);
 
-static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
+static GARBAGE_SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
     let (sender, receiver) = bounded::<Box<dyn Send>>(QUEUE_LEN_MAX);
     let free = move || {
         lower_priority();
         for garbage in receiver {
             drop(garbage);
-            PENDING.fetch_sub(1, Ordering::Release);
+            PENDING_DROPS.fetch_sub(1, Ordering::Release);
         }
     };
     let thread = std::thread::Builder::new().name("discard".into());
@@ -34,21 +35,21 @@ static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
 /// Drops `garbage` on the background thread, or inline if its queue is full.
 #[cold]
 pub fn discard(garbage: impl Send + 'static) {
-    if let Some(sender) = &*SENDER {
-        PENDING.fetch_add(1, Ordering::Relaxed);
+    if let Some(sender) = &*GARBAGE_SENDER {
+        PENDING_DROPS.fetch_add(1, Ordering::Relaxed);
         // A rejected value is returned in the error, and dropped with it.
         if sender.try_send(Box::new(garbage)).is_err() {
-            PENDING.fetch_sub(1, Ordering::Release);
+            PENDING_DROPS.fetch_sub(1, Ordering::Release);
         }
     }
 }
 
 /// Whether memory is still being freed. Always false in a simulation, which must not depend on a real thread.
 pub fn is_discarding() -> bool {
-    !cfg!(feature = "sim") && PENDING.load(Ordering::Acquire) > 0
+    !cfg!(feature = "sim") && PENDING_DROPS.load(Ordering::Acquire) > 0
 }
 
-/// Removes the CPU pinning that this thread inherited from a core, and lowers its priority.
+/// Removes the CPU pinning that this thread inherited from a core thread, and lowers its priority.
 pub fn lower_priority() {
     // SAFETY: `set` is plain data of the given size, and only this thread's scheduling changes. The main thread, whose
     // mask is copied, is not pinned.

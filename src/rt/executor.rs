@@ -15,16 +15,17 @@ use super::backend::Backend;
 use super::local;
 
 /// The size of glommio's registered buffers. They are unused, so this is the minimum.
-const IO_MEMORY_BYTES: usize = 64 * 1024;
+const GLOMMIO_IO_MEMORY_BYTES: usize = 64 * 1024;
 
-/// The depth of glommio's three rings, which count as locked memory. At this depth, the rings of 8 cores, including
-/// quorate's own, fit in an `RLIMIT_MEMLOCK` of 8 MiB.
-const RING_DEPTH: usize = 128;
+/// The depth of glommio's three io_uring instances, which count as locked memory. At this depth, the io_uring instances
+/// of 8 cores, including those that quorate creates itself, fit in an `RLIMIT_MEMLOCK` of 8 MiB.
+const GLOMMIO_RING_DEPTH: usize = 128;
 
 /// Effectively disables glommio's preemption. If its timer fires between being armed and first checked, glommio treats
-/// its ready queue as empty and sleeps. (On a loaded machine this happens in one run of five at 1 ms, and never at 100
-/// ms or more.) A core's main task always yields or sleeps by itself, so glommio never sleeps while it exists.
-const PREEMPT_INTERVAL: Duration = Duration::from_secs(3600);
+/// its ready queue as empty and sleeps. (On a loaded machine this happens in one run of five with an interval of 1 ms,
+/// and never with 100 ms or more.) Preemption is not needed: a core's event-loop task always yields or blocks by
+/// itself, so glommio never sleeps while that task exists.
+const GLOMMIO_PREEMPT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The task executor of one thread.
 pub struct Executor(Option<LocalExecutor>);
@@ -41,14 +42,14 @@ impl Executor {
         // Probe first: glommio panics if it cannot create a ring.
         drop(IoUring::new(2)?);
         let made = LocalExecutorBuilder::default()
-            .io_memory(IO_MEMORY_BYTES)
-            .ring_depth(RING_DEPTH)
-            .preempt_timer(PREEMPT_INTERVAL)
+            .io_memory(GLOMMIO_IO_MEMORY_BYTES)
+            .ring_depth(GLOMMIO_RING_DEPTH)
+            .preempt_timer(GLOMMIO_PREEMPT_INTERVAL)
             .make()?;
         Ok(Executor(Some(made)))
     }
 
-    /// Runs `future`, and the tasks that it spawns, until it ends.
+    /// Runs `future`, and the tasks that it spawns, until `future` completes.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         // Erase the future's type, so that its code is not compiled once for each executor.
         let future: Pin<&mut dyn Future<Output = T>> = std::pin::pin!(future);
@@ -60,12 +61,12 @@ impl Executor {
 }
 
 thread_local! {
-    static POLLS: Cell<u64> = const { Cell::new(0) };
+    static POLL_COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The number of task polls on this thread. If it is unchanged, no task was ready in between.
+/// The number of task polls on this thread. If two calls return the same number, no task ran between them.
 pub(super) fn poll_count() -> u64 {
-    POLLS.get()
+    POLL_COUNT.get()
 }
 
 pin_project! {
@@ -80,14 +81,14 @@ impl<F: Future> Future for PollCounter<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        POLLS.set(POLLS.get().wrapping_add(1));
+        POLL_COUNT.set(POLL_COUNT.get().wrapping_add(1));
         self.project().future.poll(context)
     }
 }
 
-/// Wraps a task so that its polls are counted. Every task needs this, because the main task sleeps only when no other
-/// task has run.
-pub fn counted<F: Future>(future: F) -> PollCounter<F> {
+/// Wraps a task so that its polls are counted. Every task needs this, because the event loop sleeps only if no other
+/// task was polled since it last yielded.
+pub fn count_polls<F: Future>(future: F) -> PollCounter<F> {
     PollCounter { future }
 }
 
@@ -96,12 +97,12 @@ pub fn counted<F: Future>(future: F) -> PollCounter<F> {
 /// must hold no borrow that the task needs.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
     #[cfg(not(feature = "sim"))]
-    let future = super::detached::cancellable(Box::pin(future));
+    let future = super::detached::make_cancellable(Box::pin(future));
     spawn_uncancellable(future);
 }
 
-/// As [`spawn`], for a task that must not be dropped while it waits, such as one that owns a descriptor on which a
-/// [`file`](super::file) operation is in flight.
+/// Like [`spawn`], but for a task that must not be dropped while it waits, such as one that owns a descriptor on which
+/// a [`file`](super::file) operation is in flight.
 pub fn spawn_uncancellable(future: impl Future<Output = ()> + 'static) {
     #[cfg(feature = "sim")]
     return super::sim::spawn(future);
@@ -109,17 +110,18 @@ pub fn spawn_uncancellable(future: impl Future<Output = ()> + 'static) {
     drop(spawn_joinable(future));
 }
 
-/// As [`spawn_uncancellable`], with a handle for the task's value.
+/// Like [`spawn_uncancellable`], but returns a handle for the task's output.
 pub fn spawn_joinable<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     // Boxed, so that neither executor's task code is compiled again for each kind of future.
     let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
     JoinHandle(match local::is_current() {
-        true => BackendTask::Local(Some(local::spawn(counted(future)).fallible())),
-        false => BackendTask::Glommio(glommio::spawn_local(counted(future)).detach()),
+        true => BackendTask::Local(Some(local::spawn(count_polls(future)).fallible())),
+        false => BackendTask::Glommio(glommio::spawn_local(count_polls(future)).detach()),
     })
 }
 
-/// A task's value, or `None` if its executor dropped it. Dropping the handle leaves the task running.
+/// A future for a task's output, which is `None` if the executor dropped the task. Dropping the handle leaves the task
+/// running.
 pub struct JoinHandle<T>(BackendTask<T>);
 
 enum BackendTask<T> {
@@ -134,7 +136,7 @@ impl<T> Future for JoinHandle<T> {
         match &mut self.0 {
             BackendTask::Glommio(task) => Pin::new(task).poll(context),
             BackendTask::Local(Some(task)) => Pin::new(task).poll(context),
-            BackendTask::Local(None) => unreachable!("taken only when it is dropped"),
+            BackendTask::Local(None) => unreachable!("the task is taken only when its handle is dropped"),
         }
     }
 }

@@ -53,7 +53,7 @@ impl AlignedBuffer {
         }
     }
 
-    fn grow(&mut self, bytes: usize) {
+    fn ensure_capacity(&mut self, bytes: usize) {
         if bytes > self.capacity() {
             let pages = bytes
                 .div_ceil(BLOCK_BYTES)
@@ -65,7 +65,7 @@ impl AlignedBuffer {
     /// Appends `bytes`.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         let start = self.len;
-        self.grow(start + bytes.len());
+        self.ensure_capacity(start + bytes.len());
         self.len += bytes.len();
         self.as_mut_slice()[start..].copy_from_slice(bytes);
     }
@@ -74,14 +74,14 @@ impl AlignedBuffer {
     pub fn pad_to(&mut self, multiple: usize) {
         let start = self.len;
         let end = start.next_multiple_of(multiple);
-        self.grow(end);
+        self.ensure_capacity(end);
         self.len = end;
         self.as_mut_slice()[start..].fill(0);
     }
 
     pub fn as_slice(&self) -> &[u8] {
         // SAFETY: `pages` is contiguous, initialised memory of `capacity()` bytes and `len` never
-        // exceeds that (`grow` precedes every change of `len`).
+        // exceeds that (`ensure_capacity` precedes every change of `len`).
         unsafe { std::slice::from_raw_parts(self.pages.as_ptr().cast(), self.len) }
     }
 
@@ -101,11 +101,12 @@ impl std::ops::Deref for AlignedBuffer {
 
 /// Writes `buffer` at `offset` of `fd`, which must be opened with `O_DIRECT`. Length and offset must be multiples of
 /// [`BLOCK_BYTES`]. Returns the number of bytes written, and the buffer. With `durable`, the data is on disk on
-/// completion. Otherwise an [`fdatasync`] must follow, and only its completion notifies the core's main task.
+/// completion. Otherwise an [`fdatasync`] must follow, and only the completion of that sync is reported to the core's
+/// event loop.
 ///
-/// If the disk needs a cache flush, the kernel completes a durable write in a worker on the CPU that takes the disk's
-/// interrupts. That is 0.05 ms faster than a write and [`fdatasync`] if that CPU is idle, but up to a time slice slower
-/// if it is busy.
+/// If the disk needs a cache flush, the kernel completes a durable write in a kernel worker thread on the CPU that
+/// handles the disk's interrupts. That is 0.05 ms faster than a write and [`fdatasync`] if that CPU is idle, but up to
+/// a scheduler time slice slower if it is busy.
 pub async fn write_direct(
     fd: RawFd,
     buffer: AlignedBuffer,
@@ -122,8 +123,8 @@ pub async fn write_direct(
         };
         let op = Op { fd, action };
         if durable {
-            // SAFETY: the bytes are on the heap and belong to `buffer`, which the ring keeps until the write completes.
-            // Moving the handle does not move them.
+            // SAFETY: the bytes are on the heap and belong to `buffer`, which the core's I/O queue (`ring`) keeps until
+            // the write completes. Moving `buffer` does not move them.
             return unsafe { ring.run_file_op(op, buffer) }.await;
         }
         // SAFETY: as above.
@@ -136,7 +137,7 @@ pub async fn write_direct(
     .await
 }
 
-/// One blocking `pwritev2`.
+/// Writes with one blocking `pwritev2`, which may write only part of `buffer`.
 pub(super) fn write_blocking(
     fd: RawFd,
     buffer: &[u8],
@@ -174,11 +175,11 @@ pub async fn fdatasync(fd: RawFd) -> io::Result<()> {
 }
 
 thread_local! {
-    /// The job queue of this core's helper thread, which exits with the core.
-    static HELPER: OnceCell<Sender<Box<dyn FnOnce() + Send>>> = const { OnceCell::new() };
+    /// The job queue of this core's helper thread, which runs blocking calls and exits with the core's thread.
+    static HELPER_JOB_QUEUE: OnceCell<Sender<Box<dyn FnOnce() + Send>>> = const { OnceCell::new() };
 }
 
-fn start_helper() -> Sender<Box<dyn FnOnce() + Send>> {
+fn spawn_helper_thread() -> Sender<Box<dyn FnOnce() + Send>> {
     // The queue is bounded by the number of tasks that await a job.
     let (sender, receiver) = unbounded::<Box<dyn FnOnce() + Send>>();
     let help = move || receiver.into_iter().for_each(|work| work());
@@ -191,8 +192,8 @@ fn start_helper() -> Sender<Box<dyn FnOnce() + Send>> {
     sender
 }
 
-/// Runs `work` on this core's helper thread, for rare calls that may block for long (a cold read, a very large write).
-/// The thread hop costs 25-50 us. Runs inline if no thread can be spawned.
+/// Runs `work` on this core's helper thread, for rare calls that may block for long (an uncached read, a very large
+/// write). The handoff between threads costs 25-50 us. Runs inline if no thread can be spawned.
 ///
 /// # Panics
 /// If `work` panics.
@@ -213,7 +214,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 /// Like [`blocking`], but does not wait. Jobs of one core run in order. `work` must not panic.
 pub fn in_background(work: impl FnOnce() + Send + 'static) {
-    let sent = HELPER.with(|helper| helper.get_or_init(start_helper).send(Box::new(work)));
+    let sent = HELPER_JOB_QUEUE.with(|helper| helper.get_or_init(spawn_helper_thread).send(Box::new(work)));
     if let Err(SendError(work)) = sent {
         work();
     }

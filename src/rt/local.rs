@@ -1,6 +1,6 @@
-//! The task executor of the epoll backend. glommio cannot start without io_uring.
+//! The single-threaded task executor of the epoll backend, needed because glommio cannot start without io_uring.
 //!
-//! It schedules as glommio does: a new task runs at once, and woken tasks run in order.
+//! It schedules as glommio does: a new task runs at once, and woken tasks run in FIFO order.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -19,36 +19,36 @@ use crate::base::sync::Mutex;
 struct RemoteWakeQueue {
     thread: Thread,
     /// The tasks that other threads have woken. `None` once the executor has ended.
-    woken: Mutex<Option<Vec<Runnable>>>,
-    any_woken: AtomicBool,
+    woken_tasks: Mutex<Option<Vec<Runnable>>>,
+    has_woken_tasks: AtomicBool,
 }
 
 struct ExecutorState {
     remote: Arc<RemoteWakeQueue>,
-    ready: VecDeque<Runnable>,
+    ready_tasks: VecDeque<Runnable>,
 }
 
 thread_local! {
-    static LOCAL: RefCell<Option<ExecutorState>> = const { RefCell::new(None) };
+    static CURRENT_EXECUTOR: RefCell<Option<ExecutorState>> = const { RefCell::new(None) };
 }
 
 /// Whether this executor runs on the calling thread.
 #[inline]
 pub(super) fn is_current() -> bool {
-    LOCAL.with_borrow(Option::is_some)
+    CURRENT_EXECUTOR.with_borrow(Option::is_some)
 }
 
-/// Runs `future`, and the tasks that it spawns, until it ends.
+/// Runs `future`, and the tasks that it spawns, until `future` completes.
 pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
     let remote = Arc::new(RemoteWakeQueue {
         thread: thread::current(),
-        woken: Mutex::new(Some(Vec::new())),
-        any_woken: AtomicBool::new(false),
+        woken_tasks: Mutex::new(Some(Vec::new())),
+        has_woken_tasks: AtomicBool::new(false),
     });
-    assert!(!is_current(), "one executor for each thread");
-    LOCAL.set(Some(ExecutorState {
+    assert!(!is_current(), "this thread already runs an executor");
+    CURRENT_EXECUTOR.set(Some(ExecutorState {
         remote: remote.clone(),
-        ready: VecDeque::new(),
+        ready_tasks: VecDeque::new(),
     }));
     let _running = ExecutorGuard(remote.clone());
     let mut future = pin!(future);
@@ -77,8 +77,8 @@ pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
 /// # Panics
 /// Outside of [`run`].
 pub(super) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
-    let remote = LOCAL.with_borrow(|local| Some(local.as_ref()?.remote.clone()));
-    let remote = remote.expect("an executor runs");
+    let remote = CURRENT_EXECUTOR.with_borrow(|local| Some(local.as_ref()?.remote.clone()));
+    let remote = remote.expect("an executor is running on this thread");
     let (runnable, task) =
         async_task::spawn_local(future, move |runnable| schedule(&remote, runnable));
     runnable.run();
@@ -88,14 +88,14 @@ pub(super) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Ta
 fn schedule(remote: &Arc<RemoteWakeQueue>, runnable: Runnable) {
     let mut runnable = Some(runnable);
     // The thread-local may already be destroyed during thread exit.
-    let _ = LOCAL.try_with(|local| match &mut *local.borrow_mut() {
-        Some(local) if Arc::ptr_eq(&local.remote, remote) => local.ready.extend(runnable.take()),
+    let _ = CURRENT_EXECUTOR.try_with(|local| match &mut *local.borrow_mut() {
+        Some(local) if Arc::ptr_eq(&local.remote, remote) => local.ready_tasks.extend(runnable.take()),
         _ => {}
     });
     let Some(runnable) = runnable else { return };
-    if let Some(woken) = &mut *remote.woken.lock() {
+    if let Some(woken) = &mut *remote.woken_tasks.lock() {
         woken.push(runnable);
-        remote.any_woken.store(true, Ordering::Release);
+        remote.has_woken_tasks.store(true, Ordering::Release);
         return remote.thread.unpark();
     }
     // The executor has exited. As with glommio, the task is leaked: the caller may be another thread, or hold a borrow
@@ -104,28 +104,28 @@ fn schedule(remote: &Arc<RemoteWakeQueue>, runnable: Runnable) {
 }
 
 fn next_runnable(remote: &RemoteWakeQueue) -> Option<Runnable> {
-    LOCAL.with_borrow_mut(|local| {
-        let ready = &mut local.as_mut()?.ready;
-        if remote.any_woken.load(Ordering::Acquire) {
-            let mut woken = remote.woken.lock();
-            remote.any_woken.store(false, Ordering::Relaxed);
+    CURRENT_EXECUTOR.with_borrow_mut(|local| {
+        let ready = &mut local.as_mut()?.ready_tasks;
+        if remote.has_woken_tasks.load(Ordering::Acquire) {
+            let mut woken = remote.woken_tasks.lock();
+            remote.has_woken_tasks.store(false, Ordering::Relaxed);
             ready.extend(woken.iter_mut().flat_map(std::mem::take));
         }
         ready.pop_front()
     })
 }
 
-/// Parks the thread while no task is ready. Reached only on a thread without a [`Ring`](super::Ring). On a core, the
-/// main task is always ready, and does the sleeping itself, in the ring.
+/// Parks the thread while no task is ready. Reached only on a thread without an I/O queue ([`Ring`](super::Ring)). On a
+/// core thread, the event-loop task is always ready, and blocks in epoll itself when it is idle.
 fn park_until_ready() {
-    match timer::until_next() {
+    match timer::time_until_next_deadline() {
         Some(due) => thread::park_timeout(due),
         None => thread::park(),
     }
-    timer::fire();
+    timer::fire_due_timers();
 }
 
-/// Ends the executor, also after a panic, and drops the tasks that are ready.
+/// Shuts down the executor when dropped, even after a panic, and drops the tasks that are ready.
 struct ExecutorGuard(Arc<RemoteWakeQueue>);
 
 impl Drop for ExecutorGuard {
@@ -134,8 +134,8 @@ impl Drop for ExecutorGuard {
         while let Some(runnable) = next_runnable(&self.0) {
             drop(runnable);
         }
-        let late = self.0.woken.lock().take();
-        drop((LOCAL.take(), late));
+        let late = self.0.woken_tasks.lock().take();
+        drop((CURRENT_EXECUTOR.take(), late));
     }
 }
 
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_and_other_threads_wake_an_executor_without_a_ring() {
+    fn timers_and_other_threads_wake_an_executor_that_has_no_event_loop() {
         let (sender, receiver) = oneshot::channel();
         let sum = run(async {
             let task = spawn(receiver);

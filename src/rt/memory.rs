@@ -7,12 +7,12 @@ static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 static FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The lowest sample since [`FRAGMENTED_BYTES`] was last updated.
+/// The lowest fragmentation sampled since [`FRAGMENTED_BYTES`] was last updated.
 static LOWEST_FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// The fixed memory usage that a simulated node reports. With this as its `maxmemory`, a node must evict for every
-/// write.
-const SIMULATED_BYTES: u64 = 1 << 30;
+/// The fixed memory usage that a simulated node reports. If `maxmemory` is set to this value, the node must evict keys
+/// for every write.
+const SIMULATED_USED_BYTES: u64 = 1 << 30;
 
 static SAMPLE_COUNT: AtomicU64 = AtomicU64::new(0);
 
@@ -65,11 +65,11 @@ pub fn is_usage_per_node() -> bool {
     cfg!(feature = "sim") || super::allocator::has_hooks()
 }
 
-/// The bytes currently allocated, or 0 if the allocator is not [`Counted`](super::Counted). O(1).
+/// The bytes currently allocated, or 0 if the global allocator is not [`Counted`](super::Counted). O(1).
 #[inline]
 pub fn used_bytes() -> u64 {
     if cfg!(feature = "sim") {
-        return SIMULATED_BYTES;
+        return SIMULATED_USED_BYTES;
     }
     super::allocator::allocated_bytes().unwrap_or(0)
 }
@@ -84,7 +84,7 @@ pub fn peak_used_bytes() -> u64 {
 pub fn sample() {
     let in_use = used_bytes();
     PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
-    let wasted = private_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
+    let wasted = anonymous_resident_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
     let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)
@@ -102,12 +102,12 @@ pub fn fragmented_bytes() -> u64 {
 
 /// The kernel's page size: 16 or 64 KiB on some Arm and POWER systems.
 fn page_bytes() -> u64 {
-    // SAFETY: `sysconf` takes no pointers, and cannot fail for this name.
+    // SAFETY: `sysconf` takes no pointers, and cannot fail for `_SC_PAGESIZE`.
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
 }
 
 /// Resident pages that are neither file-backed nor shared.
-fn private_pages() -> Option<u64> {
+fn anonymous_resident_pages() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let mut numbers = text
         .split(' ')
@@ -129,15 +129,16 @@ pub fn prefetch<T>(at: *const T) {
     let _ = at;
 }
 
-/// Size classes are [`SMALL_STEP_BYTES`] apart up to this size. Above it, there are four classes per power of two.
-const SMALL_BYTES_MAX: usize = 64;
+/// Size classes are [`SMALL_SIZE_CLASS_SPACING_BYTES`] apart up to this size. Above it, there are four classes per
+/// power of two.
+const SMALL_SIZE_CLASS_BYTES_MAX: usize = 64;
 
 /// The spacing of mimalloc's smallest size classes, as `build.rs` compiles it.
-const SMALL_STEP_BYTES: usize = 8;
+const SMALL_SIZE_CLASS_SPACING_BYTES: usize = 8;
 
-/// Allocations above the largest class are rounded up to a multiple of this. It is a constant, not the kernel's page
-/// size, because all replicas must count the same sizes.
-const LARGE_STEP_BYTES: usize = 4096;
+/// Allocations above the largest size class are rounded up to a multiple of this. It is a constant, not the kernel's
+/// page size, because all replicas must compute the same memory usage for the same data.
+const LARGE_ALLOCATION_GRANULARITY_BYTES: usize = 4096;
 
 /// The largest size class. Larger allocations get dedicated pages.
 const SIZE_CLASS_BYTES_MAX: usize = 512 * 1024;
@@ -146,11 +147,11 @@ const SIZE_CLASS_BYTES_MAX: usize = 512 * 1024;
 /// embedding application's allocator. O(1).
 #[inline]
 pub const fn good_size(bytes: usize) -> usize {
-    if bytes <= SMALL_BYTES_MAX {
-        return bytes.next_multiple_of(SMALL_STEP_BYTES);
+    if bytes <= SMALL_SIZE_CLASS_BYTES_MAX {
+        return bytes.next_multiple_of(SMALL_SIZE_CLASS_SPACING_BYTES);
     }
     if bytes > SIZE_CLASS_BYTES_MAX {
-        return bytes.next_multiple_of(LARGE_STEP_BYTES);
+        return bytes.next_multiple_of(LARGE_ALLOCATION_GRANULARITY_BYTES);
     }
     let step = 1 << ((bytes - 1).ilog2() - 2);
     bytes.next_multiple_of(step)

@@ -1,4 +1,4 @@
-//! Bounded queues between cores: each core has one, to which the others push.
+//! Message passing between cores: each core has one bounded inbox queue, to which all other cores push.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,19 +7,20 @@ use crossbeam::queue::ArrayQueue;
 
 use super::park::Doorbell;
 
-/// A core's queue capacity per sending core. Each message carries a batch, so this is enough for many event-loop
-/// iterations.
+/// A core's queue capacity per sending core. Each message carries a whole batch of work, so this is enough for many
+/// event-loop iterations.
 const MESSAGES_PER_SENDER: usize = 128;
 
 /// A FIFO of messages, each with its sending core.
 type Queue<M> = Arc<ArrayQueue<(usize, M)>>;
 
-/// Sends messages of one kind to the cores of a node, the sender's own included. Messages to one core keep their order.
+/// Sends messages of type `M` to any core of this node, including the sending core. Messages to one core keep their
+/// order.
 pub trait Outbox<M> {
     fn send(&mut self, core: usize, message: M);
 }
 
-/// One core's endpoints: its own inbox, and a sender for each other core's.
+/// One core's endpoint in the all-to-all mesh of queues: its own inbox, and a sender for the inbox of each other core.
 pub struct Mesh<M> {
     core: usize,
     senders: Vec<Option<Sender<M>>>,
@@ -28,14 +29,15 @@ pub struct Mesh<M> {
 
 struct Sender<M> {
     queue: Queue<M>,
-    /// Messages that did not fit in the queue, oldest first. Bounded by the in-flight limits of the core's connections,
-    /// which are not read while their requests wait here.
+    /// Messages that did not fit in the queue, oldest first. Their number is bounded, because each client connection
+    /// has a limit on requests in flight, and is not read while its requests wait here.
     overflow: VecDeque<M>,
+    /// The eventfd that wakes the receiving core.
     doorbell: Doorbell,
     needs_flush: bool,
 }
 
-/// Makes the queues of `doorbells.len()` cores.
+/// Creates the mesh and returns one endpoint per core. `doorbells` has, for each core, the eventfd that wakes it.
 pub fn create_mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
     let count = doorbells.len();
     let capacity = MESSAGES_PER_SENDER * count.saturating_sub(1).max(1);
@@ -81,7 +83,7 @@ impl<M> Mesh<M> {
         }
     }
 
-    /// Retries overflowed messages, and wakes every core that has new messages.
+    /// Retries the messages that did not fit in their queue, and wakes every core that has new messages.
     pub fn flush(&mut self) {
         for sender in self
             .senders
@@ -100,7 +102,7 @@ impl<M> Mesh<M> {
         }
     }
 
-    /// Whether overflowed messages remain, so that [`Mesh::flush`] must be called again.
+    /// Whether some messages still do not fit in their queue, so that [`Mesh::flush`] must be called again.
     pub fn has_overflow(&self) -> bool {
         self.senders
             .iter()

@@ -1,9 +1,10 @@
 //! The runtime: executors, timers, each core's I/O queue (its *ring*), cross-core queues, wakeups, and the host's
 //! limits.
 //!
-//! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With io_uring the
-//! executor is glommio's, but the ring is quorate's own, because glommio's lacks COOP_TASKRUN, and its TCP streams cost
-//! a poll and two system calls per request. With epoll, both are quorate's own ([`backend`]).
+//! A *core* is one of a node's event-loop threads. Each core runs one [`Runtime`]: an executor for its tasks, and a
+//! [`ring`] for sockets and files. With io_uring the executor is glommio's, but the ring is quorate's own, because
+//! glommio's lacks COOP_TASKRUN, and its TCP streams cost a poll and two system calls per request. With epoll, both the
+//! executor and the ring are quorate's own ([`backend`]).
 //!
 //! The core's main task runs its event loop, and ends each iteration with [`Ring::submit_and_wait`]. That call lets the
 //! other tasks run and fires the timers ([`timer`]). If no work is left, the thread sleeps until the kernel or its
@@ -12,15 +13,15 @@
 //!
 //! Invariants
 //! - Only this module uses `glommio::`.
-//! - All cores of a node have the same backend, and nothing outside this module depends on which.
+//! - All cores of a node have the same backend, and nothing outside this module depends on which backend that is.
 //! - Only the thread that created a ring submits to it (SINGLE_ISSUER).
 //! - A buffer that the kernel may write to or read from is owned by the ring until its completion.
-//! - A core announces that it will sleep before it checks its queues for the last time, so any later push to one of
-//!   them wakes it.
+//! - A core marks itself as parked before its final check of its queues, so any later push to one of them wakes it.
 //! - Futures that other threads wake are awaited through [`cross_thread`]. Every task goes through [`spawn`] or
-//!   [`counted`], which record each poll, because a core sleeps when no task was polled.
+//!   [`count_polls`], which record each poll, because a core takes an iteration without polls as the sign that it is
+//!   idle.
 //!
-//! Not done here: protocols and file formats (`net/resp/`, `storage/log/`).
+//! Out of scope: protocols and file formats (`net/resp/`, `storage/log/`).
 
 pub mod allocator;
 pub mod backend;
@@ -65,7 +66,7 @@ pub use core_instant::CoreInstant;
 pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
 pub use discard::{discard, is_discarding, lower_priority};
-pub use executor::{counted, sleep, spawn, spawn_uncancellable, yield_now};
+pub use executor::{count_polls, sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};

@@ -1,6 +1,7 @@
-//! TCP between nodes: connections whose operations are futures on the core's own ring.
+//! TCP connections between nodes. Their operations are futures that run on the core's *ring*: its io_uring or epoll I/O
+//! queue ([`Ring`]).
 //!
-//! Client sockets belong to the core's main task ([`Ring::receive`], [`Ring::send`]), but any task may use a
+//! Only the core's event loop uses client sockets ([`Ring::receive`], [`Ring::send`]), but any task may use a
 //! [`Stream`]. Each stream allows one receive and one send at a time. An operation owns its buffer and returns it with
 //! the result.
 
@@ -25,7 +26,7 @@ use crate::base::limits::{DNS_LOOKUPS_MAX, PEER_BACKLOG};
 pub struct Stream(Rc<TcpStream>);
 
 /// Shuts down a connection if an operation's future is dropped. The operation would otherwise hold the socket and its
-/// buffer until the peer acts.
+/// buffer until the peer sends, reads or closes.
 struct ShutdownOnDrop<'s>(Option<&'s Stream>);
 
 impl Drop for ShutdownOnDrop<'_> {
@@ -160,7 +161,7 @@ impl Stream {
 pub struct Listener(Rc<TcpListener>);
 
 impl Listener {
-    /// Listens on `address` exclusively.
+    /// Listens on `address`, after checking that no other socket listens there.
     ///
     /// # Errors
     /// As bind(2) and listen(2), `AddrInUse` among them.
@@ -171,7 +172,7 @@ impl Listener {
         Listener::share(address)
     }
 
-    /// Listens on `address`, even if this process already listens on an overlapping address.
+    /// Listens on `address`, even if this process already listens on an overlapping address (`SO_REUSEPORT`).
     ///
     /// # Errors
     /// As bind(2) and listen(2), `AddrInUse` among them.
@@ -188,7 +189,7 @@ impl Listener {
         self.0.local_addr()
     }
 
-    /// The next connection.
+    /// Waits for the next incoming connection.
     ///
     /// # Errors
     /// The errors of accept(2), including `EINVAL` once the listener is closed.
@@ -212,7 +213,7 @@ impl Listener {
 
 thread_local! {
     /// Counts this core's DNS lookups in flight: each holds a clone of this `Arc`.
-    static LOOKUPS: Arc<()> = Arc::new(());
+    static DNS_LOOKUPS_IN_FLIGHT: Arc<()> = Arc::new(());
 }
 
 /// Resolves `host`. Each lookup gets a new thread, because it may take many seconds and must not block the core's
@@ -224,7 +225,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
-    let lookup = LOOKUPS.with(Arc::clone);
+    let lookup = DNS_LOOKUPS_IN_FLIGHT.with(Arc::clone);
     if Arc::strong_count(&lookup) > 1 + DNS_LOOKUPS_MAX {
         let reason = "too many concurrent DNS lookups";
         return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
@@ -264,13 +265,13 @@ fn current_ring() -> io::Result<Ring> {
     Ring::current().ok_or_else(|| io::Error::other("this core has no ring"))
 }
 
-/// Runs a unit test's `future` to completion on a new executor with a ring and a main task, as on a node's core.
+/// Runs a unit test's `future` to completion on a new executor with a ring and an event loop, as on a node's core.
 #[cfg(test)]
 pub fn run_test<T: 'static>(future: impl Future<Output = T> + 'static) -> T {
     run_test_on(super::Backend::Uring, future)
 }
 
-/// Runs a test on each backend.
+/// Runs a test on each I/O backend: io_uring and epoll.
 #[cfg(test)]
 pub fn on_each_backend(test: impl AsyncFn()) {
     run_test_on(super::Backend::Uring, test());
@@ -279,8 +280,8 @@ pub fn on_each_backend(test: impl AsyncFn()) {
 
 #[cfg(test)]
 fn run_test_on<T>(backend: super::Backend, future: impl Future<Output = T>) -> T {
-    let doorbell = super::Doorbell::new().expect("a descriptor");
-    let runtime = super::Runtime::new(backend, doorbell).expect("a runtime");
+    let doorbell = super::Doorbell::new().expect("the eventfd is created");
+    let runtime = super::Runtime::new(backend, doorbell).expect("the runtime starts");
     runtime.run(async |ring| ring.drive(future).await)
 }
 
@@ -328,10 +329,10 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_lookups_are_limited() {
+    fn concurrent_dns_lookups_are_limited() {
         on_each_backend(async || {
             let mut slow: Vec<_> = (0..DNS_LOOKUPS_MAX)
-                .map(|_| LOOKUPS.with(Arc::clone))
+                .map(|_| DNS_LOOKUPS_IN_FLIGHT.with(Arc::clone))
                 .collect();
             let refused = resolve("localhost", 1).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
@@ -391,8 +392,8 @@ mod tests {
             );
             drop(stream);
             assert_eq!(accepted.receive(vec![0; 10]).await.0.unwrap(), 0);
-            // A listener with a full backlog neither accepts nor refuses. Cancelled connects must not leak their
-            // sockets.
+            // A listener with a full backlog neither accepts nor refuses connections. Cancelled connects must not leak
+            // their sockets.
             let unresponsive = socket::listen("127.0.0.1:0".parse().unwrap(), 0).unwrap();
             let unresponsive = unresponsive
                 .local_addr()

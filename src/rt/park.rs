@@ -1,4 +1,5 @@
-//! Parking and waking of cores.
+//! Parking (putting to sleep) and waking of core threads. Other threads wake a core through its [`Doorbell`]; tasks on
+//! the core itself keep it awake through its [`Parker`].
 
 use std::cell::Cell;
 use std::io;
@@ -16,9 +17,10 @@ pub struct Doorbell(Arc<DoorbellState>);
 struct DoorbellState {
     eventfd: OwnedFd,
     parked: AtomicBool,
-    /// The ids of tasks that other threads want woken, and whether there are any.
-    wakes: Mutex<Vec<u64>>,
-    has_wakes: AtomicBool,
+    /// The ids of the tasks that other threads have asked to wake.
+    task_ids_to_wake: Mutex<Vec<u64>>,
+    /// Lets the core check `task_ids_to_wake` without taking the lock.
+    has_tasks_to_wake: AtomicBool,
 }
 
 impl Doorbell {
@@ -36,8 +38,8 @@ impl Doorbell {
         Ok(Doorbell(Arc::new(DoorbellState {
             eventfd,
             parked: AtomicBool::new(false),
-            wakes: Mutex::default(),
-            has_wakes: AtomicBool::new(false),
+            task_ids_to_wake: Mutex::default(),
+            has_tasks_to_wake: AtomicBool::new(false),
         })))
     }
 
@@ -56,14 +58,14 @@ impl Doorbell {
 
     /// Queues a wake for the task with this id, and wakes the core.
     pub(super) fn wake_task(&self, task_id: u64) {
-        self.0.wakes.lock().push(task_id);
-        self.0.has_wakes.store(true, Ordering::Release);
+        self.0.task_ids_to_wake.lock().push(task_id);
+        self.0.has_tasks_to_wake.store(true, Ordering::Release);
         self.ring();
     }
 
     /// Whether any task wakes are queued.
     pub(super) fn has_task_wakes(&self) -> bool {
-        self.0.has_wakes.load(Ordering::Relaxed)
+        self.0.has_tasks_to_wake.load(Ordering::Relaxed)
     }
 
     /// Removes and returns the queued task ids.
@@ -71,8 +73,8 @@ impl Doorbell {
         if !self.has_task_wakes() {
             return Vec::new();
         }
-        self.0.has_wakes.store(false, Ordering::Relaxed);
-        std::mem::take(&mut *self.0.wakes.lock())
+        self.0.has_tasks_to_wake.store(false, Ordering::Relaxed);
+        std::mem::take(&mut *self.0.task_ids_to_wake.lock())
     }
 }
 
@@ -82,11 +84,11 @@ impl AsRawFd for Doorbell {
     }
 }
 
-/// Tracks whether a core's main task may sleep. Not `Send`.
+/// Tracks whether a core's event loop may sleep. Not `Send`.
 #[derive(Clone)]
-pub struct Parker(Rc<State>);
+pub struct Parker(Rc<ParkerState>);
 
-struct State {
+struct ParkerState {
     doorbell: Doorbell,
     notified: Cell<bool>,
 }
@@ -94,14 +96,14 @@ struct State {
 impl Parker {
     pub fn new(doorbell: Doorbell) -> Parker {
         let notified = Cell::new(false);
-        Parker(Rc::new(State { doorbell, notified }))
+        Parker(Rc::new(ParkerState { doorbell, notified }))
     }
 
     pub fn doorbell(&self) -> &Doorbell {
         &self.0.doorbell
     }
 
-    /// Makes the main task run another iteration before it sleeps. Must be called from the same core.
+    /// Makes the event loop run another iteration before it sleeps. Must be called from the same core.
     #[inline]
     pub fn notify(&self) {
         self.0.notified.set(true);
@@ -117,7 +119,8 @@ impl Parker {
         self.0.notified.set(false);
     }
 
-    /// Announces that the core is about to sleep. The caller must then check every queue once more before sleeping.
+    /// Marks the core as parked, so that [`Doorbell::ring`] writes to the eventfd from now on. The caller must then
+    /// check every queue once more before sleeping.
     pub(super) fn arm(&self) {
         self.0.doorbell.0.parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -1,8 +1,8 @@
-//! Preemption of a core's main task, for synchronous code that may run for seconds, such as a Lua script.
+//! Preemption of a core's event-loop task, for synchronous code that may run for seconds, such as a Lua script.
 //!
 //! The task is polled on a separate stack. At a [`yield_point`], that stack is suspended, the executor's other tasks
-//! run once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that it
-//! shares with a shard.
+//! run once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that also
+//! executes commands.
 //!
 //! Invariants
 //! - The suspended task keeps all its borrows. Code that reaches a [`yield_point`] holds no `RefCell` borrow
@@ -23,12 +23,13 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 /// The size of the task's stack: four times a thread's default. Only the pages that are touched use memory.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
-/// How long the task runs before it lets the other tasks run: a tenth of a heartbeat interval.
+/// How long the task runs before it lets the other tasks run: a tenth of a Raft heartbeat interval.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
 enum SuspendReason {
-    /// The task awaits something.
+    /// The task returned `Poll::Pending`.
     Pending,
+    /// The task reached a [`yield_point`] after its time slice was used up.
     Preempted,
 }
 

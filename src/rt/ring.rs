@@ -1,8 +1,8 @@
-//! A core's queue of I/O operations, on io_uring or on epoll.
+//! A core's *ring*: its queue of I/O operations and their completions, implemented with io_uring or with epoll.
 //!
-//! Operations on client sockets are returned as [`Completion`]s to the core's main task; those on files and peer
-//! sockets are futures. [`Ring::submit_and_wait`] submits the queued operations at the end of each event-loop
-//! iteration, collects completions, and sleeps if the core is idle.
+//! The results of operations on client sockets are returned as [`Completion`]s to the core's event loop. Operations on
+//! files and on peer (node-to-node) sockets are futures, which any task may await. [`Ring::submit_and_wait`] submits
+//! the queued operations at the end of each event-loop iteration, collects completions, and sleeps if the core is idle.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -16,17 +16,17 @@ use std::time::Duration;
 
 use super::backend::Backend;
 use super::driver::{
-    Action, Buffers, BusyPoller, CompletionAction, Driver, Epoll, Event, Op, Operations, Uring,
+    Action, BusyPoller, CompletionAction, Driver, Epoll, Event, Op, Operations, ReceiveBuffers, Uring,
     to_io_result,
 };
 use super::park::{Doorbell, Parker};
 use super::{blocking, cross, executor, timer};
 
-/// Longest sleep in [`Ring::drive`].
+/// The longest that the thread sleeps at a time in [`Ring::drive`].
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of yields to the executor's other tasks per iteration. Tasks wake each other, and the operations that
-/// they start are submitted together.
+/// Maximum number of yields to the executor's other tasks per event-loop iteration. Yielding several times lets tasks
+/// that wake each other all run, so that their operations are submitted together.
 const YIELDS_PER_ITERATION_MAX: usize = 4;
 
 /// Matches a completion to its socket operation. The caller chooses the value, which must fit in 56 bits.
@@ -45,6 +45,7 @@ pub enum Completion {
         token: Token,
         result: io::Result<usize>,
         buffer: Option<u16>,
+        /// Whether the multishot receive is still active, so that more completions will follow.
         more: bool,
     },
     /// A send completed; `result` is the number of bytes sent.
@@ -64,19 +65,21 @@ impl Default for VectoredSend {
     fn default() -> Self {
         VectoredSend {
             slices: Vec::new(),
-            // SAFETY: zeros are a header without an address and without data.
+            // SAFETY: all zeros is a valid `msghdr`, without an address and without data.
             header: unsafe { std::mem::zeroed() },
         }
     }
 }
 
+// An operation's tag (io_uring's `user_data`) has the operation type in its top byte. The other 56 bits hold a `Token`,
+// or the slab index of an awaited operation.
 const TAG_ACCEPT: u64 = 1 << 56;
 const TAG_RECEIVE: u64 = 2 << 56;
 const TAG_SEND: u64 = 3 << 56;
 const TAG_FILE: u64 = 4 << 56;
 const TAG_IGNORE: u64 = 5 << 56;
 const TAG_AWAITED_OP: u64 = 6 << 56;
-const KIND_MASK: u64 = 0xFF << 56;
+const TAG_TYPE_MASK: u64 = 0xFF << 56;
 
 /// One core's ring. Cheap to clone; not `Send`.
 #[derive(Clone)]
@@ -85,24 +88,24 @@ pub struct Ring(Rc<Inner>);
 struct Inner {
     // The driver must be dropped first, because it uses the buffers, the operations' memory and the doorbell.
     driver: RefCell<Driver>,
-    buffers: RefCell<Buffers>,
+    buffers: RefCell<ReceiveBuffers>,
     operations: RefCell<Operations>,
     parker: Parker,
-    spin: BusyPoller,
+    busy_poller: BusyPoller,
 }
 
 thread_local! {
-    static CURRENT: RefCell<Option<Ring>> = const { RefCell::new(None) };
+    static CURRENT_RING: RefCell<Option<Ring>> = const { RefCell::new(None) };
 }
 
 impl Ring {
-    /// Creates this thread's ring and its receive buffers. Other threads wake the ring through the doorbell of
-    /// `parker`.
+    /// Creates this thread's ring and its receive buffers. Other threads wake the ring through the doorbell (an
+    /// eventfd) of `parker`.
     ///
     /// # Errors
     /// When the kernel refuses the backend.
     pub(super) fn new(backend: Backend, parker: Parker) -> io::Result<Ring> {
-        let (mut buffers, doorbell) = (Buffers::new()?, parker.doorbell());
+        let (mut buffers, doorbell) = (ReceiveBuffers::new()?, parker.doorbell());
         // SAFETY: the buffers and the doorbell outlive the driver (see the order of the fields).
         let driver = unsafe {
             match backend {
@@ -115,18 +118,18 @@ impl Ring {
             buffers: RefCell::new(buffers),
             operations: RefCell::default(),
             parker,
-            spin: BusyPoller::new(),
+            busy_poller: BusyPoller::new(),
         })))
     }
 
     /// This core's ring, if it has one.
     pub fn current() -> Option<Ring> {
-        CURRENT.with(|current| current.borrow().clone())
+        CURRENT_RING.with(|current| current.borrow().clone())
     }
 
-    /// Replaces this thread's ring. A ring closes with its last handle.
+    /// Replaces this thread's ring. A ring is closed when its last clone is dropped.
     pub(super) fn set_current(ring: Option<Ring>) {
-        drop(CURRENT.replace(ring));
+        drop(CURRENT_RING.replace(ring));
     }
 
     pub fn parker(&self) -> &Parker {
@@ -135,7 +138,7 @@ impl Ring {
 
     /// Lets this core busy-poll for up to `limit` before it sleeps, as long as spinning pays off.
     pub fn set_spin_limit(&self, limit: Duration) {
-        self.0.spin.set_limit(limit);
+        self.0.busy_poller.set_limit(limit);
     }
 
     pub(super) fn doorbell(&self) -> &Doorbell {
@@ -144,7 +147,7 @@ impl Ring {
 
     /// Whether this thread has a ring.
     pub fn has_current() -> bool {
-        CURRENT.with_borrow(|current| current.is_some())
+        CURRENT_RING.with_borrow(|current| current.is_some())
     }
 
     /// Ends an event-loop iteration: runs the executor's other tasks, submits the queued operations and collects
@@ -165,7 +168,7 @@ impl Ring {
     ) -> io::Result<bool> {
         let parker = &self.0.parker;
         cross::wake_queued(parker.doorbell());
-        timer::fire();
+        timer::fire_due_timers();
         let mut is_idle = false;
         for _ in 0..YIELDS_PER_ITERATION_MAX {
             let polls = executor::poll_count();
@@ -179,7 +182,7 @@ impl Ring {
         if is_idle && !busy && !parker.is_notified() {
             parker.arm();
             if !has_work() && !parker.doorbell().has_task_wakes() {
-                sleep = Some(timer::until_next().map_or(limit, |due| due.min(limit)));
+                sleep = Some(timer::time_until_next_deadline().map_or(limit, |due| due.min(limit)));
             }
         }
         let entered = self.enter(completions, sleep);
@@ -188,8 +191,8 @@ impl Ring {
         entered
     }
 
-    /// Submits the queued operations, then runs the pending inline writes ([`blocking`]), which block the core. Returns
-    /// whether there were any.
+    /// Submits the queued operations, then runs the pending synchronous disk writes ([`blocking`]), which block the
+    /// core. Returns whether there were any such writes.
     ///
     /// # Errors
     /// See [`Ring::submit_and_wait`].
@@ -216,19 +219,19 @@ impl Ring {
         let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_unsubmitted_ops());
         let (mut any, mut arrivals) = (false, 0);
         let on_event = |event: Event| {
-            match (to_completion(event), event.tag & KIND_MASK) {
+            match (to_completion(event), event.tag & TAG_TYPE_MASK) {
                 (Some(completion), _) => completions.push(completion),
                 (None, TAG_FILE | TAG_AWAITED_OP) => self.complete_operation(event),
                 (None, _) => {}
             }
             any = true;
-            arrivals += u32::from(event.tag & KIND_MASK != TAG_SEND);
+            arrivals += u32::from(event.tag & TAG_TYPE_MASK != TAG_SEND);
         };
         match &mut *driver {
-            Driver::Uring(uring) => uring.enter(sleep, &self.0.spin, on_event)?,
-            Driver::Epoll(epoll) => epoll.enter(sleep, &self.0.spin, on_event)?,
+            Driver::Uring(uring) => uring.enter(sleep, &self.0.busy_poller, on_event)?,
+            Driver::Epoll(epoll) => epoll.enter(sleep, &self.0.busy_poller, on_event)?,
         }
-        self.0.spin.record_events(arrivals);
+        self.0.busy_poller.record_events(arrivals);
         Ok(any)
     }
 
@@ -241,7 +244,7 @@ impl Ring {
     /// Whether a file operation completed since the last call.
     #[inline]
     pub fn take_file_completed(&self) -> bool {
-        std::mem::take(&mut self.0.operations.borrow_mut().file_completed)
+        std::mem::take(&mut self.0.operations.borrow_mut().file_io_completed)
     }
 
     /// Whether a file or peer socket operation is queued for the end of this iteration.
@@ -289,7 +292,7 @@ impl Ring {
 
     /// Starts a multishot receive. It stops (`more` is false) at EOF, on an error, or when buffers run out.
     pub fn receive(&self, socket: RawFd, token: Token) {
-        self.push(socket, Action::ReceiveMulti, TAG_RECEIVE | token);
+        self.push(socket, Action::ReceiveMultishot, TAG_RECEIVE | token);
     }
 
     /// Sends `bytes`; the send may be partial.
@@ -305,7 +308,7 @@ impl Ring {
         );
     }
 
-    /// As [`Ring::send`], for the first 1024 of these slices.
+    /// Like [`Ring::send`], but vectored. Sends at most the first 1024 (`UIO_MAXIOV`) of `slices`.
     ///
     /// # Safety
     /// The slices and `gather` must stay in place and unchanged until the send's completion was seen.
@@ -361,8 +364,8 @@ impl Ring {
         }
     }
 
-    /// Runs a file operation whose completion is reported to the main task ([`Ring::take_file_completed`]). `resources`
-    /// owns the memory that `op` points to.
+    /// Runs a file operation whose completion is reported to the event loop ([`Ring::take_file_completed`]).
+    /// `resources` owns the memory that `op` points to.
     ///
     /// # Errors
     /// If the operation fails.
@@ -377,7 +380,7 @@ impl Ring {
         self.start_op(op, resources, TAG_FILE)
     }
 
-    /// Runs an operation that only its caller awaits. The main task submits it, but is not notified of its completion.
+    /// Runs an operation that only its caller awaits. The event loop submits it, but is not notified of its completion.
     ///
     /// # Errors
     /// If the operation fails.
@@ -419,8 +422,8 @@ impl Ring {
         })
     }
 
-    /// Runs `future` to completion before the event loop starts or after it ends. Client sockets must be idle
-    /// meanwhile.
+    /// Runs `future` to completion, submitting I/O and firing timers for it. For use before the event loop starts or
+    /// after it ends. Client sockets must be idle meanwhile.
     pub async fn drive<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         let mut completions = Vec::new();
@@ -432,7 +435,7 @@ impl Ring {
                 return value;
             }
             let is_woken = || woken.0.load(Ordering::Relaxed);
-            // If the ring has failed, the main task gets the same error and reports it.
+            // If the ring has failed, the event loop gets the same error and reports it.
             let _ = self
                 .submit_and_wait(&mut completions, is_woken(), SLEEP_MAX, is_woken)
                 .await;
@@ -456,8 +459,8 @@ impl Ring {
 
     fn complete_operation(&self, event: Event) {
         let mut operations = self.0.operations.borrow_mut();
-        operations.file_completed |= event.tag & KIND_MASK == TAG_FILE;
-        let completed = operations.complete((event.tag & !KIND_MASK) as u32, event.result);
+        operations.file_io_completed |= event.tag & TAG_TYPE_MASK == TAG_FILE;
+        let completed = operations.complete((event.tag & !TAG_TYPE_MASK) as u32, event.result);
         drop(operations);
         match completed {
             Some(CompletionAction::Wake(waker)) => waker.wake(),
@@ -497,11 +500,11 @@ impl Drop for OperationHandle {
 
 #[inline]
 fn to_completion(event: Event) -> Option<Completion> {
-    let (token, result) = (event.tag & !KIND_MASK, to_io_result(event.result));
+    let (token, result) = (event.tag & !TAG_TYPE_MASK, to_io_result(event.result));
     let Event {
         has_more, buffer, ..
     } = event;
-    match event.tag & KIND_MASK {
+    match event.tag & TAG_TYPE_MASK {
         TAG_ACCEPT => Some(Completion::Accepted {
             token,
             result: result.map(|fd| fd as RawFd),

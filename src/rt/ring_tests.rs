@@ -1,4 +1,4 @@
-//! Tests of the ring's behaviour that the main task relies on, on both backends.
+//! Tests what the event loop relies on in [`Ring`], a core's I/O queue, on both io_uring and epoll.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,8 +12,9 @@ use crate::rt::driver::buffers::{BUFFER_BYTES, BUFFER_COUNT};
 use crate::rt::file::{self, AlignedBuffer};
 use crate::rt::net::on_each_backend;
 
-/// Runs `test` on each backend as a core's main task: only the test submits to the ring and reaps its completions.
-fn run_as_main_task(test: impl AsyncFn(&Ring)) {
+/// Runs `test` on each backend in place of a core's event loop: only the test submits to the ring and reaps its
+/// completions.
+fn run_as_event_loop(test: impl AsyncFn(&Ring)) {
     for backend in [Backend::Uring, Backend::Epoll] {
         let runtime = crate::rt::Runtime::new(backend, Doorbell::new().unwrap());
         runtime.unwrap().run(async |ring| test(&ring).await);
@@ -53,7 +54,7 @@ async fn expect_errno(ring: &Ring) -> i32 {
 
 #[test]
 fn an_accept_takes_one_connection_or_is_cancelled() {
-    run_as_main_task(async |ring| {
+    run_as_event_loop(async |ring| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connect = |_| TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let clients: Vec<_> = (0..100).map(connect).collect();
@@ -78,7 +79,7 @@ fn an_accept_takes_one_connection_or_is_cancelled() {
 
 #[test]
 fn a_stream_arrives_intact_when_receive_buffers_run_out() {
-    run_as_main_task(async |ring| {
+    run_as_event_loop(async |ring| {
         let (local, mut remote) = UnixStream::pair().unwrap();
         let length = usize::from(BUFFER_COUNT) * BUFFER_BYTES + 100_000;
         let sent: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(length / 251);
@@ -122,7 +123,7 @@ fn a_stream_arrives_intact_when_receive_buffers_run_out() {
 
 #[test]
 fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
-    run_as_main_task(async |ring| {
+    run_as_event_loop(async |ring| {
         let (mut local, mut remote) = UnixStream::pair().unwrap();
         ring.receive(local.as_raw_fd(), 1);
         ring.cancel_receive(local.as_raw_fd(), 1);
@@ -138,7 +139,7 @@ fn a_cancelled_receive_leaves_the_bytes_in_the_socket() {
 
 #[test]
 fn a_send_to_a_full_socket_waits_until_the_peer_reads_or_closes() {
-    run_as_main_task(async |ring| {
+    run_as_event_loop(async |ring| {
         for peer_reads in [true, false] {
             let (mut local, mut remote) = UnixStream::pair().unwrap();
             local.set_nonblocking(true).unwrap();

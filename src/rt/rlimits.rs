@@ -13,8 +13,8 @@ pub fn raise_descriptor_limit() -> usize {
     raise_soft_limit(libc::RLIMIT_NOFILE as i32)
 }
 
-/// The file descriptor budget, derived from the current soft `RLIMIT_NOFILE`. Takes one system call. A simulation uses
-/// a fixed limit.
+/// How many file descriptors the process may spend on each purpose, derived from the current soft `RLIMIT_NOFILE`.
+/// Takes one system call. A simulation uses a fixed limit.
 pub fn descriptor_budget() -> DescriptorBudget {
     let limit = match cfg!(feature = "sim") {
         true => 1 << 20,
@@ -39,7 +39,7 @@ fn raise_soft_limit(resource: i32) -> usize {
     let mut limit = get_rlimit(resource);
     if limit.rlim_cur < limit.rlim_max {
         limit.rlim_cur = limit.rlim_max;
-        // SAFETY: the call reads a local.
+        // SAFETY: the call only reads `limit`, a local.
         unsafe { libc::setrlimit(resource as _, &limit) };
     }
     soft_limit(get_rlimit(resource))
@@ -50,7 +50,7 @@ fn get_rlimit(resource: i32) -> libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
     };
-    // SAFETY: the call fills a local.
+    // SAFETY: the call writes only to `limit`, a local.
     unsafe { libc::getrlimit(resource as _, &mut limit) };
     limit
 }

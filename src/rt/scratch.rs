@@ -10,8 +10,8 @@ use std::rc::Rc;
 use super::driver::{Action, Op};
 use super::ring::Ring;
 
-/// A temporary file, accessed through the core's ring. Clones share it; it is deleted when the last one is dropped or
-/// the process exits.
+/// A temporary file, accessed through the core's I/O queue ([`Ring`]). Clones share it; it is deleted when the last one
+/// is dropped or the process exits.
 #[derive(Clone)]
 pub struct Scratch(Rc<File>);
 
@@ -58,7 +58,7 @@ impl Scratch {
     /// Writes all of `bytes` at `offset` and returns the buffer. Does not sync.
     ///
     /// # Errors
-    /// As pwrite(2). Any part may have been written.
+    /// As pwrite(2). Some of the bytes may have been written.
     pub async fn write(&self, bytes: Vec<u8>, offset: u64) -> (io::Result<()>, Vec<u8>) {
         let Some(ring) = Ring::current() else {
             return (Err(io::Error::other("this core has no ring")), bytes);

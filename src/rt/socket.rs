@@ -1,4 +1,5 @@
-//! Creates, configures and closes sockets. Their I/O goes through the ring.
+//! Creates, configures and closes sockets. Their I/O goes through the core's io_uring or epoll queue
+//! ([`Ring`](super::Ring)).
 
 use std::fs;
 use std::io;
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, SockAddr, SockRef, TcpKeepalive, Type};
 
 /// How long a restarting node waits for its port. The kernel closes a killed process' sockets with a delay, especially
-/// those in use by a ring.
+/// those in use by an io_uring instance.
 pub const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -32,8 +33,8 @@ pub fn listen(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Accepts a connection that is in the backlog of `listener`, as a non-blocking socket. Only one thread may accept
-/// on it.
+/// Accepts a connection that is in the backlog of `listener`, as a non-blocking socket. Only one thread may accept on
+/// `listener`.
 ///
 /// # Errors
 /// As accept(2); `WouldBlock` if the backlog is empty.
@@ -45,7 +46,7 @@ pub fn accept_queued(listener: &OwnedFd) -> io::Result<OwnedFd> {
     };
     // Polling first is cheaper than a failing accept, which allocates a socket. It also avoids waiting on a blocking
     // listener.
-    // SAFETY: the pointer is to one local.
+    // SAFETY: the pointer is to one local `pollfd`, and the count is 1.
     if unsafe { libc::poll(&mut watched, 1, 0) } != 1 {
         return Err(io::ErrorKind::WouldBlock.into());
     }
@@ -122,7 +123,7 @@ pub fn listen_unix(
 pub fn check_port_free(address: SocketAddr) -> io::Result<()> {
     let started = Instant::now();
     loop {
-        match probe_socket(address) {
+        match bind_probe_socket(address) {
             Err(error)
                 if error.kind() == io::ErrorKind::AddrInUse
                     && started.elapsed() < PORT_RELEASE_TIMEOUT =>
@@ -134,9 +135,10 @@ pub fn check_port_free(address: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// Binds without SO_REUSEPORT, which fails if another socket listens on the address. This socket must not listen: a
-/// child process that another thread forks holds a copy of it until its exec, and would block the real listener.
-fn probe_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
+/// Probes whether `address` is free by binding without SO_REUSEPORT, which fails if another socket listens on the
+/// address. This socket must not listen: a child process that another thread forks holds a copy of it until its exec,
+/// and would block the real listener.
+fn bind_probe_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
     let socket = reusable_socket(address)?;
     socket.bind(&address.into())?;
     Ok(socket)
@@ -173,7 +175,7 @@ impl Socket {
         self.0.local_addr().ok()
     }
 
-    /// Sends a final message, best effort and without blocking.
+    /// Sends a final message before the socket is closed, best effort and without blocking.
     pub fn send_last(&self, bytes: &[u8]) {
         let _ = self.0.set_nonblocking(true);
         let _ = std::io::Write::write(&mut &self.0, bytes);
@@ -213,7 +215,7 @@ pub fn set_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
 
-/// Sends up to three probes, `interval_s` apart, after `idle_s` without traffic.
+/// Enables TCP keepalive: up to three probes, `interval_s` apart, after `idle_s` without traffic.
 fn set_keepalive(socket: &impl AsFd, idle_s: u64, interval_s: u64) -> io::Result<()> {
     let probes = TcpKeepalive::new()
         .with_time(Duration::from_secs(idle_s))
@@ -228,16 +230,16 @@ mod tests {
     use crate::rt::free_port::free_port;
 
     #[test]
-    fn a_probe_inherited_by_a_child_does_not_block_the_listener() {
+    fn a_probe_socket_inherited_by_a_child_process_does_not_block_the_listener() {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-        let _inherited = probe_socket(address).unwrap();
+        let _inherited = bind_probe_socket(address).unwrap();
         let _listener = listen(address, 1).unwrap();
-        let refused = probe_socket(address).unwrap_err();
+        let refused = bind_probe_socket(address).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]
-    fn probe_waits_for_a_port_to_be_released() {
+    fn check_port_free_waits_for_the_port_to_be_released() {
         let holder = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         let address = holder.local_addr().unwrap();
         let started = Instant::now();

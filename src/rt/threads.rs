@@ -1,5 +1,5 @@
-//! The threads of a node's cores. Every thread creates its [`Runtime`] before any of them gets work, so that all can
-//! fall back to another I/O backend together.
+//! A node's core threads, each of which runs one event loop. Every thread creates its [`Runtime`] before any of them
+//! gets work, so that all can fall back to another I/O backend together.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -9,11 +9,12 @@ use crossbeam::channel::{Sender, bounded};
 use super::backend::{Backend, BackendUnavailable, Runtime, start_with_fallback};
 use super::park::Doorbell;
 
-type Work = Box<dyn FnOnce(Runtime) + Send>;
+type ThreadMain = Box<dyn FnOnce(Runtime) + Send>;
 
-/// A thread that has a runtime and waits for work. The thread exits if this handle is dropped.
+/// A thread that has a runtime and waits for the function to run ([`CoreThread::run`]). The thread exits if this handle
+/// is dropped.
 pub struct CoreThread {
-    work: Sender<Work>,
+    main_sender: Sender<ThreadMain>,
     thread: JoinHandle<()>,
 }
 
@@ -47,7 +48,7 @@ impl CoreThread {
     /// Makes the thread run `work` and exit.
     pub fn run(self, work: impl FnOnce(Runtime) + Send + 'static) -> JoinHandle<()> {
         // Cannot fail: the thread is waiting on this channel.
-        let _ = self.work.send(Box::new(work));
+        let _ = self.main_sender.send(Box::new(work));
         self.thread
     }
 
@@ -57,7 +58,7 @@ impl CoreThread {
         doorbell: Doorbell,
     ) -> Result<CoreThread, BackendUnavailable> {
         let (result_tx, result_rx) = bounded(1);
-        let (work, work_rx) = bounded::<Work>(1);
+        let (main_sender, work_rx) = bounded::<ThreadMain>(1);
         let main = move || match Runtime::new(backend, doorbell) {
             Err(reason) => drop(result_tx.send(Err(reason))),
             Ok(runtime) => {
@@ -72,7 +73,7 @@ impl CoreThread {
         let thread = thread.spawn(main);
         let thread = thread.map_err(|error| BackendUnavailable(backend, error))?;
         let panicked = |_| BackendUnavailable(backend, io::Error::other("its thread panicked"));
-        let thread = CoreThread { work, thread };
+        let thread = CoreThread { main_sender, thread };
         match result_rx.recv().map_err(panicked).flatten() {
             Ok(()) => Ok(thread),
             Err(reason) => {
@@ -83,7 +84,7 @@ impl CoreThread {
     }
 
     fn stop(self) {
-        drop(self.work);
+        drop(self.main_sender);
         let _ = self.thread.join();
     }
 }

@@ -1,7 +1,8 @@
-//! Timers of a core that has its own ring: the main task fires them, and sleeps until the next deadline.
+//! Per-core timers for the io_uring and epoll backends. The core's event loop fires them, and blocks until the next
+//! deadline.
 //!
-//! glommio's timers would work too, but each wake of its reactor costs ten system calls, which the main task avoids by
-//! sleeping in its own ring.
+//! glommio's timers would work too, but each wake of its reactor costs ten system calls, which the event loop avoids by
+//! waiting on its own io_uring or epoll instance ([`Ring`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,20 +23,21 @@ struct Timers {
     last_sequence: u64,
 }
 
-/// The total time that the core was stalled: the time by which timers were overdue beyond [`CORE_STALL_MS`].
+/// The total time that the core was stalled: whenever a timer is overdue by more than [`CORE_STALL_MS`], the excess
+/// counts as stall time.
 #[derive(Clone, Copy)]
 struct StallTime {
     /// The total when timers were last fired.
-    at_last_fire: Duration,
+    total_at_last_fire: Duration,
     /// The highest total that [`stall_time`] has returned. It keeps the total from decreasing when an overdue timer is
     /// dropped before it fires.
-    reported: Duration,
+    highest_reported_total: Duration,
 }
 
 impl StallTime {
     const ZERO: StallTime = StallTime {
-        at_last_fire: Duration::ZERO,
-        reported: Duration::ZERO,
+        total_at_last_fire: Duration::ZERO,
+        highest_reported_total: Duration::ZERO,
     };
 }
 
@@ -47,10 +49,11 @@ thread_local! {
 /// Resolves once its duration has elapsed since its creation.
 pub enum Sleep {
     Core(CoreTimer),
-    /// For a glommio executor without a ring, where no main task fires a `CoreTimer`.
+    /// For a glommio executor without a [`Ring`], which has no event loop to fire a `CoreTimer`.
     Glommio(Timer),
 }
 
+/// A timer that this thread fires itself. Polling it before its deadline registers it in the thread's timer map.
 pub struct CoreTimer {
     deadline: Instant,
     sequence: Option<u64>,
@@ -111,16 +114,16 @@ impl Drop for CoreTimer {
 }
 
 /// Wakes the tasks whose timers are due.
-pub(super) fn fire() {
+pub(super) fn fire_due_timers() {
     if TIMERS.with_borrow(|timers| timers.pending.is_empty()) {
         return;
     }
     let now = Instant::now();
-    let reported = stall_time(now);
-    let at_last_fire = reported;
+    let highest_reported_total = stall_time(now);
+    let total_at_last_fire = highest_reported_total;
     STALL_TIME.set(StallTime {
-        at_last_fire,
-        reported,
+        total_at_last_fire,
+        highest_reported_total,
     });
     let take_due = |timers: &mut Timers| {
         let first = timers.pending.first_entry()?;
@@ -138,19 +141,19 @@ pub(super) fn stall_time(now: Instant) -> Duration {
     let late = first.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
     let late = late.saturating_sub(Duration::from_millis(CORE_STALL_MS));
     let StallTime {
-        at_last_fire,
-        reported,
+        total_at_last_fire,
+        highest_reported_total,
     } = STALL_TIME.get();
-    let reported = reported.max(at_last_fire + late);
+    let highest_reported_total = highest_reported_total.max(total_at_last_fire + late);
     STALL_TIME.set(StallTime {
-        at_last_fire,
-        reported,
+        total_at_last_fire,
+        highest_reported_total,
     });
-    reported
+    highest_reported_total
 }
 
 /// Time until the next timer is due; zero if it is overdue.
-pub(super) fn until_next() -> Option<Duration> {
+pub(super) fn time_until_next_deadline() -> Option<Duration> {
     let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0))?;
     Some(first.saturating_duration_since(Instant::now()))
 }

@@ -1,4 +1,4 @@
-//! Proposals, reads and leadership under network partitions.
+//! Tests proposals, reads and leadership of a Raft group under network partitions.
 
 use std::time::{Duration, Instant};
 
@@ -13,19 +13,21 @@ use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, MemberProgress};
 
-fn has_leader_contact(group: &Group) -> Option<()> {
+/// `Some` if the node has had contact with a leader within one lease period and sees a quorum. For `wait_until`.
+fn check_recent_leader_contact(group: &Group) -> Option<()> {
     let is_recent = group.last_contact_ms()? < LEASE.as_millis() as u64;
     (is_recent && group.has_quorum()).then_some(())
 }
 
 #[test]
-fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
+fn a_deposed_leaders_proposal_stays_pending_then_fails_as_uncertain_once_truncated() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
         cluster.lan.isolate(old.id);
-        // The proposal is accepted during the lease. Only the old leader has the entry, so its outcome is undecided.
+        // The old leader accepts the proposal, because its lease is still valid. No other node gets the entry, so its
+        // outcome is undecided.
         old.group
             .propose(900, Bytes::from_static(b"lost"), true)
             .expect("the old leader still accepts proposals");
@@ -55,7 +57,7 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
-        // Cut the return links: the followers get the entry, but the leader gets no acks.
+        // Cut the links from the followers to the leader: the followers get the entry, but the leader gets no acks.
         let others = cluster.others(old.id);
         for other in &others {
             cluster.lan.cut_link(other.id, old.id);
@@ -88,7 +90,7 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         propose(old, 0..10).await;
         assert_eq!(old.group.last_contact_ms(), Some(0));
         let other = cluster.others(old.id)[0];
-        wait_until(|| has_leader_contact(&other.group)).await;
+        wait_until(|| check_recent_leader_contact(&other.group)).await;
         // Wait until a quorum has acknowledged a request sent after `started`.
         let started = Instant::now();
         let is_renewed = |progress: &MemberProgress| progress.last_acked > Some(started);
@@ -116,7 +118,7 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         );
 
         cluster.lan.heal(old.id);
-        wait_until(|| has_leader_contact(&old.group)).await;
+        wait_until(|| check_recent_leader_contact(&old.group)).await;
         assert!(!old.group.is_leader());
         cluster.stop().await;
     });
@@ -168,7 +170,7 @@ fn concurrent_reads_share_read_index_rounds() {
 }
 
 #[test]
-fn a_follower_sees_acknowledged_writes_after_the_read_index() {
+fn a_follower_that_has_applied_the_read_index_sees_all_acknowledged_writes() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
@@ -238,7 +240,7 @@ fn a_partition_between_leader_and_one_follower_causes_no_election() {
             next += 1;
             Glommio::sleep(LEASE / 10).await;
         }
-        // The connected follower has a live leader, so it denies the other's pre-vote.
+        // The connected follower has a live leader, so it denies the pre-vote of the partitioned follower.
         assert_eq!(leader.group.state().term, term);
         cluster.lan.heal_all();
         cluster.wait_converged(&payloads(0..next)).await;
@@ -275,7 +277,7 @@ fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
         }
         assert!(acknowledged.len() > 30, "{}", acknowledged.len());
         cluster.lan.heal_all();
-        let ends = || {
+        let converged_state = || {
             let states = cluster.nodes.iter().map(|node| node.applier.state());
             let states: Vec<_> = states.collect();
             (states[0] == states[1] && states[1] == states[2]).then(|| states[0].clone())
@@ -285,7 +287,7 @@ fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
             .expect("a write was acknowledged")
             .1
             .clone();
-        let state = wait_until(|| ends().filter(|state| state.contains(&last))).await;
+        let state = wait_until(|| converged_state().filter(|state| state.contains(&last))).await;
         for (_, payload) in &acknowledged {
             assert!(state.contains(payload), "{payload:?}");
         }

@@ -1,4 +1,5 @@
-//! Read index rounds, including when an old response arrives late.
+//! Tests ReadIndex rounds, in which a leader confirms its leadership with a quorum before it serves reads. A delayed
+//! response to an earlier request must not count as such a confirmation.
 
 use std::time::{Duration, Instant};
 
@@ -13,16 +14,16 @@ use crate::raft::{CurrentVote, MemberProgress};
 
 /// A leader whose disk stalls on an entry that both followers have. `acked_follower` has acknowledged the entry, and
 /// the network withholds the ack of `late_follower`.
-struct Scenario {
+struct LateAckScenario {
     cluster: Cluster,
     leader: u64,
     acked_follower: u64,
     late_follower: u64,
-    /// The index of the stalled entry.
+    /// The log index of the entry whose write is stalled on the leader's disk.
     stalled_index: u64,
 }
 
-impl Scenario {
+impl LateAckScenario {
     async fn set_up() -> Self {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
@@ -56,7 +57,7 @@ impl Scenario {
         wait_until(|| (known() && last(late_follower) >= Some(stalled_index)).then_some(())).await;
         let (leader, acked_follower, late_follower) =
             (leader.id, acked_follower.id, late_follower.id);
-        Scenario {
+        LateAckScenario {
             cluster,
             leader,
             acked_follower,
@@ -69,12 +70,13 @@ impl Scenario {
     async fn start_read(&self) -> impl Future<Output = Result<u64, Unavailable>> {
         let leader = self.cluster.node(self.leader).group.clone();
         let read = Glommio::spawn(async move { leader.read_index().await });
-        // Let the round start.
+        // Give the ReadIndex round time to start.
         Glommio::sleep(Duration::from_millis(5)).await;
-        async { read.await.expect("no panic") }
+        async { read.await.expect("the read task does not panic") }
     }
 
-    /// Resumes the leader's disk, which commits the entry and sends commit notices. Then releases the late ack.
+    /// Resumes the leader's disk, which commits the stalled entry and sends the new commit index to the followers. Then
+    /// delivers the withheld ack.
     async fn commit_then_release_ack(&self) {
         let leader = self.cluster.node(self.leader);
         leader.log.resume();
@@ -88,9 +90,9 @@ impl Scenario {
 }
 
 #[test]
-fn an_ack_from_before_a_new_election_confirms_no_read() {
+fn a_delayed_ack_from_before_an_election_does_not_confirm_a_read_on_the_old_leader() {
     Glommio::run(async {
-        let scenario = Scenario::set_up().await;
+        let scenario = LateAckScenario::set_up().await;
         let cluster = &scenario.cluster;
         cluster.lan.isolate(scenario.leader);
         let new = cluster
@@ -109,9 +111,9 @@ fn an_ack_from_before_a_new_election_confirms_no_read() {
 }
 
 #[test]
-fn a_read_waits_for_an_ack_from_its_own_round() {
+fn a_read_ignores_a_delayed_ack_and_waits_for_one_from_its_own_read_index_round() {
     Glommio::run(async {
-        let scenario = Scenario::set_up().await;
+        let scenario = LateAckScenario::set_up().await;
         let cluster = &scenario.cluster;
         let delay = LEASE / 20;
         let slow = LinkFaults {
@@ -137,8 +139,9 @@ fn a_read_waits_for_an_ack_from_its_own_round() {
     });
 }
 
-/// In a group of three, a read queries one voter, or none if the reading follower sends its vote. That vote is ignored
-/// if it is outdated or not from another voter.
+/// In a group of three, the leader needs one other voter to confirm its leadership for a read. It queries none if a
+/// follower requests the read index and includes its current vote, which counts as that confirmation. The included vote
+/// is ignored if it is outdated or not from another voter.
 #[test]
 fn a_read_queries_only_as_many_voters_as_needed() {
     Glommio::run(async {
@@ -173,7 +176,7 @@ fn a_read_queries_only_as_many_voters_as_needed() {
 
 /// A voter stops confirming a leader once it has voted for another.
 #[test]
-fn a_voter_follows_one_leader_at_a_time() {
+fn a_voter_confirms_only_the_leader_that_it_last_voted_for() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;

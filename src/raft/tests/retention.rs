@@ -10,11 +10,12 @@ use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::GroupOptions;
 use crate::raft::runtime::Glommio;
 
-/// Longer than the timeout of [`wait_until`], so that a task that sleeps for a lease fails the test.
+/// Longer than the timeout of [`wait_until`], so that the test fails if a background task holds on to the group while
+/// it sleeps for one lease period.
 const LEASE_MS: u64 = 60_000;
 
-/// Starts node `id` of `voters` initial voters, from `log` and `votes`.
-async fn start(
+/// Starts node `id` with the log `log` and the vote store `votes`. The initial membership is the nodes `1..=voters`.
+async fn start_node(
     lan: &Rc<Lan>,
     (id, voters): (u64, u64),
     (log, votes): (&Rc<MemoryLog>, &Rc<MemoryVotes>),
@@ -34,7 +35,8 @@ async fn start(
     }
 }
 
-/// Stops the nodes, and waits until all references to their appliers are dropped.
+/// Stops the nodes, and waits until all references to their appliers (state machines) are dropped, which shows that the
+/// groups were freed.
 async fn stop_and_check_freed(lan: Rc<Lan>, nodes: Vec<Node>) {
     let appliers: Vec<_> = nodes.iter().map(|node| node.applier.clone()).collect();
     let ended = Glommio::spawn(async move {
@@ -54,13 +56,13 @@ fn new_storage() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
 }
 
 #[test]
-fn a_stopped_group_is_freed_after_a_purge() {
+fn a_stopped_group_is_freed_after_a_log_purge() {
     Glommio::run(async {
         let lan = Lan::new();
         let (log, votes) = new_storage();
-        let node = start(&lan, (1, 1), (&log, &votes)).await;
+        let node = start_node(&lan, (1, 1), (&log, &votes)).await;
         propose(&node, 0..10).await;
-        let meta = node.group.checkpoint().await.expect("a checkpoint");
+        let meta = node.group.checkpoint().await.expect("the checkpoint succeeds");
         let checkpoint_end = Some(meta.position.index);
         wait_until(|| (node.group.state().purged_index == checkpoint_end).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
@@ -72,15 +74,15 @@ fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
     Glommio::run(async {
         let lan = Lan::new();
         let (first, second) = (new_storage(), new_storage());
-        let leader = start(&lan, (1, 1), (&first.0, &first.1)).await;
-        let follower = start(&lan, (2, 0), (&second.0, &second.1)).await;
+        let leader = start_node(&lan, (1, 1), (&first.0, &first.1)).await;
+        let follower = start_node(&lan, (2, 0), (&second.0, &second.1)).await;
         let added = leader.group.add_learner(member(2)).await;
         added.expect("the learner is added");
         propose(&leader, 0..10).await;
         wait_until(|| (follower.applier.state().len() == 10).then_some(())).await;
         follower.log.stall();
         propose(&leader, 10..20).await;
-        let meta = leader.group.checkpoint().await.expect("a checkpoint");
+        let meta = leader.group.checkpoint().await.expect("the checkpoint succeeds");
         let purged = || leader.group.state().purged_index;
         wait_until(|| purged().is_some().then_some(())).await;
         assert!(purged() < Some(meta.position.index), "{:?}", purged());
@@ -90,17 +92,17 @@ fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
 }
 
 #[test]
-fn a_stopped_group_is_freed_while_it_abstains_after_a_restart() {
+fn a_group_stopped_while_it_abstains_from_voting_after_a_restart_is_freed() {
     Glommio::run(async {
         let lan = Lan::new();
         let (log, votes) = new_storage();
-        let node = start(&lan, (1, 2), (&log, &votes)).await;
+        let node = start_node(&lan, (1, 2), (&log, &votes)).await;
         let campaigned = node.group.raft.trigger().elect(false).await;
         campaigned.expect("the node is running");
         wait_until(|| (node.group.state().term > 0).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
         let lan = Lan::new();
-        let node = start(&lan, (1, 2), (&log, &votes)).await;
+        let node = start_node(&lan, (1, 2), (&log, &votes)).await;
         assert!(
             !node.group.is_voting(),
             "a node that has voted abstains after a restart"

@@ -1,4 +1,4 @@
-//! Tests a group of one voter.
+//! Tests a Raft group with a single voter.
 
 use std::rc::Rc;
 
@@ -11,14 +11,14 @@ use crate::raft::runtime::Glommio;
 use crate::raft::{Group, GroupOptions, Member, Role};
 
 /// The node's persistent state, which survives a restart.
-struct Node {
+struct NodeStorage {
     log: Rc<MemoryLog>,
     votes: Rc<MemoryVotes>,
 }
 
-impl Node {
+impl NodeStorage {
     fn new() -> Self {
-        Node {
+        NodeStorage {
             log: MemoryLog::new(),
             votes: MemoryVotes::new(),
         }
@@ -38,7 +38,7 @@ impl Node {
 
     async fn start(&self, applier: &Rc<TestApplier>) -> Group {
         let group = self.try_start(applier).await.expect("the group starts");
-        group.wait_leader_and_recovered().await.expect("a leader");
+        group.wait_leader_and_recovered().await.expect("the node becomes leader");
         group
     }
 }
@@ -51,22 +51,23 @@ async fn propose(group: &Group, tags: std::ops::Range<u64>) {
     for tag in tags {
         group
             .propose(tag, payload(tag), true)
-            .expect("room in the queue");
+            .expect("the proposal queue has room");
     }
-    drain(group).await;
+    wait_for_proposals(group).await;
 }
 
 /// Waits until all earlier proposals have finished, and the group's metrics show it.
-async fn drain(group: &Group) {
+async fn wait_for_proposals(group: &Group) {
     if let Ok(blank) = group.raft.write_blank().await {
         let index = Some(blank.log_id.index);
         let wait = group.raft.wait(None);
-        let applied = wait.applied_index_at_least(index, "settle").await;
+        let applied = wait.applied_index_at_least(index, "blank entry applied").await;
         applied.expect("the group runs");
     }
 }
 
-fn applied_tags(applier: &TestApplier) -> Vec<(Option<u64>, Bytes)> {
+/// The applied entries. A tag is the proposer's id for a proposal; it is not logged, so replayed entries have none.
+fn applied_tags_and_payloads(applier: &TestApplier) -> Vec<(Option<u64>, Bytes)> {
     let events = applier.events();
     let applied = events.into_iter().filter_map(|event| match event {
         Event::Applied(_, tag, payload) => Some((tag, payload)),
@@ -78,7 +79,7 @@ fn applied_tags(applier: &TestApplier) -> Vec<(Option<u64>, Bytes)> {
 #[test]
 fn a_single_voter_leads_and_applies_proposals_in_order() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         assert!(group.is_leader());
@@ -89,7 +90,7 @@ fn a_single_voter_leads_and_applies_proposals_in_order() {
 
         propose(&group, 0..100).await;
         let expected: Vec<_> = (0..100).map(|tag| (Some(tag), payload(tag))).collect();
-        assert_eq!(applied_tags(&applier), expected);
+        assert_eq!(applied_tags_and_payloads(&applier), expected);
 
         let state = group.state();
         assert_eq!((state.role, state.leader), (Role::Leader, Some(1)));
@@ -107,9 +108,9 @@ fn a_single_voter_leads_and_applies_proposals_in_order() {
 }
 
 #[test]
-fn a_restart_applies_the_log_again_without_tags() {
+fn a_restart_replays_the_log_without_proposal_tags() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let group = node.start(&TestApplier::new()).await;
         propose(&group, 0..10).await;
         let term = group.state().term;
@@ -119,11 +120,11 @@ fn a_restart_applies_the_log_again_without_tags() {
         let group = node.start(&applier).await;
         assert!(group.state().term > term);
         let expected: Vec<_> = (0..10).map(|number| (None, payload(number))).collect();
-        assert_eq!(applied_tags(&applier), expected);
+        assert_eq!(applied_tags_and_payloads(&applier), expected);
 
         propose(&group, 10..12).await;
         assert_eq!(
-            applied_tags(&applier)[10..],
+            applied_tags_and_payloads(&applier)[10..],
             [(Some(10), payload(10)), (Some(11), payload(11)),]
         );
         group.stop().await;
@@ -133,11 +134,11 @@ fn a_restart_applies_the_log_again_without_tags() {
 #[test]
 fn a_checkpoint_purges_the_log_and_a_restart_resumes_from_it() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         propose(&group, 0..20).await;
-        let meta = group.checkpoint().await.expect("a checkpoint");
+        let meta = group.checkpoint().await.expect("the checkpoint succeeds");
         propose(&group, 20..25).await;
         let state = group.state();
         assert_eq!(state.purged_index, Some(meta.position.index));
@@ -150,7 +151,7 @@ fn a_checkpoint_purges_the_log_and_a_restart_resumes_from_it() {
         let expected: Vec<_> = (0..25).map(payload).collect();
         assert_eq!(applier.state(), expected);
         assert_eq!(
-            applied_tags(&applier).len(),
+            applied_tags_and_payloads(&applier).len(),
             5,
             "only entries after the checkpoint are replayed"
         );
@@ -168,11 +169,11 @@ fn a_checkpoint_purges_the_log_and_a_restart_resumes_from_it() {
 #[test]
 fn a_node_with_a_fully_purged_log_recovers_and_leads() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         propose(&group, 0..3).await;
-        group.checkpoint().await.expect("a checkpoint");
+        group.checkpoint().await.expect("the checkpoint succeeds");
         let wait = group.raft.wait(None);
         let purged = |now: &openraft::RaftMetrics<_>| now.purged == now.last_applied;
         wait.metrics(purged, "purged")
@@ -184,7 +185,7 @@ fn a_node_with_a_fully_purged_log_recovers_and_leads() {
         let applier = applier.restart();
         let group = node.start(&applier).await;
         propose(&group, 3..4).await;
-        assert_eq!(applied_tags(&applier), [(Some(3), payload(3))]);
+        assert_eq!(applied_tags_and_payloads(&applier), [(Some(3), payload(3))]);
         assert_eq!(applier.state().len(), 4);
         group.stop().await;
     });
@@ -193,17 +194,17 @@ fn a_node_with_a_fully_purged_log_recovers_and_leads() {
 #[test]
 fn start_fails_if_the_checkpoint_or_log_is_lost() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         propose(&group, 0..5).await;
-        group.checkpoint().await.expect("a checkpoint");
+        group.checkpoint().await.expect("the checkpoint succeeds");
         propose(&group, 5..6).await;
         group.stop().await;
 
         let lost_checkpoint = node.try_start(&TestApplier::new()).await;
         assert!(matches!(lost_checkpoint, Err(Fatal::Corrupt { .. })));
-        let lost_log = Node {
+        let lost_log = NodeStorage {
             log: MemoryLog::new(),
             votes: node.votes,
         };
@@ -215,7 +216,7 @@ fn start_fails_if_the_checkpoint_or_log_is_lost() {
 #[test]
 fn a_log_write_failure_fails_proposals_and_reads_without_panic() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         propose(&group, 0..3).await;
@@ -223,19 +224,19 @@ fn a_log_write_failure_fails_proposals_and_reads_without_panic() {
         node.log.stall();
         group
             .propose(3, payload(3), true)
-            .expect("room in the queue");
+            .expect("the proposal queue has room");
         Glommio::sleep(std::time::Duration::from_millis(5)).await;
         group
             .propose(4, payload(4), true)
-            .expect("room in the queue");
+            .expect("the proposal queue has room");
         node.log.poison("disk on fire");
         node.log.resume();
-        drain(&group).await;
+        wait_for_proposals(&group).await;
 
         let events = applier.events();
         assert!(events.contains(&Event::Failed(3, Unavailable::Uncertain)));
         assert!(events.contains(&Event::Failed(4, Unavailable::Uncertain)));
-        assert_eq!(applied_tags(&applier).len(), 3);
+        assert_eq!(applied_tags_and_payloads(&applier).len(), 3);
         let refused = group.propose(5, payload(5), true);
         assert!(
             matches!(&refused, Err(Unavailable::Poisoned(reason)) if reason.contains("disk on fire")),
@@ -262,13 +263,13 @@ fn a_log_write_failure_fails_proposals_and_reads_without_panic() {
 #[test]
 fn a_panic_in_apply_poisons_the_group_but_not_the_executor() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         *applier.poison_pill.borrow_mut() = Some(payload(1));
         let group = node.start(&applier).await;
         propose(&group, 0..3).await;
-        assert_eq!(applied_tags(&applier).len(), 1);
-        let reason = group.failure().expect("a failure");
+        assert_eq!(applied_tags_and_payloads(&applier).len(), 1);
+        let reason = group.failure().expect("the group has failed");
         assert!(reason.contains("poison pill"), "{reason}");
         assert!(group.propose(9, payload(9), true).is_err());
         group.stop().await;
@@ -278,7 +279,7 @@ fn a_panic_in_apply_poisons_the_group_but_not_the_executor() {
 #[test]
 fn a_panic_in_the_raft_core_poisons_the_group_but_not_the_executor() {
     Glommio::run(async {
-        let node = Node::new();
+        let node = NodeStorage::new();
         let applier = TestApplier::new();
         let group = node.start(&applier).await;
         propose(&group, 0..2).await;
@@ -299,7 +300,7 @@ fn a_panic_in_the_raft_core_poisons_the_group_but_not_the_executor() {
 }
 
 #[test]
-fn a_single_voter_waits_for_no_election_timeout() {
+fn a_single_voter_becomes_leader_without_waiting_for_an_election_timeout() {
     Glommio::run(async {
         let options = super::nodes::without_timeouts(GroupOptions::single(1, "127.0.0.1:7000"));
         let (log, votes) = (MemoryLog::new(), MemoryVotes::new());

@@ -1,4 +1,4 @@
-//! Tests a member's responses while its appends wait for the disk. The test acts as its leader.
+//! Tests how a Raft follower responds while its log appends wait for a stalled disk. Each test plays the leader.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -24,8 +24,8 @@ fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// Starts a member that has applied entries 0 and 1 from node 1 but has not persisted them. Also returns its pending
-/// response.
+/// Starts a member that has applied entries 0 and 1 from node 1 but has not persisted them. Also returns its log, and a
+/// future that tells whether its pending response to that append is a success.
 async fn start_stalled_member(
     is_witness: bool,
 ) -> (Group, Rc<MemoryLog>, impl Future<Output = bool>) {
@@ -55,7 +55,7 @@ async fn start_stalled_member(
     (group, log, is_success)
 }
 
-/// Sends a heartbeat from node 2 as the new leader, and waits until the stalled member rejects further ones.
+/// Sends a heartbeat from node 2 as the new leader, and waits until the stalled member rejects further Raft requests.
 async fn switch_leader(group: &Group) {
     let member = group.clone();
     drop(Glommio::spawn(async move {
@@ -66,14 +66,14 @@ async fn switch_leader(group: &Group) {
 }
 
 #[test]
-fn a_new_term_acknowledges_no_pending_append() {
+fn a_term_change_does_not_make_a_member_acknowledge_an_unpersisted_append() {
     Glommio::run(async {
         let cases = [false, true].map(async |is_witness| {
             let (group, log, response) = start_stalled_member(is_witness).await;
             let mut response = pin!(response);
             switch_leader(&group).await;
             assert!(poll!(&mut response).is_pending());
-            // Clients are routed to the new leader, but it gets no confirmation for its reads.
+            // Clients are routed to the new leader, but the member does not yet confirm that leader for ReadIndex.
             assert_eq!(group.status().leader, Some(2));
             assert!(!group.follows(Vote::new_committed(2, 2)));
             log.resume();
@@ -86,7 +86,7 @@ fn a_new_term_acknowledges_no_pending_append() {
 }
 
 #[test]
-fn a_member_stops_while_its_vote_waits_for_the_disk() {
+fn a_member_can_be_stopped_while_saving_its_vote_waits_for_the_disk() {
     Glommio::run(async {
         let (group, _log, response) = start_stalled_member(false).await;
         switch_leader(&group).await;
@@ -97,7 +97,7 @@ fn a_member_stops_while_its_vote_waits_for_the_disk() {
 }
 
 #[test]
-fn a_checkpoint_of_pending_entries_is_not_acknowledged() {
+fn a_member_rejects_a_checkpoint_that_covers_its_unpersisted_entries() {
     Glommio::run(async {
         let (group, log, _response) = start_stalled_member(false).await;
         let install = || {

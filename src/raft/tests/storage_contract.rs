@@ -1,5 +1,5 @@
 //! Tests the requirements of openraft's `RaftLogStorage` and `RaftLogReader` that openraft's suite (`conformance.rs`)
-//! does not cover, because that suite never stalls a write or misses the cache.
+//! does not cover, because that suite never stalls a write or reads an entry that is not cached in memory.
 
 use std::io;
 use std::pin::pin;
@@ -37,7 +37,7 @@ pub(in crate::raft) fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-async fn open(log: Rc<dyn Log>, votes: Rc<MemoryVotes>) -> LogStore {
+async fn open_log_store(log: Rc<dyn Log>, votes: Rc<MemoryVotes>) -> LogStore {
     let proposals = Proposals::new(TestApplier::new());
     LogStore::open(log, votes, proposals, false).await.unwrap()
 }
@@ -50,7 +50,8 @@ struct Fixture {
     inject_failure: Arc<AtomicBool>,
 }
 
-fn on_both_backends(test: impl AsyncFn(Fixture)) {
+/// Runs `test` once with each log storage backend.
+fn on_both_log_backends(test: impl AsyncFn(Fixture)) {
     for backend in [Backend::Segment, Backend::Fjall] {
         let directory = tempfile::tempdir().unwrap();
         Glommio::run(async {
@@ -68,7 +69,7 @@ fn on_both_backends(test: impl AsyncFn(Fixture)) {
             };
             let (log, _) = log::open(directory.path(), backend, options, &mut |_| {}).unwrap();
             let votes = MemoryVotes::new();
-            let mut store = open(log.clone(), votes.clone()).await;
+            let mut store = open_log_store(log.clone(), votes.clone()).await;
             let entries = (0..20).map(|index| entry(1, index));
             store.blocking_append(entries).await.unwrap();
             assert!((1..=4000).contains(&log.recent_bytes()));
@@ -84,8 +85,8 @@ fn on_both_backends(test: impl AsyncFn(Fixture)) {
 }
 
 #[test]
-fn a_vote_waits_for_earlier_appends() {
-    on_both_backends(async |mut fixture| {
+fn saving_a_vote_waits_until_earlier_appends_are_synced() {
+    on_both_log_backends(async |mut fixture| {
         fixture
             .store
             .append([entry(1, 20)], IOFlushed::noop())
@@ -99,7 +100,7 @@ fn a_vote_waits_for_earlier_appends() {
 
 #[test]
 fn no_vote_is_saved_after_a_failed_append() {
-    on_both_backends(async |mut fixture| {
+    on_both_log_backends(async |mut fixture| {
         fixture.inject_failure.store(true, Ordering::SeqCst);
         fixture
             .store
@@ -113,7 +114,7 @@ fn no_vote_is_saved_after_a_failed_append() {
 
 #[test]
 fn an_entry_is_readable_before_it_is_durable() {
-    on_both_backends(async |mut fixture| {
+    on_both_log_backends(async |mut fixture| {
         let mut reader = fixture.store.get_log_reader().await;
         fixture
             .store
@@ -128,7 +129,7 @@ fn an_entry_is_readable_before_it_is_durable() {
 
 #[test]
 fn a_read_returns_every_entry_in_its_range() {
-    on_both_backends(async |mut fixture| {
+    on_both_log_backends(async |mut fixture| {
         let entries = fixture.store.try_get_log_entries(..).await.unwrap();
         assert!(entries.iter().map(|entry| entry.log_id.index).eq(0..20));
         assert_eq!(fixture.store.entries_stream(..).await.count().await, 20);
@@ -136,8 +137,8 @@ fn a_read_returns_every_entry_in_its_range() {
 }
 
 #[test]
-fn a_limited_read_returns_an_entry_that_exceeds_the_limit() {
-    on_both_backends(async |fixture| {
+fn a_size_limited_read_returns_one_entry_even_if_it_exceeds_the_limit() {
+    on_both_log_backends(async |fixture| {
         for start in [0, 19] {
             assert_eq!(fixture.log.read(start..20, 1).await.unwrap().len(), 1);
         }
@@ -145,8 +146,8 @@ fn a_limited_read_returns_an_entry_that_exceeds_the_limit() {
 }
 
 #[test]
-fn a_limited_read_never_skips_purged_entries() {
-    on_both_backends(async |mut fixture| {
+fn a_size_limited_read_that_starts_at_a_purged_entry_returns_nothing() {
+    on_both_log_backends(async |mut fixture| {
         fixture.store.purge(id(1, 9)).await.unwrap();
         let entries = fixture.store.limited_get_log_entries(5, 20).await.unwrap();
         assert!(entries.is_empty());
@@ -157,7 +158,7 @@ fn a_limited_read_never_skips_purged_entries() {
 
 #[test]
 fn entries_read_from_disk_have_the_sync_flag() {
-    on_both_backends(async |mut fixture| {
+    on_both_log_backends(async |mut fixture| {
         let entries = fixture.store.limited_get_log_entries(0, 5).await.unwrap();
         let flags = entries
             .into_iter()
@@ -168,7 +169,7 @@ fn entries_read_from_disk_have_the_sync_flag() {
 
 #[test]
 fn a_read_during_truncation_never_mixes_old_and_new_entries() {
-    on_both_backends(async |mut fixture| {
+    on_both_log_backends(async |mut fixture| {
         let mut reader = fixture.store.get_log_reader().await;
         let mut read = pin!(futures::future::maybe_done(reader.try_get_log_entries(..)));
         let _ = poll!(&mut read);
@@ -189,7 +190,7 @@ fn a_read_during_truncation_never_mixes_old_and_new_entries() {
 fn readers_see_a_vote_once_it_is_saved() {
     Glommio::run(async {
         let log = MemoryLog::new();
-        let mut store = open(log.clone(), MemoryVotes::new()).await;
+        let mut store = open_log_store(log.clone(), MemoryVotes::new()).await;
         let mut reader = store.get_log_reader().await;
         let (old, new) = (Vote::new_committed(1, 1), Vote::new_committed(2, 2));
         store.save_vote(&old).await.unwrap();
@@ -211,7 +212,7 @@ fn readers_see_a_vote_once_it_is_saved() {
 
 #[test]
 fn entries_stream_fails_on_a_gap() {
-    on_both_backends(async |mut fixture| {
+    on_both_log_backends(async |mut fixture| {
         fixture.store.purge(id(1, 5)).await.unwrap();
         let mut stream = pin!(fixture.store.entries_stream(3..10).await);
         assert!(stream.next().await.unwrap().is_err());
@@ -222,7 +223,7 @@ fn entries_stream_fails_on_a_gap() {
 #[should_panic(expected = "would remove committed entry")]
 fn a_committed_entry_is_never_truncated() {
     Glommio::run(async {
-        let mut store = open(MemoryLog::new(), MemoryVotes::new()).await;
+        let mut store = open_log_store(MemoryLog::new(), MemoryVotes::new()).await;
         store.save_committed(Some(id(1, 5))).await.unwrap();
         store.truncate_after(Some(id(1, 4))).await.unwrap();
     });
@@ -233,7 +234,7 @@ fn a_committed_entry_is_never_truncated() {
 fn an_append_never_completes_before_its_sync() {
     Glommio::run(async {
         let log = MemoryLog::new();
-        let mut store = open(log.clone(), MemoryVotes::new()).await;
+        let mut store = open_log_store(log.clone(), MemoryVotes::new()).await;
         log.stall();
         let entries = [entry(1, 0), entry(1, 1)];
         store.append(entries, IOFlushed::noop()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Voting restrictions after restarts and lost log entries.
+//! Tests when a Raft voter abstains from elections: after a restart, and after it may have lost log entries.
 
 use std::time::Instant;
 
@@ -8,28 +8,28 @@ use super::nodes::{Cluster, LEASE, payloads, propose, wait_until};
 use crate::raft::runtime::Glommio;
 
 #[test]
-fn a_non_voting_node_replicates_but_grants_no_vote() {
+fn an_abstaining_voter_replicates_but_grants_no_vote() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
-        let (non_voting, other) = (cluster.others(leader.id)[0], cluster.others(leader.id)[1]);
-        non_voting.group.set_may_vote(false);
-        assert!(!non_voting.group.is_voting());
-        assert!(!non_voting.group.state().is_voting);
-        // The non-voting node's acks still count toward commits.
+        let (abstainer, other) = (cluster.others(leader.id)[0], cluster.others(leader.id)[1]);
+        abstainer.group.set_may_vote(false);
+        assert!(!abstainer.group.is_voting());
+        assert!(!abstainer.group.state().is_voting);
+        // The abstaining voter's acks still count toward commits.
         cluster.lan.isolate(other.id);
         propose(leader, 10..20).await;
         cluster.lan.heal(other.id);
         cluster.wait_converged(&payloads(0..20)).await;
 
-        // Without the leader, an election needs both other nodes, and one does not vote.
+        // Without the leader, an election needs both other nodes, and one of them abstains.
         cluster.lan.isolate(leader.id);
         let votes = cluster.lan.request_count("vote");
         Glommio::sleep(LEASE * 6).await;
         assert_eq!(cluster.lan.request_count("vote"), votes);
-        assert!(!non_voting.group.is_leader() && !other.group.is_leader());
-        non_voting.group.set_may_vote(true);
+        assert!(!abstainer.group.is_leader() && !other.group.is_leader());
+        abstainer.group.set_may_vote(true);
         let new = cluster.wait_for_leader(|id| id != leader.id).await;
         propose(new, 20..30).await;
         cluster.lan.heal(leader.id);
@@ -39,17 +39,17 @@ fn a_non_voting_node_replicates_but_grants_no_vote() {
 }
 
 #[test]
-fn a_non_voting_node_declines_a_leadership_transfer() {
+fn an_abstaining_voter_declines_a_leadership_transfer() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
-        let non_voting = cluster.others(leader.id)[0];
-        non_voting.group.set_may_vote(false);
+        let abstainer = cluster.others(leader.id)[0];
+        abstainer.group.set_may_vote(false);
         // The target declines, so another node must be leader.
-        leader.group.transfer(Some(non_voting.id)).await.ok();
+        leader.group.transfer(Some(abstainer.id)).await.ok();
         let new = cluster.wait_for_leader(|_| true).await;
-        assert_ne!(new.id, non_voting.id);
+        assert_ne!(new.id, abstainer.id);
         propose(new, 10..20).await;
         cluster.wait_converged(&payloads(0..20)).await;
         cluster.stop().await;
@@ -79,7 +79,7 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
 }
 
 #[test]
-fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
+fn a_node_that_lost_committed_entries_does_not_help_elect_a_lagging_node() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
@@ -111,7 +111,7 @@ fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
 }
 
 #[test]
-fn a_restarted_follower_abstains_for_one_lease() {
+fn a_restarted_follower_abstains_from_voting_for_one_lease_period() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
@@ -131,7 +131,7 @@ fn a_restarted_follower_abstains_for_one_lease() {
 }
 
 #[test]
-fn the_longest_log_wins_after_all_nodes_lose_power() {
+fn the_node_with_the_longest_log_is_elected_after_all_nodes_lose_power() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
@@ -156,7 +156,6 @@ fn the_longest_log_wins_after_all_nodes_lose_power() {
         }
         let new = cluster.wait_for_leader(|_| true).await;
         assert_eq!(new.id, 2);
-        // Fewer than 20 payloads survive: the log starts with the membership entry and a leader's blank entry.
         wait_until(|| {
             cluster
                 .nodes
@@ -165,6 +164,7 @@ fn the_longest_log_wins_after_all_nodes_lose_power() {
                 .then_some(())
         })
         .await;
+        // Fewer than 20 payloads survive: the log starts with the membership entry and a leader's blank entry.
         let kept = new.applier.state().len() as u64;
         assert!((17..=19).contains(&kept), "{kept}");
         propose(new, 100..110).await;

@@ -1,4 +1,5 @@
-//! Two data nodes and a witness: losing any one node loses no committed entry.
+//! Tests Raft groups with a witness: a voter that stores log ids but no payloads. With two data nodes and a witness,
+//! losing any one node loses no committed entry.
 
 use futures::future::join;
 use openraft::AsyncRuntime;
@@ -21,7 +22,7 @@ fn two_data_nodes_and_witness() -> Vec<Member> {
 }
 
 /// Waits for a leader, and returns it with the other data node.
-async fn data_nodes(cluster: &Cluster) -> (&Node, &Node) {
+async fn wait_for_leader_and_follower(cluster: &Cluster) -> (&Node, &Node) {
     let leader = cluster.wait_for_leader(|_| true).await;
     (leader, cluster.node(WITNESS - leader.id))
 }
@@ -39,7 +40,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let mut count = 0;
         for _ in 0..3 {
-            let (leader, follower) = data_nodes(&cluster).await;
+            let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
             for lost in [WITNESS, follower.id, leader.id] {
                 // The previously isolated node may still be catching up.
                 wait_converged(&cluster, count).await;
@@ -69,7 +70,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
 fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
     Glommio::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
-        let (leader, follower) = data_nodes(&cluster).await;
+        let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate(follower.id);
@@ -93,10 +94,10 @@ fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
 }
 
 #[test]
-fn a_transfer_ends_when_the_leader_is_re_elected() {
+fn a_leadership_transfer_fails_when_the_old_leader_is_re_elected() {
     Glommio::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
-        let (leader, follower) = data_nodes(&cluster).await;
+        let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate_before("transfer", follower.id);
@@ -110,7 +111,7 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
                 }
             }
         };
-        // Simulate a successor that sends its vote request and then becomes unreachable.
+        // Simulate a transfer target that sends its vote request and then becomes unreachable.
         let campaign = async {
             wait_until(|| has_started().then_some(())).await;
             let request = VoteRequest {
@@ -131,10 +132,10 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
 }
 
 #[test]
-fn a_leader_whose_successor_is_lost_leads_again() {
+fn a_leader_is_re_elected_if_its_transfer_target_becomes_unreachable() {
     Glommio::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
-        let (leader, follower) = data_nodes(&cluster).await;
+        let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate_before("transfer", follower.id);
@@ -158,7 +159,7 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
     Glommio::run(async {
         let mut cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         cluster.start_unjoined(4).await;
-        let (leader, follower) = data_nodes(&cluster).await;
+        let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         let (group, other) = (&leader.group, follower.id);
         let refused = group.transfer(Some(WITNESS)).await;
@@ -166,12 +167,12 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
             matches!(refused, Err(ChangeError::Invalid(_))),
             "{refused:?}"
         );
-        // With a second witness, removing a data voter would leave too few.
+        // With a second witness, removing a data voter would leave more witnesses than data voters.
         let second = Member {
             is_witness: true,
             ..member(4)
         };
-        group.add_learner(second.clone()).await.expect("a learner");
+        group.add_learner(second.clone()).await.expect("the learner is added");
         let with_data = Member {
             is_witness: false,
             ..second

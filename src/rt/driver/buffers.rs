@@ -1,5 +1,5 @@
-//! Receive buffers. With io_uring the kernel picks from them (a provided-buffer ring); the epoll backend
-//! uses only their memory.
+//! A core's pool of socket receive buffers. With io_uring, the kernel picks a buffer for each receive from a
+//! provided-buffer ring. The epoll backend uses the same memory, but keeps its own free list.
 
 use std::io;
 use std::ptr;
@@ -17,41 +17,41 @@ pub const BUFFER_COUNT: u16 = 512;
 /// The id of the provided-buffer group that receives use.
 pub const BUFFER_GROUP_ID: u16 = 0;
 
-/// The buffers and the ring through which they are handed to the kernel.
-pub struct Buffers {
+/// The receive buffers, and the provided-buffer ring through which they are handed to the kernel.
+pub struct ReceiveBuffers {
     ring: *mut BufRingEntry,
     data: *mut u8,
-    /// The next ring entry to fill; published by [`Buffers::publish`].
+    /// The next ring entry to fill. The kernel sees this value after [`ReceiveBuffers::publish`].
     tail: u16,
 }
 
 const RING_BYTES: usize = BUFFER_COUNT as usize * size_of::<BufRingEntry>();
 const DATA_BYTES: usize = BUFFER_COUNT as usize * BUFFER_BYTES;
 
-impl Buffers {
-    /// Maps the memory. Nothing is registered yet.
+impl ReceiveBuffers {
+    /// Maps the memory of the buffers and their ring, but does not register it with io_uring.
     ///
     /// # Errors
     /// When the system has no memory left.
     pub fn new() -> io::Result<Self> {
-        Ok(Buffers {
+        Ok(ReceiveBuffers {
             ring: mmap_anonymous(RING_BYTES)?.cast(),
             data: mmap_anonymous(DATA_BYTES)?,
             tail: 0,
         })
     }
 
-    /// Address of the ring, for registering.
+    /// The address of the provided-buffer ring, for registering it with io_uring.
     pub fn ring_address(&self) -> u64 {
         self.ring as u64
     }
 
-    /// The first byte of buffer 0. The others follow it.
+    /// The first byte of buffer 0. The other buffers follow contiguously.
     pub fn data_ptr(&self) -> *mut u8 {
         self.data
     }
 
-    /// Hands every buffer to the kernel. Call once, after registering.
+    /// Hands every buffer to the kernel. Call once, after the ring is registered with io_uring.
     pub fn provide_all(&mut self) {
         (0..BUFFER_COUNT).for_each(|id| self.recycle(id));
         self.publish();
@@ -69,7 +69,7 @@ impl Buffers {
         unsafe { std::slice::from_raw_parts(self.data.add(id as usize * BUFFER_BYTES), len) }
     }
 
-    /// The mutable version of [`Buffers::bytes`].
+    /// The mutable version of [`ReceiveBuffers::bytes`].
     ///
     /// # Panics
     /// If `id` or `len` is out of range.
@@ -80,7 +80,7 @@ impl Buffers {
         unsafe { std::slice::from_raw_parts_mut(self.data.add(id as usize * BUFFER_BYTES), len) }
     }
 
-    /// Gives buffer `id` back; the kernel sees it after [`Buffers::publish`].
+    /// Returns buffer `id` to the ring; the kernel sees it after [`ReceiveBuffers::publish`].
     #[inline]
     pub fn recycle(&mut self, id: u16) {
         assert!(id < BUFFER_COUNT);
@@ -95,8 +95,8 @@ impl Buffers {
         self.tail = self.tail.wrapping_add(1);
     }
 
-    /// Drops the buffers' pages, and so their content. The kernel fills buffers only while this thread is in
-    /// `io_uring_enter`.
+    /// Returns the buffers' pages to the OS, which discards their content. This cannot race with a receive: the kernel
+    /// fills buffers only while this thread is in `io_uring_enter`.
     pub fn release_pages(&mut self) {
         // SAFETY: `self` owns the mapping, and the exclusive borrow rules out references into it.
         unsafe { libc::madvise(self.data.cast(), DATA_BYTES, libc::MADV_DONTNEED) };
@@ -114,10 +114,10 @@ impl Buffers {
     }
 }
 
-impl Drop for Buffers {
+impl Drop for ReceiveBuffers {
     fn drop(&mut self) {
-        // SAFETY: both were mapped by `new` with these lengths; the ring that used them is closed
-        // before its buffers are dropped.
+        // SAFETY: both regions were mapped by `new` with these lengths. The io_uring instance that used them is closed
+        // before the buffers are dropped.
         unsafe {
             libc::munmap(self.ring.cast(), RING_BYTES);
             libc::munmap(self.data.cast(), DATA_BYTES);

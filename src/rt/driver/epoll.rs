@@ -1,10 +1,12 @@
-//! The epoll backend: implements a ring's operations with readiness events and non-blocking system calls.
+//! The epoll backend: emulates io_uring-style operations and completions with readiness events and non-blocking system
+//! calls.
 //!
-//! Nothing runs before [`Epoll::enter`], so replies are sent at the same point of an event-loop iteration as with
-//! io_uring. A send is tried at once; a receive waits for readiness. File operations go to [`FileThreads`].
+//! No operation starts before [`Epoll::enter`] is called, so replies are sent at the same point of an event-loop
+//! iteration as with io_uring. A send is tried at once; a receive waits for readiness. File operations go to
+//! [`FileThreads`].
 //!
 //! Invariants
-//! - A descriptor has at most one operation in each direction.
+//! - A descriptor has at most one pending read operation and one pending write operation.
 //! - A descriptor without an operation can raise no event: it is deregistered or disarmed before its
 //!   owner sees the last event and may close it.
 
@@ -14,17 +16,17 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::{null, null_mut};
 use std::time::Duration;
 
-use super::buffers::{BUFFER_BYTES, BUFFER_COUNT, Buffers};
+use super::buffers::{BUFFER_BYTES, BUFFER_COUNT, ReceiveBuffers};
 use super::file_threads::FileThreads;
 use super::op::{Action, Event, Op, syscall_result};
 use super::spin::BusyPoller;
 use crate::rt::park::Doorbell;
 
-/// Ready descriptors served per iteration: few enough that each can get a receive buffer.
-const READY_MAX: usize = BUFFER_COUNT as usize / 2;
+/// The most ready descriptors that are served per event-loop iteration: few enough that each can get a receive buffer.
+const READY_FDS_MAX: usize = BUFFER_COUNT as usize / 2;
 
-/// The most buffers that one socket fills per iteration.
-const RECEIVES_MAX: usize = 32;
+/// The most receive buffers that one socket fills per iteration.
+const RECEIVES_PER_SOCKET_MAX: usize = 32;
 
 /// epoll_wait(2) counts whole milliseconds. Shorter sleeps use ppoll(2).
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -36,20 +38,20 @@ const ERROR_OR_HANGUP: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 
-/// The pending operations of one descriptor.
+/// The pending operations of one descriptor, each with its tag.
 #[derive(Default, Clone, Copy)]
 struct FdState {
-    reader: Option<(Action, u64)>,
-    writer: Option<(Action, u64)>,
+    read_op: Option<(Action, u64)>,
+    write_op: Option<(Action, u64)>,
     /// The epoll events that are currently armed.
     armed_events: u32,
 }
 
 impl FdState {
     fn wanted_events(&self) -> u32 {
-        let writable = self.writer.map_or(0, |_| WRITABLE);
-        match self.reader {
-            Some((Action::ReceiveMulti, _)) => READABLE | writable,
+        let writable = self.write_op.map_or(0, |_| WRITABLE);
+        match self.read_op {
+            Some((Action::ReceiveMultishot, _)) => READABLE | writable,
             Some(_) => READABLE | writable | ONE_SHOT,
             None if writable != 0 => writable | ONE_SHOT,
             None => 0,
@@ -60,18 +62,19 @@ impl FdState {
 pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
     doorbell_fd: RawFd,
-    queued: Vec<(Op, u64)>,
+    queued_ops: Vec<(Op, u64)>,
     /// Indexed by descriptor.
     fd_states: Vec<FdState>,
-    ready: Box<[libc::epoll_event; READY_MAX]>,
-    /// Sockets that filled their last buffer, and so may have more data.
+    ready_events: Box<[libc::epoll_event; READY_FDS_MAX]>,
+    /// Sockets whose last receive filled a whole buffer, and so may have more data.
     sockets_with_data: Vec<RawFd>,
+    /// The completions that [`Epoll::enter`] has yet to pass to its caller.
     events: Vec<Event>,
     /// The memory of the receive buffers.
     buffers: *mut u8,
     /// The ids of the free buffers. They are reused in LIFO order, so that a few stay hot in the CPU cache.
     free_buffers: Vec<u16>,
-    files: FileThreads,
+    file_threads: FileThreads,
 }
 
 impl Epoll {
@@ -79,8 +82,8 @@ impl Epoll {
     /// As epoll_create1(2).
     ///
     /// # Safety
-    /// `buffers` must outlive the result.
-    pub unsafe fn new(buffers: &Buffers, doorbell: &Doorbell) -> io::Result<Epoll> {
+    /// `buffers` must outlive the returned driver.
+    pub unsafe fn new(buffers: &ReceiveBuffers, doorbell: &Doorbell) -> io::Result<Epoll> {
         // SAFETY: the call takes no pointers, and the new descriptor has no other owner.
         let epoll = unsafe {
             let fd = super::to_io_result(syscall_result(
@@ -91,14 +94,14 @@ impl Epoll {
         let epoll = Epoll {
             epoll,
             doorbell_fd: doorbell.as_raw_fd(),
-            queued: Vec::new(),
+            queued_ops: Vec::new(),
             fd_states: Vec::new(),
-            ready: Box::new([libc::epoll_event { events: 0, u64: 0 }; _]),
+            ready_events: Box::new([libc::epoll_event { events: 0, u64: 0 }; _]),
             sockets_with_data: Vec::new(),
             events: Vec::new(),
             buffers: buffers.data_ptr(),
             free_buffers: (0..BUFFER_COUNT).rev().collect(),
-            files: FileThreads::new(doorbell.clone()),
+            file_threads: FileThreads::new(doorbell.clone()),
         };
         // Edge-triggered: the doorbell (the eventfd that wakes this core) is never read, and each write is an edge.
         let edges = READABLE | libc::EPOLLET as u32;
@@ -108,7 +111,7 @@ impl Epoll {
 
     #[inline]
     pub fn push(&mut self, op: Op, tag: u64) {
-        self.queued.push((op, tag));
+        self.queued_ops.push((op, tag));
     }
 
     #[inline]
@@ -124,23 +127,23 @@ impl Epoll {
         spin: &BusyPoller,
         each: impl FnMut(Event),
     ) -> io::Result<()> {
-        let mut queued = std::mem::take(&mut self.queued);
+        let mut queued = std::mem::take(&mut self.queued_ops);
         for (op, tag) in queued.drain(..) {
             self.start(op, tag);
         }
-        self.queued = queued;
+        self.queued_ops = queued;
         // Reap before waiting: a file thread that finished while this core was awake has not signalled the doorbell.
-        self.files.reap(&mut self.events);
+        self.file_threads.reap(&mut self.events);
         let count = self.wait(sleep.filter(|_| self.events.is_empty()), spin)?;
         for index in 0..count {
-            let ready = self.ready[index];
+            let ready = self.ready_events[index];
             self.handle_ready(ready.u64 as RawFd, ready.events);
         }
-        if count == READY_MAX {
+        if count == READY_FDS_MAX {
             self.poll_peer_sockets();
         }
-        self.receive_more();
-        self.files.reap(&mut self.events);
+        self.receive_remaining_data();
+        self.file_threads.reap(&mut self.events);
         self.events.drain(..).for_each(each);
         Ok(())
     }
@@ -149,66 +152,67 @@ impl Epoll {
         let Op { fd, action } = op;
         match action {
             Action::Read { .. } | Action::Write { .. } | Action::DataSync => {
-                return self.files.start(op, tag);
+                return self.file_threads.start(op, tag);
             }
             Action::Cancel(target) => {
-                let reader = &mut self.fd_state(fd).reader;
+                let reader = &mut self.fd_state(fd).read_op;
                 if reader.take_if(|(_, tag)| *tag == target).is_some() {
-                    self.events.push(Event::last(target, -libc::ECANCELED));
+                    self.events.push(Event::new_final(target, -libc::ECANCELED));
                 }
             }
             Action::Accept(_) => {
                 set_nonblocking(fd);
-                self.set_reader(fd, action, tag);
+                self.set_read_op(fd, action, tag);
             }
-            Action::ReceiveMulti | Action::Receive(..) => self.set_reader(fd, action, tag),
+            Action::ReceiveMultishot | Action::Receive(..) => self.set_read_op(fd, action, tag),
             Action::Connect(address, length) => {
                 set_nonblocking(fd);
-                // Clear any stale state: a core that abandons its clients closes their sockets with operations pending.
+                // Clear any stale state: a core that abandons its clients closes their sockets with operations pending,
+                // and the descriptor may have been reused since.
                 *self.fd_state(fd) = FdState::default();
                 // SAFETY: the submitter of an `Op` keeps its memory valid.
                 let result = syscall_result(unsafe { libc::connect(fd, address, length) } as isize);
                 if !matches!(-result, libc::EINPROGRESS | libc::EINTR) {
-                    return self.events.push(Event::last(tag, result));
+                    return self.events.push(Event::new_final(tag, result));
                 }
-                self.fd_state(fd).writer = Some((action, tag));
+                self.fd_state(fd).write_op = Some((action, tag));
             }
             Action::Send(..) | Action::SendMessage(_) => match try_nonblocking(fd, action) {
-                Some(result) => return self.events.push(Event::last(tag, result)),
-                None => self.fd_state(fd).writer = Some((action, tag)),
+                Some(result) => return self.events.push(Event::new_final(tag, result)),
+                None => self.fd_state(fd).write_op = Some((action, tag)),
             },
         }
         self.arm(fd);
     }
 
     /// Sets the descriptor's pending receive or accept. Cancels any previous one, which a dropped future may have left.
-    fn set_reader(&mut self, fd: RawFd, action: Action, tag: u64) {
-        if let Some((_, displaced)) = self.fd_state(fd).reader.replace((action, tag)) {
-            self.events.push(Event::last(displaced, -libc::ECANCELED));
+    fn set_read_op(&mut self, fd: RawFd, action: Action, tag: u64) {
+        if let Some((_, displaced)) = self.fd_state(fd).read_op.replace((action, tag)) {
+            self.events.push(Event::new_final(displaced, -libc::ECANCELED));
         }
     }
 
-    /// Tries the pending receives on peer (node-to-node) sockets without waiting for epoll. When its ready list is
-    /// long, they could otherwise be starved behind all ready clients. O(descriptors).
+    /// Tries the pending receives on peer (node-to-node) sockets without waiting for epoll. When epoll's ready list is
+    /// long, peers could otherwise be starved by the ready clients. O(descriptors).
     #[cold]
     fn poll_peer_sockets(&mut self) {
         for fd in 0..self.fd_states.len() as RawFd {
-            if let Some(op @ (Action::Receive(..), _)) = self.fd_state(fd).reader
+            if let Some(op @ (Action::Receive(..), _)) = self.fd_state(fd).read_op
                 && !self.retry(fd, op)
             {
-                self.fd_state(fd).reader = None;
+                self.fd_state(fd).read_op = None;
                 self.arm(fd);
             }
         }
     }
 
-    /// Fills `ready` and returns the number of events.
+    /// Waits up to `sleep` for readiness. Fills `ready_events` and returns the number of events.
     fn wait(&mut self, sleep: Option<Duration>, spin: &BusyPoller) -> io::Result<usize> {
-        let (epoll, ready) = (self.epoll.as_raw_fd(), self.ready.as_mut_ptr());
+        let (epoll, ready) = (self.epoll.as_raw_fd(), self.ready_events.as_mut_ptr());
         let found = Cell::new(0);
         let poll = |timeout_ms: i32| {
             // SAFETY: `ready` has room for that many events.
-            let count = unsafe { libc::epoll_wait(epoll, ready, READY_MAX as i32, timeout_ms) };
+            let count = unsafe { libc::epoll_wait(epoll, ready, READY_FDS_MAX as i32, timeout_ms) };
             found.set(syscall_result(count as isize));
             count != 0
         };
@@ -239,18 +243,18 @@ impl Epoll {
     /// Runs the operations of a descriptor that is ready.
     fn handle_ready(&mut self, fd: RawFd, ready: u32) {
         if fd == self.doorbell_fd {
-            return self.events.push(Event::last(super::DOORBELL_TAG, 0));
+            return self.events.push(Event::new_final(super::DOORBELL_TAG, 0));
         }
         let mut slot = *self.fd_state(fd);
         if slot.armed_events & ONE_SHOT != 0 {
             slot.armed_events = 0;
         }
         if ready & (WRITABLE | ERROR_OR_HANGUP) != 0 {
-            slot.writer = slot.writer.filter(|op| self.retry(fd, *op));
+            slot.write_op = slot.write_op.filter(|op| self.retry(fd, *op));
         }
         if ready & (READABLE | ERROR_OR_HANGUP) != 0 {
-            slot.reader = slot.reader.filter(|op| match *op {
-                (Action::ReceiveMulti, tag) => self.receive(fd, tag),
+            slot.read_op = slot.read_op.filter(|op| match *op {
+                (Action::ReceiveMultishot, tag) => self.receive_into_free_buffer(fd, tag),
                 op => self.retry(fd, op),
             });
         }
@@ -265,14 +269,14 @@ impl Epoll {
             *self.fd_state(accepted) = FdState::default();
         }
         self.events
-            .extend(result.map(|result| Event::last(tag, result)));
+            .extend(result.map(|result| Event::new_final(tag, result)));
         result.is_none()
     }
 
-    /// Fills one buffer. Returns whether the multishot receive stays active.
-    fn receive(&mut self, fd: RawFd, tag: u64) -> bool {
+    /// Receives from `fd` into one free buffer. Returns whether the multishot receive stays active.
+    fn receive_into_free_buffer(&mut self, fd: RawFd, tag: u64) -> bool {
         let Some(&buffer) = self.free_buffers.last() else {
-            self.events.push(Event::last(tag, -libc::ENOBUFS));
+            self.events.push(Event::new_final(tag, -libc::ENOBUFS));
             return false;
         };
         // SAFETY: the buffer is within the mapping, and a free buffer has no readers.
@@ -280,7 +284,7 @@ impl Epoll {
         match try_nonblocking(fd, Action::Receive(bytes, BUFFER_BYTES as u32)) {
             None => true,
             Some(result @ ..=0) => {
-                self.events.push(Event::last(tag, result));
+                self.events.push(Event::new_final(tag, result));
                 false
             }
             Some(result) => {
@@ -298,18 +302,18 @@ impl Epoll {
         }
     }
 
-    /// Distributes the remaining buffers round-robin among the sockets with more data.
-    fn receive_more(&mut self) {
-        for _ in 1..RECEIVES_MAX {
+    /// Receives again, round-robin, from the sockets that may have more data, while free buffers remain.
+    fn receive_remaining_data(&mut self) {
+        for _ in 1..RECEIVES_PER_SOCKET_MAX {
             if self.sockets_with_data.is_empty() {
                 return;
             }
             for fd in std::mem::take(&mut self.sockets_with_data) {
-                if let Some((Action::ReceiveMulti, tag)) = self.fd_state(fd).reader
+                if let Some((Action::ReceiveMultishot, tag)) = self.fd_state(fd).read_op
                     && !self.free_buffers.is_empty()
-                    && !self.receive(fd, tag)
+                    && !self.receive_into_free_buffer(fd, tag)
                 {
-                    self.fd_state(fd).reader = None;
+                    self.fd_state(fd).read_op = None;
                     self.arm(fd);
                 }
             }
@@ -317,7 +321,7 @@ impl Epoll {
         self.sockets_with_data.clear();
     }
 
-    /// Registers the events that the descriptor's operations wait for. If that fails, so do the operations.
+    /// Registers with epoll the events that the descriptor's operations wait for. If that fails, so do the operations.
     fn arm(&mut self, fd: RawFd) {
         let slot = *self.fd_state(fd);
         let wanted = slot.wanted_events();
@@ -334,9 +338,9 @@ impl Epoll {
             if result == 0 {
                 return;
             }
-            let failed = slot.reader.into_iter().chain(slot.writer);
+            let failed = slot.read_op.into_iter().chain(slot.write_op);
             self.events
-                .extend(failed.map(|(_, tag)| Event::last(tag, result)));
+                .extend(failed.map(|(_, tag)| Event::new_final(tag, result)));
             *self.fd_state(fd) = FdState::default();
         }
         self.epoll_ctl(libc::EPOLL_CTL_DEL, fd, 0);
@@ -362,7 +366,8 @@ impl Epoll {
 /// Tries a socket operation with one non-blocking system call. Returns `None` if it would block.
 #[inline]
 fn try_nonblocking(fd: RawFd, action: Action) -> Option<i32> {
-    // SAFETY: the submitter of an `Op` keeps its memory valid. The other pointers are null or point to locals.
+    // SAFETY: the submitter of an `Op` keeps the operation's memory valid. The other pointers are null or point to
+    // locals.
     let returned = unsafe {
         match action {
             Action::Receive(bytes, length) => {

@@ -12,16 +12,18 @@ use crate::rt::park::Doorbell;
 /// The Raft log has only a few writes and fsyncs in flight.
 const THREADS_MAX: usize = 4;
 
+/// A file operation and its tag.
 struct Job(Op, u64);
 
 // SAFETY: an operation's memory is not touched by its submitter until its completion event.
 unsafe impl Send for Job {}
 
-/// One core's threads, started on demand. Dropping it waits for the operations in flight.
+/// One core's file I/O threads, started on demand. Dropping the pool waits for the operations in flight.
 pub(super) struct FileThreads {
     job_sender: Option<Sender<Job>>,
     job_receiver: Receiver<Job>,
     completions: (Sender<Event>, Receiver<Event>),
+    /// The eventfd that wakes the core when an operation has completed.
     doorbell: Doorbell,
     threads: Vec<JoinHandle<()>>,
     in_flight: usize,
@@ -50,7 +52,7 @@ impl FileThreads {
         // Neither send can fail, because `self` holds both receivers.
         match &self.job_sender {
             Some(jobs) if !self.threads.is_empty() => drop(jobs.send(Job(op, tag))),
-            _ => drop(self.completions.0.send(run(Job(op, tag)))),
+            _ => drop(self.completions.0.send(run_job(Job(op, tag)))),
         }
     }
 
@@ -71,7 +73,7 @@ impl FileThreads {
         let work = move || {
             cpus::unpin();
             for job in pending {
-                let _ = done.send(run(job));
+                let _ = done.send(run_job(job));
                 doorbell.ring();
             }
         };
@@ -89,7 +91,7 @@ impl Drop for FileThreads {
     }
 }
 
-fn run(Job(Op { fd, action }, tag): Job) -> Event {
+fn run_job(Job(Op { fd, action }, tag): Job) -> Event {
     loop {
         // SAFETY: the submitter of an `Op` keeps its memory valid.
         let returned = unsafe {
@@ -117,7 +119,7 @@ fn run(Job(Op { fd, action }, tag): Job) -> Event {
         };
         let result = syscall_result(returned);
         if result != -libc::EINTR {
-            return Event::last(tag, result);
+            return Event::new_final(tag, result);
         }
     }
 }

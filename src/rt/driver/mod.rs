@@ -1,6 +1,8 @@
-//! The drivers that run a [`Ring`](super::Ring)'s operations, io_uring and epoll, and their shared types.
+//! The two drivers, io_uring and epoll, that run the operations of a core's I/O queue ([`Ring`](super::Ring)), and
+//! their shared types.
 //!
-//! Both take an [`Op`] with a tag, and report each [`Event`] with that tag.
+//! Both take an operation ([`Op`]) with a caller-chosen tag, like io_uring's `user_data`, and report each completion
+//! ([`Event`]) with that tag.
 
 pub(super) mod buffers;
 mod epoll;
@@ -12,7 +14,7 @@ mod uring;
 
 use std::io;
 
-pub(super) use buffers::Buffers;
+pub(super) use buffers::ReceiveBuffers;
 pub(super) use epoll::Epoll;
 pub(super) use op::{Action, Event, Op};
 pub(super) use operations::{CompletionAction, Operations};
@@ -27,7 +29,7 @@ pub(super) enum Driver {
     Epoll(Epoll),
 }
 
-/// An [`Event::result`] as a count, or an error.
+/// Converts an [`Event::result`] to a byte count or descriptor, or to the error for a negated errno.
 pub(super) fn to_io_result(result: i32) -> io::Result<usize> {
     if result < 0 {
         Err(io::Error::from_raw_os_error(-result))

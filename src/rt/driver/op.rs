@@ -14,18 +14,20 @@ pub(in crate::rt) struct Op {
     feature = "sim",
     allow(dead_code, reason = "sockets and scratch files are simulated")
 )]
+/// What an [`Op`] does with its descriptor, with the arguments of the system call.
 pub(in crate::rt) enum Action {
-    /// Receives into the ring's buffers until the end of the stream, an error or a cancellation.
-    ReceiveMulti,
+    /// Receives repeatedly into the core's pool of receive buffers, until the end of the stream, an error or a
+    /// cancellation.
+    ReceiveMultishot,
     /// Cancels the accept or multishot operation with this tag.
     Cancel(u64),
     /// Accepts one connection, with these flags of accept4(2).
     Accept(i32),
     Connect(*const libc::sockaddr, libc::socklen_t),
     Receive(*mut u8, u32),
-    /// May send only part of the data.
+    /// Like send(2): may send only part of the data.
     Send(*const u8, u32),
-    /// May send only part of the data.
+    /// Like sendmsg(2): may send only part of the data.
     SendMessage(*const libc::msghdr),
     Read {
         bytes: *mut u8,
@@ -42,7 +44,7 @@ pub(in crate::rt) enum Action {
     DataSync,
 }
 
-/// A result of the operation that was submitted with `tag`.
+/// A completion event of the operation that was submitted with `tag`, like an io_uring CQE with its `user_data`.
 #[derive(Clone, Copy)]
 pub(in crate::rt) struct Event {
     pub tag: u64,
@@ -50,13 +52,13 @@ pub(in crate::rt) struct Event {
     pub result: i32,
     /// More events will follow for this operation.
     pub has_more: bool,
-    /// The receive buffer that holds the bytes.
+    /// For a multishot receive, the id of the receive buffer that holds the bytes.
     pub buffer: Option<u16>,
 }
 
 impl Event {
     /// Creates the final event of an operation.
-    pub fn last(tag: u64, result: i32) -> Event {
+    pub fn new_final(tag: u64, result: i32) -> Event {
         Event {
             tag,
             result,
@@ -66,7 +68,7 @@ impl Event {
     }
 }
 
-/// A system call's return value in the form of [`Event::result`].
+/// Converts a system call's return value to an [`Event::result`]: a failure becomes the negated errno.
 pub(super) fn syscall_result(returned: isize) -> i32 {
     match returned {
         0.. => returned as i32,

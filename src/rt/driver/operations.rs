@@ -1,8 +1,8 @@
-//! Ring operations that tasks await as futures: file I/O and peer sockets.
+//! Tracks the I/O operations that tasks await as futures: those on files and on node-to-node sockets.
 //!
 //! An operation's buffers are kept here until it completes, even if its future is dropped. Wakers and buffers are
-//! returned to the caller, which wakes or drops them after releasing its borrow, because either may start another
-//! operation.
+//! returned to the caller, which wakes or drops them after releasing its `RefCell` borrow of [`Operations`], because
+//! waking or dropping may start another operation.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -14,36 +14,39 @@ use super::op::Op;
 #[derive(Default)]
 pub(in crate::rt) struct Operations {
     slots: Vec<Option<Operation>>,
-    free: Vec<u32>,
-    /// A file operation has completed since the main task last checked.
-    pub file_completed: bool,
-    /// Operations to submit at the end of the iteration, with their tags.
+    free_slots: Vec<u32>,
+    /// A file operation has completed since the event loop last checked.
+    pub file_io_completed: bool,
+    /// Operations to submit at the end of the event-loop iteration, with their tags.
     pub unsubmitted: VecDeque<(Op, u64)>,
 }
 
 struct Operation {
     waker: Option<Waker>,
     result: Option<i32>,
+    /// The buffers and descriptors that must live until the operation completes.
     resources: Box<dyn Any>,
-    abandoned: bool,
+    /// The operation's future was dropped before the completion.
+    is_abandoned: bool,
 }
 
-/// The caller's next step for a completed operation.
+/// What the caller must do for a completed operation: wake its task, or drop its resources if its future is gone.
 pub(in crate::rt) enum CompletionAction {
     Wake(Waker),
     Drop(Box<dyn Any>),
 }
 
 impl Operations {
-    /// Queues `op` and returns its slab index. Its tag combines `kind` and that index.
+    /// Queues `op` and returns its slab index. The tag that identifies its completion is that index combined with
+    /// `kind`, the operation type in the high bits.
     pub fn start(&mut self, resources: Box<dyn Any>, op: Op, kind: u64) -> u32 {
         let operation = Operation {
             waker: None,
             result: None,
             resources,
-            abandoned: false,
+            is_abandoned: false,
         };
-        let index = match self.free.pop() {
+        let index = match self.free_slots.pop() {
             Some(index) => {
                 self.slots[index as usize] = Some(operation);
                 index
@@ -61,7 +64,7 @@ impl Operations {
     pub fn complete(&mut self, index: u32, result: i32) -> Option<CompletionAction> {
         let operation = self.slots.get_mut(index as usize)?.as_mut()?;
         operation.result = Some(result);
-        if operation.abandoned {
+        if operation.is_abandoned {
             return self.remove(index).map(CompletionAction::Drop);
         }
         operation.waker.take().map(CompletionAction::Wake)
@@ -82,7 +85,7 @@ impl Operations {
     pub fn abandon(&mut self, index: u32) -> Option<Box<dyn Any>> {
         let operation = self.slots[index as usize].as_mut()?;
         if operation.result.is_none() {
-            operation.abandoned = true;
+            operation.is_abandoned = true;
             return None;
         }
         self.remove(index)
@@ -90,12 +93,12 @@ impl Operations {
 
     #[cfg(test)]
     pub fn count(&self) -> usize {
-        self.slots.len() - self.free.len()
+        self.slots.len() - self.free_slots.len()
     }
 
     fn remove(&mut self, index: u32) -> Option<Box<dyn Any>> {
         let operation = self.slots[index as usize].take()?;
-        self.free.push(index);
+        self.free_slots.push(index);
         Some(operation.resources)
     }
 }

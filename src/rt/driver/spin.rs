@@ -1,8 +1,9 @@
 //! Adaptive busy-polling before a core sleeps.
 //!
-//! Waking a sleeping core is expensive for the sender, especially on a virtual machine. Under load the next request
-//! arrives so soon that polling is cheaper for both sides. So a core spins if an event is expected within half its spin
-//! limit, and no other thread competes for its CPU. A lightly loaded core sleeps at once.
+//! Waking a sleeping core is expensive for the thread that sends it a request, especially on a virtual machine. Under
+//! load the next request arrives so soon that polling is cheaper for both sides. So a core spins if an event is
+//! expected within half its spin limit (the longest time that it may poll), and no other thread competes for its CPU. A
+//! lightly loaded core sleeps at once.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -21,8 +22,8 @@ pub(in crate::rt) struct BusyPoller {
     limit: Cell<Duration>,
     should_spin: Cell<bool>,
     evaluated_at: Cell<Instant>,
-    /// Events since the last evaluation.
-    events: Cell<u32>,
+    /// The number of I/O events since the core last evaluated whether to spin.
+    event_count: Cell<u32>,
     /// The thread's total of involuntary context switches at the last evaluation.
     preemptions: Cell<i64>,
 }
@@ -34,7 +35,7 @@ impl BusyPoller {
             limit: Cell::default(),
             should_spin: Cell::default(),
             evaluated_at: Cell::new(Instant::now()),
-            events: Cell::default(),
+            event_count: Cell::default(),
             preemptions: Cell::default(),
         }
     }
@@ -44,10 +45,10 @@ impl BusyPoller {
         self.limit.set(limit);
     }
 
-    /// Records `count` external events.
+    /// Records that `count` I/O events have arrived.
     #[inline]
     pub fn record_events(&self, count: u32) {
-        self.events.set(self.events.get().saturating_add(count));
+        self.event_count.set(self.event_count.get().saturating_add(count));
     }
 
     /// Whether an idle core should busy-poll before it sleeps.
@@ -65,7 +66,7 @@ impl BusyPoller {
             self.should_spin.set(is_worth_spinning(
                 limit,
                 elapsed,
-                self.events.replace(0),
+                self.event_count.replace(0),
                 recent,
             ));
         }

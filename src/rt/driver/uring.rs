@@ -1,4 +1,4 @@
-//! The io_uring backend: submitting, reaping and sleeping are one system call.
+//! The io_uring backend: one system call submits operations, collects completions and sleeps.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 
-use super::buffers::{BUFFER_COUNT, BUFFER_GROUP_ID, Buffers};
+use super::buffers::{BUFFER_COUNT, BUFFER_GROUP_ID, ReceiveBuffers};
 use super::op::{Action, Event, Op};
 use super::spin::BusyPoller;
 
-/// The submission queue size: how much one iteration can queue before it must enter the kernel.
+/// The submission queue size: how many operations one event-loop iteration can queue before it must enter the kernel.
 const SQ_ENTRIES: u32 = 1024;
 
 /// The completion queue size. Further completions go to the kernel's overflow list.
@@ -26,7 +26,7 @@ const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 pub(in crate::rt) struct Uring {
     ring: IoUring,
     doorbell_fd: RawFd,
-    /// A multishot poll on the doorbell is active.
+    /// Whether a multishot poll is active on the doorbell, the eventfd through which other threads wake this core.
     is_doorbell_polled: bool,
 }
 
@@ -35,8 +35,8 @@ impl Uring {
     /// When the kernel has no io_uring, forbids it, is older than 6.1, or memory may not be locked.
     ///
     /// # Safety
-    /// `buffers` and `doorbell_fd` must outlive the result.
-    pub unsafe fn new(buffers: &mut Buffers, doorbell_fd: RawFd) -> io::Result<Uring> {
+    /// `buffers` and `doorbell_fd` must outlive the returned driver.
+    pub unsafe fn new(buffers: &mut ReceiveBuffers, doorbell_fd: RawFd) -> io::Result<Uring> {
         let ring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -54,8 +54,8 @@ impl Uring {
                 0,
             )?
         };
-        // A seccomp filter may allow the other two system calls and deny this one.
-        // SAFETY: no argument is passed, and nothing is queued.
+        // A seccomp filter may allow `io_uring_setup` and `io_uring_register` but deny `io_uring_enter`, so try it now.
+        // SAFETY: no extended argument is passed to `io_uring_enter`, and nothing is queued.
         match unsafe { submitter.enter::<()>(0, 0, GETEVENTS, None) } {
             Err(error) if !is_transient(&error) => return Err(error),
             _ => buffers.provide_all(),
@@ -67,18 +67,18 @@ impl Uring {
         })
     }
 
-    /// Queues `op`, unless the queue is full.
+    /// Queues `op`. Returns `false` if the submission queue is full.
     #[inline(always)]
     pub fn try_push(&mut self, op: Op, tag: u64) -> bool {
         // SAFETY: the submitter of an `Op` keeps its memory valid.
         unsafe { self.ring.submission().push(&to_sqe(op).user_data(tag)) }.is_ok()
     }
 
-    /// Queues `op`.
+    /// Queues `op`. If the submission queue is full, submits it first.
     #[inline(always)]
     pub fn push(&mut self, op: Op, tag: u64) {
         while !self.try_push(op, tag) {
-            // The queue is full, so submit it. Entries that the kernel does not accept stay queued.
+            // Entries that the kernel does not accept stay queued.
             if self.ring.submit().is_err() {
                 self.ring.completion().sync();
             }
@@ -93,7 +93,7 @@ impl Uring {
         spin: &BusyPoller,
         mut each: impl FnMut(Event),
     ) -> io::Result<()> {
-        self.poll_doorbell();
+        self.arm_doorbell_poll();
         let sleep = sleep.filter(|_| self.is_doorbell_polled);
         match self.submit_and_wait(sleep, spin) {
             Err(error) if !is_transient(&error) => return Err(error),
@@ -120,10 +120,12 @@ impl Uring {
         is_empty && !self.ring.submission().cq_overflow()
     }
 
-    /// Usually makes one system call. With `sleep`, waits for a completion, and busy-polls first if that is worthwhile.
+    /// Submits the queued operations, usually with one system call. With `sleep`, also waits that long at most for a
+    /// completion, and busy-polls first if that is worthwhile.
     fn submit_and_wait(&mut self, sleep: Option<Duration>, spin: &BusyPoller) -> io::Result<usize> {
         let (submitter, mut submissions, mut completed) = self.ring.split();
-        // SAFETY: no argument is passed, and the submitter of an `Op` keeps its memory valid.
+        // SAFETY: no extended argument is passed to `io_uring_enter`, and the submitter of an `Op` keeps its memory
+        // valid.
         let enter = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
         let to_submit = submissions.len() as u32;
         let Some(mut sleep) = sleep else {
@@ -146,7 +148,7 @@ impl Uring {
     }
 
     /// Arms a multishot poll on the doorbell. The eventfd is never read: each write posts a completion.
-    fn poll_doorbell(&mut self) {
+    fn arm_doorbell_poll(&mut self) {
         if self.is_doorbell_polled {
             return;
         }
@@ -167,7 +169,7 @@ impl Uring {
 fn to_sqe(Op { fd, action }: Op) -> squeue::Entry {
     let fd = Fd(fd);
     match action {
-        Action::ReceiveMulti => opcode::RecvMulti::new(fd, BUFFER_GROUP_ID).build(),
+        Action::ReceiveMultishot => opcode::RecvMulti::new(fd, BUFFER_GROUP_ID).build(),
         Action::Cancel(tag) => opcode::AsyncCancel::new(tag).build(),
         Action::Accept(flags) => {
             opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut())

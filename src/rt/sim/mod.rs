@@ -6,13 +6,15 @@
 //!
 //! Invariants
 //! - The seed alone determines the order of ready tasks, timer jitter and network latency.
-//! - Virtual time advances by up to [`POLL_NS`] per poll, and jumps to the next timer when no task is ready.
-//! - A node's new task is polled inside [`spawn`], so a borrow held across it panics as it would in production.
+//! - Virtual time advances by up to [`POLL_DURATION_NS_MAX`] per poll, and jumps to the next timer when no task is
+//!   ready.
+//! - A node's new task is polled inside [`spawn`], so a `RefCell` borrow held across that call panics as it would in
+//!   production.
 //! - A task belongs to the process whose task spawned it. A killed process never runs again; its sockets are closed as
 //!   a kernel would close them, or go silent as after a machine crash.
 //!
-//! Not done here: the log's disk (the tests implement `storage::log::Log`), and the clock that `std` reads (the tests
-//! override `clock_gettime` to call [`clock_ns`]).
+//! Not simulated by this module: the log's disk (the tests implement `storage::log::Log`), and the clock that `std`
+//! reads (the tests override `clock_gettime` to call [`clock_ns`]).
 
 pub mod net;
 pub mod park;
@@ -30,13 +32,13 @@ use std::time::Duration;
 use tasks::{Runnable, Tasks};
 
 /// Maximum virtual time that one poll takes.
-const POLL_NS: u64 = 1000;
+const POLL_DURATION_NS_MAX: u64 = 1000;
 
 /// Maximum delay of a timer past its deadline.
-const TIMER_JITTER_NS: u64 = 300_000;
+const TIMER_JITTER_NS_MAX: u64 = 300_000;
 
 /// Unix time at which a simulation starts.
-const EPOCH_NS: u64 = 1_800_000_000_000_000_000;
+const START_UNIX_TIME_NS: u64 = 1_800_000_000_000_000_000;
 
 /// A simulated process: the tasks that are killed together. Process 0 is the test driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
@@ -54,7 +56,8 @@ pub enum Bug {
     AcknowledgeBeforeAppend,
     /// Linearizable reads skip Raft's ReadIndex step.
     ReadWithoutIndex,
-    /// A read index round trusts openraft's quorum confirmation, which may count stale responses.
+    /// A leader that confirms its leadership for a read (ReadIndex) trusts openraft's quorum confirmation, which may
+    /// count stale responses.
     TrustStaleResponses,
     /// Read index requests never complete once a second leader was elected.
     NoReadsAfterElection,
@@ -66,30 +69,33 @@ pub enum Bug {
     ColdEntriesUnsynced,
     /// A leader counts itself towards the quorum before its append has completed.
     LeaderCountsPendingAppend,
-    /// A vote counts as saved when its write has started.
+    /// A vote counts as saved as soon as its write has started, before it is durable.
     VoteSavedInBackground,
     /// A vote is granted even if the candidate's log is behind the voter's.
     VoteForShorterLog,
-    /// When a Raft group is split, the nodes that move start the new group before the split entry is committed.
+    /// When a Raft group is split, the nodes that move to the new group start it before the log entry that records the
+    /// split is committed.
     ForkBeforeCommit,
-    /// The new group of a split serves its slots even if the parent group has not committed the split.
+    /// The new Raft group of a split serves its hash slots even if the parent group has not committed the split.
     ServeSlotsBeforeSplitCommits,
-    /// A forced recovery of one Raft group does not first query the other groups.
+    /// A forced recovery of one Raft group does not first ask the other groups for their state.
     RecoverWithoutSurvey,
     /// After a split entry, the leader still logs write batches forwarded by nodes that are leaving for the new group.
     AcceptBatchesFromLeavingNode,
-    /// A received checkpoint is acknowledged when its installation has started.
+    /// A received checkpoint is acknowledged as soon as its installation has started, before it is durable.
     InstallInBackground,
-    /// A leader serves lease reads until it learns of another one.
+    /// A leader serves lease reads until it learns of another leader, even after its lease has expired.
     LeaseNeverExpires,
-    /// A checkpoint is published before the log is durable up to it.
+    /// A checkpoint is published before the log is durable up to the checkpoint's index.
     CheckpointAheadOfLog,
     /// A witness (a voter that stores no data) is sent entries that no data node has synced.
     WitnessAheadOfData,
 }
 
+/// All state of one simulation.
 struct World {
     tasks: RefCell<Tasks>,
+    /// Keyed by deadline in ns and timer id.
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
     next_timer_id: Cell<u64>,
     now_ns: Cell<u64>,
@@ -99,20 +105,21 @@ struct World {
     next_process_id: Cell<u64>,
     /// Offset of each machine's wall clock, in ns.
     clock_offsets: RefCell<BTreeMap<u64, i64>>,
-    steps: Cell<u64>,
-    bug: Cell<Option<Bug>>,
+    poll_count: Cell<u64>,
+    injected_bug: Cell<Option<Bug>>,
     net: net::Net,
-    devices: RefCell<BTreeMap<(u64, storage::Device), storage::Health>>,
+    /// Keyed by machine and device.
+    device_health: RefCell<BTreeMap<(u64, storage::Device), storage::Health>>,
 }
 
 thread_local! {
     static WORLD: RefCell<Option<&'static World>> = const { RefCell::new(None) };
-    static CLOCK_NS: Cell<Option<u64>> = const { Cell::new(None) };
+    static MONOTONIC_CLOCK_NS: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 fn world() -> &'static World {
     let found = WORLD.with(|world| *world.borrow());
-    found.expect("only inside of a simulation")
+    found.expect("called inside a simulation")
 }
 
 fn try_world() -> Option<&'static World> {
@@ -131,13 +138,13 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
         current_process: Cell::default(),
         next_process_id: Cell::new(1),
         clock_offsets: RefCell::default(),
-        steps: Cell::new(0),
-        bug: Cell::new(None),
+        poll_count: Cell::new(0),
+        injected_bug: Cell::new(None),
         net: net::Net::default(),
-        devices: RefCell::default(),
+        device_health: RefCell::default(),
     }));
     WORLD.with(|slot| *slot.borrow_mut() = Some(world));
-    CLOCK_NS.set(Some(world.now_ns.get()));
+    MONOTONIC_CLOCK_NS.set(Some(world.now_ns.get()));
     let result = std::rc::Rc::new(Cell::new(None));
     let slot = result.clone();
     spawn(async move { slot.set(Some(future.await)) });
@@ -148,7 +155,7 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
         world.step();
     };
     world.shutdown();
-    CLOCK_NS.set(None);
+    MONOTONIC_CLOCK_NS.set(None);
     WORLD.with(|slot| slot.borrow_mut().take());
     value
 }
@@ -161,14 +168,14 @@ impl World {
         let Some(task) = next else {
             return self.advance_to_next_timer();
         };
-        self.advance_clock(random % POLL_NS);
+        self.advance_clock(random % POLL_DURATION_NS_MAX);
         self.poll(task);
         self.fire_timers();
     }
 
-    /// Polls a task once, as its process. The caller may be another task.
+    /// Polls a task once, with its process set as the current one. The caller may be another task.
     fn poll(&self, (id, process, mut future, waker): Runnable) {
-        self.steps.set(self.steps.get() + 1);
+        self.poll_count.set(self.poll_count.get() + 1);
         let caller = self.current_process.replace(process);
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
         if polled.is_pending() {
@@ -183,7 +190,7 @@ impl World {
 
     fn advance_clock(&self, ns: u64) {
         self.now_ns.set(self.now_ns.get() + ns);
-        CLOCK_NS.set(Some(self.now_ns.get()));
+        MONOTONIC_CLOCK_NS.set(Some(self.now_ns.get()));
     }
 
     fn advance_to_next_timer(&self) {
@@ -221,15 +228,15 @@ impl World {
     }
 }
 
-/// Starts a task of the running process. As with both real executors, a node's task runs until it first waits
-/// before this returns. The simulation's own tasks are queued.
+/// Starts a task of the running process. As with both real executors, a node's task runs until it first waits before
+/// this returns. A task of the test driver is queued instead.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
     let Some(world) = try_world() else { return };
     let process = world.current_process.get();
     if process == Process::default() || !world.tasks.borrow().is_running(process) {
         return spawn_in(process, future);
     }
-    let task = world.tasks.borrow_mut().start(process, Box::pin(future));
+    let task = world.tasks.borrow_mut().add_for_immediate_poll(process, Box::pin(future));
     world.poll(task);
 }
 
@@ -259,14 +266,14 @@ pub fn resume(process: Process) {
     world().tasks.borrow_mut().resume(process);
 }
 
-/// Kills a process at once, and closes its sockets. After a `machine_crash` they are not closed: peers notice nothing
+/// Kills a process at once, and closes its sockets. With `machine_crash`, they are not closed: peers notice nothing
 /// until the machine restarts.
 pub fn kill(process: Process, machine_crash: bool) {
     let world = world();
     let dead = world.tasks.borrow_mut().kill(process);
     // Handle the sockets before dropping the tasks, so that their destructors cannot send anything from a crashed
     // machine.
-    net::process_ended(process, machine_crash);
+    net::close_process_sockets(process, machine_crash);
     drop(dead);
 }
 
@@ -279,7 +286,7 @@ pub fn current() -> Process {
 
 /// The virtual monotonic clock. `None` outside a simulation.
 pub fn now_ns() -> Option<u64> {
-    CLOCK_NS.try_with(Cell::get).ok().flatten()
+    MONOTONIC_CLOCK_NS.try_with(Cell::get).ok().flatten()
 }
 
 /// The wall clock of the running task's machine, in Unix ns. `None` outside a simulation.
@@ -289,7 +296,7 @@ pub fn clock_ns() -> Option<u64> {
     let offset = world.clock_offsets.try_borrow().ok();
     let offset =
         offset.and_then(|clocks| clocks.get(&world.current_process.get().machine).copied());
-    Some((EPOCH_NS + now_ns).saturating_add_signed(offset.unwrap_or(0)))
+    Some((START_UNIX_TIME_NS + now_ns).saturating_add_signed(offset.unwrap_or(0)))
 }
 
 /// Skews a machine's wall clock by `offset_ms` from the true time.
@@ -300,7 +307,7 @@ pub fn set_clock(machine: u64, offset_ms: i64) {
 
 /// The number of task polls so far.
 pub fn steps() -> u64 {
-    world().steps.get()
+    world().poll_count.get()
 }
 
 /// The next number of the seeded generator, which also backs `getrandom`. 0 outside a simulation.
@@ -321,18 +328,18 @@ pub fn below(bound: u64) -> u64 {
 
 /// Injects `bug` into the production code for the rest of this simulation.
 pub fn plant_bug(bug: Option<Bug>) {
-    world().bug.set(bug);
+    world().injected_bug.set(bug);
 }
 
 /// Whether `bug` is injected.
 pub fn has_bug(bug: Bug) -> bool {
-    try_world().is_some_and(|world| world.bug.get() == Some(bug))
+    try_world().is_some_and(|world| world.injected_bug.get() == Some(bug))
 }
 
 /// A timer future on the virtual clock.
 pub struct Sleep {
-    until_ns: u64,
-    timer: Option<(u64, u64)>,
+    deadline_ns: u64,
+    timer_key: Option<(u64, u64)>,
 }
 
 impl Sleep {
@@ -342,14 +349,14 @@ impl Sleep {
         let jitter_ns = if duration_ns < 50_000 {
             0
         } else {
-            below(TIMER_JITTER_NS)
+            below(TIMER_JITTER_NS_MAX)
         };
         Sleep {
-            until_ns: now_ns()
+            deadline_ns: now_ns()
                 .unwrap_or(0)
                 .saturating_add(duration_ns)
                 .saturating_add(jitter_ns),
-            timer: None,
+            timer_key: None,
         }
     }
 }
@@ -361,10 +368,10 @@ impl Future for Sleep {
         let Some(world) = try_world() else {
             return Poll::Pending;
         };
-        if world.now_ns.get() >= self.until_ns {
+        if world.now_ns.get() >= self.deadline_ns {
             return Poll::Ready(());
         }
-        let number = match self.timer {
+        let number = match self.timer_key {
             Some((_, number)) => number,
             None => {
                 let number = world.next_timer_id.get();
@@ -372,8 +379,8 @@ impl Future for Sleep {
                 number
             }
         };
-        let key = (self.until_ns, number);
-        self.timer = Some(key);
+        let key = (self.deadline_ns, number);
+        self.timer_key = Some(key);
         world
             .timers
             .borrow_mut()
@@ -384,7 +391,7 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let (Some(key), Some(world)) = (self.timer, try_world()) {
+        if let (Some(key), Some(world)) = (self.timer_key, try_world()) {
             let waker = world.timers.borrow_mut().remove(&key);
             drop(waker);
         }

@@ -1,8 +1,8 @@
 //! Simulated TCP between nodes: the API of `rt/net.rs`, over links that can be partitioned, slow and lossy.
 //!
-//! A connection is two pipes. A pipe delivers in order, but each packet has a random latency, so packets of different
-//! connections overtake each other. A lost packet arrives late, as after a retransmission. A partitioned link delivers
-//! nothing until it is healed.
+//! A connection consists of two one-way byte streams, called pipes. A pipe delivers in order, but each packet has a
+//! random latency, so packets of different connections overtake each other. A lost packet arrives late, as after a
+//! retransmission. A partitioned link delivers nothing until it is healed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +21,7 @@ use super::{Process, Sleep, below, current, now_ns, world};
 const PIPE_BYTES_MAX: usize = 256 * 1024;
 
 /// Retransmission timeout.
-const RETRANSMIT_US: u64 = 200_000;
+const RETRANSMIT_TIMEOUT_US: u64 = 200_000;
 
 /// The state of the one-way link from one machine to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +50,8 @@ pub(super) struct Net {
     listeners: RefCell<BTreeMap<SocketAddr, Rc<ListenerState>>>,
     links: RefCell<BTreeMap<(u64, u64), NetLink>>,
     pipes: RefCell<Vec<std::rc::Weak<Pipe>>>,
-    /// Machines that are out of descriptors.
-    out_of_descriptors: RefCell<BTreeSet<u64>>,
+    /// Machines on which `connect` and `accept` fail with `EMFILE`.
+    machines_out_of_descriptors: RefCell<BTreeSet<u64>>,
 }
 
 impl Net {
@@ -64,7 +64,7 @@ impl Net {
 struct ListenerState {
     owner: Process,
     backlog: RefCell<VecDeque<Stream>>,
-    acceptor: RefCell<Option<Waker>>,
+    acceptor_waker: RefCell<Option<Waker>>,
     closed: Cell<bool>,
 }
 
@@ -74,16 +74,16 @@ struct Pipe {
     to: Process,
     /// Packets in flight, each with its arrival time in ns.
     packets: RefCell<VecDeque<(u64, Vec<u8>)>>,
-    bytes: Cell<usize>,
+    bytes_in_flight: Cell<usize>,
     last_arrival_ns: Cell<u64>,
     /// Set once the sender has closed: the time at which the receiver sees EOF, after all data.
     eof_ns: Cell<Option<u64>>,
     /// The connection was reset: sends and receives fail.
-    reset: Cell<bool>,
+    is_reset: Cell<bool>,
     /// The machine at one end has crashed without closing the connection.
     half_open: Cell<bool>,
-    reader: RefCell<Option<Waker>>,
-    writer: RefCell<Option<Waker>>,
+    reader_waker: RefCell<Option<Waker>>,
+    writer_waker: RefCell<Option<Waker>>,
 }
 
 impl Pipe {
@@ -92,13 +92,13 @@ impl Pipe {
             from,
             to,
             packets: RefCell::default(),
-            bytes: Cell::new(0),
+            bytes_in_flight: Cell::new(0),
             last_arrival_ns: Cell::new(0),
             eof_ns: Cell::new(None),
-            reset: Cell::new(false),
+            is_reset: Cell::new(false),
             half_open: Cell::new(false),
-            reader: RefCell::new(None),
-            writer: RefCell::new(None),
+            reader_waker: RefCell::new(None),
+            writer_waker: RefCell::new(None),
         });
         let mut pipes = world().net.pipes.borrow_mut();
         if pipes.len() % 64 == 63 {
@@ -109,10 +109,10 @@ impl Pipe {
     }
 
     fn wake(&self) {
-        if let Some(reader) = self.reader.take() {
+        if let Some(reader) = self.reader_waker.take() {
             reader.wake();
         }
-        if let Some(writer) = self.writer.take() {
+        if let Some(writer) = self.writer_waker.take() {
             writer.wake();
         }
     }
@@ -133,7 +133,7 @@ impl Pipe {
     }
 
     fn abort(&self) {
-        self.reset.set(true);
+        self.is_reset.set(true);
         self.wake();
     }
 }
@@ -143,7 +143,7 @@ impl NetLink {
         let spread = self.delay_us_max.saturating_sub(self.delay_us_min);
         let mut us = self.delay_us_min + below(spread + 1);
         if below(1000) < self.loss_permille {
-            us += RETRANSMIT_US * (1 + below(3));
+            us += RETRANSMIT_TIMEOUT_US * (1 + below(3));
         }
         us * 1000
     }
@@ -165,7 +165,7 @@ pub fn set_net_link(from: u64, to: u64, link: NetLink) {
 
 /// While set, `connect` and `accept` on `machine` fail with `EMFILE`, without waiting.
 pub fn set_out_of_descriptors(machine: u64, is_out: bool) {
-    let mut exhausted = world().net.out_of_descriptors.borrow_mut();
+    let mut exhausted = world().net.machines_out_of_descriptors.borrow_mut();
     match is_out {
         true => exhausted.insert(machine),
         false => exhausted.remove(&machine),
@@ -175,7 +175,7 @@ pub fn set_out_of_descriptors(machine: u64, is_out: bool) {
 fn check_descriptors() -> io::Result<()> {
     match world()
         .net
-        .out_of_descriptors
+        .machines_out_of_descriptors
         .borrow()
         .contains(&current().machine)
     {
@@ -205,7 +205,9 @@ pub fn machine_restarted(machine: u64) {
     }
 }
 
-pub(super) fn process_ended(process: Process, machine_crash: bool) {
+/// Closes the listeners and connections of a killed process. With `machine_crash`, its connections become half-open
+/// instead.
+pub(super) fn close_process_sockets(process: Process, machine_crash: bool) {
     let ports: BTreeMap<_, _> = {
         let mut listeners = world().net.listeners.borrow_mut();
         let (ended, remaining) = std::mem::take(&mut *listeners)
@@ -276,23 +278,23 @@ impl Stream {
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         check_descriptors()?;
         let (me, machine) = (current(), machine_of(address));
-        transmit(me.machine, machine).await;
+        wait_for_packet_transit(me.machine, machine).await;
         let port = world().net.listeners.borrow().get(&address).cloned();
-        transmit(machine, me.machine).await;
+        wait_for_packet_transit(machine, me.machine).await;
         let Some(port) = port.filter(|port| !port.closed.get()) else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         let (outgoing, incoming) = (Pipe::new(me, port.owner), Pipe::new(port.owner, me));
         let accepted = Stream::new(&incoming, &outgoing, address_of(me.machine));
         port.backlog.borrow_mut().push_back(accepted);
-        if let Some(acceptor) = port.acceptor.take() {
+        if let Some(acceptor) = port.acceptor_waker.take() {
             acceptor.wake();
         }
         Ok(Stream::new(&outgoing, &incoming, address))
     }
 
     /// # Errors
-    /// None.
+    /// Never fails; the signature matches the real implementation.
     pub fn set_timeout(&self, _timeout: Duration) -> io::Result<()> {
         Ok(())
     }
@@ -310,7 +312,7 @@ impl Stream {
                         if std::mem::replace(&mut waited, true) {
                             return Poll::Ready(());
                         }
-                        *self.0.incoming.reader.borrow_mut() = Some(context.waker().clone());
+                        *self.0.incoming.reader_waker.borrow_mut() = Some(context.waker().clone());
                         Poll::Pending
                     })
                     .await;
@@ -321,11 +323,11 @@ impl Stream {
                     let mut waited = false;
                     let changed = std::pin::pin!(poll_fn(|context| {
                         if std::mem::replace(&mut waited, true)
-                            && self.0.incoming.reader.borrow().is_none()
+                            && self.0.incoming.reader_waker.borrow().is_none()
                         {
                             return Poll::Ready(());
                         }
-                        *self.0.incoming.reader.borrow_mut() = Some(context.waker().clone());
+                        *self.0.incoming.reader_waker.borrow_mut() = Some(context.waker().clone());
                         Poll::Pending
                     }));
                     select(pause, changed).await;
@@ -336,7 +338,7 @@ impl Stream {
 
     fn try_receive(&self, buffer: &mut [u8]) -> ReceivePoll {
         let pipe = &self.0.incoming;
-        if pipe.reset.get() {
+        if pipe.is_reset.get() {
             return ReceivePoll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         if self.0.closed.get() {
@@ -364,23 +366,23 @@ impl Stream {
             packet.drain(..count);
         }
         drop(packets);
-        pipe.bytes.set(pipe.bytes.get() - count);
-        if let Some(writer) = pipe.writer.take() {
+        pipe.bytes_in_flight.set(pipe.bytes_in_flight.get() - count);
+        if let Some(writer) = pipe.writer_waker.take() {
             writer.wake();
         }
         ReceivePoll::Ready(Ok(count))
     }
 
     /// # Errors
-    /// If the connection was reset or closed. Any part may have been sent.
+    /// If the connection was reset or closed. Some of the bytes may have been sent.
     pub async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         let pipe = &self.0.outgoing;
         let sent = poll_fn(|context| {
-            if pipe.reset.get() || self.0.closed.get() || pipe.eof_ns.get().is_some() {
+            if pipe.is_reset.get() || self.0.closed.get() || pipe.eof_ns.get().is_some() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
-            if pipe.bytes.get() > PIPE_BYTES_MAX {
-                *pipe.writer.borrow_mut() = Some(context.waker().clone());
+            if pipe.bytes_in_flight.get() > PIPE_BYTES_MAX {
+                *pipe.writer_waker.borrow_mut() = Some(context.waker().clone());
                 return Poll::Pending;
             }
             Poll::Ready(Ok(()))
@@ -398,8 +400,8 @@ impl Stream {
                     pipe.packets.borrow_mut().push_back(packet);
                 }
             }
-            pipe.bytes.set(pipe.bytes.get() + bytes.len());
-            if let Some(reader) = pipe.reader.take() {
+            pipe.bytes_in_flight.set(pipe.bytes_in_flight.get() + bytes.len());
+            if let Some(reader) = pipe.reader_waker.take() {
                 reader.wake();
             }
         }
@@ -444,16 +446,16 @@ fn address_of(machine: u64) -> SocketAddr {
 }
 
 /// Waits as long as one packet takes between two machines, retransmitting while they are partitioned.
-async fn transmit(from: u64, to: u64) {
+async fn wait_for_packet_transit(from: u64, to: u64) {
     sleep_exact(net_link(from, to).latency_ns()).await;
     while net_link(from, to).is_partitioned {
-        sleep_exact(RETRANSMIT_US * 1000).await;
+        sleep_exact(RETRANSMIT_TIMEOUT_US * 1000).await;
     }
 }
 
 async fn sleep_exact(ns: u64) {
     let mut sleep = Sleep::new(Duration::ZERO);
-    sleep.until_ns = now_ns().unwrap_or(0) + ns;
+    sleep.deadline_ns = now_ns().unwrap_or(0) + ns;
     sleep.await;
 }
 
@@ -463,7 +465,7 @@ pub struct Listener(SocketAddr, Rc<ListenerState>);
 
 impl Listener {
     /// # Errors
-    /// `AddrInUse`.
+    /// `AddrInUse` if the address already has a listener.
     pub fn bind(address: SocketAddr) -> io::Result<Listener> {
         let mut listeners = world().net.listeners.borrow_mut();
         if listeners.contains_key(&address) {
@@ -472,7 +474,7 @@ impl Listener {
         let port = Rc::new(ListenerState {
             owner: current(),
             backlog: RefCell::default(),
-            acceptor: RefCell::new(None),
+            acceptor_waker: RefCell::new(None),
             closed: Cell::new(false),
         });
         listeners.insert(address, port.clone());
@@ -480,13 +482,13 @@ impl Listener {
     }
 
     /// # Errors
-    /// `AddrInUse`.
+    /// `AddrInUse` if the address already has a listener.
     pub fn share(address: SocketAddr) -> io::Result<Listener> {
         Listener::bind(address)
     }
 
     /// # Errors
-    /// None.
+    /// Never fails; the signature matches the real implementation.
     pub fn address(&self) -> io::Result<SocketAddr> {
         Ok(self.0)
     }
@@ -502,7 +504,7 @@ impl Listener {
             match self.1.backlog.borrow_mut().pop_front() {
                 Some(stream) => Poll::Ready(Ok(stream)),
                 None => {
-                    *self.1.acceptor.borrow_mut() = Some(context.waker().clone());
+                    *self.1.acceptor_waker.borrow_mut() = Some(context.waker().clone());
                     Poll::Pending
                 }
             }
@@ -513,7 +515,7 @@ impl Listener {
     pub fn close(&self) {
         self.1.closed.set(true);
         world().net.listeners.borrow_mut().remove(&self.0);
-        if let Some(acceptor) = self.1.acceptor.take() {
+        if let Some(acceptor) = self.1.acceptor_waker.take() {
             acceptor.wake();
         }
     }

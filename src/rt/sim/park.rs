@@ -17,24 +17,24 @@ pub struct Doorbell(Arc<DoorbellState>);
 
 #[derive(Default)]
 struct DoorbellState {
-    rung: AtomicBool,
+    was_signalled: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl Doorbell {
     /// # Errors
-    /// None.
+    /// Never fails; the signature matches the real implementation.
     pub fn new() -> io::Result<Doorbell> {
         Ok(Doorbell(Arc::default()))
     }
 
     pub fn ring(&self) {
-        self.0.rung.store(true, Ordering::Relaxed);
+        self.0.was_signalled.store(true, Ordering::Relaxed);
         self.0.waker.wake();
     }
 
-    /// Only wakes the core, because a simulation has no other threads.
-    pub(in crate::rt) fn wake_task(&self, _number: u64) {
+    /// Wakes the core without queueing the task id: a simulation has no other threads, so its tasks are woken directly.
+    pub(in crate::rt) fn wake_task(&self, _task_id: u64) {
         self.ring();
     }
 
@@ -53,11 +53,11 @@ impl AsRawFd for Doorbell {
     }
 }
 
-/// Parks a core's main task.
+/// Suspends a core's event loop until it is notified or its [`Doorbell`] is signalled.
 #[derive(Clone)]
-pub struct Parker(Rc<State>);
+pub struct Parker(Rc<ParkerState>);
 
-struct State {
+struct ParkerState {
     doorbell: Doorbell,
     notified: Cell<bool>,
     waker: RefCell<Option<Waker>>,
@@ -65,7 +65,7 @@ struct State {
 
 impl Parker {
     pub fn new(doorbell: Doorbell) -> Parker {
-        Parker(Rc::new(State {
+        Parker(Rc::new(ParkerState {
             doorbell,
             notified: Cell::new(false),
             waker: RefCell::new(None),
@@ -96,7 +96,7 @@ impl Parker {
         poll_fn(|context| {
             let bell = &self.0.doorbell.0;
             bell.waker.register(context.waker());
-            if self.0.notified.get() || bell.rung.swap(false, Ordering::Relaxed) {
+            if self.0.notified.get() || bell.was_signalled.swap(false, Ordering::Relaxed) {
                 return Poll::Ready(());
             }
             *self.0.waker.borrow_mut() = Some(context.waker().clone());
@@ -107,7 +107,7 @@ impl Parker {
 
     pub fn arm(&self) {
         self.0.notified.set(false);
-        self.0.doorbell.0.rung.store(false, Ordering::Relaxed);
+        self.0.doorbell.0.was_signalled.store(false, Ordering::Relaxed);
     }
 
     pub fn disarm(&self) {}

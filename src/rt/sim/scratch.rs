@@ -12,7 +12,7 @@ pub struct Scratch(Rc<RefCell<Vec<u8>>>);
 
 impl Scratch {
     /// # Errors
-    /// None.
+    /// Never fails; the signature matches the real implementation.
     pub fn create(_folder: &Path) -> io::Result<Scratch> {
         Ok(Scratch(Rc::default()))
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Sleep, below, current, world};
 
-/// A store that a node writes to.
+/// One of a node's persistent stores, simulated as a separate disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Device {
     Log,
@@ -13,14 +13,14 @@ pub enum Device {
     Checkpoints,
 }
 
-/// How a device behaves.
+/// The fault, if any, that is injected into a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Health {
     #[default]
     Healthy,
     /// No write completes.
     Stalled,
-    /// The log and the vote store wait for space; checkpoints fail.
+    /// The disk is full: writes to the log and the vote store wait for space, and checkpoint writes fail.
     Full,
 }
 
@@ -29,12 +29,12 @@ impl Device {
 
     /// Sets the health of this device on `machine`.
     pub fn set(self, machine: u64, health: Health) {
-        world().devices.borrow_mut().insert((machine, self), health);
+        world().device_health.borrow_mut().insert((machine, self), health);
     }
 
     /// The device's health on the running task's machine.
     pub fn health(self) -> Health {
-        let devices = world().devices.borrow();
+        let devices = world().device_health.borrow();
         let found = devices.get(&(current().machine, self));
         found.copied().unwrap_or_default()
     }

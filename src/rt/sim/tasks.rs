@@ -1,4 +1,4 @@
-//! The tasks of all processes, and which of them are ready.
+//! The simulator's task table and ready queue, for all simulated processes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,17 +17,17 @@ pub(super) type Runnable = (u64, Process, Task, Waker);
 
 #[derive(Default)]
 pub(super) struct Tasks {
-    /// The future is `None` while the task is being polled.
+    /// Each task's process and future. The future is `None` while the task is being polled.
     by_id: BTreeMap<u64, (Process, Option<Task>)>,
     next_id: u64,
     dead_processes: BTreeSet<Process>,
     /// Suspended processes, with their tasks that were woken meanwhile.
-    suspended: BTreeMap<Process, BTreeSet<u64>>,
+    suspended_processes: BTreeMap<Process, BTreeSet<u64>>,
 }
 
 thread_local! {
     /// Ids of the woken tasks, in wake order.
-    static READY: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+    static READY_TASK_IDS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
 struct TaskWaker(u64);
@@ -39,7 +39,7 @@ impl Wake for TaskWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         // An exiting thread has no tasks left to wake.
-        let _ = READY.try_with(|ready| {
+        let _ = READY_TASK_IDS.try_with(|ready| {
             let mut ready = ready.borrow_mut();
             if !ready.contains(&self.0) {
                 ready.push(self.0);
@@ -49,7 +49,7 @@ impl Wake for TaskWaker {
 }
 
 impl Tasks {
-    /// Adds a task, or returns it if its process is dead.
+    /// Adds a task to the ready queue, or returns it if its process is dead.
     pub fn add(&mut self, process: Process, task: Task) -> Option<Task> {
         if self.dead_processes.contains(&process) {
             return Some(task);
@@ -57,17 +57,17 @@ impl Tasks {
         let id = self.next_id;
         self.next_id += 1;
         self.by_id.insert(id, (process, Some(task)));
-        READY.with(|ready| ready.borrow_mut().push(id));
+        READY_TASK_IDS.with(|ready| ready.borrow_mut().push(id));
         None
     }
 
     /// Whether `process` is neither dead nor suspended.
     pub fn is_running(&self, process: Process) -> bool {
-        !self.dead_processes.contains(&process) && !self.suspended.contains_key(&process)
+        !self.dead_processes.contains(&process) && !self.suspended_processes.contains_key(&process)
     }
 
     /// Adds a task that the caller polls at once.
-    pub fn start(&mut self, process: Process, task: Task) -> Runnable {
+    pub fn add_for_immediate_poll(&mut self, process: Process, task: Task) -> Runnable {
         let id = self.next_id;
         self.next_id += 1;
         self.by_id.insert(id, (process, None));
@@ -77,7 +77,7 @@ impl Tasks {
     /// Takes a ready task: usually the one that has waited longest, otherwise a random one.
     pub fn take_ready(&mut self, random: u64) -> Option<Runnable> {
         loop {
-            let id = READY.with(|ready| {
+            let id = READY_TASK_IDS.with(|ready| {
                 let mut ready = ready.borrow_mut();
                 if ready.is_empty() {
                     return None;
@@ -91,7 +91,7 @@ impl Tasks {
             let Some((process, task)) = self.by_id.get_mut(&id) else {
                 continue;
             };
-            if let Some(woken) = self.suspended.get_mut(process) {
+            if let Some(woken) = self.suspended_processes.get_mut(process) {
                 woken.insert(id);
                 continue;
             }
@@ -112,12 +112,12 @@ impl Tasks {
     }
 
     pub fn suspend(&mut self, process: Process) {
-        self.suspended.entry(process).or_default();
+        self.suspended_processes.entry(process).or_default();
     }
 
     pub fn resume(&mut self, process: Process) {
-        let woken = self.suspended.remove(&process).unwrap_or_default();
-        READY.with(|ready| ready.borrow_mut().extend(woken));
+        let woken = self.suspended_processes.remove(&process).unwrap_or_default();
+        READY_TASK_IDS.with(|ready| ready.borrow_mut().extend(woken));
     }
 
     pub fn remove(&mut self, id: u64) {
@@ -138,7 +138,7 @@ impl Tasks {
     }
 
     pub fn take_all(&mut self) -> Vec<Task> {
-        READY.with(|ready| ready.borrow_mut().clear());
+        READY_TASK_IDS.with(|ready| ready.borrow_mut().clear());
         std::mem::take(&mut self.by_id)
             .into_values()
             .filter_map(|(_, task)| task)

@@ -1,10 +1,12 @@
-//! The thread that makes scheduled backups: `backup-dir`, `backup-every` and `backup-keep`.
+//! The thread that makes scheduled backups, as configured by the settings `backup-dir`, `backup-every` and
+//! `backup-keep`.
 //!
-//! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. Whether a
-//! period has its backup is determined only by listing the backup location, so a restarted node does not repeat a
-//! backup, and nodes that share a location make only one. The leader makes it; another node takes over if the leader
-//! has not. A backup that is dated in the future is reported, and otherwise ignored. In a cluster of several Raft
-//! groups, each group has its own location (`storage/backup_store/groups.rs`).
+//! Time is divided into periods of `backup-every`, which start at the same wall-clock times on all nodes, and each
+//! period gets one backup. Whether a period has its backup is determined only by listing the backup location, so a
+//! restarted node does not repeat a backup, and nodes that share a location make only one. The leader makes the backup;
+//! a follower takes over if the leader has not made it in time. A backup that is dated in the future is reported, and
+//! otherwise ignored. In a cluster of several Raft groups, each group has its own location
+//! (`storage/backup_store/groups.rs`).
 
 use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
@@ -21,43 +23,44 @@ use crate::raft::NOTHING_APPLIED;
 use crate::storage::backup_store::{self, CopyStats, Location, StoredBackup};
 
 /// The delay before a failed backup is retried.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The longest that a follower waits for the leader's backup before making its own.
 const TAKEOVER_DELAY_MAX_S: u64 = 3600;
 
 /// How often a follower checks for another node's backup, in seconds.
-const FOLLOWER_POLL_S: u64 = 60;
+const FOLLOWER_POLL_INTERVAL_S: u64 = 60;
 
-/// The channel on which the Raft core returns a snapshot.
+/// The channel on which the Raft core (the event-loop thread that runs Raft) replies with a pipe that streams a
+/// snapshot of the data.
 pub(crate) type SnapshotRequest = Sender<Result<Pipe, String>>;
 
 /// State shared between the backup thread and the Raft core.
 #[derive(Default)]
 pub(crate) struct BackupScheduler {
-    state: Mutex<State>,
-    changed: Condvar,
+    state: Mutex<SchedulerState>,
+    state_changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct SchedulerState {
     plan: Option<BackupPlan>,
     is_leader: bool,
-    /// The slots of this node's group.
+    /// The hash slots of this node's Raft group.
     slots: SlotRange,
-    request: Option<SnapshotRequest>,
+    snapshot_request: Option<SnapshotRequest>,
     info: BackupInfo,
-    has_ended: bool,
+    is_stopped: bool,
 }
 
-/// The backup settings and the slots to back up. Any change wakes the thread.
+/// The backup settings and the slots to back up. A change to any field wakes the backup thread.
 #[derive(PartialEq, Eq)]
-struct Job {
+struct BackupJob {
     plan: BackupPlan,
     slots: SlotRange,
     /// Whether this node leads one of several Raft groups. A change must wake the thread, because a newly split-off
     /// group gets its slots before it has a leader.
-    leads_group: bool,
+    leads_one_of_several_groups: bool,
 }
 
 /// The start of the current backup period, and the time at which a follower stops waiting for the leader and makes that
@@ -74,7 +77,7 @@ impl BackupScheduler {
         let mut state = self.state.lock();
         if state.plan != plan {
             state.plan = plan;
-            self.changed.notify_all();
+            self.state_changed.notify_all();
         }
     }
 
@@ -83,14 +86,14 @@ impl BackupScheduler {
     pub fn update(&self, is_leader: bool, slots: SlotRange) -> Option<SnapshotRequest> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
-            self.changed.notify_all();
+            self.state_changed.notify_all();
         }
         if state.slots != slots {
             // Drop a pending request, because it was made for the old slots.
-            (state.slots, state.request) = (slots, None);
-            self.changed.notify_all();
+            (state.slots, state.snapshot_request) = (slots, None);
+            self.state_changed.notify_all();
         }
-        state.request.take()
+        state.snapshot_request.take()
     }
 
     /// The status for `INFO`. `None` if backups are off.
@@ -102,11 +105,11 @@ impl BackupScheduler {
         })
     }
 
-    /// Stops the thread, when the node has stopped.
+    /// Stops the backup thread. Called when the node has stopped.
     pub fn stop(&self) {
         let mut state = self.state.lock();
-        (state.has_ended, state.request) = (true, None);
-        self.changed.notify_all();
+        (state.is_stopped, state.snapshot_request) = (true, None);
+        self.state_changed.notify_all();
     }
 
     /// Starts the thread, if backups are configured.
@@ -124,17 +127,17 @@ impl BackupScheduler {
 
     fn run(&self) {
         let (mut last_job, mut pause) = (None, Duration::ZERO);
-        let mut deferred = TakeoverTimer::default();
-        while let Some(job) = self.await_job(last_job.as_ref(), pause) {
-            let result = self.back_up_if_due(&job, &mut deferred);
+        let mut takeover = TakeoverTimer::default();
+        while let Some(job) = self.wait_for_job(last_job.as_ref(), pause) {
+            let result = self.back_up_if_due(&job, &mut takeover);
             let mut state = self.state.lock();
             state.info.is_running = false;
             pause = match result {
-                // The group was split: start over.
+                // The Raft group was split, so its slots have changed: start over at once.
                 Err(_) if state.slots != job.slots => Duration::ZERO,
                 Ok(pause) => pause,
                 // The node is stopping, so this is not a failure.
-                Err(_) if state.has_ended => return,
+                Err(_) if state.is_stopped => return,
                 // The cluster is still forming.
                 Err(error) if error.contains(NOTHING_APPLIED) || error == GROUPS_FORMING_ERROR => {
                     Duration::from_secs(1)
@@ -144,24 +147,25 @@ impl BackupScheduler {
                         tracing::error!("scheduled backup failed: {error}");
                     }
                     state.info.error = Some(error);
-                    RETRY_AFTER
+                    RETRY_DELAY
                 }
             };
             last_job = Some(job);
         }
     }
 
-    /// Waits for `pause`, or until the job changes. `None` if the node is stopping or backups are off.
-    fn await_job(&self, last_job: Option<&Job>, pause: Duration) -> Option<Job> {
+    /// Waits until `pause` has elapsed or the job differs from `last_job`, and returns the current job. `None` if the
+    /// node is stopping or backups are off.
+    fn wait_for_job(&self, last_job: Option<&BackupJob>, pause: Duration) -> Option<BackupJob> {
         let started = Instant::now();
         let mut state = self.state.lock();
         loop {
             let remaining = pause.saturating_sub(started.elapsed());
-            let plan = state.plan.clone().filter(|_| !state.has_ended)?;
-            let job = Job {
+            let plan = state.plan.clone().filter(|_| !state.is_stopped)?;
+            let job = BackupJob {
                 plan,
                 slots: state.slots,
-                leads_group: state.is_leader && state.slots != SlotRange::ALL,
+                leads_one_of_several_groups: state.is_leader && state.slots != SlotRange::ALL,
             };
             if last_job.is_some_and(|last_job| last_job.slots != job.slots) {
                 (state.info.last_ms, state.info.last_bytes) = (0, 0);
@@ -169,13 +173,13 @@ impl BackupScheduler {
             if remaining.is_zero() || last_job.is_some_and(|last_job| *last_job != job) {
                 return Some(job);
             }
-            state = unpoisoned(self.changed.wait_timeout(state, remaining)).0;
+            state = unpoisoned(self.state_changed.wait_timeout(state, remaining)).0;
         }
     }
 
     /// Makes a backup if one is due. Returns the time until the next check.
-    fn back_up_if_due(&self, job: &Job, deferred: &mut TakeoverTimer) -> Result<Duration, String> {
-        let Job { plan, slots, .. } = job;
+    fn back_up_if_due(&self, job: &BackupJob, takeover: &mut TakeoverTimer) -> Result<Duration, String> {
+        let BackupJob { plan, slots, .. } = job;
         let root = Location::parse(&plan.destination)?;
         let location = root.for_group(*slots);
         let now_s = clock::now_ms() / 1000;
@@ -187,15 +191,15 @@ impl BackupScheduler {
             self.state.lock().info.error = None;
             return Ok(next);
         }
-        if deferred.period_start_s != start_s {
+        if takeover.period_start_s != start_s {
             let delay_s = (plan.interval_s / 4).min(TAKEOVER_DELAY_MAX_S);
             // Jitter, so that the followers do not all take over at once.
             let wait_s = delay_s / 2 + rand::random::<u64>() % (delay_s / 2 + 1);
-            (deferred.period_start_s, deferred.takeover_at_s) = (start_s, now_s + wait_s);
+            (takeover.period_start_s, takeover.takeover_at_s) = (start_s, now_s + wait_s);
         }
-        if !self.state.lock().is_leader && now_s < deferred.takeover_at_s {
+        if !self.state.lock().is_leader && now_s < takeover.takeover_at_s {
             return Ok(Duration::from_secs(
-                FOLLOWER_POLL_S.min(deferred.takeover_at_s - now_s),
+                FOLLOWER_POLL_INTERVAL_S.min(takeover.takeover_at_s - now_s),
             ));
         }
         let name = backup_store::backup_file_name(now_s);
@@ -211,8 +215,8 @@ impl BackupScheduler {
         Ok(Duration::ZERO)
     }
 
-    /// Updates the status from the stored backups, including those from before a restart or from other nodes. Returns
-    /// the newest backup that is dated before `end_s`, the end of this period, and not in the future.
+    /// Updates the status for `INFO` from the stored backups, including those from before a restart or from other
+    /// nodes. Returns the newest backup that is dated before `end_s`, the end of this period, and not in the future.
     fn update_status<'s>(
         &self,
         stored: &'s [StoredBackup],
@@ -249,10 +253,10 @@ impl BackupScheduler {
     ) -> Result<CopyStats, String> {
         let (request, response) = bounded(1);
         let mut state = self.state.lock();
-        if state.has_ended || state.slots != slots {
+        if state.is_stopped || state.slots != slots {
             return Err("the node has stopped, or its group was split".into());
         }
-        (state.info.is_running, state.request) = (true, Some(request));
+        (state.info.is_running, state.snapshot_request) = (true, Some(request));
         drop(state);
         let response = response.recv().map_err(|_| "the node has stopped")?;
         location.write(name, PipeReader::from(response?))
@@ -272,8 +276,8 @@ mod tests {
         });
         for (now_s, end_s, newest_s, future_files) in [
             (9000, 9060, 9000, 0),
-            // The backup at 1100 is only slightly ahead, so it is not reported as future-dated. Nor does it count for
-            // the period that ends at 1060.
+            // The backup at 1100 is ahead of the clock by less than the allowed skew, so it is not reported as
+            // future-dated. Nor does it count for the period that ends at 1060.
             (1050, 1060, 1000, 1),
             (1050, 86_400, 1100, 1),
         ] {
