@@ -1,11 +1,12 @@
 //! Storage writes that openraft has submitted and that have not completed.
 //!
-//! openraft keeps one flush watermark for votes and entries, and a new vote sorts after every earlier append. If the
-//! vote's write completed first, openraft would acknowledge entries that are not on disk. So the log store waits here
-//! for pending appends before it saves a vote.
+//! openraft tracks the durability of votes and log entries with a single watermark: once a new vote is saved, it
+//! considers every earlier append durable too. If the vote's write completed before those appends, openraft would
+//! acknowledge entries that are not on disk. So the log store waits here for pending appends before it saves a vote.
 //!
-//! openraft's core task awaits votes, truncations and purges inline. On a full or stalled disk it is
-//! therefore *blocked*: it handles no message and its metrics freeze. See `group/stall.rs`.
+//! openraft's *core task*, which runs its main loop, awaits the saving of a vote, a truncation or a purge inline. On a
+//! full or stalled disk that task is therefore *blocked*: it handles no message and its metrics freeze. See
+//! `group/stall.rs`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,17 +19,18 @@ use std::time::Duration;
 use super::types::{LogId, Vote};
 use crate::rt::CoreInstant;
 
-/// Shared by the log store, its completion callbacks and the group.
+/// Tracks the pending storage writes. Shared by the log store, its completion callbacks and the Raft group.
 #[derive(Default)]
 pub(super) struct PendingIo {
-    /// Oldest first, which is the order in which they complete.
+    /// The pending appends, oldest first, which is the order in which they complete.
     appends: RefCell<VecDeque<PendingAppend>>,
     /// When storage last made progress; `None` while nothing is pending.
-    last_progress: Cell<Option<CoreInstant>>,
+    last_progress_at: Cell<Option<CoreInstant>>,
     is_blocked: Cell<bool>,
+    /// Set by [`abort`](Self::abort), at shutdown.
     is_aborted: Cell<bool>,
-    core_waker: Cell<Option<Waker>>,
-    /// Counts truncations and purges, so that a read can tell that it overlapped one.
+    core_task_waker: Cell<Option<Waker>>,
+    /// Counts truncations and purges, so that a log read can detect that entries were removed while it ran.
     pub(super) removal_count: Cell<u64>,
 }
 
@@ -40,7 +42,7 @@ struct PendingAppend {
 
 impl PendingIo {
     /// Registers an append that starts at `first_log_id`.
-    pub(super) fn submit(&self, vote: Option<Vote>, first_log_id: LogId) {
+    pub(super) fn register_append(&self, vote: Option<Vote>, first_log_id: LogId) {
         self.appends
             .borrow_mut()
             .push_back(PendingAppend { vote, first_log_id });
@@ -48,9 +50,10 @@ impl PendingIo {
     }
 
     /// Records that the append starting at `first` has completed or failed.
-    pub(super) fn complete(&self, first: LogId) {
+    pub(super) fn complete_append(&self, first: LogId) {
         let mut appends = self.appends.borrow_mut();
-        // It need not be the oldest: a log that has failed rejects a new append before it fails the queued ones.
+        // The append need not be the oldest pending one: a log that has failed rejects a new append before it fails the
+        // queued ones.
         if let Some(index) = appends
             .iter()
             .position(|append| append.first_log_id == first)
@@ -59,10 +62,11 @@ impl PendingIo {
         }
         drop(appends);
         self.restart_stall_timer();
-        self.wake_core();
+        self.wake_core_task();
     }
 
-    /// Whether an entry up to `last`, accepted under `vote` or before it, is still being written.
+    /// Whether an append is still pending that starts at or before `last`, and was submitted while the saved vote was
+    /// `vote` or an earlier one.
     pub(super) fn is_writing(&self, vote: Vote, last: LogId) -> bool {
         let appends = self.appends.borrow();
         let oldest = appends.front();
@@ -70,12 +74,12 @@ impl PendingIo {
     }
 
     /// Resolves once no append is pending. Only the core task may call this.
-    pub(super) async fn wait_drained(&self) {
+    pub(super) async fn wait_for_pending_appends(&self) {
         poll_fn(|context| {
             if self.appends.borrow().is_empty() {
                 return Poll::Ready(());
             }
-            self.core_waker.set(Some(context.waker().clone()));
+            self.core_task_waker.set(Some(context.waker().clone()));
             Poll::Pending
         })
         .await;
@@ -85,7 +89,7 @@ impl PendingIo {
     ///
     /// # Errors
     /// The write's error, or `Interrupted` after [`abort`](Self::abort).
-    pub(super) async fn block_on(
+    pub(super) async fn await_inline_write(
         &self,
         write: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
@@ -97,20 +101,21 @@ impl PendingIo {
                 let reason = "shut down while waiting for the disk";
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::Interrupted, reason)));
             }
-            self.core_waker.set(Some(context.waker().clone()));
+            self.core_task_waker.set(Some(context.waker().clone()));
             write.as_mut().poll(context)
         })
         .await;
-        self.core_waker.take();
+        self.core_task_waker.take();
         self.is_blocked.set(false);
         self.restart_stall_timer();
         result
     }
 
-    /// Fails the write that blocks the core, and every later one, so that the core can exit.
+    /// Fails the write that blocks the core task, and every later write that the task awaits inline, so that it can
+    /// exit.
     pub(super) fn abort(&self) {
         self.is_aborted.set(true);
-        self.wake_core();
+        self.wake_core_task();
     }
 
     pub(super) fn is_aborted(&self) -> bool {
@@ -124,23 +129,23 @@ impl PendingIo {
 
     /// For how long writes have been pending without any of them completing.
     pub(super) fn stalled_for(&self) -> Duration {
-        let progress = self.last_progress.get();
+        let progress = self.last_progress_at.get();
         progress.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn start_stall_timer(&self) {
-        if self.last_progress.get().is_none() {
-            self.last_progress.set(Some(CoreInstant::now()));
+        if self.last_progress_at.get().is_none() {
+            self.last_progress_at.set(Some(CoreInstant::now()));
         }
     }
 
     fn restart_stall_timer(&self) {
         let is_busy = self.is_blocked.get() || !self.appends.borrow().is_empty();
-        self.last_progress.set(is_busy.then(CoreInstant::now));
+        self.last_progress_at.set(is_busy.then(CoreInstant::now));
     }
 
-    fn wake_core(&self) {
-        if let Some(core) = self.core_waker.take() {
+    fn wake_core_task(&self) {
+        if let Some(core) = self.core_task_waker.take() {
             core.wake();
         }
     }

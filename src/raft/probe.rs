@@ -1,4 +1,5 @@
 //! Reports a node's votes, acks, commits and read indexes to the simulator as they happen (feature `sim` only).
+//! The simulator checks each report against the nodes' disks and the history of the run.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -11,31 +12,33 @@ use super::{codec, epoch_of, group_of};
 use crate::rt::sim::{self, Bug};
 use crate::storage::log::{Position, Record};
 
-/// A guarantee that the current node is about to give to a peer or client.
+/// A claim that the current node is about to make to a peer or client, and that must therefore be true.
 #[derive(Debug, Clone, Copy)]
 pub enum Guarantee {
-    /// The node has granted this vote, or follows this leader: term and node id.
+    /// The node has voted for, or follows, the node with this term and node id, in that order.
     Vote((u64, u64)),
     /// The node has the leader's log up to this position.
     Replicated(Position),
     /// The log is committed up to this position, so clients may get replies.
     Committed(Position),
-    /// Reads may run at `index`. `committed` was the group's highest commit on any node when they arrived.
+    /// Linearizable reads may run once the log is applied up to `index`. `committed` is the highest position that any
+    /// node of the Raft group had committed when the reads arrived.
     ReadIndex { committed: Position, index: u64 },
-    /// A shard that has applied the log up to `index` runs a command on `slot`, as a member of `group`.
+    /// A shard (keyspace partition) on a member of the Raft group `group` runs a command on the hash slot `slot`, after
+    /// applying the log up to `index`.
     ServesSlot { group: u16, slot: u16, index: u64 },
 }
 
-/// The contents of a membership entry, by address.
+/// The contents of a membership log entry. Nodes are identified by their addresses.
 #[derive(Debug)]
 pub struct Members {
     /// The set of voters, or two sets in a joint configuration.
     pub voters: Vec<Vec<String>>,
-    /// The learners that leave in a split, each with its new group.
+    /// The learners that are being split off into a new Raft group, each with the group that it moves to.
     pub leaving: Vec<(String, super::SplitTarget)>,
 }
 
-/// A group's id and epoch, which together identify one log.
+/// A Raft group's id and epoch, both of which are encoded in its terms. Together they identify one history of the log.
 pub type GroupEpoch = (u16, u32);
 
 pub fn group_epoch_of(term: u64) -> GroupEpoch {
@@ -45,8 +48,8 @@ pub fn group_epoch_of(term: u64) -> GroupEpoch {
 type Observer = Box<dyn Fn(Guarantee)>;
 
 thread_local! {
-    static COMMITTED: RefCell<BTreeMap<GroupEpoch, Position>> = const { RefCell::new(BTreeMap::new()) };
-    static NEWEST: Cell<Option<Position>> = const { Cell::new(None) };
+    static HIGHEST_COMMITTED: RefCell<BTreeMap<GroupEpoch, Position>> = const { RefCell::new(BTreeMap::new()) };
+    static HIGHEST_APPENDED: Cell<Option<Position>> = const { Cell::new(None) };
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
 }
 
@@ -55,13 +58,13 @@ pub fn set_observer(observer: impl Fn(Guarantee) + 'static) {
     OBSERVER.set(Some(Box::new(observer)));
 }
 
-/// Term and node id of a vote in its stored form.
+/// Decodes a serialized vote into its term and node id.
 pub fn decode_vote(stored: &[u8]) -> Option<(u64, u64)> {
     let leader = codec::decode_vote(stored).ok()?.leader_id;
     Some((leader.term, leader.node_id))
 }
 
-/// `None` unless `record` is a membership entry.
+/// Decodes a membership entry. Returns `None` if `record` is another kind of entry.
 pub fn decode_members(record: &Record) -> Option<Members> {
     let EntryPayload::Membership(membership) = types::record_to_entry(record.clone()).ok()?.payload
     else {
@@ -79,8 +82,8 @@ pub fn decode_members(record: &Record) -> Option<Members> {
     })
 }
 
-/// Reassembles the proposal that ends in the first of `records`, which iterates the log backward. Empty if no proposal
-/// ends there.
+/// Reassembles the payload of a proposal, which may span several log entries. `records` iterates the log backward,
+/// starting at the proposal's last entry. The result is empty if no proposal ends at that entry.
 pub fn reassemble_proposal<'r>(mut records: impl Iterator<Item = &'r Record>) -> Vec<u8> {
     let Some(last) = records.next() else {
         return Vec::new();
@@ -99,13 +102,14 @@ pub fn reassemble_proposal<'r>(mut records: impl Iterator<Item = &'r Record>) ->
     parts.concat()
 }
 
-/// Runs `round`, which asks the leader of `term` for a read index, and reports its result. During a split, that leader
-/// may be in a different group than this node's log or saved vote.
+/// Runs `round`, which asks the leader of `term` for a read index, and reports its result. The Raft group is derived
+/// from `term`: while a group is being split, that leader may belong to another group than the one that this node's log
+/// or saved vote indicates.
 pub async fn observe_read_index(
     term: u64,
     round: impl Future<Output = Option<u64>>,
 ) -> Option<u64> {
-    let committed = COMMITTED.with_borrow(|all| all.get(&group_epoch_of(term)).copied());
+    let committed = HIGHEST_COMMITTED.with_borrow(|all| all.get(&group_epoch_of(term)).copied());
     let index = round.await?;
     if let Some(committed) = committed {
         report(Guarantee::ReadIndex { committed, index });
@@ -115,7 +119,7 @@ pub async fn observe_read_index(
 
 pub(crate) fn report(guarantee: Guarantee) {
     if let Guarantee::Committed(last) = guarantee {
-        COMMITTED.with_borrow_mut(|all| {
+        HIGHEST_COMMITTED.with_borrow_mut(|all| {
             let newest = all.entry(group_epoch_of(last.term)).or_insert(last);
             *newest = last.max(*newest);
         });
@@ -123,7 +127,8 @@ pub(crate) fn report(guarantee: Guarantee) {
     OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(guarantee)));
 }
 
-/// Reports an ack to the sender of `vote`, for its log up to `last`.
+/// Reports that this node is about to accept the leader or candidate in `vote`, and to acknowledge that leader's log up
+/// to `last`, if given.
 pub(super) fn report_ack(vote: Vote, last: Option<LogId>) {
     report(Guarantee::Vote((
         vote.leader_id.term,
@@ -134,10 +139,10 @@ pub(super) fn report_ack(vote: Vote, last: Option<LogId>) {
     }
 }
 
-/// Whether no node has appended `records` before, which means that the caller is their leader.
-pub(super) fn is_first_append(records: &[Record]) -> bool {
+/// Whether no node has appended `records` before, which means that the caller is the leader that created them.
+pub(super) fn is_first_node_to_append(records: &[Record]) -> bool {
     let last = records.last().map(|record| record.position);
-    NEWEST.replace(NEWEST.get().max(last)) < last
+    HIGHEST_APPENDED.replace(HIGHEST_APPENDED.get().max(last)) < last
 }
 
 /// If [`Bug::VoteForShorterLog`] is injected, makes the candidate's log look up to date to any voter.

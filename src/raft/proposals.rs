@@ -1,4 +1,7 @@
-//! Tracks a member's local proposals, and whether its storage has failed.
+//! Tracks the Raft proposals made on this node, and whether the node's storage has failed (is *poisoned*).
+//!
+//! A *tag* is the id that the proposer gave a proposal. The [`Applier`], which applies committed entries, gets the tag
+//! back with the proposal's outcome.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -8,16 +11,18 @@ use super::applier::Applier;
 use super::types::LogId;
 use crate::base::error::Unavailable;
 
-/// Shared by the group's handle, its log store, its state machine and every proposal in flight.
+/// The state of this node's proposals. Shared by the Raft group's handle, its log store, its state machine and every
+/// proposal in flight.
 pub(super) struct Proposals {
     applier: Rc<dyn Applier>,
     /// Log index and tag of local proposals that are committed and not applied yet, in log order.
-    committed: RefCell<VecDeque<(u64, u64)>>,
+    committed_tags: RefCell<VecDeque<(u64, u64)>>,
     /// The first storage failure, after which storage can no longer be trusted.
     poison_reason: RefCell<Option<String>>,
-    /// The last applied entry that is not in the middle of a payload that spans several entries.
+    /// The last applied entry, not counting the non-final fragments of a payload that spans several entries.
     pub(super) last_complete_entry: Cell<Option<LogId>>,
-    /// Set while a proposal is being submitted. A failure is then returned to the caller, not to the applier.
+    /// Set while a proposal is being submitted. A failure is then returned to the proposer, instead of being reported
+    /// to the applier.
     is_submitting: Cell<bool>,
 }
 
@@ -25,7 +30,7 @@ impl Proposals {
     pub(super) fn new(applier: Rc<dyn Applier>) -> Rc<Self> {
         Rc::new(Proposals {
             applier,
-            committed: RefCell::new(VecDeque::new()),
+            committed_tags: RefCell::new(VecDeque::new()),
             poison_reason: RefCell::new(None),
             last_complete_entry: Cell::new(None),
             is_submitting: Cell::new(false),
@@ -34,12 +39,12 @@ impl Proposals {
 
     /// Records that the proposal `tag` is committed at `index` and about to be applied.
     pub(super) fn record_commit(&self, index: u64, tag: u64) {
-        self.committed.borrow_mut().push_back((index, tag));
+        self.committed_tags.borrow_mut().push_back((index, tag));
     }
 
     /// Takes the tag of the local proposal at `index`. Must be called with increasing indexes.
-    pub(super) fn take_committed(&self, index: u64) -> Option<u64> {
-        let mut committed = self.committed.borrow_mut();
+    pub(super) fn take_committed_tag(&self, index: u64) -> Option<u64> {
+        let mut committed = self.committed_tags.borrow_mut();
         while let Some((committed_index, tag)) = committed.front().copied() {
             if committed_index > index {
                 return None;
@@ -52,14 +57,14 @@ impl Proposals {
         None
     }
 
-    /// Notifies the applier that `tag` was rejected, or that its outcome is unknown.
+    /// Notifies the applier that the proposal `tag` was rejected, or that its outcome is unknown.
     pub(super) fn report_failure(&self, tag: u64, reason: Unavailable) {
         if !self.is_submitting.get() {
             self.applier.on_proposal_failed(tag, reason);
         }
     }
 
-    /// Runs `submit`, during which a dropped proposal is not reported to the applier.
+    /// Runs `submit`. If a proposal fails meanwhile, the applier is not notified, because the proposer gets the error.
     pub(super) fn while_submitting<T>(&self, submit: impl FnOnce() -> T) -> T {
         self.is_submitting.set(true);
         let result = submit();
@@ -67,7 +72,7 @@ impl Proposals {
         result
     }
 
-    /// Remembers the first reason for which storage failed.
+    /// Marks storage as failed. Only the first `reason` is kept.
     pub(super) fn poison(&self, reason: &dyn std::fmt::Display) {
         let mut poison = self.poison_reason.borrow_mut();
         if poison.is_none() {

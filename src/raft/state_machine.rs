@@ -1,6 +1,7 @@
-//! openraft's state machine over an [`Applier`].
+//! Implements openraft's state machine trait on top of an [`Applier`], which applies the committed entries.
 //!
-//! Applying starts after the applier's checkpoint. Later entries are replayed as soon as a leader commits them.
+//! A *checkpoint* is what openraft calls a snapshot. At startup, applying resumes after the applier's newest
+//! checkpoint. Later entries are replayed as soon as a leader commits them.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,18 +20,18 @@ use super::runtime::JoinError;
 use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, TypeConfig};
 use crate::storage::log::Position;
 
-type Meta = SnapshotMeta<LeaderId, u64, Node>;
+type RaftSnapshotMeta = SnapshotMeta<LeaderId, u64, Node>;
 type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
 /// Adapts an [`Applier`] to openraft's state machine trait.
 pub(super) struct StateMachine {
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
-    applied: Option<LogId>,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
-    /// The parts applied so far of a large payload that spans several entries. A checkpoint never ends inside such a
-    /// payload.
-    payload_parts: Vec<Bytes>,
+    /// The fragments collected so far of a large payload that spans several entries. A checkpoint never ends inside
+    /// such a payload.
+    payload_fragments: Vec<Bytes>,
 }
 
 impl StateMachine {
@@ -40,34 +41,34 @@ impl StateMachine {
     /// If the checkpoint's membership cannot be decoded.
     pub(super) fn open(applier: Rc<dyn Applier>, proposals: Rc<Proposals>) -> io::Result<Self> {
         let mut machine = StateMachine {
-            applied: None,
+            last_applied: None,
             membership: StoredMembership::default(),
-            payload_parts: Vec::new(),
+            payload_fragments: Vec::new(),
             applier,
             proposals,
         };
         if let Some(checkpoint) = machine.applier.checkpoint() {
             machine.membership = codec::decode_stored_membership(&checkpoint.membership)?;
-            machine.applied = Some(checkpoint.position.into());
-            machine.proposals.last_complete_entry.set(machine.applied);
+            machine.last_applied = Some(checkpoint.position.into());
+            machine.proposals.last_complete_entry.set(machine.last_applied);
         }
         Ok(machine)
     }
 
     fn apply_entry(&mut self, entry: Entry, tag: Option<u64>) {
         let position = Position::from(entry.log_id);
-        self.applied = Some(entry.log_id);
+        self.last_applied = Some(entry.log_id);
         if let EntryPayload::Normal(proposal) = &entry.payload
             && matches!(proposal.part, PayloadPart::First | PayloadPart::Middle)
         {
             if proposal.part == PayloadPart::First {
-                self.payload_parts.clear();
+                self.payload_fragments.clear();
             }
-            self.payload_parts.push(proposal.payload.clone());
+            self.payload_fragments.push(proposal.payload.clone());
             return self.applier.on_fragment(position);
         }
-        self.proposals.last_complete_entry.set(self.applied);
-        let mut parts = std::mem::take(&mut self.payload_parts);
+        self.proposals.last_complete_entry.set(self.last_applied);
+        let mut parts = std::mem::take(&mut self.payload_fragments);
         match entry.payload {
             EntryPayload::Normal(proposal) if proposal.part == PayloadPart::Last => {
                 parts.push(proposal.payload);
@@ -100,7 +101,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = CheckpointBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.applied, self.membership.clone()))
+        Ok((self.last_applied, self.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -113,7 +114,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             let tag = responder
                 .as_ref()
-                .and_then(|_| self.proposals.take_committed(entry.log_id.index));
+                .and_then(|_| self.proposals.take_committed_tag(entry.log_id.index));
             let applied = catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry, tag)));
             if let Err(panic) = applied {
                 let error = io::Error::other(JoinError::from_panic(panic).to_string());
@@ -133,25 +134,25 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if !force && self.applier.checkpoint().is_none() {
             return None;
         }
-        let build_at = if force {
+        let new_checkpoint_log_id = if force {
             self.proposals.last_complete_entry.get()
         } else {
             None
         };
         Some(CheckpointBuilder {
             applier: self.applier.clone(),
-            build_at,
+            new_checkpoint_log_id,
         })
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
         CheckpointBuilder {
             applier: self.applier.clone(),
-            build_at: self.proposals.last_complete_entry.get(),
+            new_checkpoint_log_id: self.proposals.last_complete_entry.get(),
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &Meta, chunks: Chunks) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &RaftSnapshotMeta, chunks: Chunks) -> io::Result<()> {
         let position = meta.last_log_id.map(Position::from).unwrap_or_default();
         let membership = codec::encode_stored_membership(&meta.last_membership);
         let checkpoint = CheckpointMeta {
@@ -160,9 +161,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let installed = self.applier.install(checkpoint, chunks).await;
         installed.inspect_err(|error| self.proposals.poison(error))?;
-        self.applied = meta.last_log_id;
-        self.payload_parts.clear();
-        self.proposals.last_complete_entry.set(self.applied);
+        self.last_applied = meta.last_log_id;
+        self.payload_fragments.clear();
+        self.proposals.last_complete_entry.set(self.last_applied);
         self.membership = meta.last_membership.clone();
         Ok(())
     }
@@ -175,18 +176,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Hands openraft the newest checkpoint.
+/// openraft's snapshot builder: returns the applier's newest checkpoint.
 pub(super) struct CheckpointBuilder {
     applier: Rc<dyn Applier>,
-    /// If set, a checkpoint is first built at this position.
-    build_at: Option<LogId>,
+    /// If set, a new checkpoint is built at this log id. Otherwise the existing one is returned.
+    new_checkpoint_log_id: Option<LogId>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     type SnapshotData = Chunks;
 
     async fn build_snapshot(&mut self) -> io::Result<Checkpoint> {
-        let meta = match self.build_at {
+        let meta = match self.new_checkpoint_log_id {
             Some(at) => Some(self.applier.build_checkpoint(at.into()).await?),
             None => self.applier.checkpoint(),
         };
@@ -197,7 +198,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             Some(meta) => to_snapshot(&meta, no_chunks),
             // Nothing was ever applied.
             None => Ok(Snapshot {
-                meta: Meta::default(),
+                meta: RaftSnapshotMeta::default(),
                 snapshot: no_chunks,
             }),
         }

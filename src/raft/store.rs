@@ -1,10 +1,11 @@
-//! openraft's log storage over a [`Log`] and a [`VoteStore`].
+//! Implements openraft's log storage traits on top of a [`Log`] and a [`VoteStore`].
 //!
 //! - openraft's entries are converted to and from log records; payloads are shared, never copied.
-//! - Writes complete in order. The log orders its own writes, and a vote waits for the appends before it.
-//! - Every storage failure marks the group as failed (*poisons* it) before openraft sees the error.
-//! - The commit index is not persisted. After a restart, the next leader commits the entries after the checkpoint
-//!   again, and [`Group::wait_leader_and_recovered`] waits for that.
+//! - Writes complete in order. The log orders its own writes, and a vote is saved only after all earlier appends have
+//!   completed.
+//! - Every storage failure marks the Raft group as failed (*poisons* it) before openraft sees the error.
+//! - The commit index is not persisted. After a restart, the next leader commits the entries after this node's last
+//!   checkpoint (snapshot) again, and [`Group::wait_leader_and_recovered`] waits for that.
 //!
 //! [`Group::wait_leader_and_recovered`]: super::Group::wait_leader_and_recovered
 
@@ -35,10 +36,10 @@ pub(super) struct LogStore {
     /// The last saved vote, cached because replication reads it often.
     vote: Rc<Cell<Option<Vote>>>,
     proposals: Rc<Proposals>,
-    pending: Rc<PendingIo>,
+    pending_io: Rc<PendingIo>,
     /// The last entry known to be committed since startup. Set only in the clone that openraft's core task owns.
     committed: Option<LogId>,
-    /// Entries are stored without their payloads.
+    /// Whether this node is a witness: a voter that stores entries without their payloads.
     is_witness: bool,
 }
 
@@ -58,7 +59,7 @@ impl LogStore {
             votes,
             vote: Rc::new(Cell::new(vote)),
             proposals,
-            pending: Rc::default(),
+            pending_io: Rc::default(),
             committed: None,
             is_witness,
         })
@@ -74,23 +75,23 @@ impl LogStore {
     }
 
     pub(super) fn pending_io(&self) -> Rc<PendingIo> {
-        self.pending.clone()
+        self.pending_io.clone()
     }
 
     fn poison_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| self.proposals.poison(error))
     }
 
-    async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+    async fn read_records(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
         loop {
-            let removals = self.pending.removal_count.get();
+            let removals = self.pending_io.removal_count.get();
             let records = self.log.read(range.clone(), bytes_max).await;
-            // A read from disk that overlaps a truncation or purge may fail, or mix old and new entries. Repeat it
-            // then.
-            if self.pending.removal_count.get() == removals {
+            // A read from disk that overlaps a truncation or purge may fail, or mix old and new entries. In that case,
+            // repeat the read.
+            if self.pending_io.removal_count.get() == removals {
                 return self.poison_on_error(records);
             }
         }
@@ -101,15 +102,15 @@ impl LogStore {
     /// # Errors
     /// If an append failed: a later successful write would make openraft consider that append durable.
     async fn drain_appends(&self) -> io::Result<()> {
-        self.pending.wait_drained().await;
+        self.pending_io.wait_for_pending_appends().await;
         match self.proposals.poison_reason() {
             Some(reason) => Err(io::Error::other(reason)),
             None => Ok(()),
         }
     }
 
-    /// The error for a `range` that extends past the log's `end`, if storage has failed.
-    fn error_past_end(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
+    /// Returns an error if storage has failed and `range` extends past `end`, the index after the log's last entry.
+    fn error_if_past_end_of_failed_log(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
         let reason = self.proposals.poison_reason()?;
         let text = format!(
             "the log ends before {} and accepts no writes: {reason}",
@@ -119,7 +120,7 @@ impl LogStore {
     }
 
     async fn read_entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let records = self.read(range, bytes_max).await?;
+        let records = self.read_records(range, bytes_max).await?;
         let entries = records.into_iter().map(types::record_to_entry).collect();
         self.poison_on_error(entries)
     }
@@ -130,15 +131,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let range = half_open(&range);
-        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.pending.removal_count.get());
-        // One read may stop early, where the log's cache begins.
+        let range = to_half_open_range(&range);
+        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.pending_io.removal_count.get());
+        // A read may return fewer entries than requested: one from disk stops where the log's in-memory cache begins.
         loop {
             let next = entries.last().map(|last| last.log_id.index + 1);
             let rest = next.unwrap_or(range.start)..range.end;
             let more = self.read_entries(rest, usize::MAX).await?;
-            if self.pending.removal_count.get() != removals {
-                (entries, removals) = (Vec::new(), self.pending.removal_count.get());
+            if self.pending_io.removal_count.get() != removals {
+                (entries, removals) = (Vec::new(), self.pending_io.removal_count.get());
             } else if more.is_empty() {
                 return Ok(entries);
             } else {
@@ -147,8 +148,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Empty if `start` is purged. openraft may purge entries that an abandoned replication stream still reads, and
-    /// that stream would otherwise send later entries as if they began at `start`.
+    /// Returns no entries if `start` is purged. openraft may purge entries that an abandoned replication stream still
+    /// reads, and that stream would otherwise send later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read_entries(start..end, REPLICATE_BYTES_MAX).await?;
         let is_at_start = entries
@@ -158,15 +159,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     /// Reads in batches, because after a restart the range is the entire log. A gap is an error. So is a range past the
-    /// end of a log that has rejected entries: a quorum may have committed them, and openraft treats entries missing
-    /// from the stream as applied.
+    /// end of a failed log: a quorum may have committed the entries that this log could not store, and openraft treats
+    /// entries missing from the stream as applied.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let mut range = half_open(&range);
+        let mut range = to_half_open_range(&range);
         let end = self.log.last().map_or(0, |last| last.index + 1);
-        let refused = self.error_past_end(end, &range);
+        let refused = self.error_if_past_end_of_failed_log(end, &range);
         range.end = range.end.min(end);
         let slices = stream::try_unfold(
             (self.clone(), range),
@@ -174,7 +175,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 if range.is_empty() {
                     return Ok(None);
                 }
-                let records = store.read(range.clone(), APPLY_READ_BYTES).await?;
+                let records = store.read_records(range.clone(), APPLY_READ_BYTES).await?;
                 let rest = remaining_range(&records, &range)?;
                 runtime::yield_if_needed().await;
                 Ok(Some((records, (store, rest))))
@@ -220,7 +221,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             self.poison_on_error(self.votes.save(codec::encode_vote(vote)).await)
         };
-        self.pending.block_on(save).await?;
+        self.pending_io.await_inline_write(save).await?;
         self.vote.set(Some(*vote));
         Ok(())
     }
@@ -256,7 +257,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaderCountsPendingAppend)
-            && super::probe::is_first_append(&records)
+            && super::probe::is_first_node_to_append(&records)
         {
             self.log.append(records, Box::new(drop));
             callback.io_completed(Ok(()));
@@ -264,7 +265,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let last_synced = records.iter().rfind(|record| record.sync);
         let sync_index = last_synced.map_or(0, |record| record.position.index);
-        let (proposals, pending) = (self.proposals.clone(), self.pending.clone());
+        let (proposals, pending) = (self.proposals.clone(), self.pending_io.clone());
         let log = Rc::downgrade(&self.log);
         let done = move |result: io::Result<()>| {
             match &result {
@@ -275,9 +276,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 Err(error) => proposals.poison(error),
             }
             callback.io_completed(result);
-            pending.complete(first);
+            pending.complete_append(first);
         };
-        self.pending.submit(self.vote.get(), first);
+        self.pending_io.register_append(self.vote.get(), first);
         self.log.append(records, Box::new(done));
         Ok(())
     }
@@ -292,21 +293,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         );
         let truncate = async {
             self.drain_appends().await?;
-            self.pending.removal_count.update(|count| count + 1);
+            self.pending_io.removal_count.update(|count| count + 1);
             self.poison_on_error(self.log.truncate_after(last.map(Into::into)).await)
         };
-        self.pending.block_on(truncate).await
+        self.pending_io.await_inline_write(truncate).await
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
-        self.pending.removal_count.update(|count| count + 1);
+        self.pending_io.removal_count.update(|count| count + 1);
         let purge = async { self.poison_on_error(self.log.purge(through.into()).await) };
-        self.pending.block_on(purge).await
+        self.pending_io.await_inline_write(purge).await
     }
 }
 
-/// The part of `range` after `records`. They must be contiguous from its start, because openraft does not detect a
-/// short stream.
+/// Returns the rest of `range` after `records`. Fails unless the records are contiguous from the start of `range`,
+/// because openraft does not detect entries that are missing from a stream.
 fn remaining_range(records: &[Record], range: &Range<u64>) -> io::Result<Range<u64>> {
     let indexes = records.iter().map(|record| record.position.index);
     if records.is_empty() || !indexes.eq((range.start..range.end).take(records.len())) {
@@ -316,7 +317,7 @@ fn remaining_range(records: &[Record], range: &Range<u64>) -> io::Result<Range<u
     Ok(range.start + records.len() as u64..range.end)
 }
 
-fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+fn to_half_open_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -349,7 +350,7 @@ mod tests {
         Entry::new(position.into(), openraft::EntryPayload::Blank)
     }
 
-    /// The indexes that a range yields, and the error that ends it.
+    /// Streams the entries in `range`. Returns their indexes, and the error that ended the stream, if any.
     async fn read_indexes(store: &mut LogStore, range: Range<u64>) -> (Vec<u64>, Option<String>) {
         let mut stream = std::pin::pin!(store.entries_stream(range).await);
         let mut indexes = Vec::new();
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_entries_that_a_failed_log_rejected_is_an_error() {
+    fn reading_past_the_end_of_a_failed_log_is_an_error() {
         Glommio::run(async {
             let log = MemoryLog::new();
             let proposals = Proposals::new(TestApplier::new());

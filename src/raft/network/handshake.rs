@@ -1,15 +1,18 @@
-//! The peer handshake: both nodes prove that they know the cluster's secret before anything else is read.
+//! The peer handshake: both nodes prove that they know the cluster's secret before either reads any other message.
 //!
 //! ```text
-//! sender      message    payload (plain numbers are sizes in bytes)
-//! connecting  hello      magic 8 | version u16 | class u8 | from u64 | to u64 (0: any node) | nonce 32 | noise 48
-//! listening   challenge  node id u64 | version u16 | nonce 32 | noise 48
-//!             (the following messages are encrypted)
-//! connecting  proof      HMAC-SHA256 32
-//! listening   welcome    HMAC-SHA256 32; or instead a refusal, with the reason as text
+//! sender           message    payload
+//! connecting node  hello      magic (8 bytes) | version (u16) | connection class (u8) | sender's node id (u64) |
+//!                             listener's node id (u64; 0 accepts any node) | nonce (32 bytes) | noise (48 bytes)
+//! listening node   challenge  listener's node id (u64) | version (u16) | nonce (32 bytes) | noise (48 bytes)
+//!                  (the following messages are encrypted)
+//! connecting node  proof      HMAC-SHA256 (32 bytes)
+//! listening node   welcome    HMAC-SHA256 (32 bytes); or a refusal frame instead, with the reason as text
 //! ```
 //!
-//! The `noise` fields are the two handshake messages of [`noise`]. They are absent with TLS, or without a secret.
+//! The `noise` fields are the two handshake messages of the Noise protocol ([`noise`]). They are absent with TLS, or
+//! without a secret. The *connection class* is the kind of traffic that the connection will carry, such as votes or log
+//! entries.
 //!
 //! Both HMACs cover the whole transcript, each with its own label, so neither can be replayed as the other, for another
 //! connection class or to another node. The connecting side proves itself first, so an unauthenticated peer gets no
@@ -17,11 +20,12 @@
 //!
 //! During a secret rotation, a node knows two secrets. It accepts either, and tries both when it connects.
 //!
-//! Each side sends the highest cluster version that it supports. A node that does not support the other's cluster
-//! version is rejected with an upgrade hint, since it would stop at the first unknown entry.
+//! The *cluster version* is the level of features and formats that the cluster uses. In `version`, each side sends the
+//! highest one that it supports. A node that does not support the other's current cluster version is rejected with an
+//! upgrade hint, since it would stop at the first log entry that it cannot decode.
 //!
 //! The request id field of the proof frame carries the sender's [`Architecture`]; the listener rejects an incompatible
-//! one. Earlier releases send 0 there and do not read it.
+//! one. Earlier releases send 0 in that field and ignore it.
 //!
 //! An empty secret authenticates nothing. A node with neither a secret nor certificates therefore rejects every hello
 //! from another machine ([`Admission`](super::admission::Admission)).
@@ -52,6 +56,7 @@ const CHALLENGE_BYTES: usize = 8 + 2 + NONCE_BYTES;
 /// The maximum payload of a handshake frame. A refusal's text is the longest.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 512;
 
+// The frame kinds of the handshake messages.
 const HELLO: u8 = 240;
 const CHALLENGE: u8 = 241;
 const PROOF: u8 = 242;
@@ -88,16 +93,16 @@ pub(super) enum HandshakeError {
     /// The peer is on another machine, and there is neither a secret nor certificates to authenticate it.
     NoCredentials,
     /// The peer's highest supported version is below the cluster's.
-    TooOld { supported: u16, cluster: u16 },
-    /// The two nodes would compute different results in scripts.
-    Architecture {
+    PeerVersionTooOld { supported_version: u16, cluster_version: u16 },
+    /// The nodes have different CPU architectures, so a replicated Lua script could compute different results on them.
+    ArchitectureMismatch {
         connecting: Architecture,
         listening: Architecture,
     },
     /// The peer rejected this node, for the given reason.
     Rejected(String),
-    /// The address belongs to a different node.
-    WrongNode(u64),
+    /// The listener is not the node that the connecting side wanted to reach.
+    WrongNodeId(u64),
 }
 
 impl std::fmt::Display for HandshakeError {
@@ -111,12 +116,12 @@ impl std::fmt::Display for HandshakeError {
             HandshakeError::NoCredentials => {
                 write!(f, "remote peer cannot be authenticated: {SECRET_HINT}")
             }
-            HandshakeError::TooOld { supported, cluster } => write!(
+            HandshakeError::PeerVersionTooOld { supported_version, cluster_version } => write!(
                 f,
-                "the peer supports only up to version {supported}, but the cluster is at {cluster}: start it with \
-                 this node's build, or a later one"
+                "the peer supports only up to version {supported_version}, but the cluster is at {cluster_version}: \
+                 start it with this node's build, or a later one"
             ),
-            HandshakeError::Architecture {
+            HandshakeError::ArchitectureMismatch {
                 connecting,
                 listening,
             } => write!(
@@ -125,7 +130,7 @@ impl std::fmt::Display for HandshakeError {
                  deterministic only within one CPU architecture, so all nodes but witnesses need the same"
             ),
             HandshakeError::Rejected(reason) => write!(f, "refused: {reason}"),
-            HandshakeError::WrongNode(id) => write!(f, "the address belongs to node {id}"),
+            HandshakeError::WrongNodeId(id) => write!(f, "the address belongs to node {id}"),
         }
     }
 }
@@ -174,9 +179,9 @@ pub(super) async fn initiate(
     let mut fields = fields;
     let (node, supported) = (fields.get_u64_le(), fields.get_u16_le());
     if hello_fields.to != 0 && node != hello_fields.to {
-        return Err(HandshakeError::WrongNode(node));
+        return Err(HandshakeError::WrongNodeId(node));
     }
-    versions.check(supported)?;
+    versions.check_peer_version(supported)?;
     let proof = transcript_mac(secret, b"proof", &transcript).finalize_bytes();
     send_frame(channel, PROOF, versions.architecture.0, &proof).await?;
     let welcome = expect_payload(reader, WELCOME).await?;
@@ -204,7 +209,7 @@ pub(super) async fn accept(
         return reject(channel, &text, HandshakeError::NoCredentials).await;
     }
     let mismatch = format!("cluster-secret mismatch: {SECRET_HINT}");
-    let Some((secrets, noise_keys)) = match_secrets(channel, secrets, fields, noise_init) else {
+    let Some((secrets, noise_keys)) = select_candidate_secrets(channel, secrets, fields, noise_init) else {
         return reject(channel, &mismatch, HandshakeError::WrongSecret).await;
     };
     let mut challenge = Vec::with_capacity(CHALLENGE_BYTES + NOISE_MESSAGE_BYTES);
@@ -231,15 +236,15 @@ pub(super) async fn accept(
     };
     if hello_fields.to != 0 && hello_fields.to != node {
         let text = format!("this is node {node}, not {}", hello_fields.to);
-        return reject(channel, &text, HandshakeError::WrongNode(hello_fields.to)).await;
+        return reject(channel, &text, HandshakeError::WrongNodeId(hello_fields.to)).await;
     }
-    if let Err(rejection) = versions.check(supported) {
+    if let Err(rejection) = versions.check_peer_version(supported) {
         let text = version::unsupported_message(versions.cluster_version, supported);
         return reject(channel, &text, rejection).await;
     }
     let (connecting, listening) = (Architecture(id), versions.architecture);
     if !connecting.is_compatible(listening) {
-        let rejection = HandshakeError::Architecture {
+        let rejection = HandshakeError::ArchitectureMismatch {
             connecting,
             listening,
         };
@@ -250,12 +255,12 @@ pub(super) async fn accept(
     Ok(hello_fields)
 }
 
-/// A connection's cipher, and the Noise response that the peer needs to derive it.
+/// A connection's cipher, and the Noise response from which the peer derives the same keys. `None` without Noise.
 type NoiseKeys = Option<(Cipher, Vec<u8>)>;
 
-/// Narrows `secrets` to those that the peer may know, with the Noise keys if Noise is used. `None` if no secret
-/// matches.
-fn match_secrets<'s>(
+/// Returns those of `secrets` that the peer may know. With Noise, that is the one secret that authenticates the peer's
+/// Noise message, and the derived keys are returned too. `None` if no secret matches.
+fn select_candidate_secrets<'s>(
     channel: &Channel,
     secrets: &'s [Rc<[u8]>],
     fields: &[u8],
@@ -271,7 +276,8 @@ fn match_secrets<'s>(
     })
 }
 
-/// Switches to encryption. Fails if input is already buffered, since that plaintext would pass as encrypted.
+/// Switches to encryption. Fails if input is already buffered, since that plaintext would be mistaken for decrypted,
+/// authenticated data.
 fn enable_encryption(
     channel: &Channel,
     reader: &Reader,
@@ -296,10 +302,10 @@ async fn reject<T>(
 
 impl Compatibility {
     /// Rejects a node that does not support the cluster's version.
-    fn check(self, supported: u16) -> Result<(), HandshakeError> {
+    fn check_peer_version(self, supported: u16) -> Result<(), HandshakeError> {
         let cluster = self.cluster_version;
         match supported < cluster {
-            true => Err(HandshakeError::TooOld { supported, cluster }),
+            true => Err(HandshakeError::PeerVersionTooOld { supported_version: supported, cluster_version: cluster }),
             false => Ok(()),
         }
     }
@@ -373,7 +379,7 @@ async fn send_frame(
     channel.send(bytes).await.0.map_err(HandshakeError::Io)
 }
 
-/// The payload of the next frame, which has to be of this kind.
+/// Reads the next frame and returns its payload. Fails unless the frame's kind is `kind`.
 async fn expect_payload(reader: &mut Reader, kind: u8) -> Result<Bytes, HandshakeError> {
     Ok(expect_frame(reader, kind).await?.payload)
 }

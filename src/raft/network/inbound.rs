@@ -1,7 +1,10 @@
-//! The listening side: accepts peers and serves their requests.
+//! The listening side of the transport between nodes: accepts connections from peers and serves their requests.
 //!
-//! A connection's requests start in arrival order, and responses are sent as they complete. Checkpoint announcements
-//! and chunks are handled one at a time, which bounds a checkpoint's memory use.
+//! A connection's requests start in arrival order, and responses are sent as they complete. The requests that start a
+//! checkpoint (Raft snapshot) transfer or carry its chunks are handled one at a time, which bounds the transfer's
+//! memory use.
+//!
+//! As in openraft, the *vote* in a request is the term and node id of the leader or candidate that sends it.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -30,7 +33,7 @@ use crate::raft::wire;
 use crate::rt;
 use crate::rt::net::{self, Listener, Stream};
 
-/// The delay after a failed accept, such as when descriptors run out.
+/// The delay after a failed accept, such as when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A request's response, or the reason for its rejection.
@@ -45,7 +48,7 @@ pub(super) async fn accept_loop(shared: Rc<TransportState>, listener: Listener) 
         let was_failing = std::mem::replace(&mut is_failing, accepted.is_err());
         match accepted {
             Ok(stream) if shared.is_stopping() => stream.shutdown(),
-            Ok(stream) => spawn_connection(&shared, stream),
+            Ok(stream) => spawn_connection_task(&shared, stream),
             Err(_) if shared.is_stopping() => break,
             Err(error) => {
                 if !was_failing {
@@ -57,7 +60,7 @@ pub(super) async fn accept_loop(shared: Rc<TransportState>, listener: Listener) 
     }
 }
 
-fn spawn_connection(shared: &Rc<TransportState>, stream: Stream) {
+fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
     let is_full = shared.inbound.borrow().len() >= PEER_CONNECTIONS_MAX;
     let Some(permit) = shared
         .local
@@ -65,7 +68,7 @@ fn spawn_connection(shared: &Rc<TransportState>, stream: Stream) {
         .try_acquire(&stream)
         .filter(|_| !is_full)
     else {
-        return drop_unauthenticated(shared, &stream, "too many connections");
+        return close_unauthenticated_connection(shared, &stream, "too many connections");
     };
     let connection_id = shared.next_connection_id.get();
     shared.next_connection_id.set(connection_id + 1);
@@ -102,7 +105,7 @@ async fn authenticate(
     let channel = match Channel::inbound(stream.clone(), shared.local.tls.as_ref()) {
         Ok(channel) => channel,
         Err(error) => {
-            drop_unauthenticated(shared, stream, &error.to_string());
+            close_unauthenticated_connection(shared, stream, &error.to_string());
             return None;
         }
     };
@@ -127,11 +130,11 @@ async fn authenticate(
         }
         None => "handshake timed out".to_string(),
     };
-    drop_unauthenticated(shared, stream, &reason);
+    close_unauthenticated_connection(shared, stream, &reason);
     None
 }
 
-fn drop_unauthenticated(shared: &TransportState, stream: &Stream, reason: &str) {
+fn close_unauthenticated_connection(shared: &TransportState, stream: &Stream, reason: &str) {
     let mut rejected = 0;
     let count = |counters: &mut TransportCounters| {
         counters.unauthenticated_dropped += 1;
@@ -150,15 +153,17 @@ fn drop_unauthenticated(shared: &TransportState, stream: &Stream, reason: &str) 
     stream.shutdown();
 }
 
-/// The state shared by a connection's requests.
+/// The state shared by the requests of one authenticated inbound connection.
 struct PeerSession {
     shared: Rc<TransportState>,
     connection_id: u64,
     peer_id: u64,
     class: ConnectionClass,
     outbox: Rc<Outbox>,
-    in_flight: Cell<usize>,
+    /// The number of requests being served.
+    in_flight_requests: Cell<usize>,
     in_flight_bytes: Cell<usize>,
+    /// Wakes the task that reads requests, if it has paused because too many are in flight.
     capacity_waker: RefCell<Option<Waker>>,
 }
 
@@ -176,7 +181,7 @@ async fn serve(
         peer_id: hello.from,
         class: hello.class,
         outbox,
-        in_flight: Cell::new(0),
+        in_flight_requests: Cell::new(0),
         in_flight_bytes: Cell::new(0),
         capacity_waker: RefCell::new(None),
     });
@@ -216,8 +221,8 @@ impl PeerSession {
         frame: Frame,
     ) -> Result<Option<impl Future<Output = ()> + use<>>, FrameError> {
         let kind = self.class.decode_kind(frame.kind)?;
-        // Cap the bytes counted as in flight, so that one large request does not block the others. Its memory is
-        // already allocated.
+        // Cap the bytes counted as in flight, so that one large request does not block the others. Counting all of them
+        // would save nothing, because the request's memory is already allocated.
         let bytes = frame
             .payload
             .len()
@@ -227,12 +232,12 @@ impl PeerSession {
             self.respond(frame.id, response);
             return Ok(None);
         }
-        self.in_flight.set(self.in_flight.get() + 1);
+        self.in_flight_requests.set(self.in_flight_requests.get() + 1);
         self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
         let session = self.clone();
         let finish = async move {
             let response = pending.await;
-            session.in_flight.set(session.in_flight.get() - 1);
+            session.in_flight_requests.set(session.in_flight_requests.get() - 1);
             session
                 .in_flight_bytes
                 .set(session.in_flight_bytes.get() - bytes);
@@ -254,7 +259,7 @@ impl PeerSession {
     fn dispatch(&self, kind: RequestKind, payload: Bytes) -> Result<ResponseFuture, FrameError> {
         let malformed = |_error| FrameError::Payload(kind as u8);
         let Some(handlers) = self.shared.handlers.borrow().clone() else {
-            return Ok(match (kind, &*self.shared.fallback_handler.borrow()) {
+            return Ok(match (kind, &*self.shared.call_handler_without_group.borrow()) {
                 (RequestKind::Call, Some(handler)) => handler.call(self.peer_id, payload),
                 _ => reject("this node is starting or stopping"),
             });
@@ -303,10 +308,10 @@ impl PeerSession {
             }
             RequestKind::Call => {
                 if self.class == ConnectionClass::Node {
-                    let mut last_calls = self.shared.last_call_times.borrow_mut();
+                    let mut last_calls = self.shared.last_call_received_at.borrow_mut();
                     last_calls.insert(self.peer_id, Instant::now());
                 }
-                handlers.handler.call(self.peer_id, payload)
+                handlers.call_handler.call(self.peer_id, payload)
             }
             RequestKind::StartCheckpoint => {
                 let (vote, meta) = wire::decode_checkpoint(&payload).map_err(malformed)?;
@@ -325,7 +330,7 @@ impl PeerSession {
         })
     }
 
-    /// Checks that `vote` is the sender's: no node may act for another.
+    /// Checks that `vote` names the authenticated peer as leader or candidate: no node may act for another.
     fn check_sender(&self, vote: Vote) -> Result<(), FrameError> {
         if vote.leader_id.node_id == self.peer_id && self.peer_id != self.shared.local.node_id {
             Ok(())
@@ -351,7 +356,7 @@ impl PeerSession {
     /// Waits while too many requests are in flight, or too many response bytes are queued.
     async fn wait_for_capacity(&self) {
         poll_fn(|context| {
-            let is_full = self.in_flight.get() >= PEER_CONCURRENT_REQUESTS_MAX
+            let is_full = self.in_flight_requests.get() >= PEER_CONCURRENT_REQUESTS_MAX
                 || self.in_flight_bytes.get() >= PEER_CONCURRENT_REQUEST_BYTES_MAX;
             if is_full {
                 *self.capacity_waker.borrow_mut() = Some(context.waker().clone());
@@ -374,7 +379,7 @@ fn bool_response(yes: bool) -> ResponseFuture {
     async move { Ok(Bytes::from_static(response)) }.boxed_local()
 }
 
-/// Encodes the group's response, or turns its error into a rejection.
+/// Encodes the Raft group's response, or turns its error into a rejection.
 pub(super) fn encode_response<T, E: std::fmt::Display>(
     response: Result<T, E>,
     write: impl FnOnce(&mut Vec<u8>, &T),
@@ -385,10 +390,11 @@ pub(super) fn encode_response<T, E: std::fmt::Display>(
     Ok(Bytes::from(out))
 }
 
-/// Whether the entries come from the current leader, and follow either this node's last log entry or the last entry
-/// that the injected bug acknowledged early.
+/// Predicts whether openraft will accept an append, for the simulator's injected bug that acknowledges entries before
+/// storing them. The entries must come from the current leader, and follow either this node's last log entry or the
+/// last entry that the bug acknowledged.
 #[cfg(feature = "sim")]
-fn will_be_accepted(
+fn append_will_be_accepted(
     handlers: &RequestHandlers,
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> bool {
@@ -407,7 +413,7 @@ async fn handle_append(
     let vote = request.vote;
     #[cfg(feature = "sim")]
     if rt::sim::has_bug(rt::sim::Bug::AcknowledgeBeforeAppend)
-        && will_be_accepted(&handlers, &request)
+        && append_will_be_accepted(&handlers, &request)
     {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         handlers.early_ack_index.set(last);
@@ -430,11 +436,11 @@ async fn handle_append(
     encode_response(response, wire::put_append_response)
 }
 
-/// Responds as soon as the leader's vote is accepted. openraft would respond only once all accepted entries are on
-/// disk, so a slow disk would look like a lost follower.
+/// Responds to a heartbeat as soon as openraft has accepted the leader's vote. openraft itself would respond only once
+/// all accepted entries are on disk, so a follower with a slow disk would look unreachable.
 ///
-/// The early response is sent only if it reveals nothing about this node's log and the vote is already on disk, which
-/// is known once openraft has acknowledged an append under that vote.
+/// The early response is sent only if this node's log is not shorter than the leader assumes, and the vote is already
+/// on disk. The vote is known to be on disk once openraft has acknowledged an append that carried it.
 async fn handle_heartbeat(
     handlers: RequestHandlers,
     request: AppendEntriesRequest<TypeConfig>,
@@ -453,8 +459,8 @@ async fn handle_heartbeat(
     }
     let (sender, accepted) = oneshot::channel();
     let appended = std::pin::pin!(handle_append(handlers.clone(), request));
-    // openraft's core handles this query after the append, so it has accepted or rejected the vote by then. If the log
-    // is shorter than the leader assumes, openraft must respond.
+    // openraft's core task handles this query after the append, so it has accepted or rejected the vote by then. If the
+    // log is shorter than the leader assumes, the leader needs openraft's own response, which reports the conflict.
     let checked = std::pin::pin!(async {
         let requested = handlers.group.raft.external_request(move |state| {
             let accepted = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();

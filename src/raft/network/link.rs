@@ -1,7 +1,7 @@
-//! A *link*: the outbound connection of one connection class to one node. It connects on demand and reconnects after a
-//! failure.
+//! A *link* is the outbound connection to one node for one connection class (a kind of traffic, such as votes or log
+//! entries). It connects on demand and reconnects after a failure.
 //!
-//! Requests are sent in order. While the node is unreachable they fail immediately, until the backoff ends and a
+//! Requests are sent in order. While the node is unreachable, requests fail immediately, until the backoff ends and a
 //! request triggers a reconnect. Retrying is up to the caller. When the connection breaks, requests that may have been
 //! sent fail with `NoResponse`, and the rest with `NotSent`.
 
@@ -38,17 +38,19 @@ use crate::rt::net::{self, Stream};
 pub(super) struct LocalNode {
     pub node_id: u64,
     pub auth: PeerAuth,
+    /// Limits the number of inbound handshakes in progress.
     pub handshake_limiter: Rc<HandshakeLimiter>,
     pub tls: Option<PeerTlsConfig>,
     pub counters: Rc<Counters>,
     pub compatibility: Cell<Compatibility>,
     /// Heartbeat round-trip times by node id.
     pub round_trips: RefCell<BTreeMap<u64, Histogram>>,
-    /// Alternative addresses of members that may have moved, keyed by node id and the address in the membership.
+    /// Alternative addresses of members whose address may have changed, keyed by node id and the address that the Raft
+    /// membership records.
     pub alternate_addresses: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
 }
 
-/// A link's destination. Id 0 accepts any node at the address.
+/// A link's destination. If `id` is 0, the link accepts whichever node listens at the address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Target {
     pub id: u64,
@@ -59,21 +61,22 @@ pub(super) struct Target {
 pub(super) struct Link {
     local: Rc<LocalNode>,
     target: Target,
-    state: RefCell<State>,
+    state: RefCell<LinkState>,
+    /// The queue of encoded requests that wait to be written to the socket.
     outbox: Outbox,
-    pending: RefCell<BTreeMap<u64, PendingRequest>>,
+    pending_requests: RefCell<BTreeMap<u64, PendingRequest>>,
     next_request_id: Cell<u64>,
-    /// The times of the last request and response, on a clock that stops while the event loop is stalled. A response
-    /// that a busy event loop has not read yet must not count as a timeout.
-    last_request: Cell<CoreInstant>,
-    last_response: Cell<CoreInstant>,
+    /// The times of the last request and response, on a clock that stops while the event loop is stalled. With real
+    /// time, a response that a busy event loop has not read yet would count as a timeout.
+    last_request_at: Cell<CoreInstant>,
+    last_response_at: Cell<CoreInstant>,
     backoff_ms: Cell<u64>,
-    connected_before: Cell<bool>,
-    /// The next attempt uses the node's alternative address, if it has one.
-    try_alternate: Cell<bool>,
+    has_connected_before: Cell<bool>,
+    /// Whether the next connection attempt uses the node's alternative address, if it has one.
+    try_alternate_address: Cell<bool>,
 }
 
-enum State {
+enum LinkState {
     Idle,
     Connecting,
     /// Connected since the given time.
@@ -85,14 +88,16 @@ enum State {
 
 /// A request that awaits its response.
 struct PendingRequest {
-    /// The offset of its frame in the outbox's byte stream.
+    /// The offset of the request's frame in the outbox's byte stream. After a disconnect, it tells whether the request
+    /// may have been sent.
     frame_offset: u64,
     queued_at: CoreInstant,
-    /// Exempt from the response timeout.
+    /// Whether the request is exempt from the response timeout.
     no_timeout: bool,
-    /// The peer responds immediately, so the latency measures the round trip.
+    /// Whether the peer responds to this kind of request immediately, so that its latency is the network round-trip
+    /// time.
     measures_rtt: bool,
-    response: oneshot::Sender<Result<Bytes, CallError>>,
+    response_sender: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
 /// Receives a request's response or error.
@@ -103,19 +108,19 @@ impl Link {
         Rc::new(Link {
             local,
             target,
-            state: RefCell::new(State::Idle),
+            state: RefCell::new(LinkState::Idle),
             outbox: Outbox::default(),
-            pending: RefCell::default(),
+            pending_requests: RefCell::default(),
             next_request_id: Cell::new(1),
-            last_request: Cell::new(CoreInstant::now()),
-            last_response: Cell::new(CoreInstant::now()),
+            last_request_at: Cell::new(CoreInstant::now()),
+            last_response_at: Cell::new(CoreInstant::now()),
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
-            connected_before: Cell::new(false),
-            try_alternate: Cell::new(false),
+            has_connected_before: Cell::new(false),
+            try_alternate_address: Cell::new(false),
         })
     }
 
-    /// Queues a request immediately. Dropping the receiver does not cancel it.
+    /// Queues a request immediately. Dropping the returned receiver does not cancel the request.
     ///
     /// # Errors
     /// [`CallError::NotSent`] if the request was not queued.
@@ -125,7 +130,7 @@ impl Link {
         write_payload: impl FnOnce(&mut Vec<u8>),
     ) -> Result<ResponseReceiver, CallError> {
         let now = CoreInstant::now();
-        self.last_request.set(now);
+        self.last_request_at.set(now);
         self.ensure_connected(now.real)?;
         let not_sent = |reason: &str| {
             Err(CallError::NotSent(format!(
@@ -142,41 +147,42 @@ impl Link {
             return not_sent("the request is too large");
         };
         self.next_request_id.set(id + 1);
-        let (response, receiver) = oneshot::channel();
+        let (response_sender, receiver) = oneshot::channel();
         let pending = PendingRequest {
             frame_offset,
             queued_at: now,
             no_timeout: kind == RequestKind::InstallCheckpoint,
             measures_rtt: matches!(kind, RequestKind::Heartbeat | RequestKind::ConfirmLeader),
-            response,
+            response_sender,
         };
-        self.pending.borrow_mut().insert(id, pending);
+        self.pending_requests.borrow_mut().insert(id, pending);
         Ok(receiver)
     }
 
-    /// Connects ahead of any request, unless already connected. After a failure, a later call retries.
-    pub(super) fn keep_warm(self: &Rc<Self>, now: CoreInstant) {
-        self.last_request.set(now);
+    /// Connects ahead of any request, unless already connected, and keeps the link from being closed as idle. If
+    /// connecting fails, the first call of this method after the backoff retries.
+    pub(super) fn preconnect(self: &Rc<Self>, now: CoreInstant) {
+        self.last_request_at.set(now);
         // The next request reports the error.
         let _ = self.ensure_connected(now.real);
     }
 
     fn ensure_connected(self: &Rc<Self>, now: Instant) -> Result<(), CallError> {
         let is_due = match &*self.state.borrow() {
-            State::Connecting | State::Up(..) => return Ok(()),
-            State::Idle => true,
-            State::Down(until, _) => now >= *until,
-            State::Closed => false,
+            LinkState::Connecting | LinkState::Up(..) => return Ok(()),
+            LinkState::Idle => true,
+            LinkState::Down(until, _) => now >= *until,
+            LinkState::Closed => false,
         };
         if is_due {
-            self.state.replace(State::Connecting);
+            self.state.replace(LinkState::Connecting);
             // If no file descriptor is free, the attempt fails before `spawn` returns.
-            crate::rt::spawn(self.clone().run());
+            crate::rt::spawn(self.clone().run_connection());
         }
         match &*self.state.borrow() {
-            State::Down(_, reason) => Err(CallError::NotSent(reason.to_string())),
-            State::Closed => Err(CallError::NotSent("this node is stopping".into())),
-            State::Idle | State::Connecting | State::Up(..) => Ok(()),
+            LinkState::Down(_, reason) => Err(CallError::NotSent(reason.to_string())),
+            LinkState::Closed => Err(CallError::NotSent("this node is stopping".into())),
+            LinkState::Idle | LinkState::Connecting | LinkState::Up(..) => Ok(()),
         }
     }
 
@@ -188,7 +194,7 @@ impl Link {
     }
 
     /// Runs one connection, from connect to close.
-    async fn run(self: Rc<Self>) {
+    async fn run_connection(self: Rc<Self>) {
         let deadline = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
         let connected = match net::with_timeout(deadline, self.connect()).await {
             Some(connected) => connected,
@@ -197,7 +203,7 @@ impl Link {
         let started = Instant::now();
         let reason = match connected {
             Ok((channel, reader)) => {
-                let reason = self.serve(&channel, reader).await;
+                let reason = self.exchange_frames(&channel, reader).await;
                 channel.stream().shutdown();
                 reason
             }
@@ -226,10 +232,10 @@ impl Link {
         Err(refused.map_or_else(String::new, |refused| refused.to_string()))
     }
 
-    /// The address to try next. Alternates between the membership's address and the alternative one.
+    /// The address to try next. Alternates between the target's address and its alternative address, if there is one.
     fn next_address(&self) -> NodeAddress {
         let known = (self.target.id, self.target.address.clone());
-        let try_moved = self.try_alternate.replace(!self.try_alternate.get());
+        let try_moved = self.try_alternate_address.replace(!self.try_alternate_address.get());
         let moved = self.local.alternate_addresses.borrow();
         let found = moved.get(&known).filter(|_| try_moved).cloned();
         found.unwrap_or(known.1)
@@ -258,17 +264,17 @@ impl Link {
         Ok((channel, reader))
     }
 
-    /// Sends and receives until the connection ends. Returns the reason.
-    async fn serve(&self, channel: &Channel, reader: Reader) -> String {
+    /// Sends and receives until the connection ends. Returns why it ended.
+    async fn exchange_frames(&self, channel: &Channel, reader: Reader) -> String {
         {
             let mut state = self.state.borrow_mut();
-            if matches!(*state, State::Closed) {
+            if matches!(*state, LinkState::Closed) {
                 return "this node is stopping".to_string();
             }
-            *state = State::Up(channel.stream().clone(), Instant::now());
+            *state = LinkState::Up(channel.stream().clone(), Instant::now());
         }
-        self.last_response.set(CoreInstant::now());
-        if self.connected_before.replace(true) {
+        self.last_response_at.set(CoreInstant::now());
+        if self.has_connected_before.replace(true) {
             self.local
                 .counters
                 .update(|counters| counters.reconnects += 1);
@@ -286,7 +292,7 @@ impl Link {
         loop {
             match reader.next().await {
                 Ok(frame) => {
-                    self.last_response.set(CoreInstant::now());
+                    self.last_response_at.set(CoreInstant::now());
                     if let Err(violation) = self.on_response(frame) {
                         let counters = &self.local.counters;
                         counters.update(|counters| counters.protocol_errors += 1);
@@ -308,13 +314,13 @@ impl Link {
             kind => return Err(FrameError::Kind(kind)),
         };
         // A response without a pending request is ignored.
-        if let Some(pending) = self.pending.borrow_mut().remove(&frame.id) {
+        if let Some(pending) = self.pending_requests.borrow_mut().remove(&frame.id) {
             if pending.measures_rtt {
                 let ns = pending.queued_at.real.elapsed().as_nanos() as u64;
                 let mut round_trips = self.local.round_trips.borrow_mut();
                 round_trips.entry(self.target.id).or_default().record(ns);
             }
-            let _ = pending.response.send(result);
+            let _ = pending.response_sender.send(result);
         }
         Ok(())
     }
@@ -326,37 +332,38 @@ impl Link {
         let next_ms = (self.backoff_ms.get() * 2).min(PEER_BACKOFF_MS_MAX);
         self.backoff_ms.set(next_ms);
         let mut state = self.state.borrow_mut();
-        if !matches!(*state, State::Closed) {
-            *state = State::Down(Instant::now() + pause, reason.clone());
+        if !matches!(*state, LinkState::Closed) {
+            *state = LinkState::Down(Instant::now() + pause, reason.clone());
         }
         drop(state);
-        let pending = std::mem::take(&mut *self.pending.borrow_mut());
+        let pending = std::mem::take(&mut *self.pending_requests.borrow_mut());
         for request in pending.into_values() {
             let error = match self.outbox.may_have_sent(request.frame_offset) {
                 true => CallError::NoResponse(reason.to_string()),
                 false => CallError::NotSent(reason.to_string()),
             };
-            let _ = request.response.send(Err(error));
+            let _ = request.response_sender.send(Err(error));
         }
         self.outbox.clear();
         tracing::debug!("connection ({:?}) to {reason}", self.target.class);
     }
 
-    /// Closes the connection if it is dead or idle. Returns whether the link can be removed.
-    pub(super) fn sweep(&self, now: CoreInstant) -> bool {
-        let unused = now - self.last_request.get() > Duration::from_millis(PEER_IDLE_MS);
+    /// Closes the connection if the peer has stopped responding, or the link is idle. Returns whether the link can be
+    /// removed.
+    pub(super) fn close_if_dead_or_idle(&self, now: CoreInstant) -> bool {
+        let unused = now - self.last_request_at.get() > Duration::from_millis(PEER_IDLE_MS);
         let stream = match &*self.state.borrow() {
-            State::Up(stream, _) => stream.clone(),
-            State::Connecting => return false,
-            State::Idle | State::Down(..) | State::Closed => return unused,
+            LinkState::Up(stream, _) => stream.clone(),
+            LinkState::Connecting => return false,
+            LinkState::Idle | LinkState::Down(..) | LinkState::Closed => return unused,
         };
         let timeout = self.target.class.response_timeout();
-        let pending = self.pending.borrow();
+        let pending = self.pending_requests.borrow();
         let oldest = pending
             .values()
             .find(|request| !request.no_timeout)
             .map(|request| request.queued_at);
-        let silent = now - self.last_response.get() > timeout;
+        let silent = now - self.last_response_at.get() > timeout;
         let dead = silent && oldest.is_some_and(|since| now - since > timeout);
         if dead || (unused && pending.is_empty()) {
             stream.shutdown();
@@ -365,13 +372,13 @@ impl Link {
     }
 
     pub(super) fn is_up(&self) -> bool {
-        matches!(*self.state.borrow(), State::Up(..))
+        matches!(*self.state.borrow(), LinkState::Up(..))
     }
 
     /// Describes the connection, if it is up and the peer's id is known.
     pub(super) fn connection(&self) -> Option<PeerConnection> {
         match (&*self.state.borrow(), self.target.id) {
-            (State::Up(_, since), id) if id != 0 => {
+            (LinkState::Up(_, since), id) if id != 0 => {
                 Some(PeerConnection::new(id, true, *since, &self.outbox))
             }
             _ => None,
@@ -379,16 +386,16 @@ impl Link {
     }
 
     pub(super) fn close(&self) {
-        let state = self.state.replace(State::Closed);
+        let state = self.state.replace(LinkState::Closed);
         self.outbox.close();
-        if let State::Up(stream, _) = state {
+        if let LinkState::Up(stream, _) = state {
             stream.shutdown();
         }
     }
 }
 
-/// Connects to the first of `addresses` that accepts. All but the last get only a share of the timeout, so that one
-/// that drops packets cannot use it up.
+/// Connects to the first of `addresses` that accepts. Each address but the last gets only a fraction of the connect
+/// timeout, so that an address that drops packets cannot use up all of it.
 async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     let Some((last, others)) = addresses.split_last() else {
         return Err("no known address".to_string());
@@ -424,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unresponsive_address_leaves_time_for_the_next() {
+    fn connect_any_reaches_the_next_address_in_time_if_one_is_unresponsive() {
         net::run_test(async {
             let any = "127.0.0.1:0".parse().unwrap();
             // A listener with a full backlog drops further connection attempts.

@@ -1,32 +1,35 @@
-//! The TCP transport between nodes, for openraft's requests ([`Peers`](super::peers::Peers)) and node-to-node calls.
+//! The TCP transport between nodes, for openraft's requests ([`Peers`](super::peers::Peers)) and for *calls*, which are
+//! the RPCs between nodes that are not part of Raft.
 //!
 //! ```text
-//! sending:    Peers -> Link (one connection to one node) -> Outbox -> socket
+//! sending:    Peers -> Link (one connection to one node) -> Outbox (send queue) -> socket
 //! receiving:  socket -> Reader -> PeerSession -> Group, PeerHandler or CheckpointReceiver
 //! ```
 //!
 //! A node listens on one port. It opens up to five connections to each peer, one per [connection
-//! class](connection_class::ConnectionClass), so that votes and heartbeats never wait for bulk traffic. A leader may
-//! open one more for heartbeats while its core is busy ([`repeater`]). The connecting side sends requests, and the
-//! other side responds.
+//! class](connection_class::ConnectionClass) (kind of traffic), so that votes and heartbeats never wait for bulk
+//! traffic. A leader may open one more, on which a separate thread sends heartbeats while the event loop that runs Raft
+//! is busy ([`repeater`]). The connecting side sends requests, and the other side responds.
 //!
 //! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
-//! secret or certificates, other machines are rejected ([`admission`]). Traffic is encrypted by TLS, or with keys
-//! derived from the secret ([`noise`]).
+//! secret or certificates, connections from other machines are rejected ([`admission`]). Traffic is encrypted by TLS,
+//! or with keys derived from the secret ([`noise`]).
 //!
 //! Invariants
 //! - Requests of one connection class to one node arrive in the order they were made, or not at all.
 //! - A request has one of four outcomes: response, rejection, not sent, or no response. In the last case the peer may
 //!   have served it.
-//! - A connection is not trusted before its handshake, nor a frame before its checksum. No input makes this node panic,
-//!   or allocate much more than it received.
-//! - An append is acknowledged once it is on disk, a heartbeat once it is accepted.
-//! - A checkpoint reaches the group only when it is complete.
-//! - Every queue is bounded: bytes to a node, requests in flight, requests being served, pending handshakes.
+//! - A connection is trusted only after its handshake has succeeded, and a frame only after its checksum is verified.
+//!   No input makes this node panic, or allocate much more than it received.
+//! - An append is acknowledged once it is on disk. A heartbeat is acknowledged once the follower has accepted the
+//!   sender as leader, without waiting for earlier entries to be written.
+//! - A checkpoint (Raft snapshot) is passed to the Raft group only once it has been received completely.
+//! - Every queue is bounded: bytes waiting to be sent to a node, requests in flight, requests being served, pending
+//!   handshakes.
 //! - Unauthenticated connections cannot crowd out members. Members connect ahead of time ([`preconnect`]), and their IP
 //!   addresses have a separate handshake quota.
 //!
-//! Retries are left to openraft and other callers, and finding nodes to `net/discovery/`. Certificates are read only at
+//! Retries are left to openraft and other callers. Node discovery is in `net/discovery/`. Certificates are read only at
 //! startup.
 
 mod admission;
@@ -92,8 +95,8 @@ impl std::error::Error for CallError {}
 
 /// Handles *calls*: the RPCs from other nodes that are not part of Raft.
 pub trait PeerHandler {
-    /// Handles a request from node `from`. This method is called in arrival order and must not block. The returned
-    /// future may take long, and keeps running if the caller disconnects.
+    /// Handles a request from node `from`. This method is invoked in the order in which the requests arrive, and must
+    /// not block. The returned future may take a long time, and keeps running if the caller disconnects.
     ///
     /// # Errors
     /// The text that the caller gets in [`CallError::Refused`].

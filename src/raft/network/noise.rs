@@ -1,14 +1,14 @@
-//! Encryption between nodes that know a secret and have no certificates: Noise with a pre-shared key.
+//! Encryption between nodes that know a secret and have no TLS certificates: the Noise protocol with a pre-shared key.
 //!
 //! The handshake is `Noise_NNpsk0_25519_AESGCM_SHA256` (noiseprotocol.org, revision 34). Its two messages are part of
 //! the peer [`handshake`](super::handshake). Later traffic is framed as:
 //!
 //! ```text
-//! length u16 | ciphertext with a 16-byte tag
+//! length (u16) | ciphertext with a 16-byte authentication tag
 //! ```
 //!
 //! - Each connection has its own keys, with forward secrecy: a leaked secret does not expose past traffic.
-//! - A recorded handshake allows offline guessing, so the secret must be long and random.
+//! - A recorded handshake allows offline guessing of the secret, so the secret must be long and random.
 //!
 //! The cipher works on buffers and does no I/O itself.
 
@@ -19,12 +19,12 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use snow::{Builder, HandshakeState, TransportState};
 
-const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
+const NOISE_PROTOCOL_NAME: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
 /// The domain separation label for deriving the key from the secret.
 const KEY_LABEL: &[u8] = b"quorate, what nodes say to each other, 1";
 
-/// The size of a handshake message: an ephemeral public key and a tag.
+/// The size of a handshake message: an ephemeral public key and an authentication tag.
 pub(super) const NOISE_MESSAGE_BYTES: usize = 32 + TAG_BYTES;
 
 const LENGTH_BYTES: usize = 2;
@@ -41,14 +41,15 @@ fn derive_key(secret: &[u8]) -> [u8; 32] {
     key
 }
 
-/// Builds one side of a handshake that authenticates `prologue`, which both sides know.
+/// Builds the initiator's or responder's handshake state. The handshake succeeds only if both sides pass the same
+/// `prologue`.
 fn handshake_state(
     secret: &[u8],
     prologue: &[u8],
     is_initiator: bool,
 ) -> Result<HandshakeState, snow::Error> {
     let key = derive_key(secret);
-    let builder = Builder::new(PATTERN.parse()?);
+    let builder = Builder::new(NOISE_PROTOCOL_NAME.parse()?);
     let builder = builder.psk(0, &key)?.prologue(prologue)?;
     match is_initiator {
         true => builder.build_initiator(),
@@ -56,7 +57,7 @@ fn handshake_state(
     }
 }
 
-/// The initiating side, while it awaits the response.
+/// The handshake state of the initiator, while it awaits the responder's message.
 pub(super) struct Initiator(HandshakeState);
 
 impl Initiator {
@@ -93,8 +94,9 @@ pub(super) struct Cipher {
     keys: TransportState,
     input: Vec<u8>,
     /// The number of bytes of `input` already decrypted.
-    consumed: usize,
-    /// A decrypted message that did not fit the caller's buffer, and how much of it was returned.
+    input_offset: usize,
+    /// A decrypted message that did not fit the caller's buffer, and the number of its bytes that were already
+    /// returned.
     plaintext: Vec<u8>,
     plaintext_offset: usize,
 }
@@ -104,7 +106,7 @@ impl Cipher {
         Cipher {
             keys,
             input: Vec::new(),
-            consumed: 0,
+            input_offset: 0,
             plaintext: Vec::new(),
             plaintext_offset: 0,
         }
@@ -113,7 +115,7 @@ impl Cipher {
     /// Encrypts `plaintext`, and appends the framed messages to `out`.
     ///
     /// # Errors
-    /// After 2^64 messages.
+    /// If the nonce is exhausted, which takes 2^64 messages.
     pub(super) fn seal(&mut self, plaintext: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         for chunk in plaintext.chunks(PLAINTEXT_BYTES_MAX) {
             let (offset, length) = (out.len(), chunk.len() + TAG_BYTES);
@@ -147,7 +149,7 @@ impl Cipher {
                 count += length;
                 continue;
             }
-            let Some((message, end)) = next_message(&self.input, self.consumed) else {
+            let Some((message, end)) = next_message(&self.input, self.input_offset) else {
                 break;
             };
             let destination = &mut buffer[count..];
@@ -162,14 +164,14 @@ impl Cipher {
                 }
             }
             .map_err(io::Error::other)?;
-            self.consumed = end;
+            self.input_offset = end;
         }
-        if self.consumed == self.input.len() {
+        if self.input_offset == self.input.len() {
             self.input.clear();
-            self.consumed = 0;
-        } else if self.consumed > self.input.len() / 2 {
-            self.input.drain(..self.consumed);
-            self.consumed = 0;
+            self.input_offset = 0;
+        } else if self.input_offset > self.input.len() / 2 {
+            self.input.drain(..self.input_offset);
+            self.input_offset = 0;
         }
         Ok(count)
     }
@@ -183,7 +185,7 @@ fn next_message(input: &[u8], offset: usize) -> Option<(&[u8], usize)> {
     Some((input.get(start..end)?, end))
 }
 
-/// An encrypted non-blocking socket, for use on a plain thread.
+/// An encrypted non-blocking socket, for use on a thread without an async executor.
 pub(super) struct NoiseStream {
     pub cipher: Cipher,
     pub stream: TcpStream,
@@ -224,9 +226,9 @@ mod tests {
     use super::*;
 
     fn cipher_pair(secret: &[u8]) -> (Cipher, Cipher) {
-        let (init, message) = Initiator::new(secret, b"said").unwrap();
+        let (init, message) = Initiator::new(secret, b"prologue").unwrap();
         assert_eq!(message.len(), NOISE_MESSAGE_BYTES);
-        let (responder, response) = respond(secret, b"said", &message).unwrap();
+        let (responder, response) = respond(secret, b"prologue", &message).unwrap();
         (init.finish(&response).unwrap(), responder)
     }
 
@@ -245,7 +247,7 @@ mod tests {
                     opened.extend_from_slice(&buffer[..count]);
                 }
             }
-            assert!(opened == plaintext, "{step} bytes at a time");
+            assert!(opened == plaintext, "wrong plaintext when fed {step} bytes at a time");
             // Swap the roles, so that both directions are tested.
             std::mem::swap(&mut sender, &mut receiver);
         }
@@ -253,11 +255,11 @@ mod tests {
 
     #[test]
     fn wrong_secrets_tampering_and_replays_are_rejected() {
-        let (init, message) = Initiator::new(b"secret", b"said").unwrap();
-        assert!(respond(b"another", b"said", &message).is_none());
-        assert!(respond(b"secret", b"heard", &message).is_none());
-        assert!(respond(b"secret", b"said", &message[1..]).is_none());
-        let (_, response) = respond(b"secret", b"said", &message).unwrap();
+        let (init, message) = Initiator::new(b"secret", b"prologue").unwrap();
+        assert!(respond(b"another", b"prologue", &message).is_none());
+        assert!(respond(b"secret", b"other prologue", &message).is_none());
+        assert!(respond(b"secret", b"prologue", &message[1..]).is_none());
+        let (_, response) = respond(b"secret", b"prologue", &message).unwrap();
         let mut changed = response.clone();
         changed[NOISE_MESSAGE_BYTES - 1] ^= 1;
         assert!(init.finish(&changed).is_none());

@@ -3,6 +3,9 @@
 //!
 //! Nodes of different releases call each other, so an opcode is never changed or reused. A node responds to an unknown
 //! opcode with [`unsupported`](super::response::unsupported).
+//!
+//! A *group* is a Raft group; a *split* moves some of a group's nodes and hash slots into a new group. The *shared
+//! catalog* is the replicated state that all groups have a copy of: settings, users, libraries and loaded scripts.
 
 /// Defines the enum and its decoder from one list, so that the decoder cannot miss a variant.
 macro_rules! peer_calls {
@@ -26,22 +29,22 @@ macro_rules! peer_calls {
     };
 }
 
-// Each section names the module that documents its payloads.
+// The comment above each section names the module that documents the payloads of its calls.
 peer_calls! {
     // node/cluster/rpc.rs
-    /// Proposes a follower's batches of writes on the leader.
+    /// Forwards a follower's batches of writes to the leader, which proposes them.
     Forward = 1,
     /// Asks the leader for a read index.
     ReadIndex = 2,
-    /// Fetches a node's keyspace digests, which are compared to detect divergence.
+    /// Fetches the checksums of a node's keys and values, which are compared to detect replicas that have diverged.
     Digests = 6,
-    /// Asks the leader how far each member has replicated.
+    /// Asks the leader up to which index each member has replicated the log.
     Acks = 7,
-    /// Makes a node sync its log up to an index.
+    /// Makes a node fsync its log up to a given index.
     SyncUpTo = 8,
-    /// Asks whether a node runs a long script.
+    /// Asks whether a node is busy with a long-running script.
     Busy = 16,
-    /// Runs client requests on the leader, for a node that cannot apply the log.
+    /// Runs client requests on the leader, on behalf of a node that cannot apply the log.
     Proxy = 24,
 
     // node/cluster/membership_rpc.rs
@@ -51,17 +54,17 @@ peer_calls! {
     Admit = 4,
     /// Runs a `RAFT` subcommand on the leader.
     ChangeMembership = 5,
-    /// Asks for the position of a node's last entry.
+    /// Asks for the position of a node's last log entry.
     LogEnd = 9,
     /// Asks the leader to add the caller as a learner.
     AdmitLearner = 17,
 
     // node/cluster/presence.rs
-    /// Asks the leader which members it reaches.
+    /// Asks the leader which members it can reach.
     Presence = 12,
 
     // node/cluster/access_reports.rs
-    /// Reports a follower's key accesses to the leader, for eviction.
+    /// Reports a follower's key accesses to the leader, which uses them to choose the keys to evict.
     AccessReport = 13,
 
     // node/cluster/removal.rs
@@ -69,7 +72,7 @@ peer_calls! {
     IsMember = 23,
 
     // node/cluster/bootstrap.rs
-    /// Asks a node for its vote on which candidate bootstraps the cluster.
+    /// Asks a node to promise that it will bootstrap a new cluster only with the caller. This is not a Raft vote.
     Promise = 42,
 
     // features/pubsub/relay.rs
@@ -79,7 +82,8 @@ peer_calls! {
     ChannelCounts = 11,
     /// Announces that pub/sub messages were dropped.
     Gap = 14,
-    /// Orders the next pub/sub messages after those of a script.
+    /// Waits until the receiver has delivered the messages that scripts published up to a log index, so that later
+    /// pub/sub messages cannot overtake them.
     AfterScript = 15,
 
     // features/eventual/sync/
@@ -89,19 +93,20 @@ peer_calls! {
     // node/groups/mod.rs
     /// Asks what a node knows about the cluster's Raft groups.
     GroupReports = 80,
-    /// Runs the commands of another group's clients.
+    /// Runs client commands that a node of another group has forwarded.
     GroupRun = 81,
     /// Waits until replicas have acknowledged a write that another group forwarded, for `WAIT`.
     GroupAcks = 82,
-    /// Asks for the change that updates a copy of the shared catalog.
+    /// Asks for the differences that bring the caller's copy of the shared catalog up to date.
     CatalogDifference = 83,
-    /// Makes a group apply a revision of the shared catalog.
+    /// Makes a group update its copy of the shared catalog to a given revision.
     MirrorCatalog = 84,
-    /// Asks for the failed preconditions of a split that `FORCE` would override.
+    /// Asks for the risks that block `RAFT SPLIT` unless `FORCE` is given.
     SplitObjections = 85,
     /// Asks for a node's slot range, which it reports only once it has deleted all keys outside that range.
     CleanSlots = 86,
-    /// Asks the old group for its decision on a split.
+    /// Asks the group that is being split to hand over the new group's slots. The response says whether the split is
+    /// committed or aborted.
     DecideSplit = 87,
     /// Fetches a node's copy of the shared catalog.
     SharedCatalog = 88,

@@ -1,7 +1,8 @@
 //! Opens connections to the other voters before they are needed.
 //!
-//! When a leader dies, the others must vote and replicate immediately. Connecting only then would take time, and
-//! compete with any other connections to the peer port.
+//! When a leader dies, the other voters must elect a new one and resume replication immediately. Connecting only then
+//! would take time, and would compete for the limited number of concurrent handshakes with anyone else who connects to
+//! the peer port.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,14 +14,14 @@ use crate::base::address::NodeAddress;
 use crate::base::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
-/// The connection classes that a failover needs.
+/// The connection classes (kinds of traffic, each with its own TCP connection) that a failover needs.
 const FAILOVER_CONNECTION_CLASSES: [ConnectionClass; 3] = [
     ConnectionClass::Votes,
     ConnectionClass::Entries,
     ConnectionClass::Node,
 ];
 
-/// Keeps the connections open until the transport stops.
+/// Keeps connections to the other voters open until the transport stops.
 pub(super) async fn keep_connected(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
         for (id, address) in voter_peers(&shared) {
@@ -39,7 +40,7 @@ pub(super) async fn keep_connected(shared: Rc<TransportState>) {
                     address: address.clone(),
                     class,
                 };
-                shared.link(target).keep_warm(CoreInstant::now());
+                shared.link(target).preconnect(CoreInstant::now());
             }
         }
         rt::sleep(Duration::from_millis(PEER_PRECONNECT_MS)).await;

@@ -1,17 +1,20 @@
 //! Sends a leader's heartbeats from a separate thread while the *core* (event-loop thread) that runs Raft is busy.
 //!
-//! If Raft shares its core with a shard, one long command stops the heartbeats, and the followers would elect another
-//! leader.
+//! If Raft shares its core with a shard (a keyspace partition), one long command stops the heartbeats, and the
+//! followers would elect another leader.
 //!
 //! The thread has its own connections. The core opens them with the usual handshake and encryption, then passes them to
 //! the thread. So the thread is their only writer, and cannot interleave with a frame that the stalled core has half
 //! written.
 //!
+//! As in openraft, a leader's *vote* is its term and node id. The *keepalive* is a timestamp that the core updates
+//! regularly, so that the thread can tell when the core has stalled.
+//!
 //! Invariants
-//! - The thread repeats the leader's last vote without any log information, like a duplicated heartbeat. It only resets
-//!   the follower's election timer.
-//! - Leases, reads and quorum checks do not count the responses (`peers::acks`). A response with a higher vote stops
-//!   the heartbeats.
+//! - The thread repeats the leader's last vote without any log information, like a duplicated heartbeat. Such a
+//!   heartbeat only resets the follower's election timer.
+//! - Leases, reads and quorum checks do not count the responses to these heartbeats (`peers::acks`). A response with a
+//!   higher vote stops the heartbeats.
 //! - The thread sends for at most [`LEADER_BUSY_MS_MAX`] after the core's last keepalive, and only if the node was
 //!   leader then.
 
@@ -40,10 +43,11 @@ use super::transport::TransportState;
 /// The core's handle to the heartbeat thread.
 #[derive(Default)]
 pub(super) struct HeartbeatRepeater {
-    /// The leader vote in the last request sent to a follower. Cleared at each keepalive.
+    /// The leader's vote in the last request sent to a follower. Cleared each time that the keepalive is updated.
     last_sent_vote: Cell<Option<Vote>>,
     keepalive: Arc<Mutex<Keepalive>>,
-    thread_sender: RefCell<Option<Sender<HeartbeatConnection>>>,
+    /// Passes new connections to the thread. `None` while the thread is not running.
+    connection_sender: RefCell<Option<Sender<HeartbeatConnection>>>,
     connect_attempts: RefCell<BTreeMap<Target, ConnectAttempt>>,
 }
 
@@ -65,15 +69,15 @@ impl Default for Keepalive {
     }
 }
 
-/// The last attempt to give the thread a connection.
+/// The last attempt to open a connection to one follower for the heartbeat thread.
 struct ConnectAttempt {
-    started: Instant,
-    /// Has a strong reference while the attempt is in progress or its connection is open.
-    token: Weak<()>,
+    started_at: Instant,
+    /// Its strong count is nonzero while the attempt is in progress or its connection is open.
+    liveness_token: Weak<()>,
 }
 
 impl HeartbeatRepeater {
-    /// Records that the leader sent a follower a request under `vote`.
+    /// Records that the leader sent a follower a request that carries `vote`.
     pub(super) fn record_send(&self, vote: Vote) {
         self.last_sent_vote.set(Some(vote));
     }
@@ -81,7 +85,7 @@ impl HeartbeatRepeater {
     /// Stops the thread. Clears the vote first, so that the thread does not mistake shutdown for a busy core.
     pub(super) fn stop(&self) {
         *self.keepalive.lock() = Keepalive::default();
-        self.thread_sender.take();
+        self.connection_sender.take();
     }
 
     /// Opens a connection to `target` for the thread, unless it has one.
@@ -89,15 +93,15 @@ impl HeartbeatRepeater {
         let mut connections = self.connect_attempts.borrow_mut();
         let connect_timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
         let is_current = |last: &ConnectAttempt| {
-            last.token.strong_count() > 0 || last.started.elapsed() < connect_timeout
+            last.liveness_token.strong_count() > 0 || last.started_at.elapsed() < connect_timeout
         };
         if connections.get(target).is_some_and(is_current) {
             return;
         }
-        let token = Arc::new(());
+        let liveness_token = Arc::new(());
         let attempt = ConnectAttempt {
-            started: Instant::now(),
-            token: Arc::downgrade(&token),
+            started_at: Instant::now(),
+            liveness_token: Arc::downgrade(&liveness_token),
         };
         connections.insert(target.clone(), attempt);
         drop(connections);
@@ -109,20 +113,20 @@ impl HeartbeatRepeater {
                 return;
             };
             drop(reader);
-            // If the connection has broken, a later call opens a new one.
+            // If the connection has broken, a later `ensure_connection` opens a new one.
             if let Ok(stream) = channel.detach()
                 && !shared.is_stopping()
             {
                 shared
                     .repeater
-                    .add_connection(HeartbeatConnection::new(stream, token), period);
+                    .add_connection(HeartbeatConnection::new(stream, liveness_token), period);
             }
         });
     }
 
     /// Passes a connection to the thread, and starts the thread if needed.
     fn add_connection(&self, connection: HeartbeatConnection, period: Duration) {
-        let mut thread = self.thread_sender.borrow_mut();
+        let mut thread = self.connection_sender.borrow_mut();
         if thread.is_none() {
             let (sender, receiver) = unbounded();
             let keepalive = self.keepalive.clone();
@@ -142,7 +146,7 @@ impl HeartbeatRepeater {
 }
 
 /// Updates the keepalive and maintains the thread's connections, until the transport stops.
-pub(super) async fn run_keepalive(shared: Rc<TransportState>, heartbeat: Duration) {
+pub(super) async fn keepalive_loop(shared: Rc<TransportState>, heartbeat: Duration) {
     // A leader sends at least one request per period.
     let period = 2 * heartbeat;
     let mut last_led = None;
@@ -179,7 +183,7 @@ fn heartbeat_loop(
 ) {
     let busy_max = Duration::from_millis(LEADER_BUSY_MS_MAX);
     let mut connections: Vec<HeartbeatConnection> = Vec::new();
-    // The leader vote that a follower rejected with a higher one. No more heartbeats are sent under it.
+    // This leader's vote, if a follower has responded to it with a higher vote. No more heartbeats are sent with it.
     let mut outvoted = None;
     loop {
         let next = match connections.is_empty() {
@@ -217,21 +221,23 @@ fn heartbeat_loop(
 pub(super) struct HeartbeatConnection {
     stream: Box<dyn Duplex>,
     deframer: Deframer,
-    sent_count: u64,
-    _token: Arc<()>,
+    heartbeats_sent: u64,
+    /// Tells the core that this connection is still open; see `ConnectAttempt`.
+    _liveness_token: Arc<()>,
 }
 
 impl HeartbeatConnection {
-    pub(super) fn new(stream: Box<dyn Duplex>, token: Arc<()>) -> HeartbeatConnection {
+    pub(super) fn new(stream: Box<dyn Duplex>, liveness_token: Arc<()>) -> HeartbeatConnection {
         HeartbeatConnection {
             stream,
             deframer: Deframer::new(PEER_VOTE_BYTES_MAX),
-            sent_count: 0,
-            _token: token,
+            heartbeats_sent: 0,
+            _liveness_token: liveness_token,
         }
     }
 
-    /// Reads the available responses. Returns whether one has a higher vote.
+    /// Reads the available responses. Returns whether any of them reports a higher vote, which means that this leader
+    /// is deposed.
     ///
     /// # Errors
     /// If the connection is closed or broken.
@@ -266,12 +272,12 @@ impl HeartbeatConnection {
             entries: Vec::new(),
             leader_commit: None,
         };
-        self.sent_count += 1;
+        self.heartbeats_sent += 1;
         let mut frame = Vec::with_capacity(128);
         put_frame(
             &mut frame,
             RequestKind::Heartbeat as u8,
-            self.sent_count,
+            self.heartbeats_sent,
             |out| {
                 wire::put_append(out, &request);
             },
@@ -286,7 +292,8 @@ mod tests {
 
     use super::*;
 
-    /// A repeated heartbeat must not truncate, commit or confirm anything at a follower.
+    /// A repeated heartbeat must not make a follower truncate its log, advance its commit index or confirm a log
+    /// position.
     #[test]
     fn repeated_heartbeats_carry_no_log_state_and_stop_if_the_core_hangs() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

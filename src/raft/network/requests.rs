@@ -1,4 +1,4 @@
-//! Sends openraft's RPCs over the transport.
+//! Sends openraft's RPCs over the TCP transport between nodes.
 
 use std::io;
 use std::time::Duration;
@@ -25,6 +25,8 @@ impl From<CallError> for io::Error {
 }
 
 impl Transport {
+    /// The destination of the connection of class `class` to the peer `to`.
+    ///
     /// # Errors
     /// If the peer's address is invalid.
     pub(super) fn target(&self, to: &Peer, class: ConnectionClass) -> Result<Target, CallError> {
@@ -33,7 +35,7 @@ impl Transport {
         Ok(Target { id, address, class })
     }
 
-    fn rpc<T: 'static>(
+    fn send_rpc<T: 'static>(
         &self,
         to: &Peer,
         class: ConnectionClass,
@@ -58,7 +60,7 @@ impl Peers for Transport {
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Entries,
             RequestKind::Append,
@@ -74,7 +76,7 @@ impl Peers for Transport {
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Votes,
             RequestKind::Heartbeat,
@@ -85,7 +87,7 @@ impl Peers for Transport {
 
     fn confirm_leader(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
         let write = |out: &mut Vec<u8>| wire::put_vote(out, &vote);
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Votes,
             RequestKind::ConfirmLeader,
@@ -95,7 +97,7 @@ impl Peers for Transport {
     }
 
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Votes,
             RequestKind::PreTransfer,
@@ -104,8 +106,8 @@ impl Peers for Transport {
         )
     }
 
-    fn awaits_commits(&self, id: u64) -> bool {
-        let last_calls = self.0.last_call_times.borrow();
+    fn may_be_waiting_for_commit(&self, id: u64) -> bool {
+        let last_calls = self.0.last_call_received_at.borrow();
         let window = Duration::from_millis(PEER_EAGER_COMMIT_WINDOW_MS);
         last_calls.get(&id).is_some_and(|at| at.elapsed() < window)
     }
@@ -120,7 +122,7 @@ impl Peers for Transport {
         request: VoteRequest<TypeConfig>,
     ) -> RpcFuture<VoteResponse<TypeConfig>> {
         let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Votes,
             RequestKind::Vote,
@@ -135,7 +137,7 @@ impl Peers for Transport {
         request: VoteRequest<TypeConfig>,
     ) -> RpcFuture<VoteResponse<TypeConfig>> {
         let write = |out: &mut Vec<u8>| wire::put_vote_request(out, &request);
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Votes,
             RequestKind::PreVote,
@@ -160,7 +162,7 @@ impl Peers for Transport {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
         let write = |out: &mut Vec<u8>| wire::put_transfer(out, &request);
-        self.rpc(
+        self.send_rpc(
             to,
             ConnectionClass::Votes,
             RequestKind::TransferLeader,

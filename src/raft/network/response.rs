@@ -13,7 +13,7 @@ pub fn ok() -> Bytes {
     Bytes::from_static(&[OK])
 }
 
-/// The result in a success response.
+/// Returns the result that follows the status byte; `None` unless this is a success response.
 pub fn parse_ok(response: &[u8]) -> Option<&[u8]> {
     response.strip_prefix(&[OK])
 }
@@ -26,12 +26,12 @@ pub fn error(reason: &str) -> Bytes {
     response.freeze()
 }
 
-/// The error response to a call that this node does not serve.
+/// The error response to an RPC that this node does not support.
 pub fn unsupported() -> Bytes {
     error("request type not supported by this version")
 }
 
-/// The reason in an error response.
+/// Returns the reason that follows the status byte; `None` unless this is an error response.
 pub fn parse_error(response: &[u8]) -> Option<String> {
     let reason = response.strip_prefix(&[ERROR])?;
     Some(String::from_utf8_lossy(reason).into_owned())

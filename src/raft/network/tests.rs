@@ -1,4 +1,4 @@
-//! Two transports on loopback: calls, authentication failures and reconnects.
+//! Tests the transport between two nodes on loopback: calls (non-Raft RPCs), authentication failures and reconnects.
 
 #[path = "checkpoint_tests.rs"]
 mod checkpoints;
@@ -28,7 +28,8 @@ use crate::rt;
 use crate::rt::free_port::free_port;
 use crate::rt::net::{self, Stream as Socket, run_test};
 
-/// Records each request and responds with `from: request`. Never responds to `silence`.
+/// Records each request and responds with `<sender id>: <request>`. Three requests are special: `refuse` is rejected,
+/// `silence` gets no response, and `late` is echoed unchanged after a delay.
 #[derive(Default)]
 pub(super) struct EchoHandler {
     pub(super) requests: RefCell<Vec<Bytes>>,
@@ -54,7 +55,7 @@ impl PeerHandler for EchoHandler {
     }
 }
 
-/// A test node with its own single-member group.
+/// A test node with its own single-member Raft group.
 pub(super) struct Node {
     pub(super) transport: Transport,
     pub(super) group: Group,
@@ -151,7 +152,7 @@ async fn two_nodes(secret: &[u8]) -> (Node, Node) {
     )
 }
 
-/// A node that leads, and one that waits for a leader.
+/// Starts a leader, and a node that has not joined a group and waits for a leader to contact it.
 async fn leader_and_member() -> (Node, Node) {
     let member = GroupOptions::member(2, Vec::new());
     let node2 = Node::with_options(member, free_port(), b"").await;
@@ -222,7 +223,7 @@ fn calls_fail_while_a_peer_is_down_and_reconnect_after_restart() {
         let (node1, node2) = two_nodes(b"").await;
         let address = node2.address();
         assert!(node1.transport.call(&address, "a".into()).await.is_ok());
-        // A request that was sent has an unknown outcome; later ones fail as not sent.
+        // A request that was sent has an unknown outcome; later requests fail with `NotSent`.
         let silent = node1.transport.call(&address, "silence".into());
         wait_until(|| node2.echo.requests.borrow().len() == 2).await;
         let port = node2.stop().await;
@@ -235,7 +236,7 @@ fn calls_fail_while_a_peer_is_down_and_reconnect_after_restart() {
         let node2 = Node::start(2, port, b"").await;
         let started = Instant::now();
         loop {
-            assert!(started.elapsed() < Duration::from_secs(60), "no reconnect");
+            assert!(started.elapsed() < Duration::from_secs(60), "the transport did not reconnect");
             match node1.transport.call(&address, "c".into()).await {
                 Ok(response) => break assert_eq!(response, "1: c"),
                 Err(CallError::NotSent(_)) => rt::sleep(Duration::from_millis(2)).await,
@@ -261,14 +262,14 @@ fn unauthenticated_connections_are_dropped_and_counted() {
         assert_eq!(node2.transport.counters().unauthenticated_dropped, 1);
         assert!(node2.echo.requests.borrow().is_empty());
 
-        // Another protocol, junk bytes, and a listener that echoes its input.
+        // The handshake also fails with an HTTP client, with junk bytes, and with a listener that echoes its input.
         let at = |port| format!("127.0.0.1:{port}").parse().unwrap();
         for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 100], &[255; 3000]] {
             let socket = Socket::connect(at(node2.transport.peer_port()))
                 .await
                 .unwrap();
             socket.send(noise.to_vec()).await.0.unwrap();
-            // EOF, or a reset if input was left unread.
+            // Expect EOF, or a connection reset if the node closed the socket with unread input.
             let ended = socket.receive(vec![0; 100]).await.0;
             assert!(matches!(ended, Ok(0) | Err(_)));
         }
@@ -297,7 +298,7 @@ fn unauthenticated_connections_are_dropped_and_counted() {
 }
 
 #[test]
-fn raft_requests_check_the_target_and_sender_ids() {
+fn raft_request_with_a_wrong_target_or_sender_id_is_rejected() {
     run_test(async {
         let (node1, node2) = two_nodes(b"").await;
         let peer = |id| Peer { id, ..node2.peer() };
@@ -311,7 +312,7 @@ fn raft_requests_check_the_target_and_sender_ids() {
         );
         let result = node1.transport.pre_vote(&peer(2), request).await;
         assert!(!result.unwrap().vote_granted, "node 2 leads its own group");
-        // A node cannot send another node's vote.
+        // A node cannot request a vote on behalf of another candidate.
         let request = VoteRequest::new(Vote::new(1, 3), None);
         let result = node1.transport.pre_vote(&peer(2), request).await;
         assert!(result.is_err());
@@ -320,7 +321,7 @@ fn raft_requests_check_the_target_and_sender_ids() {
     });
 }
 
-/// In either direction, the connecting node's error explains the version mismatch.
+/// Whichever node connects, its error explains the version mismatch.
 #[test]
 fn peer_below_the_cluster_version_is_rejected() {
     run_test(async {
@@ -404,7 +405,7 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
 }
 
 #[test]
-fn calls_fail_before_serve_and_after_stop() {
+fn calls_fail_before_the_receiver_serves_and_after_the_sender_stops() {
     run_test(async {
         let node1 = Node::start(1, 0, b"").await;
         let (not_serving, _folder) = listen(2, 0, b"").await;

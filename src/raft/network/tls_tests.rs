@@ -1,4 +1,4 @@
-//! TLS between nodes: which peers are accepted, and the errors for unusable files.
+//! TLS between nodes: which peers are accepted, and the errors for unusable certificate and key files.
 
 use std::sync::Arc;
 
@@ -108,7 +108,8 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
     });
 }
 
-/// Uses a connection as the heartbeat thread does: a deposed leader learns of the higher vote.
+/// Detaches a connection from the event loop, as is done for the heartbeat thread. A heartbeat with a stale term must
+/// get a response that reports the higher term.
 #[test]
 fn detached_connection_works_with_and_without_tls() {
     run_test(async {

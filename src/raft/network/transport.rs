@@ -1,6 +1,8 @@
-//! The peer transport: listens on one port, and keeps one connection of each connection class to each peer.
+//! The peer transport: listens on one port, and keeps one connection to each peer for each connection class (a kind of
+//! traffic, such as votes or log entries).
 //!
-//! A *call* is an RPC between nodes that is not part of Raft.
+//! A *call* is an RPC between nodes that is not part of Raft. A *link* is an outbound connection that reconnects on
+//! demand. A *checkpoint* is a Raft snapshot.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -44,21 +46,23 @@ use super::{CallError, PeerHandler};
 #[derive(Clone)]
 pub struct TransportOptions {
     pub node_id: u64,
-    /// The host, a name or an address, at which peers reach this node.
+    /// The host name or IP address at which peers reach this node.
     pub bind_host: String,
-    /// If `bind_host` is a wildcard, also listen on the other IP version's wildcard, if available.
+    /// If `bind_host` is a wildcard, also listen on the wildcard address of the other IP version (IPv4 or IPv6), if
+    /// available.
     pub is_dual_stack: bool,
     /// 0 picks a free port; see [`Transport::peer_port`].
     pub peer_port: u16,
-    /// No other node is expected. The transport listens only on loopback, until remote peers are allowed or this node
-    /// sends a request.
+    /// Whether the node is expected to run alone. The transport then listens only on loopback, until remote peers are
+    /// allowed or this node sends a request.
     pub is_standalone: bool,
+    /// The settings for authenticating peers, such as the cluster's secret.
     pub admission: Admission,
     pub architecture: Architecture,
-    /// Enables mutual TLS. The secret is still checked.
+    /// Enables mutual TLS. The cluster's secret is still checked.
     pub certificates: Option<PeerCertificates>,
-    /// The heartbeat interval if Raft shares its core with other work, which enables the heartbeat thread. `None` if
-    /// Raft has its own core.
+    /// The heartbeat interval, if Raft shares its CPU core with other work. A separate thread then sends the heartbeats
+    /// while that core is busy. `None` if Raft has its own core.
     pub shared_core_heartbeat: Option<Duration>,
     /// The folder for the unnamed temporary file of an incoming checkpoint.
     pub scratch_dir: PathBuf,
@@ -73,28 +77,29 @@ pub(super) struct TransportState {
     pub local: Rc<LocalNode>,
     listeners: RefCell<Vec<Listener>>,
     /// The configured listen address, even while only loopback is bound.
-    address: SocketAddr,
+    listen_address: SocketAddr,
     /// The wildcard address of the other IP version. Cleared once binding it has been attempted.
     dual_stack_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
     pub handlers: RefCell<Option<RequestHandlers>>,
-    /// Handles calls on a node without a running group.
-    pub fallback_handler: RefCell<Option<Rc<dyn PeerHandler>>>,
-    /// When each node last called this one ([`PeerHandler::call`]).
-    pub last_call_times: RefCell<HashMap<u64, Instant>>,
+    /// Handles calls on a node without a running Raft group.
+    pub call_handler_without_group: RefCell<Option<Rc<dyn PeerHandler>>>,
+    /// When this node last received a call ([`PeerHandler::call`]) from each node, by node id.
+    pub last_call_received_at: RefCell<HashMap<u64, Instant>>,
     /// Connections from peers, by connection id.
     pub inbound: RefCell<HashMap<u64, InboundConnection>>,
     pub next_connection_id: Cell<u64>,
     pub checkpoint_receiver: Rc<CheckpointReceiver>,
+    /// Sends a leader's heartbeats from a separate thread while this event loop is busy.
     pub repeater: HeartbeatRepeater,
     pub checkpoint_bytes_per_second: Cell<u64>,
     stopping: Cell<bool>,
-    /// The number of tasks that hold the port or an inbound connection, and the waker for when none is left.
+    /// The number of tasks that own a listener or an inbound connection. `stop_waker` is woken when it reaches zero.
     running_tasks: Cell<usize>,
     stop_waker: RefCell<Option<Waker>>,
 }
 
-/// A connection that a peer made.
+/// A connection that a peer opened to this node.
 pub(super) struct InboundConnection {
     pub stream: Stream,
     /// The peer's id; `None` until it has authenticated.
@@ -108,17 +113,19 @@ pub(super) struct InboundConnection {
 #[derive(Clone)]
 pub(super) struct RequestHandlers {
     pub group: Group,
-    pub handler: Rc<dyn PeerHandler>,
-    /// The vote of the last acknowledged append, which is therefore on disk.
+    pub call_handler: Rc<dyn PeerHandler>,
+    /// The leader's vote (term and node id) in the last append that this node acknowledged. That vote is known to be on
+    /// disk.
     pub persisted_vote: Rc<Cell<Option<Vote>>>,
-    /// The last entry that [`Bug::AcknowledgeBeforeAppend`](crate::rt::sim::Bug) acknowledged.
+    /// The index of the last entry that was acknowledged too early because the simulator injected
+    /// [`Bug::AcknowledgeBeforeAppend`](crate::rt::sim::Bug).
     #[cfg(feature = "sim")]
     pub early_ack_index: Rc<Cell<Option<u64>>>,
 }
 
 impl Transport {
-    /// Starts listening. The executor's core must have a [`Ring`](crate::rt::Ring). Requests are rejected until
-    /// [`serve`](Transport::serve) is called.
+    /// Starts listening. The calling thread must have a [`Ring`](crate::rt::Ring), its io_uring or epoll driver.
+    /// Requests are rejected until [`serve`](Transport::serve) is called.
     ///
     /// # Errors
     /// [`Fatal::Setup`] if the port cannot be bound or the certificates are unusable.
@@ -172,12 +179,12 @@ impl Transport {
                 alternate_addresses: RefCell::default(),
             }),
             listeners: RefCell::new(vec![listener.clone()]),
-            address: SocketAddr::new(address.ip(), peer_port),
+            listen_address: SocketAddr::new(address.ip(), peer_port),
             dual_stack_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
             links: RefCell::default(),
             handlers: RefCell::default(),
-            fallback_handler: RefCell::default(),
-            last_call_times: RefCell::default(),
+            call_handler_without_group: RefCell::default(),
+            last_call_received_at: RefCell::default(),
             inbound: RefCell::default(),
             next_connection_id: Cell::new(0),
             repeater: HeartbeatRepeater::default(),
@@ -190,17 +197,17 @@ impl Transport {
         if !loopback_only {
             transport.0.listen_dual_stack();
         }
-        crate::rt::spawn(sweep(transport.0.clone()));
+        crate::rt::spawn(close_stale_connections_loop(transport.0.clone()));
         crate::rt::spawn(super::preconnect::keep_connected(transport.0.clone()));
         if let Some(heartbeat) = options.shared_core_heartbeat {
-            crate::rt::spawn(repeater::run_keepalive(transport.0.clone(), heartbeat));
+            crate::rt::spawn(repeater::keepalive_loop(transport.0.clone(), heartbeat));
         }
         Ok(transport)
     }
 
     /// The port that the transport listens on.
     pub fn peer_port(&self) -> u16 {
-        self.0.address.port()
+        self.0.listen_address.port()
     }
 
     /// Changes the authentication settings for new connections.
@@ -211,7 +218,8 @@ impl Transport {
         }
     }
 
-    /// Sets the cluster version. Handshakes with nodes that do not support it fail.
+    /// Sets the cluster version: the level of features and formats that the cluster uses. Handshakes with nodes that do
+    /// not support it fail.
     pub fn set_cluster_version(&self, cluster_version: u16) {
         let versions = &self.0.local.compatibility;
         versions.set(Compatibility {
@@ -224,7 +232,7 @@ impl Transport {
     pub fn serve(&self, group: &Group, handler: Rc<dyn PeerHandler>) {
         *self.0.handlers.borrow_mut() = Some(RequestHandlers {
             group: group.clone(),
-            handler,
+            call_handler: handler,
             persisted_vote: Rc::default(),
             #[cfg(feature = "sim")]
             early_ack_index: Rc::default(),
@@ -233,11 +241,12 @@ impl Transport {
 
     /// Starts passing other nodes' calls to `handler`, on a node that runs no group.
     pub fn serve_calls(&self, handler: Rc<dyn PeerHandler>) {
-        self.0.fallback_handler.replace(Some(handler));
+        self.0.call_handler_without_group.replace(Some(handler));
     }
 
-    /// Sends a request to a node by address, so its id need not be known. Requests to one address arrive in call order.
-    /// The request is sent even if the future is never polled; dropping the future discards the response.
+    /// Sends a request to a node by address, so its id need not be known. Requests to one address arrive in the order
+    /// in which they were made. The request is sent even if the future is never polled; dropping the future discards
+    /// the response.
     ///
     /// # Errors
     /// [`CallError`] tells whether the request may have arrived. While the node is unreachable, the call fails
@@ -305,8 +314,8 @@ impl Transport {
                 .any(|(target, link)| target.id == node_id && link.is_up())
     }
 
-    /// Sets alternative addresses to try for members that may have moved, keyed by node id and the address in the
-    /// membership. The handshake verifies their identity.
+    /// Sets alternative addresses to try for members whose address may have changed, keyed by node id and the address
+    /// that the Raft membership records. The handshake verifies the id of the node at such an address.
     pub fn set_alternate_addresses(&self, moved: HashMap<(u64, NodeAddress), NodeAddress>) {
         *self.0.local.alternate_addresses.borrow_mut() = moved;
     }
@@ -391,7 +400,7 @@ impl TransportState {
             .is_some_and(|serving| serving.group.is_leader())
     }
 
-    /// The heartbeat target of each member that this node has a link to.
+    /// The destinations for the heartbeat thread's connections: one for each member that this node has a link to.
     pub(super) fn heartbeat_targets(&self) -> BTreeSet<Target> {
         let links = self.links.borrow();
         let members = links.keys().filter(|target| target.id != 0);
@@ -402,7 +411,7 @@ impl TransportState {
         followers.collect()
     }
 
-    /// Also listens on the other IP version's wildcard, if dual stack is enabled.
+    /// Also listens on the other IP version's wildcard address, if dual stack is enabled.
     fn listen_dual_stack(self: &Rc<Self>) {
         let Some(address) = self
             .dual_stack_address
@@ -424,12 +433,12 @@ impl TransportState {
     /// Listens at the configured address, if only loopback was bound so far.
     fn listen_externally(self: &Rc<Self>) {
         self.listen_dual_stack();
-        let address = self.address;
+        let address = self.listen_address;
         let is_bound = |listener: &Listener| listener.address().is_ok_and(|at| at == address);
         if self.is_stopping() || self.listeners.borrow().iter().any(is_bound) {
             return;
         }
-        // The wildcard overlaps with loopback, which is already bound.
+        // The wildcard address overlaps with the loopback address, which is already bound, so the port must be shared.
         let listener = match address.ip().is_unspecified() {
             true => Listener::share(address),
             false => Listener::bind(address),
@@ -444,7 +453,7 @@ impl TransportState {
     }
 }
 
-/// Counts a task as running until it is dropped.
+/// Counts a task in `running_tasks` until this guard is dropped, so that [`Transport::stop`] waits for the task.
 pub(super) struct TaskGuard(Rc<TransportState>);
 
 impl TaskGuard {
@@ -466,24 +475,24 @@ impl Drop for TaskGuard {
 }
 
 /// Periodically closes dead and idle connections, until the transport stops.
-async fn sweep(shared: Rc<TransportState>) {
+async fn close_stale_connections_loop(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
         crate::rt::sleep(Duration::from_millis(PEER_SWEEP_MS)).await;
         let now = CoreInstant::now();
         let mut links = shared.links.borrow_mut();
-        links.retain(|_, link| !link.sweep(now));
+        links.retain(|_, link| !link.close_if_dead_or_idle(now));
         drop(links);
         let now = now.real;
         shared.checkpoint_receiver.sweep(now);
         let window = Duration::from_millis(PEER_EAGER_COMMIT_WINDOW_MS);
-        let mut last_calls = shared.last_call_times.borrow_mut();
+        let mut last_calls = shared.last_call_received_at.borrow_mut();
         last_calls.retain(|_, at| now.saturating_duration_since(*at) < window);
     }
 }
 
 impl Group {
-    /// Starts this member; see [`start_with`](Group::start_with). It sends requests through `transport`, and receives
-    /// them once [`serve`](Transport::serve) is called.
+    /// Starts this node's member of a Raft group; see [`start_with`](Group::start_with). It sends requests through
+    /// `transport`, and receives them once [`serve`](Transport::serve) is called.
     ///
     /// # Errors
     /// [`Fatal::Corrupt`] if the log, vote and checkpoint are inconsistent; [`Fatal::Setup`] if the options are

@@ -1,7 +1,8 @@
-//! Tracks the newest append that each node has acknowledged, and when it was sent.
+//! Tracks the newest append (AppendEntries request) that each node has acknowledged, and when it was sent.
 //!
 //! Leases and ReadIndex rounds rely on this tracker, because openraft's own tracking is not exact enough; see
-//! [`AckTracker`]. A ReadIndex round compares sequence numbers, since two appends may be sent at the same instant.
+//! [`AckTracker`]. A ReadIndex round compares the appends' sequence numbers instead of their send times, since two
+//! appends may be sent at the same instant.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,15 +13,17 @@ use openraft_rt::{Watch as _, WatchReceiver, WatchSender};
 
 use crate::raft::runtime::watch::{Receiver, Sender, Watch};
 
-/// The last append that each node accepted. When that append was sent, the node had not voted in a later term, and it
-/// grants no other candidate a vote for one lease period from then.
+/// Records the last append that each node accepted. The leader can conclude that the node had not voted in a later term
+/// when that append was sent, and that it votes for no other candidate for one lease period from that time.
 ///
-/// openraft applies one response to every append in flight that ends at the same entry. So it can count an append as
-/// acknowledged although it never arrived. This happens to an empty append that announces a new commit index, if it is
-/// sent while the response to the entry itself is in flight.
+/// openraft treats one response as the acknowledgement of every append in flight that ends at the same log entry. So it
+/// can count an append as acknowledged although that append never arrived. This happens to an empty append that
+/// announces a new commit index, if it is sent while the response to the previous append, which carried the last entry,
+/// is in flight.
 #[derive(Clone)]
 pub(in crate::raft) struct AckTracker(Rc<AckState>);
 
+/// The state that all clones of an [`AckTracker`] share.
 struct AckState {
     /// The number of appends sent to all nodes.
     sent_count: Cell<u64>,

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// The addresses in the newest membership, by node id. Clones share the same map.
+/// The addresses in the newest Raft membership, by node id. Clones share the same map.
 ///
-/// openraft keeps a client for as long as its node is a member. The address is therefore looked up for each request, in
-/// case the node has moved.
+/// openraft reuses its network client for a node for as long as that node is a member. The address is therefore looked
+/// up for each request, in case it has changed.
 #[derive(Clone, Default)]
 pub(in crate::raft) struct Addresses(Rc<RefCell<HashMap<u64, String>>>);
 

@@ -15,22 +15,23 @@ use super::*;
 
 type Response = AppendEntriesResponse<TypeConfig>;
 
+/// A mock peer that responds to an append only when the test calls `respond`.
 #[derive(Default)]
-struct ManualPeer {
-    appends: RefCell<Vec<Option<oneshot::Sender<Response>>>>,
+struct ManuallyAnsweredPeer {
+    response_senders: RefCell<Vec<Option<oneshot::Sender<Response>>>>,
 }
 
-impl ManualPeer {
+impl ManuallyAnsweredPeer {
     fn respond(&self, index: usize, response: Response) {
-        let sender = self.appends.borrow_mut()[index].take();
+        let sender = self.response_senders.borrow_mut()[index].take();
         sender.unwrap().send(response).unwrap();
     }
 }
 
-impl Peers for ManualPeer {
+impl Peers for ManuallyAnsweredPeer {
     fn append(&self, _: &Peer, _: AppendEntriesRequest<TypeConfig>) -> RpcFuture<Response> {
         let (sender, receiver) = oneshot::channel();
-        self.appends.borrow_mut().push(Some(sender));
+        self.response_senders.borrow_mut().push(Some(sender));
         Box::pin(async { receiver.await.map_err(io::Error::other) })
     }
 
@@ -48,8 +49,8 @@ impl Peers for ManualPeer {
     }
 }
 
-async fn client() -> (Rc<ManualPeer>, Client) {
-    let peers = Rc::new(ManualPeer::default());
+async fn mock_peer_and_client() -> (Rc<ManuallyAnsweredPeer>, Client) {
+    let peers = Rc::new(ManuallyAnsweredPeer::default());
     let mut network = Network {
         peers: peers.clone(),
         addresses: Addresses::default(),
@@ -60,11 +61,11 @@ async fn client() -> (Rc<ManualPeer>, Client) {
     (peers, network.new_client(2, &Node::default()).await)
 }
 
-fn option() -> RPCOption {
+fn rpc_option() -> RPCOption {
     RPCOption::new(Duration::from_secs(1))
 }
 
-fn append(index: u64) -> AppendEntriesRequest<TypeConfig> {
+fn append_request(index: u64) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: Some(id(1, index - 1)),
@@ -74,18 +75,18 @@ fn append(index: u64) -> AppendEntriesRequest<TypeConfig> {
 }
 
 /// Sends entries 1 and 2 in separate appends.
-async fn send_two(client: &mut Client) -> AppendResponses<'_> {
-    let input = stream::iter([append(1), append(2)]);
-    let mut responses = client.stream_append(input, option()).await.unwrap();
+async fn send_two_appends(client: &mut Client) -> AppendResponses<'_> {
+    let input = stream::iter([append_request(1), append_request(2)]);
+    let mut responses = client.stream_append(input, rpc_option()).await.unwrap();
     assert!(poll!(responses.next()).is_pending());
     responses
 }
 
 #[test]
-fn responses_are_in_request_order() {
+fn append_responses_are_yielded_in_request_order() {
     Glommio::run(async {
-        let (peers, mut client) = client().await;
-        let mut responses = send_two(&mut client).await;
+        let (peers, mut client) = mock_peer_and_client().await;
+        let mut responses = send_two_appends(&mut client).await;
         peers.respond(1, Response::Success);
         assert!(poll!(responses.next()).is_pending());
         peers.respond(0, Response::Success);
@@ -95,16 +96,16 @@ fn responses_are_in_request_order() {
 }
 
 #[test]
-fn a_stream_whose_next_entries_are_purged_ends() {
+fn an_append_stream_ends_when_its_next_entries_are_purged() {
     Glommio::run(async {
-        let (peers, mut client) = client().await;
+        let (peers, mut client) = mock_peer_and_client().await;
         let stuck = || AppendEntriesRequest {
             entries: Vec::new(),
             leader_commit: Some(id(1, 9)),
-            ..append(5)
+            ..append_request(5)
         };
         let input = stream::iter([stuck(), stuck()]).chain(stream::pending());
-        let mut responses = client.stream_append(input, option()).await.unwrap();
+        let mut responses = client.stream_append(input, rpc_option()).await.unwrap();
         assert!(poll!(responses.next()).is_pending());
         peers.respond(0, Response::Success);
         assert_eq!(responses.next().await.unwrap().unwrap(), Ok(Some(id(1, 4))));
@@ -116,7 +117,7 @@ fn a_stream_whose_next_entries_are_purged_ends() {
 }
 
 #[test]
-fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
+fn a_rejected_append_ends_the_stream_and_does_not_count_as_an_ack() {
     Glommio::run(async {
         let higher = Vote::new(2, 3);
         for (response, expected) in [
@@ -131,8 +132,8 @@ fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
             // The peer acknowledges more than was sent.
             (Response::PartialSuccess(Some(id(1, 2))), None),
         ] {
-            let (peers, mut client) = client().await;
-            let responses = send_two(&mut client).await;
+            let (peers, mut client) = mock_peer_and_client().await;
+            let responses = send_two_appends(&mut client).await;
             peers.respond(0, response);
             peers.respond(1, Response::Success);
             let responses: Vec<_> = responses.map(Result::ok).collect().await;
@@ -143,12 +144,12 @@ fn a_rejection_ends_the_stream_and_confirms_no_leadership() {
 }
 
 #[test]
-fn a_response_confirms_leadership_as_of_its_request() {
+fn an_ack_confirms_leadership_only_as_of_the_time_its_append_was_sent() {
     Glommio::run(async {
-        let (peers, mut client) = client().await;
+        let (peers, mut client) = mock_peer_and_client().await;
         let acks = client.context.acks.clone();
         let before = acks.mark();
-        let mut responses = send_two(&mut client).await;
+        let mut responses = send_two_appends(&mut client).await;
         let after = acks.mark();
         peers.respond(0, Response::Success);
         responses.next().await.unwrap().unwrap().unwrap();
@@ -156,22 +157,23 @@ fn a_response_confirms_leadership_as_of_its_request() {
     });
 }
 
-/// A follower acknowledges heartbeats without waiting for its disk, so replication must not use them.
+/// A follower acknowledges heartbeats without waiting for its disk. So an empty append from the replication stream must
+/// not be sent as a heartbeat, or entries would count as replicated before they are durable.
 #[test]
-fn only_the_heartbeat_worker_uses_the_heartbeat_connection() {
+fn an_empty_append_from_the_replication_stream_is_not_sent_as_a_heartbeat() {
     Glommio::run(async {
-        let (peers, mut client) = client().await;
+        let (peers, mut client) = mock_peer_and_client().await;
         let empty = || AppendEntriesRequest {
             entries: Vec::new(),
-            ..append(1)
+            ..append_request(1)
         };
         let heartbeat = Box::pin(stream::once(async move { empty() }));
-        let responses = client.stream_append(heartbeat, option()).await;
+        let responses = client.stream_append(heartbeat, rpc_option()).await;
         assert!(poll!(responses.unwrap().count()).is_ready());
         let probe = stream::iter([empty()]).chain(stream::poll_fn(|_| std::task::Poll::Pending));
-        let mut responses = client.stream_append(probe, option()).await.unwrap();
+        let mut responses = client.stream_append(probe, rpc_option()).await.unwrap();
         assert!(poll!(responses.next()).is_pending());
-        assert_eq!(peers.appends.borrow().len(), 1);
+        assert_eq!(peers.response_senders.borrow().len(), 1);
     });
 }
 
@@ -179,10 +181,10 @@ fn only_the_heartbeat_worker_uses_the_heartbeat_connection() {
 fn an_unreachable_peer_grants_no_pre_vote() {
     Glommio::run(async {
         let request = VoteRequest::new(Vote::new(2, 1), None);
-        client()
+        mock_peer_and_client()
             .await
             .1
-            .pre_vote(request, option())
+            .pre_vote(request, rpc_option())
             .await
             .unwrap_err();
     });
@@ -191,13 +193,13 @@ fn an_unreachable_peer_grants_no_pre_vote() {
 #[test]
 fn a_snapshot_transfer_ends_when_it_is_cancelled() {
     Glommio::run(async {
-        let (_, mut client) = client().await;
+        let (_, mut client) = mock_peer_and_client().await;
         let snapshot = Snapshot {
             meta: Default::default(),
             snapshot: stream::empty().boxed_local(),
         };
         let cancel = async { ReplicationClosed::new("cancelled") };
-        let sent = client.full_snapshot(Vote::new_committed(1, 1), snapshot, cancel, option());
+        let sent = client.full_snapshot(Vote::new_committed(1, 1), snapshot, cancel, rpc_option());
         let sent = futures::FutureExt::now_or_never(sent);
         assert!(matches!(sent, Some(Err(StreamingError::Closed(_)))));
     });

@@ -1,15 +1,16 @@
-//! Tracks which data voters are in sync with the leader. That decides when an entry may be sent to a witness, and when
-//! it may commit in a cluster that spans zones (failure domains).
+//! Tracks which *data voters* (voters that store the data, unlike witnesses) are in sync with the leader. That decides
+//! when an entry may be sent to a witness, and when it may commit in a cluster that spans zones (failure domains).
 //!
-//! A witness stores log positions but no data, and rejects candidates whose log is shorter. If a witness had an entry
-//! whose data only the leader has, no node could succeed that leader. So a witness gets an entry only once a quorum's
-//! worth of *data* voters have it. The witness's ack matters only when too few data voters are in sync.
+//! A *witness* is a voter that stores log positions but no data. Like any voter, it rejects candidates whose log is
+//! behind its own. If a witness had an entry whose data only the leader has, no node could succeed that leader. So a
+//! witness gets an entry only once enough data voters have it to form a quorum by themselves. The witness's ack matters
+//! only when too few data voters are in sync.
 //!
-//! The entry must also be on the leader's disk, at any durability level. Otherwise all data nodes could lose it in a
-//! crash, and the witness would reject every candidate forever.
+//! Before a witness gets an entry, the entry must also be on the leader's disk, whatever durability the client chose.
+//! Otherwise all data nodes could lose it in a crash, and the witness would reject every candidate forever.
 //!
-//! Committed entries must survive the loss of any zone. If the leader's zone has a quorum by itself, its
-//! acknowledgements count only once a data voter in another zone has the entry too.
+//! Committed entries must survive the loss of any zone. If the voters in the leader's zone form a quorum by themselves,
+//! their acks count toward committing an entry only once a data voter in another zone has the entry too.
 //!
 //! The leader does not wait for an out-of-sync voter. A voter falls out of sync when it is unresponsive or has lacked
 //! an entry for [`VOTER_OUT_OF_SYNC_MS`], and is in sync again once it lacks only entries younger than
@@ -37,30 +38,31 @@ use crate::storage::log::Log;
 
 use super::Peers;
 
-/// A condition on an entry that replication waits for.
+/// A condition that replication waits for before it proceeds with a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryCondition {
     /// The entry may be sent to a witness.
-    SendToWitness,
-    /// This data voter's ack of the entry counts toward the commit.
-    CountAckFrom(u64),
+    MaySendToWitness,
+    /// The ack of the data voter with this node id may count toward committing the entry.
+    MayCountAckOfVoter(u64),
 }
 
-/// The in-sync state, shared by a leader's replication pipelines and its group.
+/// Tracks which voters are in sync. Clones share their state: the Raft group and each of the leader's replication
+/// pipelines hold one.
 #[derive(Clone)]
 pub(in crate::raft) struct InSyncVoters(Rc<InSyncState>);
 
 struct InSyncState {
-    /// The group's metrics; `None` until it has started.
+    /// openraft's metrics, which include each voter's replication progress; `None` until the Raft group has started.
     metrics: RefCell<Option<Receiver<RaftMetrics<TypeConfig>>>>,
     log: RefCell<Option<Weak<dyn Log>>>,
     /// Whether the members span several zones.
-    has_zones: Cell<bool>,
-    /// Whether the members span several zones, or include a witness.
-    needs_tracking: Cell<bool>,
+    spans_multiple_zones: Cell<bool>,
+    /// Whether responses need to be recorded: only if the members span several zones, or include a witness.
+    tracks_responses: Cell<bool>,
     /// When each node last responded to any request.
-    last_response: RefCell<BTreeMap<u64, CoreInstant>>,
-    lag: RefCell<LagTracker>,
+    last_response_at: RefCell<BTreeMap<u64, CoreInstant>>,
+    lag_tracker: RefCell<LagTracker>,
     heartbeat_interval: Duration,
     lease: Duration,
 }
@@ -71,16 +73,16 @@ impl InSyncVoters {
         InSyncVoters(Rc::new(InSyncState {
             metrics: RefCell::new(None),
             log: RefCell::new(None),
-            has_zones: Cell::new(true),
-            needs_tracking: Cell::new(true),
-            last_response: RefCell::default(),
-            lag: RefCell::new(LagTracker::new(0, CoreInstant::now())),
+            spans_multiple_zones: Cell::new(true),
+            tracks_responses: Cell::new(true),
+            last_response_at: RefCell::default(),
+            lag_tracker: RefCell::new(LagTracker::new(0, CoreInstant::now())),
             heartbeat_interval,
             lease,
         }))
     }
 
-    /// Connects the tracker to the started group.
+    /// Gives the tracker access to the Raft group's metrics and log, once the group has started.
     pub(in crate::raft) fn start(
         &self,
         metrics: Receiver<RaftMetrics<TypeConfig>>,
@@ -97,27 +99,27 @@ impl InSyncVoters {
             has_witness |= node.is_witness;
             zones.extend(Some(&node.zone).filter(|zone| !zone.is_empty()));
         }
-        self.0.has_zones.set(zones.len() > 1);
-        self.0.needs_tracking.set(zones.len() > 1 || has_witness);
+        self.0.spans_multiple_zones.set(zones.len() > 1);
+        self.0.tracks_responses.set(zones.len() > 1 || has_witness);
     }
 
     /// Whether the members span several zones, so that acks from the leader's zone may have to wait for another zone.
-    pub(super) fn has_zones(&self) -> bool {
-        self.0.has_zones.get()
+    pub(super) fn spans_multiple_zones(&self) -> bool {
+        self.0.spans_multiple_zones.get()
     }
 
     /// Records a response from `node`.
     pub(super) fn record_response(&self, node: u64) {
-        if self.0.needs_tracking.get() {
+        if self.0.tracks_responses.get() {
             self.0
-                .last_response
+                .last_response_at
                 .borrow_mut()
                 .insert(node, CoreInstant::now());
         }
     }
 
     /// Resolves once `condition` holds for the entry at `index`. Stays pending if this node is no longer leader.
-    pub(super) fn wait(
+    pub(super) fn wait_for_condition(
         &self,
         condition: EntryCondition,
         index: u64,
@@ -148,7 +150,7 @@ impl InSyncVoters {
                     return std::future::pending().await;
                 }
             }
-            if condition == EntryCondition::SendToWitness {
+            if condition == EntryCondition::MaySendToWitness {
                 let committed = metrics.borrow_watched().local_committed;
                 let is_committed = committed.is_some_and(|id| id.index >= index);
                 shared.wait_until_durable(index, is_committed).await;
@@ -158,14 +160,15 @@ impl InSyncVoters {
 }
 
 impl InSyncState {
-    /// Resolves once the leader's log is durable up to `index`. Stays pending if the log fails or loses the entry.
+    /// Resolves once the leader's log is durable up to `index`. Stays pending if the log fails or the entry is
+    /// truncated.
     async fn wait_until_durable(&self, index: u64, is_committed: bool) {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::WitnessAheadOfData) {
             return;
         }
         let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
-        // No client waits for the witness once the entry is committed, so delay the sync to let it cover many entries.
+        // No client waits for the witness once the entry is committed, so delay the fsync to let it cover many entries.
         if is_committed && log().is_some_and(|log| log.synced() < index) {
             Glommio::sleep(self.heartbeat_interval).await;
         }
@@ -174,8 +177,8 @@ impl InSyncState {
             if log.synced() >= index {
                 return;
             }
-            // Recheck after a timeout: appends that need a sync take priority over this request, but they advance the
-            // durable index too.
+            // Recheck after a timeout: appends that need an fsync take priority over this explicit `sync`, and may
+            // delay it, but they advance the durable index too.
             if let Ok(Err(_poisoned)) = Glommio::timeout(self.lease, log.sync()).await {
                 break;
             }
@@ -194,15 +197,15 @@ impl InSyncState {
             return false;
         }
         let instant = CoreInstant::now();
-        let mut lag = self.lag.borrow_mut();
+        let mut lag = self.lag_tracker.borrow_mut();
         if lag.term != metrics.current_term {
             *lag = LagTracker::new(metrics.current_term, instant);
         }
-        let last_response = self.last_response.borrow();
+        let last_response_at = self.last_response_at.borrow();
         // Give voters a grace period to respond to a new leader.
         let grace_is_over = instant - lag.started_at > 2 * self.heartbeat_interval;
         let is_silent = |id: u64| {
-            let idle = last_response.get(&id).map(|at| instant - *at);
+            let idle = last_response_at.get(&id).map(|at| instant - *at);
             let is_disconnected =
                 |idle| idle > 2 * self.heartbeat_interval && !peers.is_connected(id);
             grace_is_over && idle.is_none_or(|idle| idle > self.lease || is_disconnected(idle))
@@ -223,8 +226,8 @@ impl InSyncState {
         let configs: Vec<Vec<Voter>> = configs.collect();
         lag.update(&configs, index, instant - since, instant);
         let is_met = |config: &Vec<Voter>| match condition {
-            EntryCondition::SendToWitness => lag.is_on_enough_data_voters(config, index),
-            EntryCondition::CountAckFrom(id) => {
+            EntryCondition::MaySendToWitness => lag.is_on_enough_data_voters(config, index),
+            EntryCondition::MayCountAckOfVoter(id) => {
                 lag.survives_zone_loss(config, [metrics.id, id], index)
             }
         };
@@ -249,15 +252,15 @@ impl Voter<'_> {
     }
 }
 
-/// Which voters are out of sync, within one term of this leader.
+/// Tracks which voters are out of sync, within one term of this leader.
 #[derive(Debug)]
 pub(super) struct LagTracker {
     term: u64,
     started_at: CoreInstant,
-    out_of_sync: BTreeSet<u64>,
-    /// The time and index of recently checked entries: the newest that is older than [`VOTER_IN_SYNC_LAG_MS`], and all
-    /// later ones.
-    samples: VecDeque<(CoreInstant, u64)>,
+    out_of_sync_voters: BTreeSet<u64>,
+    /// Pairs of the time at which `update` first saw an entry, and that entry's index. Holds the newest pair that is
+    /// older than [`VOTER_IN_SYNC_LAG_MS`], and all later pairs.
+    entry_first_seen_times: VecDeque<(CoreInstant, u64)>,
 }
 
 impl LagTracker {
@@ -265,12 +268,13 @@ impl LagTracker {
         LagTracker {
             term,
             started_at,
-            out_of_sync: BTreeSet::new(),
-            samples: VecDeque::new(),
+            out_of_sync_voters: BTreeSet::new(),
+            entry_first_seen_times: VecDeque::new(),
         }
     }
 
-    /// Updates the out-of-sync set, given that the entry at `index` has been waiting for `waited`.
+    /// Updates the out-of-sync set, given that replication has waited for the duration `waited` for voters to get the
+    /// entry at `index`.
     pub(super) fn update(
         &mut self,
         configs: &[Vec<Voter>],
@@ -278,32 +282,32 @@ impl LagTracker {
         waited: Duration,
         now: CoreInstant,
     ) {
-        if self.samples.back().is_none_or(|(_, last)| *last < index) {
-            self.samples.push_back((now, index));
+        if self.entry_first_seen_times.back().is_none_or(|(_, last)| *last < index) {
+            self.entry_first_seen_times.push_back((now, index));
         }
         let lag_max = Duration::from_millis(VOTER_IN_SYNC_LAG_MS);
         let is_old =
             |sample: Option<&(CoreInstant, u64)>| sample.is_some_and(|(at, _)| now - *at > lag_max);
-        while is_old(self.samples.get(1)) {
-            self.samples.pop_front();
+        while is_old(self.entry_first_seen_times.get(1)) {
+            self.entry_first_seen_times.pop_front();
         }
-        let old = self.samples.front().filter(|first| is_old(Some(first)));
+        let old = self.entry_first_seen_times.front().filter(|first| is_old(Some(first)));
         let timed_out = waited > Duration::from_millis(VOTER_OUT_OF_SYNC_MS);
         for voter in configs.iter().flatten().filter(|voter| !voter.is_witness) {
             if !voter.has_entry(index) && (voter.is_unresponsive || timed_out) {
-                self.out_of_sync.insert(voter.id);
+                self.out_of_sync_voters.insert(voter.id);
             } else if !voter.is_unresponsive && old.is_some_and(|(_, old)| voter.has_entry(*old)) {
-                self.out_of_sync.remove(&voter.id);
+                self.out_of_sync_voters.remove(&voter.id);
             }
         }
     }
 
     fn is_in_sync(&self, voter: &Voter) -> bool {
-        !self.out_of_sync.contains(&voter.id)
+        !self.out_of_sync_voters.contains(&voter.id)
     }
 
-    /// Whether enough data voters have the entry: as many as a quorum has members or, if fewer are in sync, as many as
-    /// are in sync.
+    /// Whether enough data voters have the entry at `index`. The required number is the quorum size or the number of
+    /// in-sync data voters, whichever is smaller.
     pub(super) fn is_on_enough_data_voters(&self, config: &[Voter], index: u64) -> bool {
         let with_data = || config.iter().filter(|voter| !voter.is_witness);
         let in_sync = with_data().filter(|voter| self.is_in_sync(voter)).count();
@@ -311,8 +315,8 @@ impl LagTracker {
         have >= in_sync.min(config.len() / 2 + 1)
     }
 
-    /// Whether the follower's ack counts towards the commit, for `pair` = (leader, follower). It does in any of these
-    /// cases:
+    /// Whether a follower's ack counts toward committing the entry at `index`. `pair` holds the node ids of the leader
+    /// and the follower. The ack counts in any of these cases:
     /// - The two are in different zones.
     /// - Their zone does not hold a quorum by itself.
     /// - A data voter in another zone has the entry, or all such voters are out of sync.

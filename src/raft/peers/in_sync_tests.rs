@@ -1,8 +1,10 @@
-//! Out-of-sync voters, and their effect on witnesses and zones.
+//! Tests how voters that are out of sync with the leader affect two rules: when a witness (a voter that stores no data)
+//! may get an entry, and when an entry may commit in a cluster that spans zones (failure domains).
 
 use super::*;
 
-const LAG: Duration = Duration::from_millis(VOTER_IN_SYNC_LAG_MS + 1);
+/// Just longer than the lag within which an out-of-sync voter counts as in sync again.
+const OVER_IN_SYNC_LAG: Duration = Duration::from_millis(VOTER_IN_SYNC_LAG_MS + 1);
 
 fn voter(id: u64, zone: &'static str, matched: u64) -> Voter<'static> {
     Voter {
@@ -14,7 +16,7 @@ fn voter(id: u64, zone: &'static str, matched: u64) -> Voter<'static> {
     }
 }
 
-/// Two data voters, of which the first leads, and a witness.
+/// A leader, a follower that has the log up to `follower_matched`, and a witness.
 fn two_data_voters_and_witness(follower_matched: u64) -> Vec<Voter<'static>> {
     vec![
         voter(1, "", 99),
@@ -34,47 +36,47 @@ fn witness_gets_an_entry_once_all_in_sync_voters_have_it() {
     let none = Duration::ZERO;
     assert!(may_send(two_data_voters_and_witness(9), 9, none, now));
     assert!(!may_send(two_data_voters_and_witness(8), 9, none, now));
-    // A silent or slow voter is not waited for.
+    // The leader does not wait for an unresponsive or slow voter.
     let mut silent = two_data_voters_and_witness(8);
     silent[1].is_unresponsive = true;
     assert!(may_send(silent, 9, none, now));
     let late = Duration::from_millis(VOTER_OUT_OF_SYNC_MS + 1);
     assert!(may_send(two_data_voters_and_witness(8), 9, late, now));
-    // It then stays out of sync until it has nearly caught up.
+    // That voter then stays out of sync until it has nearly caught up.
     assert!(may_send(
         two_data_voters_and_witness(8),
         10,
         none,
-        now + LAG / 2
+        now + OVER_IN_SYNC_LAG / 2
     ));
     assert!(may_send(
         two_data_voters_and_witness(8),
         11,
         none,
-        now + LAG
+        now + OVER_IN_SYNC_LAG
     ));
     assert!(!may_send(
         two_data_voters_and_witness(9),
         11,
         none,
-        now + LAG
+        now + OVER_IN_SYNC_LAG
     ));
     assert!(!may_send(
         two_data_voters_and_witness(10),
         11,
         none,
-        now + LAG
+        now + OVER_IN_SYNC_LAG
     ));
     assert!(may_send(
         two_data_voters_and_witness(11),
         11,
         none,
-        now + LAG
+        now + OVER_IN_SYNC_LAG
     ));
 }
 
 #[test]
-fn witness_waits_for_three_of_four_data_voters() {
+fn witness_gets_an_entry_once_three_of_four_data_voters_or_all_in_sync_ones_have_it() {
     let now = CoreInstant::now();
     let mut tracker = LagTracker::new(1, now);
     let config = |have: [u64; 4]| {
@@ -111,7 +113,7 @@ fn single_zone_quorum_waits_for_an_in_sync_voter_in_another_zone() {
     );
     let unnamed = vec![voter(1, "", 5), voter(2, "", 5), voter(3, "b", 4)];
     assert!(tracker.survives_zone_loss(&unnamed, [1, 2], 5));
-    // A witness in another zone stores no data, so it is not waited for.
+    // A witness in another zone stores no data, so the leader does not wait for it.
     let witness = vec![voter(1, "a", 5), voter(2, "a", 5), voter(3, "witness", 4)];
     assert!(tracker.survives_zone_loss(&witness, [1, 2], 5));
     let mut lost = config(4);

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! openraft -> Network/Client -> Pipeline (appends in flight) -> Peers
-//!                                   |- in_sync: voters that must have an entry before a witness
+//!                                         |- in_sync: delays appends and acks until enough voters have an entry
 //! ```
 //!
-//! The connections themselves are in `network`.
+//! The TCP connections are in the `network` module. A *checkpoint* is a Raft snapshot, and a *witness* is a voter that
+//! stores log positions but no data.
 
 mod acks;
 mod addresses;
@@ -41,10 +42,11 @@ pub(super) use in_sync::InSyncVoters;
 /// A checkpoint's metadata and content, as sent to a peer.
 pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
-/// A peer's response, or the error.
+/// Resolves to a peer's response, or to the error that prevented one.
 pub(super) type RpcFuture<T> = LocalBoxFuture<'static, io::Result<T>>;
 
-/// Carries requests to other nodes. Requests to one node arrive in order. The default methods fail as unreachable.
+/// Carries requests to other nodes. Requests to one node arrive in order. By default, each RPC fails with a
+/// `NotConnected` error.
 pub(super) trait Peers {
     fn append(
         &self,
@@ -64,7 +66,7 @@ pub(super) trait Peers {
         self.append(to, request)
     }
 
-    /// Queries whether a node's last vote is still for the leader of `vote`.
+    /// Asks a node whether it still follows the leader whose term and node id are in `vote`.
     fn confirm_leader(&self, to: &Peer, _vote: Vote) -> RpcFuture<bool> {
         to.no_transport_error()
     }
@@ -76,7 +78,7 @@ pub(super) trait Peers {
 
     /// Whether node `id` recently sent this node a non-Raft RPC, such as a forwarded write, and so may be waiting for
     /// an entry to commit.
-    fn awaits_commits(&self, _id: u64) -> bool {
+    fn may_be_waiting_for_commit(&self, _id: u64) -> bool {
         false
     }
 
@@ -93,7 +95,7 @@ pub(super) trait Peers {
         to.no_transport_error()
     }
 
-    /// Queries whether a vote would be granted. No vote is stored.
+    /// Asks a node whether it would grant this vote. The node stores no vote.
     fn pre_vote(
         &self,
         to: &Peer,
@@ -137,7 +139,7 @@ impl Peer {
     }
 }
 
-/// The transport of a group that has no peers.
+/// The transport of a Raft group that has no other members. Every RPC fails.
 pub(super) struct NoPeers;
 
 impl Peers for NoPeers {}
@@ -180,7 +182,7 @@ pub(super) struct PeerContext {
     pub peers: Rc<dyn Peers>,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
-    /// Entries and checkpoints are sent to this peer without their data.
+    /// Whether the peer is a witness, which gets entries and checkpoints without their data.
     pub is_witness: bool,
 }
 

@@ -1,10 +1,11 @@
-//! Pipelined replication: sends the next append before the previous one is acknowledged.
+//! Pipelined replication: sends the next append (AppendEntries request) before the previous one is acknowledged.
 //!
-//! After each entry, openraft sends a *commit notice*: an empty append with the new commit index. The next entry's
+//! After each commit, openraft sends a *commit notice*: an empty append with the new commit index. The next entry's
 //! append carries that index too, so the notice is delayed for up to [`PEER_COMMIT_DELAY_MS`]. Under load that halves
 //! the number of messages. A node that waits for a commit gets the notice immediately.
 //!
-//! Appends to a witness, and acks from the leader's zone, may wait for other voters; see `in_sync`.
+//! Two things may be held back until other voters have the entry (see `in_sync`): an append to a *witness*, which is a
+//! voter that stores no data, and an ack from a follower in the leader's zone (failure domain).
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -31,31 +32,32 @@ use super::acks::SentAppend;
 use super::in_sync::EntryCondition;
 use super::{Peer, PeerContext, RpcFuture, unreachable_error};
 
-/// The stream of responses to the appends of `input`, in order. Ends with the input, or after the first failure.
+/// The stream of responses to the appends of `input`, in order. It ends once the input has ended and all responses are
+/// returned, or after the first failure.
 pub(super) struct Pipeline<S> {
-    peer: PeerContext,
-    to: Peer,
+    peer_context: PeerContext,
+    target: Peer,
     /// The appends to send; `None` once the input stream has ended.
     input: Option<S>,
     in_flight: VecDeque<InFlightAppend>,
     bytes_in_flight: usize,
     /// Whether this pipeline carries a heartbeat. openraft passes a heartbeat as an input stream of exactly one item.
     is_heartbeat: bool,
-    /// The last log id sent; `None` before the first append.
+    /// The log id at which the last sent append ended; the outer `None` means that no append was sent yet.
     last_sent_id: Option<Option<LogId>>,
-    commit_notice: Option<CommitNotice>,
-    /// An append that a witness may not get yet, and the future that releases it.
+    delayed_commit_notice: Option<CommitNotice>,
+    /// An append that must not be sent to a witness yet, and a future that resolves once it may be sent.
     deferred_append: Option<(
         AppendEntriesRequest<TypeConfig>,
         LocalBoxFuture<'static, ()>,
     )>,
-    /// The log ids of acks that are withheld from openraft until another zone has the entry. `ack_release` resolves
-    /// when the first may be reported.
+    /// The log ids of acks that are withheld from openraft until a voter in another zone has the entry.
     withheld_acks: VecDeque<Option<LogId>>,
-    ack_release: Option<LocalBoxFuture<'static, ()>>,
+    /// Resolves when the first withheld ack may be reported to openraft.
+    first_ack_releasable: Option<LocalBoxFuture<'static, ()>>,
 }
 
-/// A delayed append that carries only the commit index, and its deadline.
+/// A delayed append that carries only the commit index, and the timer that ends the delay.
 struct CommitNotice {
     request: AppendEntriesRequest<TypeConfig>,
     timer: <Glommio as AsyncRuntime>::Sleep,
@@ -73,17 +75,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     pub(super) fn new(peer: PeerContext, to: Peer, input: S) -> Self {
         let is_heartbeat = input.size_hint() == (1, Some(1));
         Pipeline {
-            peer,
-            to,
+            peer_context: peer,
+            target: to,
             input: Some(input),
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             is_heartbeat,
             last_sent_id: None,
-            commit_notice: None,
+            delayed_commit_notice: None,
             deferred_append: None,
             withheld_acks: VecDeque::new(),
-            ack_release: None,
+            first_ack_releasable: None,
         }
     }
 
@@ -95,42 +97,42 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     }
 
     /// Whether `request` is a commit notice that the peer does not need immediately.
-    fn can_delay(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    fn is_delayable_commit_notice(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let is_notice =
             request.entries.is_empty() && self.last_sent_id == Some(request.prev_log_id);
-        is_notice && !self.peer.peers.awaits_commits(self.to.id)
+        is_notice && !self.peer_context.peers.may_be_waiting_for_commit(self.target.id)
     }
 
-    fn enqueue(&mut self, mut request: AppendEntriesRequest<TypeConfig>) {
+    fn send_or_defer(&mut self, mut request: AppendEntriesRequest<TypeConfig>) {
         if request.entries.is_empty() && request.prev_log_id < request.leader_commit {
-            // The next entries were purged, and the input would repeat this request forever. openraft reconsiders what
-            // to send to this peer only when the stream ends.
+            // The entries that the peer needs next were purged from the log, and the input would repeat this request
+            // forever. openraft reconsiders what to send to this peer only when the stream ends.
             self.input = None;
             return self.send(request);
         }
-        if self.peer.is_witness
+        if self.peer_context.is_witness
             && let Some(last) = request.entries.last()
         {
             let index = last.log_id.index;
             request.entries.iter_mut().for_each(types::strip_payload);
-            self.deferred_append = Some((request, self.wait(EntryCondition::SendToWitness, index)));
+            self.deferred_append = Some((request, self.wait_for_condition(EntryCondition::MaySendToWitness, index)));
             return;
         }
-        if !self.can_delay(&request) {
+        if !self.is_delayable_commit_notice(&request) {
             return self.send(request);
         }
-        match &mut self.commit_notice {
+        match &mut self.delayed_commit_notice {
             Some(notice) => notice.request = request,
             None => {
                 let timer = Glommio::sleep(Duration::from_millis(PEER_COMMIT_DELAY_MS));
-                self.commit_notice = Some(CommitNotice { request, timer });
+                self.delayed_commit_notice = Some(CommitNotice { request, timer });
             }
         }
     }
 
-    fn wait(&self, condition: EntryCondition, index: u64) -> LocalBoxFuture<'static, ()> {
-        let (in_sync, peers) = (&self.peer.in_sync, self.peer.peers.clone());
-        in_sync.wait(condition, index, peers)
+    fn wait_for_condition(&self, condition: EntryCondition, index: u64) -> LocalBoxFuture<'static, ()> {
+        let (in_sync, peers) = (&self.peer_context.in_sync, self.peer_context.peers.clone());
+        in_sync.wait_for_condition(condition, index, peers)
     }
 
     /// Takes requests from the input while the pipeline has capacity.
@@ -150,7 +152,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                 return;
             };
             match input.poll_next_unpin(context) {
-                Poll::Ready(Some(request)) => self.enqueue(request),
+                Poll::Ready(Some(request)) => self.send_or_defer(request),
                 Poll::Ready(None) => {
                     self.input = None;
                     self.flush_commit_notice();
@@ -160,17 +162,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         }
     }
 
-    /// Releases the first withheld ack, once it may count toward the commit.
+    /// Removes and returns the first withheld ack, once it may count toward committing its entry.
     fn poll_withheld_acks(&mut self, context: &mut Context<'_>) -> Poll<Option<LogId>> {
         let Some(first) = self.withheld_acks.front().copied() else {
             return Poll::Pending;
         };
         if let Some(index) = first.map(|id| id.index) {
-            let condition = EntryCondition::CountAckFrom(self.to.id);
-            let gate = self.ack_release.take();
-            let mut gate = gate.unwrap_or_else(|| self.wait(condition, index));
+            let condition = EntryCondition::MayCountAckOfVoter(self.target.id);
+            let gate = self.first_ack_releasable.take();
+            let mut gate = gate.unwrap_or_else(|| self.wait_for_condition(condition, index));
             if gate.poll_unpin(context).is_pending() {
-                self.ack_release = Some(gate);
+                self.first_ack_releasable = Some(gate);
                 return Poll::Pending;
             }
         }
@@ -180,21 +182,21 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
 
     /// Sends the delayed commit notice, if no append has replaced it.
     fn flush_commit_notice(&mut self) {
-        if let Some(notice) = self.commit_notice.take() {
+        if let Some(notice) = self.delayed_commit_notice.take() {
             self.send(notice.request);
         }
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         // This request carries the current commit index too.
-        self.commit_notice = None;
-        let sent = self.peer.acks.record_send();
+        self.delayed_commit_notice = None;
+        let sent = self.peer_context.acks.record_send();
         let prev_log_id = request.prev_log_id;
         let last_log_id = request.entries.last().map(|entry| entry.log_id);
         let bytes = request.entries.iter().map(wire::entry_bytes).sum();
         let response = match self.is_heartbeat && request.entries.is_empty() {
-            true => self.peer.peers.heartbeat(&self.to, request),
-            false => self.peer.peers.append(&self.to, request),
+            true => self.peer_context.peers.heartbeat(&self.target, request),
+            false => self.peer_context.peers.append(&self.target, request),
         };
         let last_log_id = last_log_id.or(prev_log_id);
         self.last_sent_id = Some(last_log_id);
@@ -216,7 +218,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
         let this = &mut *self;
         loop {
             this.poll_input(context);
-            if let Some(notice) = &mut this.commit_notice
+            if let Some(notice) = &mut this.delayed_commit_notice
                 && notice.timer.poll_unpin(context).is_ready()
             {
                 this.flush_commit_notice();
@@ -243,9 +245,9 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
             };
             match result {
                 Ok(Ok(last)) => {
-                    this.peer.acks.record_ack(this.to.id, sent);
-                    this.peer.in_sync.record_response(this.to.id);
-                    let counts = this.is_heartbeat || !this.peer.in_sync.has_zones();
+                    this.peer_context.acks.record_ack(this.target.id, sent);
+                    this.peer_context.in_sync.record_response(this.target.id);
+                    let counts = this.is_heartbeat || !this.peer_context.in_sync.spans_multiple_zones();
                     if counts && this.withheld_acks.is_empty() {
                         return Poll::Ready(Some(Ok(Ok(last))));
                     }
@@ -255,10 +257,10 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
                     // All later requests assumed that this one would succeed.
                     this.input = None;
                     this.in_flight.clear();
-                    this.commit_notice = None;
+                    this.delayed_commit_notice = None;
                     this.deferred_append = None;
                     this.withheld_acks.clear();
-                    this.ack_release = None;
+                    this.first_ack_releasable = None;
                     return Poll::Ready(Some(other));
                 }
             }
@@ -282,7 +284,7 @@ fn to_append_result(
         (AppendEntriesResponse::HigherVote(vote), _) => {
             Ok(Err(StreamAppendError::HigherVote(vote)))
         }
-        // An invalid response: a conflict although the request had no previous entry, or an ack outside the range that
+        // An invalid response: a conflict although the request had no `prev_log_id`, or an ack outside the range that
         // was sent.
         (AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_), _) => {
             let text = "the reply does not match the request";

@@ -1,4 +1,4 @@
-//! Tests when the pipeline delays or sends a commit notice (an empty append with a new commit index).
+//! Tests when the replication pipeline delays or sends a commit notice (an empty append with a new commit index).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -20,7 +20,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 struct RecordingPeer {
     /// The last entry's index and the commit index of each append.
     appends: RefCell<Vec<(Option<u64>, Option<u64>)>>,
-    awaits_commits: Cell<bool>,
+    may_be_waiting_for_commit: Cell<bool>,
 }
 
 impl Peers for RecordingPeer {
@@ -31,12 +31,12 @@ impl Peers for RecordingPeer {
         Box::pin(async { Ok(AppendEntriesResponse::Success) })
     }
 
-    fn awaits_commits(&self, _id: u64) -> bool {
-        self.awaits_commits.get()
+    fn may_be_waiting_for_commit(&self, _id: u64) -> bool {
+        self.may_be_waiting_for_commit.get()
     }
 }
 
-fn id(index: u64) -> LogId {
+fn log_id(index: u64) -> LogId {
     let (term, leader) = (1, 1);
     LogId::from(Position {
         term,
@@ -46,10 +46,10 @@ fn id(index: u64) -> LogId {
 }
 
 /// An append with commit index `committed`. With `has_entry` it carries entry `last`; otherwise it is empty, and `last`
-/// is its previous entry.
+/// is the index of its `prev_log_id`.
 fn request(last: u64, has_entry: bool, committed: u64) -> Request {
     let entry = Entry {
-        log_id: id(last),
+        log_id: log_id(last),
         payload: EntryPayload::Blank,
     };
     AppendEntriesRequest {
@@ -60,9 +60,9 @@ fn request(last: u64, has_entry: bool, committed: u64) -> Request {
             },
             committed: true,
         },
-        prev_log_id: Some(id(last - u64::from(has_entry))),
+        prev_log_id: Some(log_id(last - u64::from(has_entry))),
         entries: has_entry.then_some(entry).into_iter().collect(),
-        leader_commit: Some(id(committed)),
+        leader_commit: Some(log_id(committed)),
     }
 }
 
@@ -93,13 +93,13 @@ fn commit_notice_is_merged_into_the_next_append() {
     Glommio::run(async {
         let (peers, requests, mut pipeline) = setup();
         requests.unbounded_send(request(5, true, 4)).unwrap();
-        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
-        // The commit of entry 5 is sent with entry 6.
+        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(log_id(5))));
+        // The notice that entry 5 is committed is delayed, and then sent as part of the append of entry 6.
         requests.unbounded_send(request(5, false, 5)).unwrap();
         assert!(futures::poll!(pipeline.next()).is_pending());
         assert_eq!(peers.appends.borrow().len(), 1);
         requests.unbounded_send(request(6, true, 5)).unwrap();
-        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(6))));
+        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(log_id(6))));
         assert_eq!(
             *peers.appends.borrow(),
             [(Some(5), Some(4)), (Some(6), Some(5))]
@@ -115,16 +115,16 @@ fn commit_notice_is_sent_if_no_append_follows() {
         pipeline.next().await.unwrap().unwrap().unwrap();
         let started = Instant::now();
         requests.unbounded_send(request(5, false, 5)).unwrap();
-        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
+        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(log_id(5))));
         assert!(started.elapsed() >= Duration::from_millis(PEER_COMMIT_DELAY_MS));
         assert_eq!(peers.appends.borrow()[1], (None, Some(5)));
 
-        // A peer that awaits commits gets the notice immediately.
-        peers.awaits_commits.set(true);
+        // A peer that may be waiting for a commit gets the notice immediately.
+        peers.may_be_waiting_for_commit.set(true);
         requests.unbounded_send(request(5, false, 5)).unwrap();
         let polled = futures::poll!(pipeline.next());
         assert!(matches!(polled, Poll::Ready(Some(Ok(Ok(_))))));
-        peers.awaits_commits.set(false);
+        peers.may_be_waiting_for_commit.set(false);
 
         // The end of the input flushes a delayed notice.
         requests.unbounded_send(request(5, false, 5)).unwrap();

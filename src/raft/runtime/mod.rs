@@ -1,17 +1,18 @@
 //! openraft's asynchronous runtime on a glommio executor.
 //!
-//! Everything that openraft spawns runs on one executor, in the task queue of the task that started the group. The
-//! channels are built on `Rc` and `Cell`, so a send needs no atomics, allocation or clock read. `tokio::sync` would add
-//! atomics and locks to every write, which passes through several channels.
+//! Everything that openraft spawns runs on one executor, in the glommio task queue of the task that started the Raft
+//! group. The channels are built on `Rc` and `Cell`, so a send needs no atomics, allocation or clock read.
+//! `tokio::sync` would add atomics and locks to every client write, since each passes through several channels.
 //!
-//! - A spawned task is detached: glommio would cancel it together with its handle.
-//! - A panic inside a spawned task ends that task only and shows in its handle. glommio by itself
-//!   would unwind the executor's thread, and with it every shard and connection of that core.
+//! - A spawned task is detached: otherwise glommio would cancel it when its handle is dropped.
+//! - A panic inside a spawned task ends that task only and is reported through its join handle. glommio by itself would
+//!   unwind the executor's thread, and with it every keyspace shard and client connection on that CPU core.
 //! - openraft uses a clock that stops while the event loop is stalled ([`CoreInstant`]), so a node that was busy does
-//!   not mistake its overdue timers for silent peers. Leases use real time, and are handled in `group/`.
+//!   not conclude from its overdue timers that its peers are unresponsive. Leases use real time, and are handled in
+//!   `group/`.
 //! - No borrow of a channel's state is held while a waker, a destructor or a caller's code runs.
 //!
-//! The caller (`node/`) chooses the core and the task queue.
+//! The caller (`node/`) chooses the CPU core and the task queue.
 
 mod mpsc;
 mod mutex;
@@ -77,7 +78,7 @@ impl openraft::Instant for CoreInstant {
 }
 
 impl Glommio {
-    /// Runs `future` with a real-time `deadline`.
+    /// Runs `future` with a timeout at `deadline`, which is in real time and not on openraft's pausable clock.
     pub(super) fn with_deadline<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
         Timeout::new(deadline.saturating_duration_since(Instant::now()), future)
     }
@@ -135,15 +136,15 @@ impl AsyncRuntime for Glommio {
     /// Creates a single-threaded executor for a test. `threads` is ignored.
     ///
     /// # Panics
-    /// If the kernel does not grant an io_uring.
+    /// If an io_uring instance cannot be created.
     fn new(_threads: usize) -> Self {
-        Glommio::standalone()
+        Glommio::with_own_executor()
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
     where
         F: Future<Output = T>,
     {
-        self.run_to_end(future)
+        self.run_to_completion(future)
     }
 }

@@ -1,4 +1,4 @@
-//! A bounded queue from many tasks to one.
+//! A single-threaded, bounded multi-producer, single-consumer channel for openraft.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -15,12 +15,12 @@ struct Channel<T> {
     queue: RefCell<VecDeque<T>>,
     capacity: usize,
     sender_count: Cell<usize>,
-    closed: Cell<bool>,
-    /// The receiver's waker, kept from one wait to the next so that waiting clones nothing.
+    is_receiver_dropped: Cell<bool>,
+    /// The receiver's waker, kept from one wait to the next so that it need not be cloned for each wait.
     receiver_waker: RefCell<Option<Waker>>,
     /// Whether the receiver is waiting. Ensures one wakeup per wait, however many values are sent.
     is_receiver_waiting: Cell<bool>,
-    /// Senders that found the queue full.
+    /// The wakers of senders that wait because the queue is full.
     sender_wakers: RefCell<Vec<Waker>>,
 }
 
@@ -78,7 +78,7 @@ impl openraft_rt::Mpsc for Mpsc {
             queue: RefCell::new(VecDeque::new()),
             capacity: capacity.max(1),
             sender_count: Cell::new(1),
-            closed: Cell::new(false),
+            is_receiver_dropped: Cell::new(false),
             receiver_waker: RefCell::new(None),
             is_receiver_waiting: Cell::new(false),
             sender_wakers: RefCell::new(Vec::new()),
@@ -93,14 +93,14 @@ impl<T> openraft_rt::MpscSender<Mpsc, T> for Sender<T> {
         let mut value = Some(value);
         poll_fn(|cx| {
             let mut queue = channel.queue.borrow_mut();
-            if !channel.closed.get() && queue.len() >= channel.capacity {
+            if !channel.is_receiver_dropped.get() && queue.len() >= channel.capacity {
                 channel.register_sender_waker(cx);
                 return Poll::Pending;
             }
             let Some(value) = value.take() else {
                 return Poll::Pending;
             };
-            if channel.closed.get() {
+            if channel.is_receiver_dropped.get() {
                 return Poll::Ready(Err(SendError(value)));
             }
             queue.push_back(value);
@@ -179,7 +179,7 @@ impl<T> openraft_rt::MpscReceiver<T> for Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.0.closed.set(true);
+        self.0.is_receiver_dropped.set(true);
         self.0.is_receiver_waiting.set(false);
         // Drop the waker and the queued values now, outside the borrows: a waker keeps its task alive, and a value may
         // hold a sender of this channel.

@@ -1,6 +1,6 @@
 //! openraft's mutex, implemented with tokio's mutex, which needs no tokio runtime and wakes its waiters in FIFO order.
 //!
-//! It is locked per replication request, not per command, and is rarely contended.
+//! openraft locks it once per replication request, not once per client command, and it is rarely contended.
 
 pub(in crate::raft) struct Mutex<T>(tokio::sync::Mutex<T>);
 

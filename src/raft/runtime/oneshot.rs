@@ -1,4 +1,4 @@
-//! A channel for one value.
+//! A single-threaded oneshot channel for openraft.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 /// The marker type that implements openraft's oneshot channel trait.
 pub(in crate::raft) struct Oneshot;
 
-enum Slot<T> {
+enum ChannelState<T> {
     /// No value yet. Holds the receiver's waker, if it is waiting.
     Empty(Option<Waker>),
     Full(T),
@@ -18,9 +18,9 @@ enum Slot<T> {
     Closed,
 }
 
-pub(in crate::raft) struct Sender<T>(Rc<RefCell<Slot<T>>>);
+pub(in crate::raft) struct Sender<T>(Rc<RefCell<ChannelState<T>>>);
 
-pub(in crate::raft) struct Receiver<T>(Rc<RefCell<Slot<T>>>);
+pub(in crate::raft) struct Receiver<T>(Rc<RefCell<ChannelState<T>>>);
 
 /// The sender was dropped without sending.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl openraft_rt::Oneshot for Oneshot {
     type ReceiverError = Closed;
 
     fn channel<T>() -> (Sender<T>, Receiver<T>) {
-        let slot = Rc::new(RefCell::new(Slot::Empty(None)));
+        let slot = Rc::new(RefCell::new(ChannelState::Empty(None)));
         (Sender(slot.clone()), Receiver(slot))
     }
 }
@@ -49,11 +49,11 @@ impl<T> openraft_rt::OneshotSender<T> for Sender<T> {
     fn send(self, value: T) -> Result<(), T> {
         let waker = {
             let mut slot = self.0.borrow_mut();
-            let Slot::Empty(waker) = &mut *slot else {
+            let ChannelState::Empty(waker) = &mut *slot else {
                 return Err(value);
             };
             let waker = waker.take();
-            *slot = Slot::Full(value);
+            *slot = ChannelState::Full(value);
             waker
         };
         if let Some(waker) = waker {
@@ -67,11 +67,11 @@ impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let waker = {
             let mut slot = self.0.borrow_mut();
-            let Slot::Empty(waker) = &mut *slot else {
+            let ChannelState::Empty(waker) = &mut *slot else {
                 return;
             };
             let waker = waker.take();
-            *slot = Slot::Closed;
+            *slot = ChannelState::Closed;
             waker
         };
         if let Some(waker) = waker {
@@ -85,7 +85,7 @@ impl<T> Future for Receiver<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut slot = self.0.borrow_mut();
-        if let Slot::Empty(waker) = &mut *slot {
+        if let ChannelState::Empty(waker) = &mut *slot {
             if !waker
                 .as_ref()
                 .is_some_and(|waker| waker.will_wake(cx.waker()))
@@ -94,9 +94,9 @@ impl<T> Future for Receiver<T> {
             }
             return Poll::Pending;
         }
-        match std::mem::replace(&mut *slot, Slot::Closed) {
-            Slot::Full(value) => Poll::Ready(Ok(value)),
-            Slot::Empty(_) | Slot::Closed => Poll::Ready(Err(Closed)),
+        match std::mem::replace(&mut *slot, ChannelState::Closed) {
+            ChannelState::Full(value) => Poll::Ready(Ok(value)),
+            ChannelState::Empty(_) | ChannelState::Closed => Poll::Ready(Err(Closed)),
         }
     }
 }
@@ -104,6 +104,6 @@ impl<T> Future for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         // The value's destructor may access this channel, so it must run after the borrow ends.
-        let _left = self.0.replace(Slot::Closed);
+        let _left = self.0.replace(ChannelState::Closed);
     }
 }

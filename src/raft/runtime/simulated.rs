@@ -10,17 +10,18 @@ use crate::rt;
 
 use super::JoinError;
 
-/// openraft's runtime in a simulation. It has the same name as the type that it replaces.
+/// openraft's runtime in a simulation. It does not use glommio, but has the same name as the type in `tasks.rs` that it
+/// replaces.
 #[derive(Debug)]
 pub(in crate::raft) struct Glommio;
 
 impl Glommio {
-    pub(super) fn standalone() -> Self {
+    pub(super) fn with_own_executor() -> Self {
         Glommio
     }
 
     /// Blocks on `future`, which must not depend on other tasks.
-    pub(super) fn run_to_end<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(super) fn run_to_completion<T>(&mut self, future: impl Future<Output = T>) -> T {
         crate::base::sync::block_on(future)
     }
 }

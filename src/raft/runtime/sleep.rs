@@ -9,8 +9,8 @@ use crate::rt::timer;
 
 /// Sleeps shorter than this yield to other tasks in a loop instead of using a timer.
 ///
-/// openraft sleeps for up to a microsecond between two completed writes. A timer would put the core to sleep and delay
-/// the group.
+/// openraft sleeps for up to a microsecond between handling two completed log writes. With a timer, the thread would
+/// block in the kernel, which would delay the Raft group.
 const TIMER_DURATION_MIN: Duration = Duration::from_micros(50);
 
 /// A future that resolves a given duration after its creation.

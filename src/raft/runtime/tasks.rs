@@ -9,9 +9,10 @@ use super::JoinError;
 use crate::rt::Backend;
 use crate::rt::executor::{self, Executor};
 
-/// openraft's runtime on the calling task's executor: glommio's, or its replacement on the epoll backend.
+/// openraft's runtime on the calling task's executor: a glommio executor on the io_uring backend, or this crate's
+/// substitute for it on the epoll backend.
 ///
-/// An instance of this type is needed only to drive an executor from outside
+/// An instance of this type is needed only to run an executor from synchronous code
 /// ([`AsyncRuntime::block_on`](openraft::AsyncRuntime::block_on)). Code inside an executor uses only the associated
 /// functions.
 pub(in crate::raft) struct Glommio(Executor);
@@ -24,12 +25,12 @@ impl fmt::Debug for Glommio {
 
 impl Glommio {
     /// # Panics
-    /// If the kernel does not grant an io_uring.
-    pub(super) fn standalone() -> Self {
+    /// If an io_uring instance cannot be created.
+    pub(super) fn with_own_executor() -> Self {
         Glommio(Executor::new(Backend::Uring).expect("an executor for a test"))
     }
 
-    pub(super) fn run_to_end<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(super) fn run_to_completion<T>(&mut self, future: impl Future<Output = T>) -> T {
         self.0.run(future)
     }
 }

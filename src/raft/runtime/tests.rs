@@ -6,7 +6,7 @@ use openraft_rt::testing::Suite;
 use super::{Glommio, JoinError};
 
 #[test]
-fn passes_the_runtime_suite() {
+fn runtime_passes_the_openraft_test_suite() {
     Suite::<Glommio>::test_all();
 }
 

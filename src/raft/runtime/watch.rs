@@ -10,16 +10,16 @@ use openraft_rt::watch::{RecvError, SendError};
 /// The marker type that implements openraft's watch channel trait.
 pub(in crate::raft) struct Watch;
 
-struct Shared<T> {
+struct Channel<T> {
     value: RefCell<T>,
-    /// Counts the changes.
+    /// Incremented each time that the value changes.
     version: Cell<u64>,
     sender_count: Cell<usize>,
     receiver_count: Cell<usize>,
     wakers: RefCell<Vec<Waker>>,
 }
 
-impl<T> Shared<T> {
+impl<T> Channel<T> {
     fn wake_all(&self) {
         if self.wakers.borrow().is_empty() {
             return;
@@ -41,10 +41,10 @@ impl<T> Shared<T> {
     }
 }
 
-pub(in crate::raft) struct Sender<T>(Rc<Shared<T>>);
+pub(in crate::raft) struct Sender<T>(Rc<Channel<T>>);
 
 pub(in crate::raft) struct Receiver<T> {
-    shared: Rc<Shared<T>>,
+    channel: Rc<Channel<T>>,
     /// The version that this receiver has seen.
     seen_version: u64,
 }
@@ -55,7 +55,7 @@ impl openraft_rt::Watch for Watch {
     type Ref<'a, T: 'a> = Ref<'a, T>;
 
     fn channel<T>(init: T) -> (Sender<T>, Receiver<T>) {
-        let shared = Rc::new(Shared {
+        let channel = Rc::new(Channel {
             value: RefCell::new(init),
             version: Cell::new(0),
             sender_count: Cell::new(1),
@@ -63,9 +63,9 @@ impl openraft_rt::Watch for Watch {
             wakers: RefCell::new(Vec::new()),
         });
         (
-            Sender(shared.clone()),
+            Sender(channel.clone()),
             Receiver {
-                shared,
+                channel,
                 seen_version: 0,
             },
         )
@@ -77,7 +77,7 @@ impl<T> openraft_rt::WatchSender<Watch, T> for Sender<T> {
         if self.0.receiver_count.get() == 0 {
             return Err(SendError(value));
         }
-        // The old value's destructor runs after the borrow.
+        // The old value's destructor runs after the `RefCell` borrow has ended.
         let _old = self.0.value.replace(value);
         self.0.notify_changed();
         Ok(())
@@ -101,7 +101,7 @@ impl<T> openraft_rt::WatchSender<Watch, T> for Sender<T> {
     fn subscribe(&self) -> Receiver<T> {
         self.0.receiver_count.set(self.0.receiver_count.get() + 1);
         Receiver {
-            shared: self.0.clone(),
+            channel: self.0.clone(),
             seen_version: self.0.version.get(),
         }
     }
@@ -127,15 +127,15 @@ impl<T> Drop for Sender<T> {
 impl<T> openraft_rt::WatchReceiver<Watch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         poll_fn(|cx| {
-            let version = self.shared.version.get();
+            let version = self.channel.version.get();
             if version != self.seen_version {
                 self.seen_version = version;
                 return Poll::Ready(Ok(()));
             }
-            if self.shared.sender_count.get() == 0 {
+            if self.channel.sender_count.get() == 0 {
                 return Poll::Ready(Err(RecvError(())));
             }
-            let mut waiting = self.shared.wakers.borrow_mut();
+            let mut waiting = self.channel.wakers.borrow_mut();
             if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
                 waiting.push(cx.waker().clone());
             }
@@ -145,22 +145,22 @@ impl<T> openraft_rt::WatchReceiver<Watch, T> for Receiver<T> {
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        self.shared.value.borrow()
+        self.channel.value.borrow()
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        self.seen_version = self.shared.version.get();
-        self.shared.value.borrow()
+        self.seen_version = self.channel.version.get();
+        self.channel.value.borrow()
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared
+        self.channel
             .receiver_count
-            .set(self.shared.receiver_count.get() + 1);
+            .set(self.channel.receiver_count.get() + 1);
         Receiver {
-            shared: self.shared.clone(),
+            channel: self.channel.clone(),
             seen_version: self.seen_version,
         }
     }
@@ -168,8 +168,8 @@ impl<T> Clone for Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.shared
+        self.channel
             .receiver_count
-            .set(self.shared.receiver_count.get() - 1);
+            .set(self.channel.receiver_count.get() - 1);
     }
 }

@@ -1,4 +1,4 @@
-//! An applier that records its calls, with in-memory checkpoints.
+//! A test [`Applier`] (Raft state machine) that records the calls to its methods, and keeps its checkpoints in memory.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -12,11 +12,14 @@ use crate::base::error::Unavailable;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 use crate::storage::log::Position;
 
-/// A call that the applier received.
+/// A method call that the applier received. A *tag* is the id that the proposer gave a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
+    /// The entry's log index, its tag if this node proposed it, and its payload.
     Applied(u64, Option<u64>, Bytes),
+    /// The log index of an entry without a payload, such as a blank or membership entry.
     Skipped(u64),
+    /// The tag of a failed proposal, and the reason.
     Failed(u64, Unavailable),
 }
 
@@ -30,10 +33,10 @@ pub struct TestApplier {
     checkpoint: RefCell<Option<(CheckpointMeta, Vec<Bytes>)>>,
     /// Applying this payload panics.
     pub poison_pill: RefCell<Option<Bytes>>,
-    /// Allows gaps between positions, which openraft's suite produces.
+    /// Allows gaps between the applied log indexes, which openraft's storage test suite produces.
     pub allows_gaps: Cell<bool>,
-    /// Whether the last entry is a non-final part of a multi-entry proposal.
-    is_partial: Cell<bool>,
+    /// Whether the last applied entry is a non-final fragment of a proposal that spans several entries.
+    is_inside_fragmented_proposal: Cell<bool>,
 }
 
 impl TestApplier {
@@ -65,7 +68,7 @@ impl TestApplier {
         *self.checkpoint.borrow_mut() = Some((meta, state));
     }
 
-    fn advance(&self, position: Position) {
+    fn advance_last_applied(&self, position: Position) {
         if let Some(last) = self.last_applied.get() {
             let next = position.index == last.index + 1;
             assert!(
@@ -75,7 +78,7 @@ impl TestApplier {
             assert!(position > last);
         }
         self.last_applied.set(Some(position));
-        self.is_partial.set(false);
+        self.is_inside_fragmented_proposal.set(false);
     }
 }
 
@@ -84,19 +87,19 @@ impl Applier for TestApplier {
         if self.poison_pill.borrow().as_ref() == Some(&payload) {
             panic!("poison pill");
         }
-        self.advance(position);
+        self.advance_last_applied(position);
         let event = Event::Applied(position.index, tag, payload.clone());
         self.events.borrow_mut().push(event);
         self.state.borrow_mut().push(payload);
     }
 
     fn on_fragment(&self, position: Position) {
-        self.advance(position);
-        self.is_partial.set(true);
+        self.advance_last_applied(position);
+        self.is_inside_fragmented_proposal.set(true);
     }
 
     fn skip(&self, position: Position, membership: Option<Bytes>) {
-        self.advance(position);
+        self.advance_last_applied(position);
         if let Some(membership) = membership {
             *self.membership.borrow_mut() = membership;
         }
@@ -113,7 +116,7 @@ impl Applier for TestApplier {
     }
 
     fn build_checkpoint(&self, at: Position) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
-        let last = self.last_applied.get().filter(|_| !self.is_partial.get());
+        let last = self.last_applied.get().filter(|_| !self.is_inside_fragmented_proposal.get());
         let position = last.unwrap_or(at);
         assert!(position >= at);
         let membership = self.membership.borrow().clone();

@@ -1,4 +1,4 @@
-//! Back-pressure from a stalled applier.
+//! Tests a follower whose applier (state machine) has stalled, and so exerts back-pressure on Raft.
 
 use std::cell::Cell;
 use std::io;
@@ -18,17 +18,17 @@ use crate::raft::{Applier, CheckpointMeta, Chunks, Group, GroupOptions};
 use crate::rt;
 use crate::storage::log::Position;
 
-const ENTRIES: u64 = APPLY_LAG_ENTRIES_MAX + 500;
+const PROPOSAL_COUNT: u64 = APPLY_LAG_ENTRIES_MAX + 500;
 
 #[derive(Default)]
 struct StallingApplier {
     is_stalled: Cell<bool>,
-    applied: Cell<u64>,
+    applied_count: Cell<u64>,
 }
 
 impl Applier for StallingApplier {
     fn apply(&self, _: Position, _: Option<u64>, _: Bytes) {
-        self.applied.update(|count| count + 1);
+        self.applied_count.update(|count| count + 1);
     }
 
     fn skip(&self, _: Position, _: Option<Bytes>) {}
@@ -63,7 +63,7 @@ impl Applier for StallingApplier {
 }
 
 /// Starts one of two voters, so that every commit and every election needs both.
-async fn start(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
+async fn start_voter(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
     let options = GroupOptions {
         election_ms_min: 1000,
         election_ms_max: 2000,
@@ -79,39 +79,40 @@ async fn start(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
 }
 
 #[test]
-fn a_follower_under_back_pressure_acknowledges_and_votes() {
+fn a_follower_with_a_stalled_applier_still_acknowledges_entries_and_votes() {
     Glommio::run(async {
         let lan = Lan::new();
-        let nodes = [start(&lan, 1).await, start(&lan, 2).await];
+        let nodes = [start_voter(&lan, 1).await, start_voter(&lan, 2).await];
         let leads = |group: &Group| group.is_leader() && group.has_quorum();
         let leader_index = wait_until(|| nodes.iter().position(|(group, _)| leads(group))).await;
         let ((leader, applier), (follower, stalled)) =
             (&nodes[leader_index], &nodes[1 - leader_index]);
         stalled.is_stalled.set(true);
-        // Propose the entries one at a time, so that each is a separate command to the state machine.
-        for tag in 0..ENTRIES {
+        // Propose the entries one at a time, so that openraft queues each one separately for the follower's state
+        // machine.
+        for tag in 0..PROPOSAL_COUNT {
             leader.propose(tag, Bytes::new(), true).unwrap();
             let deadline = Instant::now() + Duration::from_secs(30);
-            while applier.applied.get() == tag {
+            while applier.applied_count.get() == tag {
                 assert!(Instant::now() < deadline, "entry {tag} is not committed");
                 rt::yield_now().await;
             }
         }
         let queued = follower.state().committed_index.unwrap();
-        assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "{queued}");
+        assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "the stalled follower's commit index reached {queued}");
         // With no new entries, heartbeats must advance the follower's commit index.
         stalled.is_stalled.set(false);
-        wait_until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
+        wait_until(|| (stalled.applied_count.get() == PROPOSAL_COUNT).then_some(())).await;
         stalled.is_stalled.set(true);
-        leader.propose(ENTRIES, Bytes::new(), true).unwrap();
-        wait_until(|| (applier.applied.get() > ENTRIES).then_some(())).await;
+        leader.propose(PROPOSAL_COUNT, Bytes::new(), true).unwrap();
+        wait_until(|| (applier.applied_count.get() > PROPOSAL_COUNT).then_some(())).await;
         for (from, to) in [(leader, follower), (follower, leader)] {
             from.transfer(None).await.unwrap();
             wait_until(|| leads(to).then_some(())).await;
         }
-        assert_eq!(stalled.applied.get(), ENTRIES);
+        assert_eq!(stalled.applied_count.get(), PROPOSAL_COUNT);
         stalled.is_stalled.set(false);
-        wait_until(|| (stalled.applied.get() > ENTRIES).then_some(())).await;
+        wait_until(|| (stalled.applied_count.get() > PROPOSAL_COUNT).then_some(())).await;
         leader.stop().await;
         follower.stop().await;
     });

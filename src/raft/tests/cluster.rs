@@ -1,4 +1,5 @@
-//! Three members of a group on one executor: election, commit, failover, catching up.
+//! Tests a Raft group of three members on one executor: election, commit, failover, and catching up from a checkpoint
+//! (snapshot).
 
 use bytes::Bytes;
 use openraft::AsyncRuntime;
@@ -115,15 +116,16 @@ fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
         let deposed = cluster.wait_for_leader(|_| true).await;
         let old_leader = deposed.id;
         propose(deposed, 0..5).await;
-        // A second membership entry proves the first one committed, even after a restart.
-        deposed.group.add_learner(member(4)).await.expect("added");
+        // Add a second membership entry. From it, a restarted node can tell that the first membership entry was
+        // committed.
+        deposed.group.add_learner(member(4)).await.expect("the learner is added");
         propose(deposed, 5..10).await;
 
         cluster.lan.isolate(old_leader);
         let length = deposed.log.records().len();
         for (tag, payload) in (100..).zip(payloads(100..150)) {
             let proposed = deposed.group.propose(tag, payload, true);
-            proposed.expect("the lease holds");
+            proposed.expect("the isolated leader's lease is still valid");
         }
         wait_until(|| (deposed.log.records().len() == length + 50).then_some(())).await;
         deposed.group.stop().await;

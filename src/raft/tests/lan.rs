@@ -1,5 +1,5 @@
-//! An in-process network between the groups of one executor. Each direction of a link can be cut, delayed or made
-//! lossy.
+//! An in-process network between the Raft nodes (each a [`Group`] handle) that run on one executor. Each direction of a
+//! link between two nodes can be cut, delayed or made lossy.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -21,7 +21,7 @@ use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
 use crate::storage::log::Log;
 
-/// The faults of a one-way link. A lost message fails after a short delay, like a timeout.
+/// The faults injected into a one-way link. A lost message fails after a short delay, like a timeout.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LinkFaults {
     pub is_cut: bool,
@@ -31,22 +31,23 @@ pub struct LinkFaults {
     pub withholds_responses: bool,
 }
 
-/// Sender, receiver and message kind. Messages with the same key stay in order.
+/// Identifies a *flow* by sender id, receiver id and message kind. The messages of one flow stay in order.
 type FlowKey = (u64, u64, &'static str);
 
-/// All nodes, by address, and the links between them.
+/// The simulated network: all nodes by address, and the links between them.
 #[derive(Default)]
 pub struct Lan {
     nodes: RefCell<HashMap<String, (u64, Group)>>,
-    links: RefCell<HashMap<(u64, u64), LinkFaults>>,
-    /// Signals the delivery of each flow's last message, which the next one waits for.
-    flows: RefCell<HashMap<FlowKey, oneshot::Receiver<()>>>,
+    link_faults: RefCell<HashMap<(u64, u64), LinkFaults>>,
+    /// For each flow, a signal that its latest message has been delivered or lost. The flow's next message waits for
+    /// it.
+    last_delivery_by_flow: RefCell<HashMap<FlowKey, oneshot::Receiver<()>>>,
     /// The number of delivered requests, by message kind.
     request_counts: RefCell<HashMap<&'static str, u64>>,
     /// Dropping these senders wakes the withheld responses, which then check their link again.
     withheld_responses: RefCell<Vec<oneshot::Sender<()>>>,
     /// The state of the PRNG that decides which messages are lost.
-    rng: Cell<u64>,
+    rng_state: Cell<u64>,
     /// The message kind and node id passed to [`Lan::isolate_before`].
     pending_isolation: Cell<Option<(&'static str, u64)>>,
 }
@@ -73,11 +74,11 @@ impl Lan {
 
     /// Sets the faults of the link from `from` to `to`.
     pub fn set_faults(&self, from: u64, to: u64, link: LinkFaults) {
-        self.links.borrow_mut().insert((from, to), link);
+        self.link_faults.borrow_mut().insert((from, to), link);
         self.withheld_responses.take();
     }
 
-    /// Withholds responses from `from` to `to` until that link is reset.
+    /// Withholds responses from `from` to `to` until that link is healed or its faults are replaced.
     pub fn withhold_responses(&self, from: u64, to: u64) {
         let withholds_responses = true;
         self.set_faults(
@@ -85,7 +86,7 @@ impl Lan {
             to,
             LinkFaults {
                 withholds_responses,
-                ..self.link(from, to)
+                ..self.faults_of_link(from, to)
             },
         );
     }
@@ -97,12 +98,12 @@ impl Lan {
             to,
             LinkFaults {
                 is_cut,
-                ..self.link(from, to)
+                ..self.faults_of_link(from, to)
             },
         );
     }
 
-    /// Cuts all links between the two sides.
+    /// Cuts all links between the nodes in `side_a` and those in `side_b`.
     pub fn partition(&self, side_a: &[u64], side_b: &[u64]) {
         for a in side_a {
             for b in side_b {
@@ -129,14 +130,14 @@ impl Lan {
 
     /// Heals all links of `id`.
     pub fn heal(&self, id: u64) {
-        self.links
+        self.link_faults
             .borrow_mut()
             .retain(|(from, to), _| *from != id && *to != id);
         self.withheld_responses.take();
     }
 
     pub fn heal_all(&self) {
-        self.links.borrow_mut().clear();
+        self.link_faults.borrow_mut().clear();
         self.withheld_responses.take();
     }
 
@@ -148,22 +149,22 @@ impl Lan {
         self.request_counts.borrow().get(kind).copied().unwrap_or(0)
     }
 
-    fn link(&self, from: u64, to: u64) -> LinkFaults {
-        let links = self.links.borrow();
+    fn faults_of_link(&self, from: u64, to: u64) -> LinkFaults {
+        let links = self.link_faults.borrow();
         links.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    fn is_lost(&self, percent: u8) -> bool {
-        let state = self.rng.get();
+    fn sample_message_loss(&self, percent: u8) -> bool {
+        let state = self.rng_state.get();
         let state = state
             .wrapping_mul(6364136223846793005)
             .wrapping_add(1442695040888963407);
-        self.rng.set(state);
+        self.rng_state.set(state);
         (state >> 33) % 100 < u64::from(percent)
     }
 
     async fn wait_while_withheld(&self, from: u64, to: u64) {
-        while self.link(from, to).withholds_responses {
+        while self.faults_of_link(from, to).withholds_responses {
             let (held, released) = oneshot::channel();
             self.withheld_responses.borrow_mut().push(held);
             // The sender signals by being dropped.
@@ -171,15 +172,16 @@ impl Lan {
         }
     }
 
-    /// Delivers a message, after the earlier ones of its flow.
+    /// Simulates the transit of one message: waits for the link's delay and for the earlier messages of its flow. Fails
+    /// if the message is lost.
     async fn deliver(&self, from: u64, to: u64, kind: &'static str) -> io::Result<()> {
         if self.pending_isolation.get() == Some((kind, to)) {
             self.pending_isolation.take();
             self.isolate(to);
         }
         let (ended, end) = oneshot::channel();
-        let before = self.flows.borrow_mut().insert((from, to, kind), end);
-        let link = self.link(from, to);
+        let before = self.last_delivery_by_flow.borrow_mut().insert((from, to, kind), end);
+        let link = self.faults_of_link(from, to);
         if !link.delay.is_zero() {
             Glommio::sleep(link.delay).await;
         }
@@ -188,7 +190,7 @@ impl Lan {
             let _ = before.await;
         }
         drop(ended);
-        if self.link(from, to).is_cut || self.is_lost(link.loss_percent) {
+        if self.faults_of_link(from, to).is_cut || self.sample_message_loss(link.loss_percent) {
             Glommio::sleep(Duration::from_millis(10)).await;
             return Err(io::ErrorKind::HostUnreachable.into());
         }
@@ -196,7 +198,7 @@ impl Lan {
     }
 }
 
-/// Starts a member that the others reach at `node-<id>`.
+/// Starts a Raft node on `lan`, which the other nodes reach at the address `node-<id>`.
 pub async fn start_on(
     lan: &Rc<Lan>,
     options: GroupOptions,
@@ -211,6 +213,7 @@ pub async fn start_on(
     group
 }
 
+/// One node's transport on a [`Lan`].
 pub struct LanEndpoint {
     id: u64,
     lan: Rc<Lan>,
@@ -218,7 +221,7 @@ pub struct LanEndpoint {
 
 impl LanEndpoint {
     /// Sends a request. If only the return link is cut, the request is served and its response is lost.
-    fn call<T, E, F>(
+    fn send_rpc<T, E, F>(
         &self,
         kind: &'static str,
         to: &Peer,
@@ -258,19 +261,19 @@ impl Peers for LanEndpoint {
         to: &Peer,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
-        self.call("append", to, |node| async move {
+        self.send_rpc("append", to, |node| async move {
             node.handle_append(request).await
         })
     }
 
     fn confirm_leader(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
-        self.call("confirm-leader", to, move |node| async move {
+        self.send_rpc("confirm-leader", to, move |node| async move {
             Ok::<_, io::Error>(node.follows(vote))
         })
     }
 
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
-        self.call("would-lead", to, |node| async move {
+        self.send_rpc("would-lead", to, |node| async move {
             Ok::<_, io::Error>(node.would_accept_leadership())
         })
     }
@@ -280,7 +283,7 @@ impl Peers for LanEndpoint {
         to: &Peer,
         request: VoteRequest<TypeConfig>,
     ) -> RpcFuture<VoteResponse<TypeConfig>> {
-        self.call(
+        self.send_rpc(
             "vote",
             to,
             |node| async move { node.handle_vote(request).await },
@@ -292,7 +295,7 @@ impl Peers for LanEndpoint {
         to: &Peer,
         request: VoteRequest<TypeConfig>,
     ) -> RpcFuture<VoteResponse<TypeConfig>> {
-        self.call("pre-vote", to, |node| async move {
+        self.send_rpc("pre-vote", to, |node| async move {
             node.handle_pre_vote(request).await
         })
     }
@@ -303,7 +306,7 @@ impl Peers for LanEndpoint {
         vote: Vote,
         checkpoint: Checkpoint,
     ) -> RpcFuture<SnapshotResponse<TypeConfig>> {
-        self.call("install", to, move |node| async move {
+        self.send_rpc("install", to, move |node| async move {
             node.handle_install(vote, checkpoint).await
         })
     }
@@ -313,7 +316,7 @@ impl Peers for LanEndpoint {
         to: &Peer,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
-        self.call("transfer", to, |node| async move {
+        self.send_rpc("transfer", to, |node| async move {
             node.handle_transfer(request).await
         })
     }

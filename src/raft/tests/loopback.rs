@@ -1,4 +1,4 @@
-//! Three members of a group over real connections on the loopback device.
+//! Tests a Raft group of three members over real TCP connections on the loopback interface.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,21 +16,22 @@ use crate::rt;
 use crate::rt::free_port::free_port;
 use crate::rt::net::{Listener, Stream, run_test};
 
-struct NoCalls;
+/// Rejects every non-Raft RPC.
+struct RejectingRpcHandler;
 
-impl PeerHandler for NoCalls {
+impl PeerHandler for RejectingRpcHandler {
     fn call(&self, _from: u64, _request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        async { Err("this test makes no calls".to_string()) }.boxed_local()
+        async { Err("this test sends no non-Raft RPCs".to_string()) }.boxed_local()
     }
 }
 
-/// A test node: its persistent state, and its group and transport while it runs.
+/// A test node: its persistent state, and its Raft group and transport while it runs.
 struct Node {
     id: u64,
     log: Rc<MemoryLog>,
     votes: Rc<MemoryVotes>,
     applier: Rc<TestApplier>,
-    running: Option<(Group, Transport)>,
+    group_and_transport: Option<(Group, Transport)>,
 }
 
 struct Cluster {
@@ -49,7 +50,7 @@ impl Cluster {
                 log: MemoryLog::new(),
                 votes: MemoryVotes::new(),
                 applier: TestApplier::new(),
-                running: None,
+                group_and_transport: None,
             });
             let address = format!("127.0.0.1:{id}@{}", free_port());
             members.push(Member::new(id, address));
@@ -89,13 +90,13 @@ impl Cluster {
         let peers = Rc::new(transport.clone());
         let group = Group::start_with(options, log, votes, applier, peers).await;
         let group = group.expect("the group starts");
-        transport.serve(&group, Rc::new(NoCalls));
-        node.running = Some((group, transport));
+        transport.serve(&group, Rc::new(RejectingRpcHandler));
+        node.group_and_transport = Some((group, transport));
     }
 
     async fn stop_node(&mut self, id: u64) {
         let (group, transport) = self.nodes[id as usize - 1]
-            .running
+            .group_and_transport
             .take()
             .expect("the node is running");
         transport.stop().await;
@@ -104,7 +105,7 @@ impl Cluster {
 
     fn group(&self, id: u64) -> &Group {
         &self.nodes[id as usize - 1]
-            .running
+            .group_and_transport
             .as_ref()
             .expect("the node is running")
             .0
@@ -112,7 +113,7 @@ impl Cluster {
 
     fn transport(&self, id: u64) -> &Transport {
         &self.nodes[id as usize - 1]
-            .running
+            .group_and_transport
             .as_ref()
             .expect("the node is running")
             .1
@@ -126,7 +127,8 @@ impl Cluster {
         self.transport(id).counters()
     }
 
-    /// Whether `id` leads with a quorum. A new leader rejects writes until a quorum has acknowledged it.
+    /// Whether node `id` is the leader and is in contact with a quorum. A new leader rejects writes until a quorum has
+    /// acknowledged it.
     fn accepts_writes(&self, id: u64) -> bool {
         let status = self.group(id).status();
         status.is_leader && status.has_quorum
@@ -134,7 +136,7 @@ impl Cluster {
 
     async fn wait_for_leader(&self) -> u64 {
         wait_until(|| {
-            let running = self.nodes.iter().filter(|node| node.running.is_some());
+            let running = self.nodes.iter().filter(|node| node.group_and_transport.is_some());
             running.map(|node| node.id).find(|id| {
                 let status = self.group(*id).status();
                 // A new leader rejects writes until a quorum has acknowledged it.
@@ -149,7 +151,7 @@ impl Cluster {
         for payload in payloads {
             tag += 1;
             let proposed = self.group(leader).propose(tag, payload, true);
-            proposed.expect("room in the queue");
+            proposed.expect("the proposal queue has room");
         }
         let applied =
             |event: &Event| matches!(event, Event::Applied(_, Some(last), _) if *last == tag);
@@ -170,7 +172,7 @@ impl Cluster {
 
     async fn stop(mut self) {
         for id in 1..=3 {
-            if self.nodes[id as usize - 1].running.is_some() {
+            if self.nodes[id as usize - 1].group_and_transport.is_some() {
                 self.stop_node(id).await;
             }
         }
@@ -231,7 +233,7 @@ fn a_group_elects_a_leader_commits_and_fails_over_on_tcp() {
 }
 
 #[test]
-fn leadership_is_transferred_over_the_wire() {
+fn leadership_is_transferred_over_tcp() {
     run_test(async {
         let cluster = Cluster::start().await;
         let old_leader = cluster.wait_for_leader().await;
@@ -250,7 +252,7 @@ fn leadership_is_transferred_over_the_wire() {
 }
 
 #[test]
-fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
+fn heartbeats_keep_the_leader_despite_a_replication_backlog_and_stalled_follower_disks() {
     run_test(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader().await;
@@ -263,13 +265,13 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
         }
         for (payload, tag) in payloads(40, 1_000_000).into_iter().zip(1000..) {
             let proposed = cluster.group(leader).propose(tag, payload, true);
-            proposed.expect("room in the queue");
+            proposed.expect("the proposal queue has room");
         }
         let (started, mut rounds) = (Instant::now(), 0);
         while started.elapsed() < Duration::from_secs(2) || rounds <= 5 {
             assert!(
                 started.elapsed() < Duration::from_secs(60),
-                "{rounds} rounds"
+                "only {rounds} ReadIndex rounds succeeded"
             );
             for id in 1..=3 {
                 assert_eq!(
@@ -297,9 +299,10 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
     });
 }
 
-/// After the stall, all timers of the leader and followers are overdue, and no message has arrived.
+/// Blocks the thread that runs all three nodes. Afterwards, all their timers are overdue, although no message could
+/// have arrived in the meantime.
 #[test]
-fn a_stalled_core_triggers_no_election() {
+fn a_stalled_event_loop_triggers_no_election() {
     run_test(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader().await;
@@ -322,7 +325,7 @@ struct Proxy {
     forwarded_bytes: Cell<u64>,
     /// The proxy breaks the first connection that carries more bytes than this.
     break_at_bytes: Cell<u64>,
-    broken_count: Cell<u64>,
+    broken_connections: Cell<u64>,
 }
 
 impl Proxy {
@@ -334,7 +337,7 @@ impl Proxy {
                 .set(self.forwarded_bytes.get() + count as u64);
             if forwarded > self.break_at_bytes.get() {
                 self.break_at_bytes.set(u64::MAX);
-                self.broken_count.set(self.broken_count.get() + 1);
+                self.broken_connections.set(self.broken_connections.get() + 1);
                 break;
             }
             bytes.truncate(count);
@@ -346,12 +349,12 @@ impl Proxy {
         to.shutdown();
     }
 
-    fn listen_at(port: u16, break_at_bytes: u64, to_port: u16) -> Rc<Self> {
+    fn start_on_port(port: u16, break_at_bytes: u64, to_port: u16) -> Rc<Self> {
         let listener = Listener::bind(([127, 0, 0, 1], port).into()).expect("the port is free");
         let proxy = Rc::new(Proxy {
             forwarded_bytes: Cell::new(0),
             break_at_bytes: Cell::new(break_at_bytes),
-            broken_count: Cell::new(0),
+            broken_connections: Cell::new(0),
         });
         let accepting = proxy.clone();
         let to = ([127, 0, 0, 1], to_port).into();
@@ -392,10 +395,10 @@ fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
         cluster.members[lagging_index].address = format!("127.0.0.1:{lagging}@0");
         cluster.start_node(lagging).await;
         let real_port = cluster.transport(lagging).peer_port();
-        let proxy = Proxy::listen_at(known_port, 8_000_000, real_port);
+        let proxy = Proxy::start_on_port(known_port, 8_000_000, real_port);
         cluster.wait_converged(120).await;
 
-        assert_eq!(proxy.broken_count.get(), 1);
+        assert_eq!(proxy.broken_connections.get(), 1);
         let (sent, received) = (cluster.counters(leader), cluster.counters(lagging));
         assert_eq!(
             received.checkpoint_bytes_received, 12_000_000,

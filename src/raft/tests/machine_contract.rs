@@ -1,4 +1,5 @@
-//! Tests the requirements of openraft's `RaftStateMachine` for proposals that take several entries.
+//! Tests the requirements of openraft's `RaftStateMachine` for large proposals, whose payload is divided into *parts*
+//! of one log entry each.
 
 use std::rc::Rc;
 
@@ -15,11 +16,11 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::types::PayloadPart::{self, First, Last, Middle, Unsplit};
 use crate::raft::types::{Entry, Proposal};
 
-fn open(applier: &Rc<TestApplier>) -> StateMachine {
+fn open_state_machine(applier: &Rc<TestApplier>) -> StateMachine {
     StateMachine::open(applier.clone(), Proposals::new(applier.clone())).unwrap()
 }
 
-async fn apply(machine: &mut StateMachine, start: u64, parts: &[(PayloadPart, &'static str)]) {
+async fn apply_parts(machine: &mut StateMachine, start: u64, parts: &[(PayloadPart, &'static str)]) {
     let entries = parts.iter().zip(start..).map(|(&(kind, text), index)| {
         let (payload, sync) = (Bytes::from(text), true);
         let payload = EntryPayload::Normal(Proposal {
@@ -34,14 +35,14 @@ async fn apply(machine: &mut StateMachine, start: u64, parts: &[(PayloadPart, &'
 }
 
 #[test]
-fn every_part_advances_the_applied_index_and_only_the_last_has_an_effect() {
+fn every_part_of_a_proposal_advances_the_applied_index_but_only_the_last_changes_the_state() {
     Glommio::run(async {
         let applier = TestApplier::new();
-        let mut machine = open(&applier);
-        apply(&mut machine, 0, &[(First, "a"), (Middle, "b")]).await;
+        let mut machine = open_state_machine(&applier);
+        apply_parts(&mut machine, 0, &[(First, "a"), (Middle, "b")]).await;
         assert_eq!(machine.applied_state().await.unwrap().0, Some(id(1, 1)));
         assert!(applier.state().is_empty());
-        apply(&mut machine, 2, &[(Last, "c")]).await;
+        apply_parts(&mut machine, 2, &[(Last, "c")]).await;
         assert_eq!(applier.state(), ["abc"]);
     });
 }
@@ -57,33 +58,33 @@ fn an_incomplete_multi_part_proposal_is_discarded() {
             (First, "b"),
             (Last, "c"),
         ];
-        apply(&mut open(&applier), 0, &parts).await;
+        apply_parts(&mut open_state_machine(&applier), 0, &parts).await;
         assert_eq!(applier.state(), ["a", "bc"]);
     });
 }
 
 #[test]
-fn a_forced_snapshot_between_parts_ends_before_the_first() {
+fn a_snapshot_forced_in_the_middle_of_a_proposal_ends_before_its_first_part() {
     Glommio::run(async {
         let applier = TestApplier::new();
-        let mut machine = open(&applier);
-        apply(&mut machine, 0, &[(Unsplit, "a"), (First, "b")]).await;
+        let mut machine = open_state_machine(&applier);
+        apply_parts(&mut machine, 0, &[(Unsplit, "a"), (First, "b")]).await;
         let mut builder = machine.try_create_snapshot_builder(true).await.unwrap();
         let snapshot = builder.build_snapshot().await.unwrap();
         assert_eq!(snapshot.meta.last_log_id, Some(id(1, 0)));
 
         let restarted = applier.restart();
-        apply(&mut open(&restarted), 1, &[(First, "b"), (Last, "c")]).await;
+        apply_parts(&mut open_state_machine(&restarted), 1, &[(First, "b"), (Last, "c")]).await;
         assert_eq!(restarted.state(), ["a", "bc"]);
     });
 }
 
 #[test]
-fn an_installed_snapshot_is_the_applied_state_and_the_current_snapshot() {
+fn installing_a_snapshot_sets_the_applied_state_and_the_current_snapshot() {
     Glommio::run(async {
         let applier = TestApplier::new();
-        let mut machine = open(&applier);
-        apply(&mut machine, 0, &[(First, "x")]).await;
+        let mut machine = open_state_machine(&applier);
+        apply_parts(&mut machine, 0, &[(First, "x")]).await;
         let meta = SnapshotMeta {
             last_log_id: Some(id(1, 9)),
             ..SnapshotMeta::default()
@@ -95,7 +96,7 @@ fn an_installed_snapshot_is_the_applied_state_and_the_current_snapshot() {
             machine.get_current_snapshot().await.unwrap().unwrap().meta,
             meta
         );
-        apply(&mut machine, 10, &[(First, "b"), (Last, "c")]).await;
+        apply_parts(&mut machine, 10, &[(First, "b"), (Last, "c")]).await;
         assert_eq!(applier.state(), ["a", "bc"]);
     });
 }

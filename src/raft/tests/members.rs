@@ -1,4 +1,4 @@
-//! Tests membership changes and leadership transfers.
+//! Tests Raft membership changes and leadership transfers.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ fn member_ids(node: &Node) -> Vec<u64> {
 }
 
 #[test]
-fn one_node_grows_to_three_and_shrinks_to_one() {
+fn a_group_grows_from_one_node_to_three_and_shrinks_back_to_one() {
     Glommio::run(async {
         let mut cluster = Cluster::with_voters(1).await;
         propose(cluster.wait_for_leader(|_| true).await, 0..20).await;
@@ -32,10 +32,10 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
         cluster.start_unjoined(3).await;
         let first = cluster.node(1);
         for id in [2, 3] {
-            first.group.add_learner(member(id)).await.expect("added");
+            first.group.add_learner(member(id)).await.expect("the learner is added");
             assert_eq!(member_ids(first).len() as u64, id);
             assert!(!voters(first).contains(&id));
-            first.group.promote(id).await.expect("promoted");
+            first.group.promote(id).await.expect("the learner is promoted");
             first
                 .group
                 .promote(id)
@@ -56,7 +56,7 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
 
         let leader = cluster.wait_for_leader(|id| id == next.id).await;
         for other in cluster.others(leader.id) {
-            leader.group.remove(other.id).await.expect("removed");
+            leader.group.remove(other.id).await.expect("the member is removed");
         }
         assert_eq!(
             (voters(leader), member_ids(leader)),
@@ -79,12 +79,12 @@ fn heartbeats_are_sent_only_while_there_are_other_members() {
         let first = cluster.node(1);
         Glommio::sleep(LEASE).await;
         assert_eq!(cluster.lan.request_count("append"), 0);
-        first.group.add_learner(member(2)).await.expect("added");
+        first.group.add_learner(member(2)).await.expect("the learner is added");
         let added = cluster.lan.request_count("append");
         Glommio::sleep(LEASE).await;
         let heartbeats = cluster.lan.request_count("append") - added;
-        assert!((3..=12).contains(&heartbeats), "{heartbeats} in {LEASE:?}");
-        first.group.remove(2).await.expect("removed");
+        assert!((3..=12).contains(&heartbeats), "{heartbeats} heartbeats in {LEASE:?}");
+        first.group.remove(2).await.expect("the member is removed");
         Glommio::sleep(LEASE / 2).await;
         let removed = cluster.lan.request_count("append");
         Glommio::sleep(LEASE).await;
@@ -185,7 +185,7 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..200).await;
         cluster.lan.isolate(4);
-        leader.group.add_learner(member(4)).await.expect("added");
+        leader.group.add_learner(member(4)).await.expect("the learner is added");
         let started = Instant::now();
         let early = leader.group.promote_within(4, LEASE).await;
         let Err(ChangeError::Timeout(reason)) = early else {
@@ -226,14 +226,14 @@ fn removing_the_leader_transfers_leadership_first() {
         assert_ne!(leader, old.id);
         assert_eq!(address, member(leader).address);
         let new = cluster.wait_for_leader(|id| id == leader).await;
-        // Delay the old leader, so that it receives the change long after the others.
+        // Delay the messages to the old leader, so that it receives the membership change long after the other nodes.
         let delay = LEASE / 8;
         let slow = LinkFaults {
             delay,
             ..LinkFaults::default()
         };
         cluster.lan.set_faults(new.id, old.id, slow);
-        new.group.remove(old.id).await.expect("removed");
+        new.group.remove(old.id).await.expect("the member is removed");
         assert!(!member_ids(new).contains(&old.id));
         propose(new, 10..20).await;
         // The old leader has learned of its demotion, and does not campaign.
@@ -254,7 +254,7 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         propose(leader, 0..10).await;
         let removed = cluster.others(leader.id)[0];
         cluster.lan.isolate(removed.id);
-        leader.group.remove(removed.id).await.expect("removed");
+        leader.group.remove(removed.id).await.expect("the member is removed");
         propose(leader, 10..20).await;
         let term = leader.group.state().term;
         Glommio::sleep(LEASE * 3).await;
@@ -282,7 +282,7 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
 }
 
 #[test]
-fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
+fn a_leadership_transfer_picks_the_most_caught_up_voter_and_loses_no_write() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
@@ -309,7 +309,8 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
         propose(near, 50..60).await;
         cluster.wait_converged(&payloads(0..60)).await;
 
-        // Transfer to a named node under writes. Each write is rejected or applied, never uncertain.
+        // Transfer leadership to a specific node while writes arrive. Each write must be either rejected or applied;
+        // none may end with an unknown outcome.
         let delay = LEASE / 40;
         let slow = LinkFaults {
             delay,
@@ -346,9 +347,9 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
     });
 }
 
-/// A restarted node does not vote for a while, not even for itself.
+/// A restarted node may be barred from voting for a while, even for itself. It cannot become leader during that time.
 #[test]
-fn a_transfer_waits_until_a_successor_may_vote() {
+fn a_leadership_transfer_waits_until_a_successor_may_vote() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
@@ -369,7 +370,7 @@ fn a_transfer_waits_until_a_successor_may_vote() {
 }
 
 #[test]
-fn a_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader() {
+fn a_leadership_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
@@ -389,7 +390,7 @@ fn a_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader() {
             matches!(refused, Err(ChangeError::Timeout(_))),
             "{refused:?}"
         );
-        leader.group.demote(isolated.id).await.expect("demoted");
+        leader.group.demote(isolated.id).await.expect("the voter is demoted");
         propose(leader, 5..10).await;
         cluster.stop().await;
     });
@@ -428,7 +429,7 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
         cluster.start_unjoined(4).await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
-        old.group.add_learner(member(4)).await.expect("added");
+        old.group.add_learner(member(4)).await.expect("the learner is added");
         let delay = LEASE / 10;
         for other in cluster.others(old.id) {
             cluster.lan.set_faults(
@@ -481,14 +482,14 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
 }
 
 #[test]
-fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
+fn a_retried_membership_change_does_not_succeed_while_its_entry_is_uncommitted() {
     Glommio::run(async {
         let mut cluster = Cluster::start().await;
         cluster.start_unjoined(4).await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
         cluster.lan.isolate(old.id);
-        // The first attempt is abandoned, as after its timeout.
+        // Abandon the first attempt once its entry is appended, as a caller does after a timeout.
         let appended = wait_until(|| member_ids(old).contains(&4).then_some(()));
         select(pin!(old.group.add_learner(member(4))), pin!(appended)).await;
         let group = &old.group;
@@ -502,7 +503,7 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
         cluster.lan.heal(old.id);
         propose(next, 5..10).await;
         for _ in 0..2 {
-            next.group.add_learner(member(4)).await.expect("added");
+            next.group.add_learner(member(4)).await.expect("the learner is added");
         }
         cluster.wait_converged(&payloads(0..10)).await;
         cluster.stop().await;
@@ -510,13 +511,13 @@ fn a_repeated_change_is_not_confirmed_while_its_entry_is_uncommitted() {
 }
 
 #[test]
-fn replace_member_is_atomic_and_rejected_for_a_member_being_split_off() {
+fn replace_member_is_atomic_and_rejected_for_a_member_moving_to_a_new_group() {
     Glommio::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         let group = &leader.group;
         let replacement = |id, old| Member { id, ..member(old) };
-        group.add_learner(member(4)).await.expect("added");
+        group.add_learner(member(4)).await.expect("the learner is added");
         assert!(group.replace_member(4, replacement(5, 9)).await.is_err());
         let before = group.last_index();
         group
@@ -527,10 +528,10 @@ fn replace_member_is_atomic_and_rejected_for_a_member_being_split_off() {
         assert_eq!(
             group.last_index(),
             before + 1,
-            "the replacement takes one entry"
+            "replacing a member takes one log entry"
         );
 
-        group.split(&[5], 8192, None).await.expect("split");
+        group.split(&[5], 8192, None).await.expect("the group split starts");
         let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());
         assert_eq!(
             group.replace_member(5, replacement(6, 4)).await,

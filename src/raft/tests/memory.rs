@@ -1,4 +1,4 @@
-//! An in-memory log and vote store. The log fails and stalls on demand.
+//! An in-memory Raft log and vote store for tests. The log fails and stalls on demand.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,19 +13,20 @@ use futures::future::{FutureExt, LocalBoxFuture, ready};
 use crate::raft::VoteStore;
 use crate::storage::log::{AppendCallback, Log, Position, Record};
 
-/// An in-memory log. It outlives its group, so a new group started on it simulates a restart.
+/// An in-memory log. It outlives the Raft group that uses it, so starting a new group on the same log simulates a
+/// restart.
 #[derive(Default)]
 pub struct MemoryLog {
     records: RefCell<VecDeque<Record>>,
     purged: Cell<Option<Position>>,
     /// The error that every write fails with, if set.
-    failure: RefCell<Option<String>>,
-    /// Makes the next append panic, like a bug in openraft's core.
+    write_error: RefCell<Option<String>>,
+    /// Makes the next append panic, to simulate a bug in openraft's core task.
     pub panics_on_append: Cell<bool>,
     /// The completion callbacks deferred by a simulated disk stall; `None` if not stalled.
     stalled_completions: RefCell<Option<Vec<AppendCallback>>>,
-    /// The durable index during a stall.
-    stalled_index: Cell<Option<u64>>,
+    /// The last durable log index, which stays frozen during a stall; `None` if not stalled.
+    synced_index_during_stall: Cell<Option<u64>>,
 }
 
 impl MemoryLog {
@@ -35,24 +36,24 @@ impl MemoryLog {
 
     /// Makes every write from now on fail with `reason`.
     pub fn poison(&self, reason: &str) {
-        *self.failure.borrow_mut() = Some(reason.to_string());
+        *self.write_error.borrow_mut() = Some(reason.to_string());
     }
 
-    /// Holds completions back until [`resume`](Self::resume).
+    /// Simulates a disk stall: appends and syncs do not complete until [`resume`](Self::resume).
     pub fn stall(&self) {
-        self.stalled_index.set(Some(self.synced()));
+        self.synced_index_during_stall.set(Some(self.synced()));
         *self.stalled_completions.borrow_mut() = Some(Vec::new());
     }
 
     /// Ends the stall and runs the deferred completions.
     pub fn resume(&self) {
-        self.stalled_index.take();
+        self.synced_index_during_stall.take();
         for done in self.stalled_completions.take().unwrap_or_default() {
             done(self.check_failure());
         }
     }
 
-    /// Simulates a machine crash in which nothing after `index` was synced.
+    /// Simulates a machine crash that loses all entries after `index`, as if they had not been synced.
     pub fn lose_after(&self, index: u64) {
         self.records
             .borrow_mut()
@@ -64,7 +65,7 @@ impl MemoryLog {
     }
 
     fn check_failure(&self) -> io::Result<()> {
-        match &*self.failure.borrow() {
+        match &*self.write_error.borrow() {
             None => Ok(()),
             Some(reason) => Err(io::Error::other(reason.clone())),
         }
@@ -157,7 +158,7 @@ impl Log for MemoryLog {
 
     fn synced(&self) -> u64 {
         let last = self.last().map_or(0, |last| last.index);
-        self.stalled_index.get().unwrap_or(last)
+        self.synced_index_during_stall.get().unwrap_or(last)
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {

@@ -1,4 +1,4 @@
-//! Tests of groups with in-memory logs, vote stores and appliers.
+//! Tests of Raft groups with in-memory logs, vote stores and appliers (state machines).
 //!
 //! The fixtures are `memory`, `applier`, `lan` (an in-process network with fault injection) and `nodes` (a cluster on
 //! that network). The other files are tests.

@@ -1,5 +1,5 @@
-//! Seeded fault injection on a group, with writes on all nodes: partitions, packet loss, restarts, lost log tails, and
-//! changes of membership and leadership.
+//! A Jepsen-style nemesis: seeded fault injection on a Raft group, while writes are proposed on all nodes. The faults
+//! are partitions, packet loss, restarts, lost log tails, and changes of membership and leadership.
 //!
 //! The test runs in real time, so a seed reproduces the sequence of faults but not their exact timing. To run more
 //! seeds: `NEMESIS_SEEDS=100..200 cargo test --lib nemesis`
@@ -20,30 +20,32 @@ use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 
 /// The number of nodes that start as voters. The others start outside the group, and are added during the run.
-const INITIAL_VOTERS: u64 = 3;
-const NODES: u64 = 5;
-const STEPS: u64 = 60;
+const INITIAL_VOTER_COUNT: u64 = 3;
+const NODE_COUNT: u64 = 5;
+const STEPS_PER_SEED: u64 = 60;
 
 struct Nemesis {
     cluster: Cluster,
-    rng: Cell<u64>,
-    /// The appliers from before each restart.
+    rng_state: Cell<u64>,
+    /// The appliers (state machines) that restarts have replaced. They hold the outcomes of earlier proposals.
     past_appliers: Vec<Rc<TestApplier>>,
-    /// A node that has lost entries and has not caught up yet.
+    /// The node that has lost log entries, if any. It must not vote until it has caught up.
     recovering_node: Option<u64>,
+    /// The id (*tag*) of the next proposal.
     next_tag: u64,
+    /// The tags of the proposals that were rejected at submission.
     rejected_tags: Vec<u64>,
 }
 
 impl Nemesis {
     async fn start(seed: u64) -> Self {
-        let mut cluster = Cluster::with_voters(INITIAL_VOTERS).await;
-        for id in INITIAL_VOTERS + 1..=NODES {
+        let mut cluster = Cluster::with_voters(INITIAL_VOTER_COUNT).await;
+        for id in INITIAL_VOTER_COUNT + 1..=NODE_COUNT {
             cluster.start_unjoined(id).await;
         }
         Nemesis {
             cluster,
-            rng: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
+            rng_state: Cell::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
             past_appliers: Vec::new(),
             recovering_node: None,
             next_tag: 0,
@@ -52,42 +54,42 @@ impl Nemesis {
     }
 
     fn random_below(&self, bound: u64) -> u64 {
-        let mut state = self.rng.get();
+        let mut state = self.rng_state.get();
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        self.rng.set(state);
+        self.rng_state.set(state);
         (state >> 16) % bound
     }
 
     fn random_node(&self) -> u64 {
-        1 + self.random_below(NODES)
+        1 + self.random_below(NODE_COUNT)
     }
 
-    async fn step(&mut self) {
+    async fn run_random_step(&mut self) {
         let id = self.random_node();
         match self.random_below(14) {
             0 => self.cluster.lan.isolate(id),
             1 => self.cluster.lan.cut_link(id, self.random_node()),
             2..=4 => self.cluster.lan.heal_all(),
-            5 => self.make_lossy(),
+            5 => self.make_random_links_lossy(),
             6 => self.restart(id, None).await,
             7 if self.recovering_node.is_none() => {
                 let lost = self.random_below(8);
                 self.restart(id, Some(lost)).await;
             }
-            8..=11 => self.start_random_change(id).await,
+            8..=11 => self.start_random_membership_or_leader_change(id).await,
             _ => {}
         }
         for _ in 0..self.random_below(10) {
-            self.write();
+            self.propose_on_random_node();
         }
-        self.restore_vote_if_caught_up().await;
+        self.allow_voting_if_caught_up().await;
         Glommio::sleep(Duration::from_millis(self.random_below(40))).await;
     }
 
-    fn make_lossy(&self) {
-        for from in 1..=NODES {
+    fn make_random_links_lossy(&self) {
+        for from in 1..=NODE_COUNT {
             let delay = Duration::from_millis(self.random_below(8));
             let faults = LinkFaults {
                 delay,
@@ -100,8 +102,8 @@ impl Nemesis {
         }
     }
 
-    /// Starts a membership change or transfer on the current leader, in the background.
-    async fn start_random_change(&self, id: u64) {
+    /// Starts a membership change or leadership transfer on the current leader, in the background.
+    async fn start_random_membership_or_leader_change(&self, id: u64) {
         let leading = |node: &&super::nodes::Node| node.group.is_leader();
         let Some(leader) = self.cluster.nodes.iter().find(leading) else {
             return;
@@ -123,8 +125,8 @@ impl Nemesis {
         }));
     }
 
-    /// Stops a node and starts it again, without the last `lost` entries of its log that are not
-    /// on disk.
+    /// Stops a node and starts it again. If `lost` is set, up to that many entries are dropped from the end of its log,
+    /// but none that was synced.
     async fn restart(&mut self, id: u64, lost: Option<u64>) {
         let node = self.cluster.node(id);
         node.group.stop().await;
@@ -139,7 +141,7 @@ impl Nemesis {
         }
         let may_vote = self.recovering_node != Some(id);
         let adjust = |options: &mut crate::raft::GroupOptions| {
-            if id > INITIAL_VOTERS {
+            if id > INITIAL_VOTER_COUNT {
                 options.initial_voters.clear();
             }
             options.may_vote = may_vote;
@@ -147,7 +149,7 @@ impl Nemesis {
         self.cluster.restart_with(id, adjust).await;
     }
 
-    fn write(&mut self) {
+    fn propose_on_random_node(&mut self) {
         let node = self.cluster.node(self.random_node());
         let tag = self.next_tag;
         self.next_tag += 1;
@@ -162,7 +164,7 @@ impl Nemesis {
     }
 
     /// Lets the node that lost entries vote again, once it has caught up with a leader.
-    async fn restore_vote_if_caught_up(&mut self) {
+    async fn allow_voting_if_caught_up(&mut self) {
         let Some(lossy) = self.recovering_node else {
             return;
         };
@@ -185,9 +187,9 @@ impl Nemesis {
         }
     }
 
-    /// Lets the node that lost entries vote for candidates whose log is as long as any voter's. Needed when there is no
-    /// leader to catch up with.
-    fn restore_vote_without_leader(&self) {
+    /// Lets the node that lost entries vote for candidates whose log is at least as long as every voter's. Needed when
+    /// there is no leader to catch up with.
+    fn allow_voting_for_up_to_date_candidates(&self) {
         let Some(lossy) = self.recovering_node.map(|id| self.cluster.node(id)) else {
             return;
         };
@@ -213,7 +215,7 @@ impl Nemesis {
                 _ => continue,
             };
             let before = outcomes.insert(tag, event);
-            assert_eq!(before, None, "proposal {tag} has ended twice");
+            assert_eq!(before, None, "proposal {tag} has two outcomes");
         }
         outcomes
     }
@@ -227,8 +229,8 @@ impl Nemesis {
                 Instant::now() < deadline,
                 "no leader after everything is healed"
             );
-            self.restore_vote_if_caught_up().await;
-            self.restore_vote_without_leader();
+            self.allow_voting_if_caught_up().await;
+            self.allow_voting_for_up_to_date_candidates();
             Glommio::sleep(Duration::from_millis(5)).await;
         }
         let last = loop {
@@ -259,7 +261,7 @@ impl Nemesis {
         .await
     }
 
-    async fn check(mut self, seed: u64) {
+    async fn check_proposal_outcomes(mut self, seed: u64) {
         let state = self.converge().await;
         let mut times: HashMap<&Bytes, u64> = HashMap::new();
         for payload in &state {
@@ -278,7 +280,7 @@ impl Nemesis {
                 }
                 Some(Event::Failed(_, Unavailable::Uncertain)) => 0..=1,
                 Some(Event::Failed(..)) => 0..=0,
-                other => panic!("seed {seed}: proposal {tag} has not ended: {other:?}"),
+                other => panic!("seed {seed}: proposal {tag} has no outcome: {other:?}"),
             };
             let outcome = outcomes.get(&tag);
             assert!(
@@ -302,10 +304,10 @@ fn random_faults_lose_no_acknowledged_write_and_apply_no_rejected_one() {
         Glommio::run(
             async move {
                 let mut nemesis = Nemesis::start(seed).await;
-                for _ in 0..STEPS {
-                    nemesis.step().await;
+                for _ in 0..STEPS_PER_SEED {
+                    nemesis.run_random_step().await;
                 }
-                nemesis.check(seed).await;
+                nemesis.check_proposal_outcomes(seed).await;
             }
             .boxed_local(),
         );

@@ -1,4 +1,6 @@
-//! Several members of a group on one executor, over a [`Lan`].
+//! A test fixture: several members of a Raft group on one executor, connected by an in-process network ([`Lan`]).
+//!
+//! A *tag* is the id that the proposer gives a proposal, by which its outcome is reported.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -16,7 +18,7 @@ use crate::raft::{Group, GroupOptions, Member};
 /// The leader lease of these test nodes, which equals their longest election timeout.
 pub const LEASE: Duration = Duration::from_millis(300);
 
-/// A test node: its persistent state and its running group.
+/// A test node: its persistent state and its handle to the running Raft group.
 pub struct Node {
     pub id: u64,
     pub log: Rc<MemoryLog>,
@@ -26,6 +28,7 @@ pub struct Node {
 }
 
 impl Node {
+    /// The outcome of the proposal `tag`: applied or failed. `None` if it has no outcome yet.
     pub fn final_event(&self, tag: u64) -> Option<Event> {
         self.applier.events().into_iter().find(|event| match event {
             Event::Applied(_, of, _) => *of == Some(tag),
@@ -34,7 +37,7 @@ impl Node {
         })
     }
 
-    /// Proposes `tag` and waits for its outcome.
+    /// Proposes a payload under `tag` and waits for the outcome. Returns the log index at which it was applied.
     pub async fn propose_and_wait(&self, tag: u64) -> Result<u64, Unavailable> {
         let payload = Bytes::from(format!("entry {tag}"));
         self.group.propose(tag, payload, true)?;
@@ -87,23 +90,23 @@ impl Cluster {
             nodes: Vec::new(),
         };
         for id in 1..=voters {
-            cluster.add(options(id, voters)).await;
+            cluster.start_node(options(id, voters)).await;
         }
         cluster
     }
 
-    /// Three voters whose heartbeats and elections are minutes apart. Node 1 is told to campaign.
+    /// Starts three voters whose heartbeat and election timers never fire during a test, and makes node 1 campaign.
     pub async fn without_timeouts() -> Self {
         let mut cluster = Self::with_voters(0).await;
         for id in 1..=3 {
-            cluster.add(without_timeouts(options(id, 3))).await;
+            cluster.start_node(without_timeouts(options(id, 3))).await;
         }
         let trigger = cluster.node(1).group.raft.trigger();
         trigger.elect(false).await.expect("the node is running");
         cluster
     }
 
-    /// A cluster of these voters, which may include witnesses.
+    /// Starts a cluster with `members` as its voters. They may include witnesses (voters that store no data).
     pub async fn with_members(members: &[Member]) -> Self {
         let mut cluster = Self::with_voters(0).await;
         for member in members {
@@ -112,17 +115,17 @@ impl Cluster {
                 is_witness: member.is_witness,
                 ..options(member.id, 0)
             };
-            cluster.add(options).await;
+            cluster.start_node(options).await;
         }
         cluster
     }
 
     /// Starts a node outside the group, which a leader can add later.
     pub async fn start_unjoined(&mut self, id: u64) {
-        self.add(options(id, 0)).await;
+        self.start_node(options(id, 0)).await;
     }
 
-    async fn add(&mut self, options: GroupOptions) {
+    async fn start_node(&mut self, options: GroupOptions) {
         let (log, votes, applier) = (MemoryLog::new(), MemoryVotes::new(), TestApplier::new());
         let id = options.node_id;
         let group = start_member(&self.lan, options, &log, &votes, &applier).await;
@@ -143,14 +146,14 @@ impl Cluster {
         let mut options = options(id, 3);
         adjust(&mut options);
         let node = self.nodes.iter_mut().find(|node| node.id == id);
-        let node = node.expect("a node");
+        let node = node.expect("the cluster has a node with this id");
         node.applier = node.applier.restart();
         node.group = start_member(&self.lan, options, &node.log, &node.votes, &node.applier).await;
     }
 
     pub fn node(&self, id: u64) -> &Node {
         let node = self.nodes.iter().find(|node| node.id == id);
-        node.expect("a node")
+        node.expect("the cluster has a node with this id")
     }
 
     /// All nodes but `id`.
@@ -168,7 +171,7 @@ impl Cluster {
         .await
     }
 
-    /// Waits until every node's state is `expected`.
+    /// Waits until every node has applied exactly the payloads in `expected`.
     pub async fn wait_converged(&self, expected: &[Bytes]) {
         wait_until(|| {
             let all = self
@@ -219,15 +222,15 @@ pub fn payloads(numbers: Range<u64>) -> Vec<Bytes> {
         .collect()
 }
 
-/// Proposes one payload per number on a leader, and waits until the last is applied there. First waits for a quorum,
-/// which a new leader needs.
+/// Proposes one payload per number on a leader, and waits until the last is applied there. First waits until a quorum
+/// has acknowledged the leader, because a new leader rejects writes until then.
 pub async fn propose(node: &Node, numbers: Range<u64>) {
     wait_until(|| node.group.has_quorum().then_some(())).await;
     let last = numbers.end - 1;
     for (number, payload) in numbers.clone().zip(payloads(numbers)) {
         node.group
             .propose(number, payload, true)
-            .expect("room in the queue");
+            .expect("the proposal queue has room");
     }
     let applied = |event: &Event| matches!(event, Event::Applied(_, Some(tag), _) if *tag == last);
     wait_until(|| node.applier.events().iter().any(applied).then_some(())).await;
