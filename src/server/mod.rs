@@ -1,4 +1,4 @@
-//! A running node: its socket and in-process clients, and the startup of its cores and threads.
+//! A running node: its socket and in-process clients, and the startup of its event-loop and background threads.
 
 pub(crate) mod assembly;
 pub(crate) mod inprocess;

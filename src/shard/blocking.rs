@@ -1,8 +1,8 @@
 //! Applies blocking commands, and the writes that unblock clients.
 //!
-//! A *waiter* is a blocked client. A *hold* delays a command's reply until the waiters that it woke are served. A
-//! *lender* is a shard that has moved keys here for a cross-shard command. When a waiter is woken, its command is
-//! submitted again as a *retry*.
+//! - A *waiter* is a blocked client. When it is woken, its command is submitted again as a *retry*.
+//! - A *hold* is a reference count that delays a command's reply until the waiters that the command woke are served.
+//! - A *lender* is a shard that has temporarily moved keys to this shard for a cross-shard command.
 
 use std::sync::Arc;
 
@@ -29,20 +29,22 @@ use super::worker::Shard;
 struct BlockingRequest {
     caller: Caller,
     keys: Arc<[Key]>,
+    /// Selects one of a key's wait queues. Commands that do not compete for the same data use different queues.
     queue_name: Vec<u8>,
     /// See [`WaiterPosition::min_idle_ms`].
     min_idle_ms: Option<u64>,
-    /// 0 blocks forever.
+    /// A timeout of 0 blocks forever.
     timeout_ms: u64,
-    /// The command is a write that was sent as a read. It only checks whether it must block, and does not run.
-    is_probe: bool,
+    /// The command is a blocking write (such as `BLPOP`) that was submitted as a read, without a log entry. It is not
+    /// executed: the shard only checks whether it must block.
+    is_check_only: bool,
 }
 
 impl Shard {
-    /// Whether the command may unblock a client. A write that produces no data for waiters can unblock one only by
-    /// removing a stream, which fails a blocked `XREADGROUP`. So it stays on the fast path unless one of its keys holds
-    /// a stream.
-    pub(super) fn may_end_waits(&mut self, command: &Command<'_>) -> bool {
+    /// Whether the command may unblock a client. A write that adds no data for waiters can unblock a client only by
+    /// removing a stream, which makes a blocked `XREADGROUP` fail. So such a write stays on the fast path unless one of
+    /// its keys holds a stream.
+    pub(super) fn may_unblock_waiters(&mut self, command: &Command<'_>) -> bool {
         let spec = command.spec;
         if spec.may_serve_waiters() {
             return true;
@@ -73,16 +75,16 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let request = self.blocking_request(command);
-        let is_probe = request.as_ref().is_some_and(|request| request.is_probe);
+        let is_check_only = request.as_ref().is_some_and(|request| request.is_check_only);
         let mut recorder = RecordingHost::new(host, request.is_some());
-        if !is_probe {
+        if !is_check_only {
             self.run_command(command, others, &mut recorder);
         }
-        let waits = is_probe || recorder.has_to_wait();
+        let waits = is_check_only || recorder.must_block();
         let (reply, ready_keys) = (recorder.reply, recorder.ready_keys);
         let waiter = command.caller.and_then(Caller::waiter);
         let (position, held_reply) = match (waiter, request) {
-            (Some(id), _) if waits => self.keep_waiting(id, command, host),
+            (Some(id), _) if waits => self.handle_unserved_retry(id, command, host),
             (Some(id), _) => self.complete_waiter(id, command, reply, host),
             (None, Some(request)) if waits => (self.start_wait(command, request, host), None),
             (None, _) => (None, to_held_reply(command, reply)),
@@ -96,21 +98,21 @@ impl Shard {
     }
 
     /// Rejects a client's write because the cluster now replicates from another server (`REPLICAOF`). The client's node
-    /// accepted the write before it learned that. If the write is a waiter's retry, the wait ends.
+    /// accepted the write before it learned of the `REPLICAOF`. If the write is a waiter's retry, the wait ends.
     #[cold]
     pub(super) fn reject_write_on_replica(&mut self, command: &Command<'_>, host: &mut impl Host) {
         let Some(caller) = command.caller else {
             return;
         };
         if let Some(id) = caller.waiter() {
-            return self.cancel_retry(id, command, UnblockReason::Failed(DEMOTED), host);
+            return self.end_wait_without_retry(id, command, UnblockReason::Failed(DEMOTED), host);
         }
         let error = read_only_error(command.spec, self.catalog.version());
         host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
     }
 
     /// Ends a wait without running the waiter's retry.
-    pub(super) fn cancel_retry(
+    pub(super) fn end_wait_without_retry(
         &mut self,
         id: WaiterId,
         command: &Command<'_>,
@@ -120,7 +122,7 @@ impl Shard {
         if let Some(waiter) = self.waiting.waiters.get_mut(id) {
             waiter.unblock_reason.get_or_insert(reason);
         }
-        let (position, held_reply) = self.keep_waiting(id, command, host);
+        let (position, held_reply) = self.handle_unserved_retry(id, command, host);
         let update = WaitUpdate {
             position,
             ..WaitUpdate::default()
@@ -147,7 +149,7 @@ impl Shard {
             queue_name: (waits.queue_name)(args),
             min_idle_ms: reader.and_then(|reader| (reader.min_idle_ms)(args)),
             timeout_ms,
-            is_probe: caller.is_read && command.spec.route == Route::Write,
+            is_check_only: caller.is_read && command.spec.route == Route::Write,
         })
     }
 
@@ -159,9 +161,9 @@ impl Shard {
         host: &mut impl Host,
     ) -> Option<WaiterPosition> {
         let id = command.id;
-        // Any existing key triggers a retry: the command itself reports a wrong type.
+        // If any of the keys exists, retry immediately, whatever its type: the retry reports `WRONGTYPE` if necessary.
         let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
-        let may_end_now = request.is_probe && request.keys.iter().any(exists);
+        let may_end_now = request.is_check_only && request.keys.iter().any(exists);
         if !host.on_blocked(command.origin, &request.caller, id, may_end_now) {
             return None;
         }
@@ -171,7 +173,7 @@ impl Shard {
             origin: command.origin,
             caller: request.caller,
             spec: command.spec,
-            command: self.retry_command(command),
+            command: self.encode_retry_command(command),
             keys: request.keys,
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
@@ -198,10 +200,10 @@ impl Shard {
 
     /// The command to retry for a waiter, with state-dependent arguments (such as the id `$` of `XREAD`) resolved at
     /// this log position.
-    fn retry_command(&mut self, command: &Command<'_>) -> Arc<[u8]> {
+    fn encode_retry_command(&mut self, command: &Command<'_>) -> Arc<[u8]> {
         let header = command.header;
         let retry_args = command.spec.blocking.and_then(|waits| waits.retry_args);
-        let args = retry_args.and_then(|retry_args| self.with_context(command, retry_args));
+        let args = retry_args.and_then(|retry_args| self.with_command_context(command, retry_args));
         let Some(args) = args else {
             return command.bytes[..header.length].into();
         };
@@ -214,7 +216,7 @@ impl Shard {
     /// When to retry a blocked command even if no key changes, on the monotonic clock.
     fn retry_at_ms(&mut self, command: &Command<'_>) -> Option<u64> {
         let due_at = command.spec.blocking?.group_reader.as_ref()?.retry_at_ms;
-        let delay_ms = self.with_context(command, |context, args| {
+        let delay_ms = self.with_command_context(command, |context, args| {
             Some(due_at(context, args)?.saturating_sub(context.now_ms))
         });
         // Round up, so that the timer never fires early.
@@ -226,7 +228,7 @@ impl Shard {
     }
 
     /// Calls `query` with the context and arguments of a command that has just run.
-    fn with_context<R>(
+    fn with_command_context<R>(
         &mut self,
         command: &Command<'_>,
         query: impl FnOnce(&Context<'_>, Args<'_>) -> R,
@@ -244,8 +246,8 @@ impl Shard {
         Some(query(&context, args))
     }
 
-    /// Handles a retry that found nothing. The waiter keeps its queue position, unless its wait has ended.
-    fn keep_waiting(
+    /// Handles a retry that found no data to return. The waiter keeps its queue position, unless its wait has ended.
+    fn handle_unserved_retry(
         &mut self,
         id: WaiterId,
         command: &Command<'_>,
@@ -320,8 +322,8 @@ impl Shard {
         self.apply_wait_update(&update, Some(id), host);
     }
 
-    /// Returns whether command `id` woke any waiter here. If so, shard 0, which sends the command's reply, is notified
-    /// once they are served.
+    /// Returns whether command `id` woke any waiter on this shard. If so, the coordinator (shard 0, which sends the
+    /// command's reply) is notified once those waiters are served.
     pub(super) fn notify_coordinator_when_served(
         &mut self,
         id: CommandId,
@@ -370,7 +372,8 @@ impl Shard {
         let has_waiters = !update.ready_keys.is_empty() && lenders.iter().any(|lender| lender.1);
         if !lenders.is_empty() && (update.position.is_some() || has_waiters) {
             update.hold = hold.map(|id| HoldId { shard: self.id, id });
-            // Add one reference to the hold for each lender, which releases it.
+            // Add one reference to the hold per lender. Each lender releases its reference once it has served its
+            // waiters.
             for id in lenders.iter().filter_map(|_| hold) {
                 self.waiting.holds.acquire(id);
             }
@@ -398,7 +401,7 @@ fn needs_all_voters(command: &Command<'_>) -> bool {
         .is_some_and(|local| local.needs_all_voters)
 }
 
-/// Wraps the reply of a command, if its client is on this node.
+/// Converts a command's reply into a [`HeldReply`], if its client is on this node.
 fn to_held_reply(command: &Command<'_>, reply: Option<Vec<u8>>) -> Option<HeldReply> {
     Some(HeldReply {
         origin: command.origin,

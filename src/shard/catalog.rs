@@ -1,4 +1,5 @@
-//! The shard's copy of the catalog, which log entries change and checkpoints restore.
+//! The shard's copy of the catalog: the replicated state other than keys, such as ACL users and scripts. Log entries
+//! change it, and it is restored from checkpoints together with the keys.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use super::worker::Shard;
 
 /// Adds the per-database key counts that precede a chunk's first key to `counts`. Returns whether the chunk has a key.
 fn add_key_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
-    // Corruption is reported when the chunk is installed.
+    // Corruption is reported when the chunk is loaded by `install_chunk`.
     let Ok(mut reader) = ChunkReader::new(chunk) else {
         return false;
     };
@@ -36,18 +37,19 @@ impl Shard {
         &self.catalog
     }
 
-    /// A log index that covers every change in the current catalog, even while an entry is only partly applied.
+    /// An upper bound on the log index of the latest change to the catalog. It holds even while an entry is only partly
+    /// applied.
     pub fn catalog_index(&self) -> u64 {
         self.deliveries
             .front()
             .map_or(self.applied_index, |next| next.index)
     }
 
-    /// Loads this shard's entire part of a checkpoint. If the key counts precede the entries, the tables are sized up
-    /// front.
+    /// Loads this shard's entire part of a checkpoint. If the key counts precede the keys, the hash tables are
+    /// preallocated.
     ///
     /// # Errors
-    /// As [`Shard::install_chunk`].
+    /// See [`Shard::install_chunk`].
     pub fn install_all_chunks(
         &mut self,
         chunks: impl IntoIterator<Item = Vec<u8>>,
@@ -61,7 +63,7 @@ impl Shard {
             }
             self.install_chunk(&chunk)?;
         }
-        // Hash tags may have put most keys on other shards.
+        // The preallocation assumed evenly spread keys, but hash tags may have put most keys on other shards.
         self.keyspace.shrink_to_fit();
         Ok(())
     }
@@ -69,7 +71,7 @@ impl Shard {
     /// Loads a checkpoint chunk: its keys, and the catalog if it has one.
     ///
     /// # Errors
-    /// If the chunk is malformed or has an unsupported version. The message says what to do.
+    /// If the chunk is malformed or has an unsupported version. The error message tells the operator how to recover.
     pub fn install_chunk(&mut self, bytes: &[u8]) -> Result<(), String> {
         let catalog = self.keyspace.install_chunk(bytes);
         if let Some(serialized) = catalog.map_err(|error| error.0.to_string())? {
@@ -78,7 +80,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Overrides the checkpoint's catalog, for when the log does not supply one.
+    /// Sets the catalog directly. Used when a witness starts: it receives no entry payloads, so it cannot rebuild the catalog from
+    /// the log.
     pub fn set_catalog(&mut self, catalog: Catalog) {
         self.catalog = Arc::new(catalog);
     }
@@ -102,7 +105,7 @@ impl Shard {
     }
 
     /// Applies the [catalog change](crate::command::CATALOG_CHANGE_ID) mutation. The shard stops with a fatal error if
-    /// this build does not understand it.
+    /// this build does not support the change.
     #[cold]
     pub(super) fn change_catalog(&mut self, args: Args<'_>) -> Reply<'static> {
         let mut next = Catalog::clone(&self.catalog);

@@ -1,5 +1,6 @@
-//! Cross-shard commands. Either the shards move the keys to a coordinator shard for the duration of the command (a
-//! *loan*), or every shard runs its own part.
+//! Cross-shard commands, which run in one of two ways. Either the shards *lend* their keys, that is, move them to a
+//! coordinator shard for the duration of the command (a *loan*). Or, as for `FLUSHALL` and `DBSIZE`, every shard runs
+//! the command on its own keyspace.
 
 use crate::base::limits::CROSS_SHARD_KEY_NS;
 use crate::base::slot::{ShardSet, shard_of, slot_of};
@@ -12,7 +13,7 @@ use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::{Args, Reply};
 
 use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
-use super::gathered::runs_on_any_shard;
+use super::gathered::can_run_on_any_shard;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
 use super::recording_host::RecordingHost;
 use super::worker::{Shard, Step};
@@ -38,9 +39,9 @@ impl Shard {
         };
         if let Route::ReadAll(combine) | Route::WriteAll(combine) = command.spec.route {
             self.return_keyspaces(None, host);
-            return self.step_all_shards(command, args, combine, host);
+            return self.step_all_shard_command(command, args, combine, host);
         }
-        if self.gathered.is_some() && runs_on_any_shard(command.spec) {
+        if self.gathered.is_some() && can_run_on_any_shard(command.spec) {
             return self.run_on_all_keyspaces(command, host);
         }
         let (mut involved, mut first) = (ShardSet::default(), None);
@@ -62,7 +63,7 @@ impl Shard {
         let all = scope == KeyScope::All || (scope == KeyScope::Slot && involved.len() > 1);
         if all {
             involved = ShardSet::all(self.shards);
-            if runs_on_any_shard(command.spec) {
+            if can_run_on_any_shard(command.spec) {
                 coordinator = 0;
             }
         }
@@ -81,7 +82,7 @@ impl Shard {
         if self.id == coordinator {
             return match all {
                 true => self.run_on_all_keyspaces(command, host),
-                false => self.coordinate(command, involved.len() - 1, host),
+                false => self.run_as_coordinator(command, involved.len() - 1, host),
             };
         }
         let loan = if all {
@@ -111,7 +112,7 @@ impl Shard {
     }
 
     /// Runs a cross-shard command once all its loans have arrived, then returns the keys.
-    fn coordinate(&mut self, command: &Command<'_>, lenders: usize, host: &mut impl Host) -> Step {
+    fn run_as_coordinator(&mut self, command: &Command<'_>, lenders: usize, host: &mut impl Host) -> Step {
         if self.loans.get(&command.id).map_or(0, Vec::len) < lenders {
             return Step::Stalled;
         }
@@ -148,7 +149,8 @@ impl Shard {
         Step::Done
     }
 
-    /// Takes back the keys, or the keyspace, that this shard lent for command `id`.
+    /// Takes back the keys, or the keyspace, that this shard lent for command `id`. If it lent its keyspace, the
+    /// coordinator has already run all commands up to `through` on it.
     pub(super) fn restore_loan(&mut self, id: LoanId, through: LoanId, loan: Loan) {
         match loan {
             Loan::Keys(lent) => {
@@ -167,11 +169,11 @@ impl Shard {
         }
     }
 
-    /// Advances a command that every shard runs at this position. Shard 0 combines the replies; a command with a scan
-    /// cursor runs only on the cursor's shard. After its own part, a shard blocks all other work until the last shard
-    /// is done. Otherwise a fast shard could acknowledge writes that the command missed, while the command sees writes
-    /// that a slow shard has not yet made visible.
-    fn step_all_shards(
+    /// Advances a command that every shard runs at this log position. Shard 0 combines the replies; a command with a
+    /// scan cursor runs only on the cursor's shard. After running the command, a shard suspends all other work until
+    /// every shard has run it. Otherwise a fast shard could acknowledge writes that the command missed, while the
+    /// command sees writes that a slow shard has not yet made visible.
+    fn step_all_shard_command(
         &mut self,
         command: &Command<'_>,
         args: Args<'_>,
@@ -194,7 +196,7 @@ impl Shard {
             }
             return Step::Done;
         }
-        // A lent key would be missed, or would be returned after a flush.
+        // Wait for lent keys to come back. Otherwise the command would miss them, or they would reappear after a flush.
         if !self.lent_keys.is_empty() {
             return Step::Stalled;
         }
@@ -202,7 +204,7 @@ impl Shard {
             return Step::Stalled;
         }
         if self.id != 0 {
-            let reply = self.run_local_part(command, args, host);
+            let reply = self.run_on_own_keyspace(command, args, host);
             let woke_waiters = self.notify_coordinator_when_served(command.id, host);
             host.send(
                 0,
@@ -216,7 +218,7 @@ impl Shard {
             return Step::Done;
         }
         if !self.cursor.has_run_locally {
-            let reply = self.run_local_part(command, args, host);
+            let reply = self.run_on_own_keyspace(command, args, host);
             self.partial_replies
                 .entry(command.id)
                 .or_default()
@@ -241,8 +243,8 @@ impl Shard {
         Step::Done
     }
 
-    /// Runs this shard's part of a command that every shard runs.
-    fn run_local_part(
+    /// Runs an all-shard command on this shard's keyspace, and returns this shard's partial reply.
+    fn run_on_own_keyspace(
         &mut self,
         command: &Command<'_>,
         args: Args<'_>,

@@ -14,23 +14,24 @@ use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
 use super::plan::{Plan, PlanOptions};
 
-/// One committed entry, or a position between two entries at which reads run.
+/// A unit of work for the shards: one committed log entry, or only reads that run between two entries.
 pub struct Delivery {
     /// Sequence number of the delivery on this node; part of a [`CommandId`].
     pub id: u64,
     /// The entry's log index, or the previous entry's if this delivery has none.
     pub index: u64,
-    /// The leader's time stamp.
+    /// The leader's timestamp, in Unix ms, which commands use as the current time.
     pub now_ms: u64,
-    /// The leader's seed for randomness.
+    /// The random seed that the leader chose, so that all replicas generate the same random numbers.
     pub seed: u64,
     /// The entry's bytes.
     pub payload: Bytes,
     /// The entry's batches, and the read-only batches ordered among them.
     pub batches: Vec<DeliveredBatch>,
-    /// Requests a copy-on-write snapshot of the keyspace at this position, written to this checkpoint sink.
+    /// Requests a copy-on-write snapshot of the keyspace at this log position, written to this checkpoint sink.
     pub snapshot_sink: Option<ChunkSink>,
-    /// Requests the digest of this slice of the keyspace, taken after this delivery ([`Host::report_digest`]).
+    /// Requests a digest (checksum) of the keys in this range of scan positions, computed after this delivery
+    /// ([`Host::report_digest`]).
     ///
     /// [`Host::report_digest`]: super::Host::report_digest
     pub digest: Option<ScanOrderRange>,
@@ -38,12 +39,12 @@ pub struct Delivery {
     pub snapshot_to_install: Option<Arc<SnapshotReader>>,
 }
 
-/// One batch in a delivery: the commands that one core submitted together.
+/// One batch in a delivery: the commands that one core (event-loop thread) submitted together.
 #[derive(Debug)]
 pub struct DeliveredBatch {
     /// The commands' byte range in the payload.
     pub commands: Range<usize>,
-    /// Set only on the node that proposed the commands.
+    /// The batch's node-local information. Set only on the node that proposed the batch.
     pub local: Option<Arc<BatchOrigin>>,
     /// The assignment of the commands to shards, built lazily. Used only if `local` has no plan.
     plan: OnceLock<Box<Plan>>,
@@ -71,30 +72,31 @@ impl DeliveredBatch {
     }
 }
 
-/// What is not logged of a batch, and is known only to the node that proposed it: the recipients of the replies, and
-/// the reads between the writes.
+/// The information about a batch that is not in the Raft log, and so is known only to the node that proposed the batch:
+/// the recipients of the replies, and the reads between the writes.
 #[derive(Debug, Default)]
 pub struct BatchOrigin {
-    /// Core that holds the connections.
+    /// The core that submitted the batch, and owns its clients' connections.
     pub core: usize,
     /// Sequence number of the batch on that core.
     pub sequence: u64,
-    /// The replies to its writes wait until every voter has them on disk.
+    /// The replies to the batch's writes wait until every voter has the writes on disk.
     pub needs_all_voters: bool,
     /// At least one write must be on disk before it is acknowledged.
     pub sync: bool,
-    /// Size of the writes and reads. The origin core counts it as in flight until the batch is delivered or rejected.
+    /// The total size of the writes and reads. The submitting core counts these bytes towards its in-flight limit until
+    /// the batch is delivered or rejected.
     pub bytes: usize,
     /// The caller of each write and read, in the order of the batch.
     pub callers: Vec<Caller>,
-    /// The reads, encoded like logged commands although they are not logged.
+    /// The reads, in the same encoding as the commands in a log entry.
     pub reads: Vec<u8>,
     /// Which shard runs which command. Set only if the node has several shards.
     pub plan: Option<Box<Plan>>,
 }
 
 impl BatchOrigin {
-    /// A copy without the writes.
+    /// Returns a copy that has only the batch's reads and their callers.
     pub fn only_reads(&self) -> BatchOrigin {
         BatchOrigin {
             core: self.core,
@@ -127,7 +129,7 @@ pub struct Caller {
     pub client: u64,
     /// The sequence number of the reply on its connection.
     pub seq: u32,
-    /// The core that owns the connection, and the tracking flag, encoded by [`Caller::pack_core`].
+    /// The core that owns the connection, and the `CLIENT TRACKING` flag, encoded by [`Caller::pack_core`].
     pub core: u8,
     /// True for a read, from [`BatchOrigin::reads`]; false for a write, from the payload.
     pub is_read: bool,
@@ -148,7 +150,7 @@ const TRACKING_BIT: u8 = 1 << 7;
 const _: () = assert!(CORES_MAX <= TRACKING_BIT as usize);
 
 impl Caller {
-    /// Packs a connection's core and whether its reads are tracked (`CLIENT TRACKING`).
+    /// Encodes the `core` field from a connection's core and whether its reads are tracked (`CLIENT TRACKING`).
     #[inline]
     pub fn pack_core(core: usize, tracks: bool) -> u8 {
         core as u8 | u8::from(tracks) << 7
@@ -186,7 +188,7 @@ impl Caller {
         (self.client >> 62 == 1).then_some((self.client & !WAITER_BIT, self.seq))
     }
 
-    /// Core that holds the connection.
+    /// The core that owns the client's connection.
     pub fn origin(&self) -> usize {
         (self.core & !TRACKING_BIT) as usize
     }

@@ -1,4 +1,4 @@
-//! Runs one command on one keyspace, and passes its reply to the shard's host.
+//! Runs one command on a shard's keyspace, and passes its reply to the shard's [`Host`].
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ use super::loan::{LoanId, ShardMessage};
 use super::ownership::ForwardedCommand;
 use super::worker::Shard;
 
-/// A shard's environment, which receives its replies, messages, changes and statistics.
+/// The shard's interface to the core (event-loop thread) that runs it. Receives the shard's replies, messages to other
+/// shards, key change events and statistics.
 pub trait Host: Listener {
     /// Replies to `caller` of a batch that core `origin` proposed. `write` appends the encoded reply.
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>));
@@ -33,19 +34,21 @@ pub trait Host: Listener {
         self.reply(origin, caller, &mut |out| encode_bulk(value, out));
     }
 
-    /// Forwards a command that did not run because another group serves its slot. That group will reply.
+    /// Forwards a command that did not run because another Raft group serves its hash slot. That group will reply.
     fn forward_misrouted(&mut self, _origin: usize, _forward: ForwardedCommand) {}
 
     /// Called when a split of the Raft group changes the slots that this node serves.
     fn on_slots_changed(&mut self, _at: ChangeOrigin, _before: SlotRange, _after: SlotRange) {}
 
-    /// Called when the entry of a forced recovery starts a new [generation](Catalog::generation).
+    /// Called when the log entry of a forced recovery (after a loss of quorum) starts a new
+    /// [generation](Catalog::generation).
     fn on_forced_recovery(&mut self, _at: ChangeOrigin, _generation: u32) {}
 
     /// Sends a message to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 
-    /// Receives this shard's part of the digest of `slice` after log `index`, which took `us` microseconds to compute.
+    /// Receives the digest (checksum) of this shard's keys in the scan range `slice`, as of log `index`. Computing it
+    /// took `us` microseconds.
     fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, us: u64);
 
     /// Sets the delivery (committed entry or ordered reads) that subsequent commands belong to, if any.
@@ -55,10 +58,10 @@ pub trait Host: Listener {
     /// one.
     fn should_yield(&self) -> bool;
 
-    /// Counts untimed work of about `ns` nanoseconds toward [`Host::should_yield`].
+    /// Charges an estimated `ns` nanoseconds of untimed work to the work budget ([`Host::should_yield`]).
     fn charge(&mut self, _ns: u64) {}
 
-    /// Starts timing a command. Of short commands, only a sample is timed.
+    /// Starts timing a command. Fast commands are sampled, so only some of them are timed.
     fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
 
     /// As [`Listener::on_changes`], with the command's caller.
@@ -95,8 +98,8 @@ pub trait Host: Listener {
         reply: &Reply<'_>,
     );
 
-    /// Records that this shard ran a subrequest: the part of a multi-shard command that has this shard's keys, `args`.
-    /// Returns the nanoseconds that it took.
+    /// Records that this shard ran a subrequest: a multi-shard command restricted to this shard's keys, which are in
+    /// `args`. Returns the nanoseconds that it took.
     fn record_subrequest(
         &mut self,
         _spec: &Spec,
@@ -107,7 +110,8 @@ pub trait Host: Listener {
         0
     }
 
-    /// Records the multi-shard command at the start of `bytes`, which took `ns` on all shards together.
+    /// Records statistics for the multi-shard command at the start of `bytes`. `ns` is its execution time, summed over
+    /// all shards.
     fn record_multi_shard_command(
         &mut self,
         _spec: &Spec,
@@ -117,11 +121,11 @@ pub trait Host: Listener {
     ) {
     }
 
-    /// Counts reply bytes that did not go through [`Host::reply`] toward [`Host::should_yield`].
+    /// Charges reply bytes that did not go through [`Host::reply`] to the work budget ([`Host::should_yield`]).
     fn charge_reply_bytes(&mut self, _bytes: usize) {}
 
-    /// Reports that `caller` is now blocked, as `waiter` of this shard. Returns false if the client has disconnected,
-    /// and must not be queued. `may_end_now`: the command is retried immediately.
+    /// Reports that `caller` is now blocked on this shard, under the id `waiter`. Returns false if the client has
+    /// disconnected, and must not be queued. If `may_end_now` is set, the command is retried immediately.
     fn on_blocked(
         &mut self,
         origin: usize,
@@ -144,15 +148,16 @@ pub(super) struct Command<'d> {
     pub header: mutation::MutationHeader,
     pub bytes: &'d [u8],
     pub caller: Option<&'d Caller>,
-    /// The core that submitted the command.
+    /// The core (event-loop thread) that submitted the command.
     pub origin: usize,
-    /// The command's batch, if this node proposed it.
+    /// The node-local information about the command's batch, if this node proposed the batch.
     pub local_batch: Option<&'d BatchOrigin>,
     pub id: LoanId,
     pub now_ms: u64,
     pub seed: u64,
+    /// The key version that the command's writes get, derived from its log position.
     pub version: u64,
-    /// See [`Context::is_legacy`].
+    /// Whether the legacy release wrote the command to the log; see [`Context::is_legacy`].
     pub is_legacy: bool,
 }
 
@@ -225,8 +230,8 @@ impl<H: Host> Listener for CallerListener<'_, H> {
 }
 
 impl<'d> Command<'d> {
-    /// Builds a command from a delivery. `ordinal` is its index in the delivery; `writes` is the number of logged
-    /// commands before it.
+    /// Builds a command from a delivery. `ordinal` is its index in the delivery; `writes` is the number of writes
+    /// before it in the delivery.
     #[inline]
     pub fn from_delivery(
         delivery: &Delivery,
@@ -252,7 +257,7 @@ impl<'d> Command<'d> {
     }
 
     /// Picks the command's random generator. A read uses `shard_rng`, so that successive reads differ. A write uses
-    /// `log_rng`, seeded from the entry, so that all replicas agree.
+    /// `log_rng`, seeded from the log entry, so that all replicas agree.
     #[inline]
     pub fn rng<'r>(&self, shard_rng: &'r mut Rng, log_rng: &'r mut Rng) -> &'r mut Rng {
         match self.caller {
@@ -313,10 +318,10 @@ impl Shard {
         host: &mut impl Host,
     ) {
         #[cfg(feature = "sim")]
-        self.report_served(command);
+        self.report_served_slot(command);
         let spec = command.spec;
         match spec.blocking.is_some()
-            || (self.waiting.may_have_waiters() && self.may_end_waits(command))
+            || (self.waiting.may_have_waiters() && self.may_unblock_waiters(command))
         {
             true => self.execute_with_waiters(command, others, host),
             false => self.run_command(command, others, host),
@@ -380,7 +385,7 @@ pub(super) fn finish_command(
     reply: &Reply<'_>,
     host: &mut impl Host,
 ) {
-    // Encoding a long reply counts toward the command's duration.
+    // The time to encode a large reply counts toward the command's duration.
     let timing = timing.or_start_if(reply.is_long());
     match (command.caller, reply) {
         (Some(caller), Reply::Shared(value)) => host.reply_shared(command.origin, caller, value),

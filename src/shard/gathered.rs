@@ -1,8 +1,9 @@
-//! Gathers all keyspaces on one shard, once for a run of consecutive commands that may touch any key.
+//! Runs commands that may touch any key. Every other shard *lends* its keyspace: it moves the keyspace to one shard,
+//! which runs the command and then gives the keyspace back. Consecutive such commands share one loan.
 //!
-//! Scripts, and transactions with scripts, look up their keys in any keyspace
-//! ([`Context::other_keyspaces`](crate::command::Context::other_keyspaces)). So shard 0 can run all of them, and runs
-//! consecutive ones before it returns the keyspaces. The other shards then skip those commands.
+//! Scripts, and transactions with scripts, can look up their keys in any shard's keyspace
+//! ([`Context::other_keyspaces`](crate::command::Context::other_keyspaces)). So shard 0 can run all of them, and runs a
+//! whole sequence of them before it gives back the keyspaces. The other shards then skip those commands.
 
 use std::sync::Arc;
 
@@ -21,15 +22,17 @@ pub(super) struct GatheredKeyspaces {
     others: Vec<Keyspace>,
     /// The lending shards, and whether each has blocked clients.
     lenders: Vec<(usize, bool)>,
-    /// The command for which the keyspaces were moved here, and the last command that has run on them.
+    /// The command for which the keyspaces were moved here.
     first_command: LoanId,
+    /// The last command that has run on the gathered keyspaces.
     last_command: LoanId,
-    /// The catalog that the other shards still have.
+    /// The catalog (replicated state other than keys) as of the start of the loan. The other shards still have this
+    /// copy, so they must be sent the new one if a command changes it.
     catalog: Arc<Catalog>,
 }
 
 /// Whether the command looks up its keys itself, so that any shard that holds all keyspaces can run it.
-pub(super) fn runs_on_any_shard(spec: &Spec) -> bool {
+pub(super) fn can_run_on_any_shard(spec: &Spec) -> bool {
     spec.id == EXEC_ID || spec.group == Group::Scripting || is_replicaof_command(spec)
 }
 
@@ -41,7 +44,7 @@ impl Shard {
         through.is_some_and(|through| id == (through.0, through.1 + 1))
     }
 
-    /// Runs a command that may touch any key, once every keyspace is here.
+    /// Runs a command that may touch any key, once all other shards have lent their keyspaces to this one.
     pub(super) fn run_on_all_keyspaces(
         &mut self,
         command: &Command<'_>,
@@ -52,21 +55,21 @@ impl Shard {
             None if self.loans.get(&command.id).map_or(0, Vec::len) < self.shards - 1 => {
                 return Step::Stalled;
             }
-            None => self.gather(command.id),
+            None => self.gather_keyspaces(command.id),
         };
         self.waiting.set_lenders(gathered.lenders.clone());
         self.execute(command, &mut gathered.others, host);
         gathered.last_command = command.id;
         self.gathered = Some(gathered);
         let update = self.waiting.take_update();
-        if update.is_some() || !runs_on_any_shard(command.spec) {
+        if update.is_some() || !can_run_on_any_shard(command.spec) {
             self.return_keyspaces(update, host);
         }
         Step::Done
     }
 
     /// Collects the keyspaces lent for command `id`.
-    fn gather(&mut self, id: LoanId) -> GatheredKeyspaces {
+    fn gather_keyspaces(&mut self, id: LoanId) -> GatheredKeyspaces {
         let mut others: Vec<Keyspace> = (0..self.shards).map(|_| Keyspace::placeholder()).collect();
         let mut lenders = Vec::with_capacity(self.shards);
         for (from, loan, has_waiters) in self.loans.remove(&id).unwrap_or_default() {
@@ -84,7 +87,8 @@ impl Shard {
         }
     }
 
-    /// Returns the gathered keyspaces to their shards, with the last command's `update` for the wait queues.
+    /// Returns the gathered keyspaces to their shards, with the last command's `update` for the queues of blocked
+    /// clients.
     pub(super) fn return_keyspaces(
         &mut self,
         update: Option<Arc<WaitUpdate>>,

@@ -1,7 +1,7 @@
 //! Snapshot installation: replaces a shard's keyspace with its part of another node's checkpoint.
 //!
-//! Reads wait from the moment the shard starts. The old keyspace is dropped first, because both may not fit in memory.
-//! Later log entries are applied once every shard has loaded its part.
+//! Reads wait from the moment the shard starts the installation. The old keyspace is dropped first, because the old and
+//! the new one may not fit in memory together. Later log entries are applied once every shard has loaded its part.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub enum InstallStep {
     Idle,
     /// A chunk was loaded.
     Chunk,
-    /// No chunk is available. Resume when the reader is ready for this shard.
+    /// No chunk is available. Resume when the reader has the next chunk for this shard.
     Pending(Arc<SnapshotReader>),
     /// Every shard has loaded its part and work resumes, or this shard has hit a fatal error.
     End,
@@ -25,7 +25,7 @@ pub enum InstallStep {
 
 impl Shard {
     /// Drops the old keyspace and blocks all work. Does nothing if already started, or while another shard has borrowed
-    /// keys: they would be returned into the new keyspace.
+    /// some of this shard's keys for a cross-shard command: those old keys would be returned into the new keyspace.
     pub(super) fn start_install(&mut self) {
         if self.is_installing_snapshot || !self.lent_keys.is_empty() {
             return;

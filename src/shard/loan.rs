@@ -14,7 +14,7 @@ use super::waiting::{WaitMessage, WaitUpdate};
 /// Identifies a loan by the command that needs it.
 pub type LoanId = CommandId;
 
-/// A database and a reference to a key, for lookups in the set of lent keys without a copy.
+/// A database number and a key slice, for lookups in the set of lent keys without copying the key.
 #[derive(Hash)]
 pub(super) struct KeyRef<'k>(pub u8, pub &'k [u8]);
 
@@ -26,7 +26,7 @@ impl hashbrown::Equivalent<(u8, Vec<u8>)> for KeyRef<'_> {
 
 /// The data that a participant moves to the coordinator.
 pub enum Loan {
-    /// The participant's keys that the command names.
+    /// The participant's keys that appear in the command's arguments.
     Keys(Vec<LentKey>),
     /// The participant's entire keyspace, for a command that may touch any key.
     Keyspace(Box<Keyspace>),
@@ -41,15 +41,16 @@ pub enum ShardMessage {
         loan: Loan,
         has_waiters: bool,
     },
-    /// Coordinator to participant: returns the loan, with an update for the wait queues. An entire keyspace may have
-    /// been used for all commands up to `through`.
+    /// Coordinator to participant: returns the loan, with an update for the queues of blocked clients. If the loan is
+    /// an entire keyspace, the coordinator has run all commands up to `through` on it, and the participant skips them.
     Return {
         id: LoanId,
         through: LoanId,
         loan: Loan,
         update: Option<Arc<WaitUpdate>>,
     },
-    /// Coordinator to participants, before it returns their keyspaces: the command has changed the catalog.
+    /// Coordinator to participants, before it returns their keyspaces: the command has changed the catalog (the
+    /// replicated state other than keys).
     CatalogChanged(Arc<Catalog>),
     /// Participant to coordinator: its reply to a command that ran on every shard, and whether the command woke a
     /// blocked client there.

@@ -1,14 +1,15 @@
-//! A shard: hosts a keyspace on a core and runs commands on it in the order of the log.
+//! A shard: the partition of a node's keyspace that one core (event-loop thread) owns. It runs commands on its keys in
+//! log order.
 //!
 //! A *delivery* is a committed entry, or reads ordered between entries. Deliveries arrive in log order. With several
 //! shards, each batch of commands has a *plan* that assigns them to shards (`plan.rs`), and a shard runs only those on
 //! its own *worklist* (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
-//! - **As subrequests** (`subrequests.rs`): each shard runs the command on its own keys, if the keys are independent.
-//!   This covers `MGET`, `MSET`, `DEL` and most transactions.
+//! - **As subrequests** (`subrequests.rs`): each shard runs the command on its own keys, if the effect on one key does
+//!   not depend on the others. This covers `MGET`, `MSET`, `DEL` and most transactions.
 //! - **On lent keys** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
 //!   they move the keys to one shard, the coordinator, and get them back afterwards. Such a move is a *loan*.
-//! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. Only a pointer moves, and the other
-//!   shards serve nothing meanwhile. Consecutive scripts share one such loan.
+//! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. The other shards lend their entire
+//!   keyspaces, which moves only a pointer, and serve nothing meanwhile. Consecutive scripts share one such loan.
 //!
 //! Invariants
 //! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the

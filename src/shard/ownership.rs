@@ -1,4 +1,5 @@
-//! Checks slot ownership when a command is applied, in a cluster whose slots are divided among several Raft groups.
+//! Checks hash slot ownership when a command is applied, in a cluster whose slots are divided among several Raft
+//! groups.
 //!
 //! The node that accepts a command routes it, but a group split that moves its slot may commit before the command does.
 //! So every replica checks again at the command's log position. A command whose slot has moved changes nothing, and is
@@ -19,13 +20,15 @@ use super::worker::Shard;
 #[derive(Debug)]
 pub struct ForwardedCommand {
     pub caller: Caller,
-    /// Determines the target slot.
+    /// Where the command must run, which determines the target group.
     pub placement: Placement,
-    /// The command, encoded as a mutation. Empty if it cannot be forwarded, in which case its client gets `MOVED`.
+    /// The command, in the encoding of the Raft log. Empty if it cannot be forwarded, in which case its client gets
+    /// `MOVED`.
     pub command: Vec<u8>,
     pub durability: Durability,
-    /// The group that returned the command, if its split was not yet committed or aborted. If the split is aborted, the
-    /// command must not run in that group, because its connection's later commands may already have run there.
+    /// The Raft group that declined to run the command, if that group's split was not yet committed or aborted. If the
+    /// split is then aborted, the command must not run in that group, because later commands of the same connection may
+    /// already have run there.
     pub returned_by_group: Option<u16>,
 }
 
@@ -72,7 +75,7 @@ impl Shard {
             return;
         };
         if let Some(id) = caller.waiter() {
-            return self.cancel_retry(id, command, unblock_reason(target), host);
+            return self.end_wait_without_retry(id, command, unblock_reason(target), host);
         }
         if target.is_refused() {
             let error = placement_error(target);
@@ -102,11 +105,11 @@ impl Shard {
         host.forward_misrouted(command.origin, forward);
     }
 
-    /// Ends the waits for keys that this group no longer serves.
+    /// Unblocks the clients blocked on keys whose slots this group no longer serves.
     pub fn end_misplaced_waits(&mut self, host: &mut impl Host) {
         let slots = self.catalog.slots();
         let misplaced = |(id, waiter): (_, &Waiter)| {
-            let target = placement_of(waiter);
+            let target = placement_of_waiter(waiter);
             (!target.is_within(slots)).then_some((id, target))
         };
         let mut ended: Vec<_> = self.waiting.waiters.iter().filter_map(misplaced).collect();
@@ -120,7 +123,7 @@ impl Shard {
 #[cfg(feature = "sim")]
 impl Shard {
     /// Tells the simulator the slot of a command that is about to run.
-    pub(super) fn report_served(&mut self, command: &Command<'_>) {
+    pub(super) fn report_served_slot(&mut self, command: &Command<'_>) {
         use crate::raft::probe::{Guarantee, report};
         let none = SlotRange { start: 0, end: 0 };
         if let Some(Placement::Slot(slot)) = self.placement_outside(command, none) {
@@ -129,8 +132,8 @@ impl Shard {
         }
     }
 
-    /// The slots that the group serves. `None` while a split or bootstrap is unfinished, or a key of another group
-    /// remains.
+    /// The slots that the group serves. `None` while a group split or cluster bootstrap is unfinished, or while this
+    /// shard still stores a key of another group.
     pub fn converged_slots(&self) -> Option<SlotRange> {
         let (catalog, slots) = (&self.catalog, self.catalog.slots());
         let mut entries = self.keyspace.databases().flat_map(|db| db.table().iter());
@@ -139,7 +142,7 @@ impl Shard {
     }
 }
 
-fn placement_of(waiter: &Waiter) -> Placement {
+fn placement_of_waiter(waiter: &Waiter) -> Placement {
     let mut spans = Vec::new();
     let header = mutation::parse_header(&waiter.command);
     let args = header.and_then(|header| mutation::parse_args(&waiter.command, header, &mut spans));
@@ -153,7 +156,8 @@ fn unblock_reason(target: Placement) -> UnblockReason {
     }
 }
 
-/// Redirects a blocked client, and marks the caller as internal so that the shard's reply is discarded.
+/// Redirects a blocked client with `MOVED`. Replaces its client id with `INTERNAL_CLIENT`, so that the shard's reply is
+/// discarded.
 pub(super) fn redirect(waiter: &mut Waiter, target: Placement, host: &mut impl Host) {
     host.forward_misrouted(
         waiter.origin,

@@ -1,9 +1,10 @@
 //! Assigns a batch's commands to shards. One pass over the batch builds a *plan*, which gives each shard the list of
 //! its own commands, its *worklist*.
 //!
-//! The core that accepted the batch builds the plan; the core that runs Raft builds it for batches of other nodes. A
-//! plan depends on the node's number of shards and is never logged. It does not depend on the log position: commands
-//! whose shards depend on the catalog are in every worklist.
+//! The core (event-loop thread) that received the batch from clients builds the plan; the core that runs Raft builds it
+//! for batches of other nodes. A plan depends on the node's number of shards and is never written to the Raft log. It
+//! does not depend on the log position either: if a command's shards depend on the catalog (replicated state other than
+//! keys, such as scripts), the command is in every worklist.
 //!
 //! A command with independent keys on several shards is divided into one *subrequest* per shard. Its *units* are its
 //! keys, its key-value pairs or, for a transaction, its queued commands.
@@ -24,8 +25,8 @@ use super::delivery::BatchOrigin;
 #[derive(Debug, Clone, Copy)]
 pub struct PlanOptions {
     pub layout: Layout,
-    /// The change feed or keyspace notifications expose the order of a command's changes, so no write is divided into
-    /// subrequests.
+    /// Whether a write must change its keys in the original order, because the change feed or keyspace notifications
+    /// expose that order. If so, no write is divided into subrequests.
     pub keeps_change_order: bool,
 }
 
@@ -44,19 +45,20 @@ impl PlanOptions {
 pub struct Plan {
     /// All worklists, concatenated by shard. Each is in the order of the batch.
     items: Vec<WorkItem>,
-    /// Where each shard's items end.
+    /// For each shard, the end of its worklist in `items`.
     worklist_ends: Vec<u32>,
     /// The arguments of the subrequests.
-    spans: Vec<Span>,
+    subrequest_spans: Vec<Span>,
     pub(super) multi_shard_commands: Vec<MultiShardCommand>,
-    /// The shard of each unit of the multi-shard commands.
+    /// For each unit (key, pair or queued command) of the multi-shard commands, the shard that owns it.
     owners: Vec<u8>,
     scripts: Vec<ScriptName>,
-    /// The number of commands in the batch. `write_count` excludes the reads.
+    /// The number of commands in the batch, reads included.
     pub(super) command_count: u32,
     pub(super) write_count: u32,
-    /// The shards that have a worklist, and the subset that has a subrequest.
+    /// The shards whose worklist is not empty.
     pub(super) involved_shards: ShardSet,
+    /// The shards that have at least one subrequest.
     pub(super) subrequest_shards: ShardSet,
     /// The shard that combines the replies of subrequests: the shard on the clients' core if there is one, else 0.
     pub(super) collector: usize,
@@ -67,7 +69,7 @@ pub struct Plan {
 pub(super) struct WorkItem {
     /// Byte offset into the batch's writes, or into its reads.
     pub offset: u32,
-    /// The number of earlier commands in the batch. `writes_before` excludes the reads.
+    /// The number of earlier commands in the batch, reads included.
     pub ordinal: u32,
     pub writes_before: u32,
     pub work: Work,
@@ -79,17 +81,17 @@ pub(super) enum Work {
     /// All keys are on this shard.
     SingleShard,
     /// The shard runs the command on its own keys. `command_index` indexes the plan's multi-shard commands, and
-    /// `start..end` is the range of the arguments in the plan's spans.
+    /// `start..end` is the range of the arguments in `Plan::subrequest_spans`.
     Subrequest {
         command_index: u32,
         start: u32,
         end: u32,
     },
-    /// The shard lends its keys to `coordinator`, or runs the command if it is the coordinator.
+    /// The shard lends (temporarily moves) its keys to `coordinator`, or runs the command if it is the coordinator.
     Loan { coordinator: u8 },
     /// A script whose declared keys are all in one slot, which shard `home` owns. `name` indexes the plan's scripts.
     Script { name: u32, home: u8 },
-    /// The role is determined at the command's log position.
+    /// The shard's role is determined only when the command is applied.
     Unplanned,
 }
 
@@ -101,6 +103,7 @@ pub(super) struct MultiShardCommand {
     pub offset: u32,
     pub ordinal: u32,
     pub shards: ShardSet,
+    /// The range of this command's units in the plan's `owners`.
     owners: Range<usize>,
 }
 
@@ -145,8 +148,8 @@ impl Plan {
                 is_read || !routing.keeps_change_order,
                 &mut spans,
             ) else {
-                // The command is malformed. Every shard stops at it and reports a fault.
-                planner.push_all(item);
+                // The command is malformed. Every shard stops at it and reports a fatal error.
+                planner.push_to_all_shards(item);
                 break;
             };
             *at += length;
@@ -167,7 +170,7 @@ impl Plan {
     /// The arguments of a subrequest of the command at the start of `bytes`.
     #[inline]
     pub(super) fn args<'a>(&'a self, bytes: &'a [u8], start: u32, end: u32) -> Args<'a> {
-        Args::new(bytes, &self.spans[start as usize..end as usize])
+        Args::new(bytes, &self.subrequest_spans[start as usize..end as usize])
     }
 
     /// The shard of each key, pair or queued command.
@@ -187,8 +190,9 @@ struct Planner {
     shards: usize,
     /// The work items in the order of the batch, each with its shard.
     items: Vec<(u8, WorkItem)>,
-    /// The shard that runs all of the batch's commands that borrow keys. With a single coordinator, the other shards
-    /// can run ahead, so it does not wait for each loan separately.
+    /// The shard that runs all of the batch's commands that borrow keys from other shards. With a single coordinator,
+    /// the other shards can run ahead and lend their keys early, so the coordinator does not wait for each loan
+    /// separately.
     coordinator: Option<usize>,
     /// Scratch space: the shard and the first argument's index of each unit.
     units: Vec<(u8, u32)>,
@@ -197,7 +201,7 @@ struct Planner {
 }
 
 impl Planner {
-    /// Routes the command at the start of `bytes`, and returns its length; `None` if it is unreadable.
+    /// Routes the command at the start of `bytes`, and returns its length; `None` if it is malformed.
     #[inline]
     fn route(
         &mut self,
@@ -223,14 +227,14 @@ impl Planner {
                 name: self.plan.scripts.len() as u32 - 1,
                 home: shard_of(slot, self.shards) as u8,
             };
-            self.push_all(WorkItem { work, ..item });
+            self.push_to_all_shards(WorkItem { work, ..item });
         } else if !allows_subrequests || self.route_subrequests(item, spec, args).is_none() {
             self.route_by_keys(item, spec, header.db, args);
         }
         Some(header.length)
     }
 
-    /// Routes a command as subrequests, or whole if one shard has all its keys. `None` if it cannot be divided.
+    /// Routes a command as subrequests, or undivided if one shard has all its keys. `None` if it cannot be divided.
     fn route_subrequests(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
         let kind = MultiShardKind::for_request(spec, args)?;
         let (first, step) = kind.unit_layout();
@@ -238,7 +242,7 @@ impl Planner {
         self.units.clear();
         for at in (first..args.len()).step_by(step) {
             let shard = match kind {
-                MultiShardKind::Queued => self.shard_of_queued(args.get(at))?,
+                MultiShardKind::Queued => self.shard_of_queued_command(args.get(at))?,
                 _ => shard_of(slot_of(args.get(at)), self.shards),
             };
             shards.insert(shard);
@@ -261,12 +265,12 @@ impl Planner {
         });
         self.units.sort_unstable();
         for units in self.units.chunk_by(|one, next| one.0 == next.0) {
-            let start = plan.spans.len() as u32;
-            plan.spans.push(args.spans()[0]);
+            let start = plan.subrequest_spans.len() as u32;
+            plan.subrequest_spans.push(args.spans()[0]);
             for (_, at) in units {
-                plan.spans.extend(&args.spans()[*at as usize..][..step]);
+                plan.subrequest_spans.extend(&args.spans()[*at as usize..][..step]);
             }
-            let end = plan.spans.len() as u32;
+            let end = plan.subrequest_spans.len() as u32;
             let work = Work::Subrequest {
                 command_index,
                 start,
@@ -278,7 +282,7 @@ impl Planner {
     }
 
     /// The shard of a transaction's queued command. `None` unless it can run independently on exactly one shard.
-    fn shard_of_queued(&mut self, queued: &[u8]) -> Option<usize> {
+    fn shard_of_queued_command(&mut self, queued: &[u8]) -> Option<usize> {
         let (spec, db, args) = decode_queued_command(queued, &mut self.queued_spans)?;
         let (shards, first) = key_shards(spec, db, args, self.shards)?;
         (MultiShardKind::is_independent(spec) && shards.len() == 1).then_some(first)
@@ -286,7 +290,7 @@ impl Planner {
 
     fn route_by_keys(&mut self, item: WorkItem, spec: &Spec, db: u8, args: Args<'_>) {
         let Some((mut shards, first)) = key_shards(spec, db, args, self.shards) else {
-            return self.push_all(item);
+            return self.push_to_all_shards(item);
         };
         if shards.len() < 2 {
             return self.push(first, item, Work::SingleShard);
@@ -308,7 +312,7 @@ impl Planner {
         self.items.push((shard as u8, WorkItem { work, ..item }));
     }
 
-    fn push_all(&mut self, item: WorkItem) {
+    fn push_to_all_shards(&mut self, item: WorkItem) {
         self.items
             .extend((0..self.shards).map(|shard| (shard as u8, item)));
     }
@@ -343,7 +347,7 @@ impl Planner {
 }
 
 /// The shards of a command's keys, and the shard of its first key (0 if it has no keys). `None` if the command may
-/// touch keys that it does not name.
+/// touch keys that are not in its arguments.
 fn key_shards(spec: &Spec, db: u8, args: Args<'_>, count: usize) -> Option<(ShardSet, usize)> {
     let (mut shards, mut first) = (ShardSet::default(), None);
     let scope = for_each_db_key_without_catalog(spec, db, args, &mut |_, key| {

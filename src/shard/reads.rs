@@ -1,6 +1,7 @@
-//! Direct reads, which bypass the log. Such a read waits until the shard has applied everything up to its *fence*, a
-//! delivery id that keeps multi-shard commands atomic (`router.rs`). It also waits for any of its keys that another
-//! shard has borrowed.
+//! Direct reads, which bypass the log. Such a read waits until the shard has passed its *fence*: the id of the last
+//! *delivery* (a committed entry, or ordered reads) that must be applied first, so that multi-shard commands appear
+//! atomic (`router.rs`). A read also waits while any of its keys is *lent*: moved to another shard for a cross-shard
+//! command.
 
 use super::delivery::Caller;
 use super::execute::{Command, Host};
@@ -16,18 +17,18 @@ pub(super) struct DeferredRead {
 }
 
 impl Shard {
-    /// Makes this shard use the fences that the node's router advances.
+    /// Sets the fences that this shard checks. They are shared with the node's router, which advances them.
     pub fn set_fences(&mut self, fences: Fences) {
         self.fences = fences;
     }
 
-    /// Whether a new read must wait for a delivery, or queue after reads that do.
+    /// Whether a new read must wait for a delivery, or queue behind earlier reads that are still waiting for one.
     #[inline]
     pub fn is_fenced(&self) -> bool {
         self.fences.get(self.id) > self.finished_delivery_id || !self.fenced_reads.is_empty()
     }
 
-    /// The delivery that a read which starts now must wait for.
+    /// The id of the delivery that a read which starts now must wait for.
     pub fn fence(&self) -> u64 {
         self.fences.get(self.id)
     }
@@ -48,7 +49,7 @@ impl Shard {
             .push_back((self.fences.get(self.id), read));
     }
 
-    /// Runs a direct read immediately, or defers it until its fence is passed and its keys are returned.
+    /// Runs a direct read immediately, or defers it until its fence is passed and none of its keys is lent.
     pub fn read(
         &mut self,
         origin: usize,
@@ -59,7 +60,7 @@ impl Shard {
     ) {
         match self.is_fenced() {
             true => self.fence_read(origin, caller, bytes.to_vec(), now_ms),
-            false => self.read_unfenced(origin, caller, bytes, now_ms, host),
+            false => self.read_past_fence(origin, caller, bytes, now_ms, host),
         }
     }
 
@@ -70,21 +71,21 @@ impl Shard {
             && *fence <= self.finished_delivery_id
             && let Some((_, read)) = self.fenced_reads.pop_front()
         {
-            self.read_unfenced(read.origin, read.caller, &read.bytes, read.now_ms, host);
+            self.read_past_fence(read.origin, read.caller, &read.bytes, read.now_ms, host);
         }
     }
 
-    /// Runs the held reads whose keys have been returned.
+    /// Runs the reads that were waiting for lent keys, if those keys have been returned.
     pub(super) fn run_held_reads(&mut self, now_ms: u64, host: &mut impl Host) {
         for _ in 0..self.held_reads.len() {
             if let Some(read) = self.held_reads.pop_front() {
-                self.read_unfenced(read.origin, read.caller, &read.bytes, now_ms, host);
+                self.read_past_fence(read.origin, read.caller, &read.bytes, now_ms, host);
             }
         }
     }
 
     #[inline]
-    fn read_unfenced(
+    fn read_past_fence(
         &mut self,
         origin: usize,
         caller: Caller,

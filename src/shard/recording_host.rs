@@ -1,4 +1,5 @@
-//! Wraps a command's host to buffer the reply and record the keys that may unblock a blocked client (a *waiter*).
+//! A [`Host`] wrapper that buffers a command's reply, and records the changed keys that may unblock a blocked client (a
+//! *waiter*).
 
 use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
@@ -13,8 +14,8 @@ use super::execute::Host;
 use super::loan::ShardMessage;
 use super::waiting::ReadyKeys;
 
-/// The events that can unblock a waiter. Deletions are included because a consumer group's reader gets an error when
-/// its stream is deleted.
+/// The events that can unblock a waiter. Deletions are included because a client blocked in `XREADGROUP` gets an error
+/// when its stream is deleted.
 const UNBLOCKING_EVENTS: EventSet = EventSet::from_events(&[
     Event::Created,
     Event::Written,
@@ -30,26 +31,26 @@ pub(super) struct RecordingHost<'h, H> {
     host: &'h mut H,
     /// Whether this is a blocking command, for which a null reply means that it must block. Its statistics are then
     /// recorded when the wait ends.
-    may_wait: bool,
+    is_blocking_command: bool,
     pub reply: Option<Vec<u8>>,
     pub ready_keys: Vec<ReadyKeys>,
 }
 
 impl<'h, H: Host> RecordingHost<'h, H> {
-    pub fn new(host: &'h mut H, may_wait: bool) -> Self {
+    pub fn new(host: &'h mut H, is_blocking_command: bool) -> Self {
         RecordingHost {
             host,
-            may_wait,
+            is_blocking_command,
             reply: None,
             ready_keys: Vec::new(),
         }
     }
 
-    /// Whether the command found nothing and must block.
-    pub fn has_to_wait(&self) -> bool {
+    /// Whether the command found no data and must block.
+    pub fn must_block(&self) -> bool {
         let null: [&[u8]; 3] = [b"*-1\r\n", b"$-1\r\n", b"_\r\n"];
         let is_null = |reply: &Vec<u8>| null.contains(&&reply[..]);
-        self.may_wait && self.reply.as_ref().is_some_and(is_null)
+        self.is_blocking_command && self.reply.as_ref().is_some_and(is_null)
     }
 }
 
@@ -93,7 +94,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         let may_serve = spec.may_serve_waiters();
         let may_end_wait = |change: &&Change| match change.event {
             Event::Expired => true,
-            // The previous value may have been a stream.
+            // The previous value may have been a stream, whose removal unblocks `XREADGROUP` with an error.
             Event::Written | Event::Removed => may_serve || spec.group != Group::Stream,
             _ => may_serve,
         };
@@ -143,7 +144,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         timing: Timing,
         reply: &Reply<'_>,
     ) {
-        if !self.has_to_wait() {
+        if !self.must_block() {
             self.host.record_command(spec, args, caller, timing, reply);
         }
     }

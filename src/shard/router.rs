@@ -1,11 +1,11 @@
 //! Decides which shards get a delivery (a committed entry, or ordered reads), and keeps multi-shard commands atomic for
 //! *direct reads*, which bypass the log.
 //!
-//! Each shard runs its subrequest of a multi-shard command at its own time, and locks nothing. A direct read could
-//! therefore see one half of an `MSET`, or contradict the order that an `MGET` has seen. So before any shard gets a
-//! delivery with subrequests, each shard's *fence* is set to the id of the last delivery that has work for it. A direct
-//! read waits until its shard has finished that delivery. The whole log up to the multi-shard command thus takes effect
-//! at one instant.
+//! Each shard runs its subrequest of a multi-shard command at its own pace, and locks nothing. A direct read could
+//! therefore see a partly applied `MSET`, or see writes in a different order than an `MGET` did. So before any shard
+//! gets a delivery with subrequests, each shard's *fence* is set to the id of the last delivery that has work for it. A
+//! direct read waits until its shard has finished that delivery. The whole log up to the multi-shard command thus takes
+//! effect at one instant.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +32,7 @@ impl Fences {
     }
 }
 
-/// Routes deliveries to shards. Runs on the same core as Raft.
+/// Routes deliveries to shards. Runs on the core (event-loop thread) that runs Raft.
 pub struct Router {
     shards: usize,
     fences: Fences,

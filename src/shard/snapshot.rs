@@ -1,5 +1,5 @@
-//! Takes a copy-on-write snapshot of a shard's keyspace at one log position, and writes it to a checkpoint in small
-//! slices between commands.
+//! Takes a copy-on-write snapshot of a shard's keyspace at one log position, and writes it to a checkpoint between
+//! commands, in small *slices* of one checkpoint chunk each.
 //!
 //! When a command changes a key that the snapshot has not written yet, the old value is saved as a *pre-image*.
 
@@ -15,10 +15,11 @@ use crate::storage::checkpoint::{ChunkSink, PutError};
 use super::delivery::Delivery;
 use super::worker::Shard;
 
-/// Writing a snapshot may use at most `1 / TIME_SHARE_DIVISOR` of a shard's time.
-const TIME_SHARE_DIVISOR: u32 = 4;
+/// Writing a snapshot may use at most `1 / SNAPSHOT_TIME_DIVISOR` of a shard's time.
+const SNAPSHOT_TIME_DIVISOR: u32 = 4;
 
-/// The most lost time that a snapshot catches up on, after a cross-shard command has suspended its shard.
+/// While a cross-shard command suspends the shard, the snapshot falls behind schedule. It makes up for at most this
+/// much of that delay.
 const CATCH_UP_MAX: Duration = Duration::from_millis(8);
 
 /// The slice size while catching up.
@@ -27,7 +28,7 @@ const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
 /// A snapshot that is being written.
 pub struct RunningSnapshot {
     sink: ChunkSink,
-    /// A slice that the full sink did not accept.
+    /// A chunk that the sink rejected because it was full. The next step retries it.
     pending_chunk: Option<Vec<u8>>,
     scan_done: bool,
     /// The earliest time for the next slice.
@@ -42,13 +43,14 @@ pub enum SnapshotStep {
     Slice,
     /// The sink is full. Resume when it has capacity for this many bytes.
     Full(ChunkSink, usize),
-    /// The shard's part is complete, or the checkpoint failed.
+    /// The shard has written its whole snapshot, or the checkpoint failed.
     End(Result<(), String>),
 }
 
 impl Shard {
-    /// Starts a snapshot of the current state, if `delivery` requests one and none is running. Returns false while
-    /// another shard has borrowed keys, since they belong to that state.
+    /// Starts a snapshot of the current state, if `delivery` requests one and none is running. Returns false, and
+    /// starts nothing, while another shard has borrowed some of this shard's keys, because the snapshot must include
+    /// them.
     pub(super) fn start_snapshot(&mut self, delivery: &Delivery) -> bool {
         if !self.lent_keys.is_empty() {
             return false;
@@ -69,8 +71,9 @@ impl Shard {
         true
     }
 
-    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and lists the databases that inherit
-    /// their unchanged keys from the previous checkpoint: those in `database_mask` (bit n for database n).
+    /// The chunk that precedes the keys. On shard 0 it holds the catalog (replicated state other than keys). It also
+    /// lists the databases that inherit their unchanged keys from the previous checkpoint: those in `database_mask`
+    /// (bit n for database n).
     pub(super) fn first_chunk(&self, database_mask: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
@@ -97,7 +100,7 @@ impl Shard {
         self.advance_applied(index);
     }
 
-    /// Whether deliveries must wait until the saved pre-images of changed keys are written out.
+    /// Whether applying further log entries must wait until the saved pre-images of changed keys are written out.
     pub(super) fn is_snapshot_lagging(&self) -> bool {
         self.snapshot.is_some() && self.keyspace.pre_image_bytes() > SNAPSHOT_PRE_IMAGE_BYTES_MAX
     }
@@ -126,8 +129,8 @@ impl Shard {
     }
 
     /// Writes the slices that fell due while a cross-shard command suspended the shard. The next such command may
-    /// suspend it again before the core calls [`Shard::snapshot_step`], so a stream of them would starve the
-    /// checkpoint.
+    /// suspend the shard again before the event loop calls [`Shard::snapshot_step`], so without this a series of such
+    /// commands would starve the checkpoint.
     pub(super) fn catch_up_snapshot(&mut self) {
         let Some(snapshot) = &self.snapshot else {
             return;
@@ -140,7 +143,7 @@ impl Shard {
                 SnapshotStep::End(result) => return self.snapshot_result = Some(result),
                 SnapshotStep::Idle | SnapshotStep::Full(..) => return,
             }
-            let has_caught_up = started.elapsed() * TIME_SHARE_DIVISOR >= late.min(CATCH_UP_MAX);
+            let has_caught_up = started.elapsed() * SNAPSHOT_TIME_DIVISOR >= late.min(CATCH_UP_MAX);
             match &mut self.snapshot {
                 Some(snapshot) if !has_caught_up => snapshot.next_slice_at = started,
                 _ => return,
@@ -153,7 +156,7 @@ impl Shard {
         if let Some(result) = self.snapshot_result.take() {
             return SnapshotStep::End(result);
         }
-        // While another shard has borrowed the keyspace, it has the snapshot's state too.
+        // The snapshot's progress is stored in the keyspace, which another shard may have borrowed.
         if self.suspended_by.is_some() {
             return SnapshotStep::Idle;
         }
@@ -181,7 +184,7 @@ impl Shard {
         match snapshot.sink.try_put(chunk) {
             Ok(()) => {
                 snapshot.next_slice_at =
-                    started + started.elapsed().max(Duration::from_micros(1)) * TIME_SHARE_DIVISOR;
+                    started + started.elapsed().max(Duration::from_micros(1)) * SNAPSHOT_TIME_DIVISOR;
                 SnapshotStep::Slice
             }
             Err(PutError::Full(chunk)) => {

@@ -24,16 +24,17 @@ use super::worklist::locate_command;
 /// One shard's results for the multi-shard commands of a batch, in the order of the commands.
 #[derive(Default)]
 pub struct SubrequestOutputs {
-    /// For each subrequest: its integer reply (`Sum`), the byte length of each reply (`Values`, `Queued`) or nothing
-    /// (`Pairs`); then its execution time in ns.
+    /// For each subrequest, the numbers of its result, followed by its execution time in ns. The result is one count
+    /// for [`MultiShardKind::Sum`], the byte length of each reply for [`MultiShardKind::Values`] and
+    /// [`MultiShardKind::Queued`], and empty for [`MultiShardKind::Pairs`].
     numbers: Vec<u64>,
     /// The encoded replies, concatenated.
     replies: Vec<u8>,
-    /// Ordinals in the batch of the commands that were rejected. They have no results.
+    /// The commands that were rejected, by their index in the batch. They have no results.
     pub(super) rejected_ordinals: Vec<u32>,
-    /// Ordinals in the delivery of the commands that woke a blocked client. Their replies wait until that client is
-    /// served.
-    waking_ordinals: Vec<u32>,
+    /// The commands that woke a blocked client, by their index in the delivery (the log entry with its ordered reads).
+    /// Their replies wait until that client is served.
+    unblocking_command_ordinals: Vec<u32>,
 }
 
 /// The message that carries one shard's [`SubrequestOutputs`] to the collector.
@@ -68,13 +69,13 @@ impl<'p> OutputReader<'p> {
         let length = self.next_number() as usize;
         self.replies
             .split_off(..length)
-            .expect("a reply for each length")
+            .expect("a shard sends a reply for each length that it sends")
     }
 }
 
 impl Shard {
     /// Runs this shard's subrequest of a command. `args` has only this shard's keys, key-value pairs or queued commands
-    /// of a transaction. `owners` has the shard of each of those in the whole command.
+    /// of a transaction. `owners` has the owning shard of every key, pair or queued command of the undivided command.
     #[inline]
     pub(super) fn run_subrequest(
         &mut self,
@@ -85,7 +86,7 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let timing = Timing::now();
-        if self.waiting.may_have_waiters() && self.may_end_waits(command) {
+        if self.waiting.may_have_waiters() && self.may_unblock_waiters(command) {
             let mut recorder = RecordingHost::new(host, false);
             self.run_local_keys_or_commands(command, multi_shard.kind, owners, args, &mut recorder);
             let update = WaitUpdate {
@@ -94,9 +95,9 @@ impl Shard {
             };
             self.apply_wait_update(&update, command.caller.map(|_| command.id), host);
             if self.waiting.holds.contains(command.id) {
-                // Keep the reply held until the collector knows about the woken waiter.
+                // Delay the reply until the collector knows that this command woke a blocked client.
                 self.waiting.holds.acquire(command.id);
-                self.subrequest_outputs.waking_ordinals.push(command.id.1);
+                self.subrequest_outputs.unblocking_command_ordinals.push(command.id.1);
             }
         } else {
             self.run_local_keys_or_commands(command, multi_shard.kind, owners, args, host);
@@ -111,7 +112,7 @@ impl Shard {
         }
     }
 
-    /// Runs this shard's keys, pairs or queued commands, and buffers their results.
+    /// Runs the command on this shard's keys or pairs, or runs this shard's queued commands, and buffers the results.
     fn run_local_keys_or_commands(
         &mut self,
         command: &Command<'_>,
@@ -156,7 +157,8 @@ impl Shard {
                         args,
                         &mut listener,
                     )),
-                    // Each queued command consumes one random number, wherever it runs.
+                    // Each queued command consumes one random number. Skip that of a command that runs on another
+                    // shard, so that the random sequence is the same as with a single shard.
                     None => drop(context.rng.next_u64()),
                 }
             }
@@ -183,7 +185,7 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let outputs = std::mem::take(&mut self.subrequest_outputs);
-        let woke = outputs.waking_ordinals.clone();
+        let woke = outputs.unblocking_command_ordinals.clone();
         let results = Box::new(SubrequestResults {
             delivery: delivery.clone(),
             batch_index: self.cursor.batch_index,
@@ -210,7 +212,7 @@ impl Shard {
     pub(super) fn collect_results(&mut self, results: SubrequestResults) {
         let (delivery, batch_index) = (&results.delivery, results.batch_index);
         if results.from_shard != self.id {
-            for ordinal in &results.outputs.waking_ordinals {
+            for ordinal in &results.outputs.unblocking_command_ordinals {
                 self.waiting.holds.acquire((delivery.id, *ordinal));
             }
         }
@@ -274,7 +276,7 @@ impl Shard {
             let spec = mutation::parse_header(bytes).and_then(|head| by_id(head.id));
             let (caller, spec) = caller
                 .zip(spec)
-                .expect("planned with a caller and a command");
+                .expect("a planned multi-shard command has a caller and a valid header");
             let (mut sum, mut ns) = (0, 0);
             values.clear();
             if matches!(

@@ -1,4 +1,5 @@
-//! A core's two frontends, which supply its requests: client connections and in-process calls.
+//! The two frontends that supply requests to a core (an event-loop thread): client connections, and *calls*, which are
+//! commands sent by other threads of this process.
 //!
 //! One bit of a client id says which frontend owns it, so routing a reply costs one bit test. Both frontends open and
 //! close together: on shutdown neither accepts new work, and each drains what is in flight.
@@ -21,17 +22,19 @@ use super::node_state::NodeState;
 pub(crate) struct Frontends {
     pub connections: Connections,
     pub calls: CallSlots,
-    /// Only on the Raft core. It is dropped last, after every call has its reply.
+    /// Set only on the core that runs Raft. It is dropped after `calls`, so every call has its reply before the node is
+    /// marked as stopped.
     pub state_publisher: Option<StatePublisher>,
-    /// Notified on this core's first tick.
+    /// Notified on this core's first timer tick that the core has started.
     pub startup_notifier: Option<Arc<Lifecycle>>,
 }
 
-/// Keeps the [`NodeState`] current: on every tick, and at once when the role or the users change.
+/// Keeps the [`NodeState`] current: on every tick, and at once when this node's leadership or the ACL users change.
 pub(crate) struct StatePublisher {
     state: Arc<NodeState>,
     users: Arc<Users>,
-    is_open: bool,
+    /// The frontends have started to accept requests.
+    is_serving: bool,
 }
 
 impl StatePublisher {
@@ -39,18 +42,18 @@ impl StatePublisher {
         StatePublisher {
             state,
             users: Arc::default(),
-            is_open: false,
+            is_serving: false,
         }
     }
 
-    fn is_stale(&self, engine: &Engine) -> bool {
+    fn is_published_state_stale(&self, engine: &Engine) -> bool {
         self.state.is_leader() != engine.is_leader_with_quorum()
             || !Arc::ptr_eq(&self.users, engine.users())
     }
 
     fn publish(&mut self, engine: &Engine) {
         self.users.clone_from(engine.users());
-        self.state.publish(engine, self.is_open);
+        self.state.publish(engine, self.is_serving);
     }
 }
 
@@ -113,7 +116,7 @@ impl Clients for Frontends {
         let Some(StatePublisher { state, .. }) = &self.state_publisher else {
             return (None, None);
         };
-        // Only the leader replicates from a source.
+        // Only the leader replicates from the `REPLICAOF` source.
         let report = state.is_leader().then(|| state.replicaof.link_status());
         (report, state.backups.info())
     }
@@ -131,7 +134,7 @@ impl Frontend for Frontends {
         self.connections.open(ring);
         self.calls.open(ring);
         if let Some(publisher) = &mut self.state_publisher {
-            publisher.is_open = true;
+            publisher.is_serving = true;
         }
     }
 
@@ -144,8 +147,8 @@ impl Frontend for Frontends {
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let resumed = self.connections.resume(ring, engine);
         if let Some(publisher) = &mut self.state_publisher
-            && publisher.is_open
-            && publisher.is_stale(engine)
+            && publisher.is_serving
+            && publisher.is_published_state_stale(engine)
         {
             publisher.publish(engine);
         }
@@ -168,7 +171,7 @@ impl Frontend for Frontends {
         }
         self.calls.tick(ring, engine);
         if let Some(lifecycle) = self.startup_notifier.take() {
-            lifecycle.core_started();
+            lifecycle.mark_core_started();
         }
     }
 

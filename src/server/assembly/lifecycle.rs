@@ -11,13 +11,13 @@ use crate::server::inprocess::Error;
 /// A node's start and stop state.
 #[derive(Default)]
 pub(crate) struct Lifecycle {
-    state: Mutex<State>,
-    changed: Condvar,
+    state: Mutex<LifecycleState>,
+    state_changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
-    /// Cores that have completed their first iteration.
+struct LifecycleState {
+    /// The number of cores (event-loop threads) that have completed their first iteration.
     cores_started: usize,
     /// The node's result once it has stopped, with any error as text.
     exit_result: Option<Result<(), String>>,
@@ -27,16 +27,16 @@ struct State {
 }
 
 impl Lifecycle {
-    /// Records that a core has completed its first iteration.
-    pub fn core_started(&self) {
+    /// Records that a core has completed its first event-loop iteration.
+    pub fn mark_core_started(&self) {
         self.state.lock().cores_started += 1;
-        self.changed.notify_all();
+        self.state_changed.notify_all();
     }
 
     /// Waits until `cores` cores have started.
     ///
     /// # Errors
-    /// The node stopped first.
+    /// The node stopped before that many cores had started.
     pub fn wait_started(&self, cores: usize) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         loop {
@@ -45,19 +45,19 @@ impl Lifecycle {
                 Some(Ok(())) => return Err(Fatal::Setup("the node was stopped".into())),
                 None if state.cores_started == cores => return Ok(()),
                 None => {
-                    state = unpoisoned(self.changed.wait(state));
+                    state = unpoisoned(self.state_changed.wait(state));
                 }
             }
         }
     }
 
     /// Records that the node has stopped, and wakes all waiters.
-    pub fn end(&self, result: Result<(), String>) {
+    pub fn mark_stopped(&self, result: Result<(), String>) {
         let mut state = self.state.lock();
         state.exit_result = Some(result);
         let waiting = std::mem::take(&mut state.waiters);
         drop(state);
-        self.changed.notify_all();
+        self.state_changed.notify_all();
         waiting.into_iter().for_each(|(_, waker)| waker.wake());
     }
 

@@ -1,9 +1,10 @@
-//! Node assembly: starts the cores, their front ends and the background threads, for both the server binary and
-//! embedding applications.
+//! Node startup, for both the server binary and embedding applications. Starts the cores (event-loop threads), their
+//! frontends (which supply client requests) and the background threads.
 //!
 //! Invariants
-//! - Other threads read the node's state only from snapshots that the Raft core publishes.
-//! - When the node stops, for whatever reason, the background threads end and every waiter is woken.
+//! - Other threads read the node's state only from a copy, which is published by the core that runs Raft.
+//! - When the node stops, for whatever reason, the background threads end and every thread or future that waits for the
+//!   node is woken.
 
 mod backup_scheduler;
 mod frontends;

@@ -1,4 +1,5 @@
-//! Node state that the Raft core publishes for other threads: role, cluster view and users.
+//! Node state that the Raft core (the event-loop thread that runs Raft) publishes for other threads: Raft role, cluster
+//! view and ACL users.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,7 @@ use super::replicaof_thread::ReplicaofState;
 pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
-    /// The group's slots, and whether this node is moving to a new group.
+    /// The hash slots of this node's Raft group, and whether a group split is moving this node to a new group.
     slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
     pub replicaof: Arc<ReplicaofState>,
@@ -66,8 +67,8 @@ impl Default for NodeState {
 }
 
 impl NodeState {
-    /// Publishes the Raft core's state. If `is_serving`, also starts any snapshot that the backup scheduler has
-    /// requested.
+    /// Publishes the Raft core's state. If the node is serving clients (`is_serving`), also starts any backup that the
+    /// backup scheduler has requested.
     pub fn publish(&self, engine: &Engine, is_serving: bool) {
         let is_leader = engine.is_leader_with_quorum();
         self.users.lock().clone_from(engine.users());
@@ -123,17 +124,18 @@ impl NodeState {
         self.is_leader.load(Ordering::Acquire)
     }
 
-    /// See [`Engine::is_loading`].
+    /// Whether the node is still catching up after its start; see [`Engine::is_loading`].
     pub fn is_loading(&self) -> bool {
         self.is_loading.load(Ordering::Acquire)
     }
 
-    /// The slots of this node's group.
+    /// The hash slots of this node's Raft group.
     pub fn slots(&self) -> SlotRange {
         self.slots.lock().0
     }
 
-    /// Whether the Raft group with id `group` has split off from this node's group, while this node stayed behind.
+    /// Whether the Raft group with id `group` has split off from this node's group, and this node has stayed in the
+    /// original group.
     pub fn has_split_off(&self, group: u64) -> bool {
         let (slots, is_changing) = *self.slots.lock();
         !is_changing && slots != SlotRange::ALL && group >= u64::from(slots.end)

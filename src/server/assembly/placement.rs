@@ -5,13 +5,13 @@ use crate::base::layout::Layout;
 use crate::base::limits::CORES_MAX;
 use crate::rt::{cgroup, cpus};
 
-/// The layout of a server, and the CPU of each core. Cores are pinned only if CPUs are listed or the node uses all of
-/// them; otherwise several nodes on one machine would pin to the same CPUs.
+/// The core layout of the server binary, and the CPU to pin each core to. Cores are pinned only if `core-list` is set
+/// or the node uses all allowed CPUs; otherwise several nodes on one machine would pin to the same CPUs.
 pub fn of_server(config: &Config) -> (Layout, Vec<usize>) {
-    layout_for_host(config, &cpus::allowed(), cgroup::cpu_quota())
+    layout_for_machine(config, &cpus::allowed(), cgroup::cpu_quota())
 }
 
-/// Like [`of_server`], for an embedded node. Cores are pinned only if CPUs are listed, because the application's
+/// Like [`of_server`], for an embedded node. Cores are pinned only if `core-list` is set, because the application's
 /// threads share the machine.
 pub fn of_embedded(config: &Config) -> (Layout, Vec<usize>) {
     let cores = config.cores().unwrap_or(1).max(1);
@@ -20,15 +20,15 @@ pub fn of_embedded(config: &Config) -> (Layout, Vec<usize>) {
     if cpus.len() < cores {
         cpus.clear();
     }
-    (layout(config, cores), cpus)
+    (layout_for_core_count(config, cores), cpus)
 }
 
-fn layout_for_host(config: &Config, allowed: &[usize], quota: Option<f64>) -> (Layout, Vec<usize>) {
+fn layout_for_machine(config: &Config, allowed: &[usize], quota: Option<f64>) -> (Layout, Vec<usize>) {
     let listed = config.core_list();
-    // Rounded down: when one core overruns the quota, the kernel throttles all of them.
+    // Rounded down: when one core exceeds the cgroup's CPU quota, the kernel throttles all of them.
     let usable = quota.map_or(CORES_MAX, |cpus| cpus as usize);
     let cores = config.cores().unwrap_or(match usable.min(allowed.len()) {
-        // Leave the second CPU to the kernel, the other threads and local clients.
+        // With two CPUs, leave one for the kernel, the background threads and local clients.
         2 => 1,
         cpus => cpus.clamp(1, CORES_MAX),
     });
@@ -43,10 +43,10 @@ fn layout_for_host(config: &Config, allowed: &[usize], quota: Option<f64>) -> (L
         );
         cpus.clear();
     }
-    (layout(config, cores), cpus)
+    (layout_for_core_count(config, cores), cpus)
 }
 
-fn layout(config: &Config, cores: usize) -> Layout {
+fn layout_for_core_count(config: &Config, cores: usize) -> Layout {
     let dedicated = match config.raft_core() {
         RaftCore::Auto => cores > 2,
         RaftCore::Shared => false,
@@ -67,7 +67,7 @@ mod tests {
         else {
             panic!("valid settings");
         };
-        let (layout, pinned) = layout_for_host(&config, &Vec::from_iter(0..cpus), quota);
+        let (layout, pinned) = layout_for_machine(&config, &Vec::from_iter(0..cpus), quota);
         (layout.cores, pinned.len())
     }
 

@@ -1,4 +1,5 @@
-//! The thread that replicates from a `REPLICAOF` source while this node leads; see [`crate::features::replicaof`].
+//! The thread that replicates from an external Redis server (the `REPLICAOF` *source*) while this node is the Raft
+//! leader; see [`crate::features::replicaof`].
 
 use std::path::Path;
 use std::sync::{Arc, Condvar};
@@ -14,21 +15,21 @@ use crate::net::resp_client::Endpoint;
 use crate::net::tls::{self, ClientIdentity};
 use crate::server::inprocess::{Call, CallQueue, Origin, Reply, Request};
 
-/// State shared between the replication thread and the Raft core.
+/// State shared between the replication thread and the Raft core (the event-loop thread that runs Raft).
 #[derive(Default)]
 pub(crate) struct ReplicaofState {
-    state: Mutex<State>,
+    state: Mutex<ReplicaofStateInner>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct ReplicaofStateInner {
     is_leader: bool,
     source: Option<Arc<Source>>,
     cluster_version: u16,
     config: Config,
     link_status: SourceLinkStatus,
-    has_ended: bool,
+    has_node_stopped: bool,
 }
 
 impl ReplicaofState {
@@ -51,9 +52,9 @@ impl ReplicaofState {
         self.state.lock().link_status.clone()
     }
 
-    /// Stops the thread, when the node has stopped.
+    /// Tells the replication thread to exit. Called when the node has stopped.
     pub fn stop(&self) {
-        self.state.lock().has_ended = true;
+        self.state.lock().has_node_stopped = true;
         self.changed.notify_all();
     }
 }
@@ -61,12 +62,12 @@ impl ReplicaofState {
 /// The replication thread's handle to the node.
 pub(crate) struct ReplicaofThread {
     pub replicaof: Arc<ReplicaofState>,
-    /// The queue through which batches are logged.
+    /// The in-process command queue through which batches of the source's commands are submitted to the Raft log.
     pub queue: Arc<CallQueue>,
 }
 
 impl ReplicaofThread {
-    /// Starts the thread, which idles until there is a source.
+    /// Starts the thread, which idles until `REPLICAOF` sets a source.
     ///
     /// # Errors
     /// The thread cannot be spawned.
@@ -86,8 +87,8 @@ impl Cluster for ReplicaofThread {
             let source = state.source.clone();
             let source = source.filter(|source| state.is_leader && source.is_active());
             let waited = match source {
-                _ if state.has_ended => return None,
-                // The backoff does not apply to a new source.
+                _ if state.has_node_stopped => return None,
+                // The reconnect backoff (`min_delay`) does not apply to a new source.
                 Some(source) if remaining.is_zero() || Some(source.session_id) != number => {
                     return Some(source);
                 }
@@ -104,7 +105,7 @@ impl Cluster for ReplicaofThread {
     fn should_replicate(&self, source: &Source) -> bool {
         let state = self.replicaof.state.lock();
         let is_same = |now: &Arc<Source>| now.session_id == source.session_id && now.is_active();
-        state.is_leader && !state.has_ended && state.source.as_ref().is_some_and(is_same)
+        state.is_leader && !state.has_node_stopped && state.source.as_ref().is_some_and(is_same)
     }
 
     fn version(&self) -> u16 {
@@ -112,7 +113,7 @@ impl Cluster for ReplicaofThread {
     }
 
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String> {
-        // A connection error would quote the host, including any password in it.
+        // A connection error message would include the host string, including any password in it.
         if crate::base::config::redact(&source.host) != source.host {
             return Err("REPLICAOF takes a host, not a URL; set masterauth for a password".into());
         }

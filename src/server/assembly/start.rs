@@ -1,4 +1,4 @@
-//! Starts the cores with their front ends, and the `REPLICAOF` and backup threads.
+//! Starts the cores (event-loop threads) with their client frontends, and the `REPLICAOF` and backup threads.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -24,9 +24,9 @@ use super::replicaof_thread::ReplicaofThread;
 pub struct Parts {
     pub config: Config,
     pub layout: Layout,
-    /// The CPU of each core. Empty disables pinning.
+    /// The CPU to pin each core to. If empty, no core is pinned.
     pub cpus: Vec<usize>,
-    /// Where clients connect.
+    /// The addresses on which the node accepts clients.
     pub listening: Listening,
     /// The service manager integration, notified when the node is ready and when it stops. `None` for an embedded node.
     pub service: Option<Arc<Service>>,
@@ -42,15 +42,16 @@ pub struct Running {
 
 /// Other threads' handle to a running node. Dropping it requests a stop.
 pub(crate) struct Handle {
-    /// The call queue of each core.
+    /// Each core's queue of calls: commands that other threads of this process send without a socket.
     pub queues: Vec<Arc<CallQueue>>,
     /// Each core's queue of new connections, through which `Node::connect` passes it a socket.
     pub handoffs: Vec<HandoffQueue>,
     pub layout: Layout,
     pub lifecycle: Arc<Lifecycle>,
     pub node_state: Arc<NodeState>,
+    /// The writer of the change feed, if the feed is enabled.
     pub changes: Option<FeedWriter>,
-    /// A round-robin counter that picks the shard for requests that any core can take.
+    /// A round-robin counter that picks the shard for requests that any shard can serve.
     pub next_shard: AtomicUsize,
     events: Sender<node::Event>,
 }
@@ -68,11 +69,11 @@ impl Drop for Handle {
     }
 }
 
-/// Starts a node. The handle accepts calls at once; they complete when the node is ready.
+/// Starts a node. The handle accepts commands immediately, but they run only once the node is ready.
 ///
 /// # Errors
-/// The directory cannot be used, or the process is out of descriptors or threads. Any later failure stops the node and
-/// is returned by [`Running::wait`].
+/// The data directory cannot be used, or the process is out of file descriptors or threads. Any later failure stops the
+/// node and is returned by [`Running::wait`].
 pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
     let Parts {
         mut config,
@@ -81,13 +82,13 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         listening,
         service,
     } = parts;
-    fit_maxclients(&mut config, layout)?;
+    fit_maxclients_to_fd_limit(&mut config, layout)?;
     command::skip_scripts_of(config.skip_scripts_of_entry());
     let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let lifecycle = Arc::new(Lifecycle::default());
     let node_state = Arc::new(NodeState::default());
     let handoffs: Vec<HandoffQueue> = (0..layout.cores).map(|_| HandoffQueue::default()).collect();
-    let fronts = {
+    let make_frontends = {
         let (queues, lifecycle) = (queues.clone(), lifecycle.clone());
         let handoffs = handoffs.clone();
         let serving = (0..layout.cores).filter(|core| layout.shard_on(*core).is_some());
@@ -98,7 +99,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
             node_state.connections.clone(),
         );
         move |core: usize| {
-            // A dedicated Raft core accepts no connections.
+            // A core that is dedicated to Raft has no shard and accepts no connections.
             let listeners = match layout.shard_on(core) {
                 Some(_) => {
                     let all = serving.iter().map(|core| handoffs[*core].clone());
@@ -118,7 +119,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         }
     };
     node_state.configure(&config);
-    let running = node::start(config, layout, cpus, fronts)?;
+    let running = node::start(config, layout, cpus, make_frontends)?;
     for (core, doorbell) in running.doorbells().iter().enumerate() {
         queues[core].set_doorbell(doorbell.clone());
         handoffs[core].set_doorbell(doorbell.clone());
@@ -151,7 +152,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
 }
 
 /// Lowers `maxclients` to what the limit of open files allows.
-fn fit_maxclients(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
+fn fit_maxclients_to_fd_limit(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
     let budget = rt::descriptor_budget();
     let (limit, wanted) = (budget.limit, config.clients_max());
     match config.clients_fitting(budget, layout.cores) {
@@ -177,13 +178,13 @@ impl Running {
     /// [`Node::ended`](crate::Node::ended).
     ///
     /// # Errors
-    /// The first error of a core.
+    /// The first fatal error that any core reported.
     pub fn wait(self) -> Result<(), Fatal> {
         let result = self.running.wait();
         self.queues.iter().for_each(|queue| queue.close());
         self.node_state.replicaof.stop();
         self.node_state.backups.stop();
-        self.lifecycle.end(match &result {
+        self.lifecycle.mark_stopped(match &result {
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         });

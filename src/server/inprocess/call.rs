@@ -1,4 +1,5 @@
-//! One call: a future for the application, and the state that it shares with its core.
+//! A *call*: one command that an application thread sends in-process to a core (an event-loop thread). Defines the
+//! application's future, and the state that it shares with the core.
 
 use std::fmt;
 use std::pin::Pin;
@@ -18,7 +19,8 @@ use super::{Reply, parse};
 /// [`Session::execute`](crate::api::embed::Session::execute). Await it on any executor, or block with
 /// [`wait`](Call::wait).
 ///
-/// Nothing is sent until the call is first polled. It then stays queued until its core has capacity.
+/// Nothing is sent until the call is first polled. It then stays queued until the event-loop thread that will run it
+/// has capacity.
 ///
 /// # Errors
 /// The [`Error`] says whether the command failed, was not executed, or may have been executed. A node without a leader
@@ -32,22 +34,24 @@ pub struct Call {
     pub(crate) stage: Stage,
 }
 
-/// The progress of a call.
+/// How far a call's future has progressed.
 pub(crate) enum Stage {
+    /// Not polled yet, and so not enqueued.
     New(Origin, Request),
+    /// Rejected without being enqueued. The first poll returns this error.
     Refused(Error),
     Sent(Origin, Arc<PendingCall>),
     Done,
 }
 
-/// The source of a call, which determines its queue.
+/// Whether a call belongs to a session, and which core's queue it goes to.
 pub(crate) enum Origin {
     /// A call outside any session.
     Standalone(Arc<CallQueue>),
     Session(Arc<SessionKey>),
 }
 
-/// Identifies a session, which ends when its handle and all its calls are dropped.
+/// Identifies a session, and ends it when dropped. The session's handle and all its calls share one such value.
 pub(crate) struct SessionKey {
     pub queue: Arc<CallQueue>,
     pub id: u64,
@@ -195,9 +199,9 @@ fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
 }
 
 /// The state that a call's future and its core share.
-pub(crate) struct PendingCall(Mutex<State>);
+pub(crate) struct PendingCall(Mutex<PendingCallState>);
 
-enum State {
+enum PendingCallState {
     Queued(Request, Waker),
     /// The core has dequeued the call.
     Dequeued(Waker),
@@ -215,16 +219,16 @@ pub(crate) struct DequeuedCall {
 
 impl PendingCall {
     pub fn new(request: Request, waker: Waker) -> PendingCall {
-        PendingCall(Mutex::new(State::Queued(request, waker)))
+        PendingCall(Mutex::new(PendingCallState::Queued(request, waker)))
     }
 
     /// Moves the request to the core, unless the future was dropped.
     pub fn dequeue(call: Arc<PendingCall>) -> Option<DequeuedCall> {
         let request = {
             let mut state = call.0.lock();
-            match std::mem::replace(&mut *state, State::Abandoned) {
-                State::Queued(request, waker) => {
-                    *state = State::Dequeued(waker);
+            match std::mem::replace(&mut *state, PendingCallState::Abandoned) {
+                PendingCallState::Queued(request, waker) => {
+                    *state = PendingCallState::Dequeued(waker);
                     Some(request)
                 }
                 other => {
@@ -236,12 +240,12 @@ impl PendingCall {
         request.map(|request| DequeuedCall { request, call })
     }
 
-    /// Resolves the future. Only the first result counts.
+    /// Resolves the future. Does nothing if it already has a result or was dropped.
     pub fn complete(&self, result: Result<Vec<u8>, Error>) {
         let mut state = self.0.lock();
-        if let State::Queued(_, waker) | State::Dequeued(waker) = &mut *state {
+        if let PendingCallState::Queued(_, waker) | PendingCallState::Dequeued(waker) = &mut *state {
             let waker = std::mem::replace(waker, Waker::noop().clone());
-            let before = std::mem::replace(&mut *state, State::Completed(result));
+            let before = std::mem::replace(&mut *state, PendingCallState::Completed(result));
             // A waker can run arbitrary code, so release the lock first.
             drop(state);
             drop(before);
@@ -253,13 +257,13 @@ impl PendingCall {
     fn poll(&self, waker: &Waker) -> Option<Result<Vec<u8>, Error>> {
         let mut state = self.0.lock();
         match &mut *state {
-            State::Queued(_, stored) | State::Dequeued(stored) => {
+            PendingCallState::Queued(_, stored) | PendingCallState::Dequeued(stored) => {
                 stored.clone_from(waker);
                 None
             }
-            State::Completed(_) | State::Abandoned => {
-                match std::mem::replace(&mut *state, State::Abandoned) {
-                    State::Completed(result) => Some(result),
+            PendingCallState::Completed(_) | PendingCallState::Abandoned => {
+                match std::mem::replace(&mut *state, PendingCallState::Abandoned) {
+                    PendingCallState::Completed(result) => Some(result),
                     _ => None,
                 }
             }
@@ -268,11 +272,11 @@ impl PendingCall {
 
     /// Marks the future as dropped. Returns whether the call was still queued.
     fn abandon(&self) -> bool {
-        let before = std::mem::replace(&mut *self.0.lock(), State::Abandoned);
-        matches!(before, State::Queued(..))
+        let before = std::mem::replace(&mut *self.0.lock(), PendingCallState::Abandoned);
+        matches!(before, PendingCallState::Queued(..))
     }
 
     pub fn is_abandoned(&self) -> bool {
-        matches!(*self.0.lock(), State::Abandoned)
+        matches!(*self.0.lock(), PendingCallState::Abandoned)
     }
 }

@@ -1,5 +1,5 @@
-//! The queue of calls from application threads to one core: one FIFO for standalone calls, and one for
-//! each session.
+//! The queue of *calls* (in-process commands) from application threads to one core (event-loop thread). There is one
+//! FIFO for each session, and one for *standalone* calls, which belong to no session.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,14 +11,14 @@ use crate::rt::Doorbell;
 use super::call::{DequeuedCall, PendingCall};
 use super::error::Error;
 
-/// A FIFO is purged only once it holds at least this many abandoned calls.
+/// Abandoned calls (whose futures were dropped) are purged from a FIFO only once it holds at least this many of them.
 const PURGE_ABANDONED_MIN: usize = 64;
 
 /// The call queues of one core.
 #[derive(Default)]
 pub(crate) struct CallQueue {
     queues: Mutex<Queues>,
-    /// Set when work is enqueued, and cleared when the core polls.
+    /// Set when work is enqueued, and cleared when the core drains the queue.
     has_work: AtomicBool,
     doorbell: OnceLock<Doorbell>,
 }
@@ -43,13 +43,15 @@ struct Fifo {
 #[derive(Default)]
 struct SessionFifo {
     fifo: Fifo,
+    /// The session is listed in `ready_sessions`.
     is_ready: bool,
-    ended: bool,
+    /// The session was dropped, so it enqueues no more calls.
+    has_ended: bool,
 }
 
-/// The core's receiver of dequeued calls.
+/// Receives the calls that the core dequeues.
 pub(crate) trait CallSink {
-    /// How many more calls the core accepts from `session`, or standalone calls if that is `None`.
+    /// How many more calls the core accepts from `session`. `None` stands for the standalone calls.
     fn capacity(&self, session: Option<u64>) -> usize;
 
     fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall);
@@ -59,7 +61,7 @@ pub(crate) trait CallSink {
 }
 
 impl CallQueue {
-    /// Sets the doorbell that wakes the core. Called once, before the first call.
+    /// Sets the handle that wakes the core from other threads. Must be called once, before anything is enqueued.
     pub fn set_doorbell(&self, doorbell: Doorbell) {
         // Cannot fail: the queue belongs to one core, which sets its doorbell once.
         let _ = self.doorbell.set(doorbell);
@@ -85,8 +87,8 @@ impl CallQueue {
     pub fn end_session(&self, session_id: u64) {
         let mut queues = self.queues.lock();
         if let Some(session) = queues.sessions.get_mut(&session_id) {
-            session.ended = true;
-            queues.make_ready(session_id);
+            session.has_ended = true;
+            queues.mark_session_ready(session_id);
         }
         drop(queues);
         self.wake_core();
@@ -103,7 +105,7 @@ impl CallQueue {
         }
     }
 
-    /// Enqueues calls in order. Returns them if the core has stopped.
+    /// Enqueues calls in order. If the core has stopped, enqueues nothing and returns the calls to the caller.
     pub fn push_all<C>(&self, session: Option<u64>, calls: C) -> Option<C>
     where
         C: IntoIterator<Item = Arc<PendingCall>>,
@@ -117,7 +119,7 @@ impl CallQueue {
             Some(session_id) => {
                 let fifo = queues.sessions.entry(session_id).or_default();
                 fifo.fifo.calls.extend(calls);
-                queues.make_ready(session_id);
+                queues.mark_session_ready(session_id);
             }
         }
         drop(queues);
@@ -164,8 +166,8 @@ impl CallQueue {
                 .drain_into(Some(session_id), sink.capacity(Some(session_id)), sink);
             session.is_ready = false;
             if !session.fifo.calls.is_empty() {
-                queues.make_ready(session_id);
-            } else if session.ended {
+                queues.mark_session_ready(session_id);
+            } else if session.has_ended {
                 queues.sessions.remove(&session_id);
                 sink.end_session(session_id);
             }
@@ -173,7 +175,7 @@ impl CallQueue {
         !queues.standalone.calls.is_empty() || !queues.ready_sessions.is_empty()
     }
 
-    /// Rejects all queued and future calls.
+    /// Rejects all queued calls, and any that are enqueued later.
     pub fn close(&self) {
         let mut queues = self.queues.lock();
         queues.closed = true;
@@ -197,7 +199,7 @@ impl CallQueue {
 }
 
 impl Queues {
-    fn make_ready(&mut self, session_id: u64) {
+    fn mark_session_ready(&mut self, session_id: u64) {
         if let Some(session) = self.sessions.get_mut(&session_id)
             && !std::mem::replace(&mut session.is_ready, true)
         {

@@ -1,5 +1,6 @@
-//! The frontend that dispatches a core's in-process calls. Each session and each standalone call in flight has a *slot*
-//! (a table entry, not a hash slot), which holds the same [`Client`] state as a connection.
+//! The frontend that dispatches *calls* (in-process commands) on one core (event-loop thread). A call either belongs to
+//! a session or is *standalone*. Each session, and each standalone call in flight, occupies a *slot*: a table entry
+//! (not a hash slot) that holds the same [`Client`] state as a connection.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,10 +21,11 @@ use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
 
-/// The flag bit in the client ids of calls. Connection ids are below 2^56.
+/// Set in the client ids of call slots, to distinguish them from connection ids, which are below 2^56.
 pub(crate) const CALL_ID_BIT: u64 = 1 << 63;
 
-/// The low bits of a client id hold the slot's index. The bits above them hold its generation.
+/// The low bits of a client id hold the slot's index. The bits above them hold its generation, which counts how often
+/// the slot was reused.
 const INDEX_BITS: u32 = 24;
 
 /// One core's table of call slots.
@@ -31,27 +33,29 @@ pub(crate) struct CallSlots {
     queue: Arc<CallQueue>,
     shared: SharedClients,
     slots: Vec<CallSlot>,
-    free: Vec<u32>,
+    free_indexes: Vec<u32>,
     /// Maps session ids to client ids.
     sessions: HashMap<u64, u64>,
     /// Standalone calls that are not dispatched yet.
-    standalone: VecDeque<DequeuedCall>,
-    /// The slot of the first call in `standalone`, while it waits for a response from other cores or nodes.
+    standalone_calls: VecDeque<DequeuedCall>,
+    /// The client id of the slot that is kept for the first call in `standalone_calls`, while that call waits for
+    /// Pub/Sub subscriber counts from other cores or nodes.
     standalone_slot: Option<u64>,
     /// The number of standalone calls in flight.
     standalone_in_flight: usize,
-    /// Sessions with calls that were not dispatched yet.
+    /// The client ids of sessions that have undispatched calls.
     waiting_sessions: Vec<u64>,
     /// The client ids of slots that may have new replies to deliver.
     dirty_slots: Vec<u64>,
-    /// The waits of abandoned blocking calls, which the engine must cancel.
+    /// Handles of blocked commands (such as `BLPOP`) that the engine must cancel, because their futures were dropped or
+    /// the node is stopping.
     cancelled_waits: Vec<WaitHandle>,
-    /// Calls remain in the queue for lack of capacity.
+    /// Some calls are still in `queue`, because the last drain had no capacity for them.
     has_backlog: bool,
     is_open: bool,
     is_closing: bool,
     /// Shutdown no longer waits for calls in flight.
-    abandoned: bool,
+    is_shutdown_forced: bool,
 }
 
 #[derive(Default)]
@@ -62,15 +66,16 @@ struct CallSlot {
     /// The owning session; `None` for a standalone call.
     session: Option<u64>,
     /// Calls that are not dispatched yet.
-    waiting: VecDeque<DequeuedCall>,
+    undispatched_calls: VecDeque<DequeuedCall>,
     /// Dispatched calls that await their replies.
     in_flight: VecDeque<Arc<PendingCall>>,
     /// The session has been dropped.
-    ended: bool,
+    has_session_ended: bool,
     /// The session was closed by `CLIENT KILL`.
     killed: bool,
     /// The slot's call is blocked on a key, and is being cancelled.
     is_cancelling: bool,
+    /// The slot is listed in `dirty_slots`.
     dirty: bool,
 }
 
@@ -88,9 +93,9 @@ impl CallSlots {
             queue,
             shared,
             slots: Vec::new(),
-            free: Vec::new(),
+            free_indexes: Vec::new(),
             sessions: HashMap::new(),
-            standalone: VecDeque::new(),
+            standalone_calls: VecDeque::new(),
             standalone_slot: None,
             standalone_in_flight: 0,
             waiting_sessions: Vec::new(),
@@ -99,19 +104,20 @@ impl CallSlots {
             has_backlog: false,
             is_open: false,
             is_closing: false,
-            abandoned: false,
+            is_shutdown_forced: false,
         }
     }
 
     #[inline]
     fn get(&mut self, id: u64) -> Option<&mut CallSlot> {
-        let slot = self.slots.get_mut(index_of(id))?;
-        (slot.is_used && id == id_of(index_of(id), slot.generation)).then_some(slot)
+        let slot = self.slots.get_mut(slot_index_of(id))?;
+        (slot.is_used && id == client_id_of(slot_index_of(id), slot.generation)).then_some(slot)
     }
 
-    /// Allocates a slot and returns its client id.
+    /// Allocates a slot and returns its client id. `proxied` is the address of the remote client that the application
+    /// acts for, if any.
     fn allocate(&mut self, session: Option<u64>, proxied: Option<&str>, now_ms: u64) -> u64 {
-        let index = self.free.pop().unwrap_or_else(|| {
+        let index = self.free_indexes.pop().unwrap_or_else(|| {
             self.slots.push(CallSlot::default());
             self.slots.len() as u32 - 1
         });
@@ -135,7 +141,7 @@ impl CallSlots {
             last_active_ms: now_ms,
             ..Session::default()
         };
-        id_of(index as usize, slot.generation)
+        client_id_of(index as usize, slot.generation)
     }
 
     /// Frees a slot. Late replies to it are discarded.
@@ -156,7 +162,7 @@ impl CallSlots {
                 ..CallSlot::default()
             };
         }
-        self.free.push(index_of(id) as u32);
+        self.free_indexes.push(slot_index_of(id) as u32);
     }
 
     #[inline]
@@ -201,7 +207,8 @@ impl CallSlots {
         if let Some(proxied) = proxied {
             slot.client.session.login = proxied;
         }
-        // Restore only overridden levels: the command itself may have changed the others.
+        // Restore consistency and durability only if this call overrode them. Otherwise keep the session's current
+        // value, which the command itself may have changed.
         if request.consistency.is_some() {
             slot.client.session.consistency = consistency;
         }
@@ -217,9 +224,9 @@ impl CallSlots {
     }
 
     /// Dispatches standalone calls in order. Returns whether any was dispatched.
-    fn run_standalone(&mut self, engine: &mut Engine) -> bool {
+    fn dispatch_standalone_calls(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
-        while let Some(dequeued) = self.standalone.pop_front() {
+        while let Some(dequeued) = self.standalone_calls.pop_front() {
             let reserved = self.standalone_slot.take();
             let id = reserved.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
             if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
@@ -230,7 +237,7 @@ impl CallSlots {
                     true => self.standalone_slot = Some(id),
                     false => self.release(id),
                 }
-                self.standalone.push_front(dequeued);
+                self.standalone_calls.push_front(dequeued);
                 break;
             }
             self.standalone_in_flight += 1;
@@ -240,13 +247,13 @@ impl CallSlots {
     }
 
     /// Dispatches each session's calls in order. Returns whether any was dispatched.
-    fn run_sessions(&mut self, engine: &mut Engine) -> bool {
+    fn dispatch_session_calls(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         for id in std::mem::take(&mut self.waiting_sessions) {
-            while let Some(dequeued) = self.get(id).and_then(|slot| slot.waiting.pop_front()) {
+            while let Some(dequeued) = self.get(id).and_then(|slot| slot.undispatched_calls.pop_front()) {
                 if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
                     if let Some(slot) = self.get(id) {
-                        slot.waiting.push_front(dequeued);
+                        slot.undispatched_calls.push_front(dequeued);
                     }
                     self.waiting_sessions.push(id);
                     break;
@@ -288,15 +295,15 @@ impl CallSlots {
                 self.standalone_in_flight -= 1;
                 self.release(id);
             }
-            Some(_) if slot.ended && slot.is_drained() && slot.waiting.is_empty() => {
+            Some(_) if slot.has_session_ended && slot.is_drained() && slot.undispatched_calls.is_empty() => {
                 self.release(id);
             }
             _ => {}
         }
     }
 
-    /// Cancels abandoned calls that could block forever (`WAIT`, `BLPOP`).
-    fn cancel_abandoned(&mut self) {
+    /// Cancels calls that could block forever (`WAIT`, `BLPOP`) and whose futures were dropped.
+    fn cancel_abandoned_calls(&mut self) {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
             let wait = slot.client.blocking.wait();
@@ -306,9 +313,9 @@ impl CallSlots {
             let is_abandoned = match slot.session {
                 None => slot.in_flight.iter().all(|call| call.is_abandoned()),
                 Some(_) => {
-                    slot.ended
+                    slot.has_session_ended
                         && slot
-                            .waiting
+                            .undispatched_calls
                             .iter()
                             .all(|dequeued| dequeued.call.is_abandoned())
                 }
@@ -318,20 +325,20 @@ impl CallSlots {
                 self.cancelled_waits.extend(slot.client.blocking.cancel());
             } else if is_abandoned {
                 self.standalone_in_flight -= usize::from(slot.session.is_none());
-                let id = id_of(index, slot.generation);
+                let id = client_id_of(index, slot.generation);
                 self.release(id);
             }
         }
     }
 
     /// Rejects the calls that were dequeued but not dispatched.
-    fn reject_waiting(&mut self) {
-        let mut refused = std::mem::take(&mut self.standalone);
+    fn reject_undispatched_calls(&mut self) {
+        let mut refused = std::mem::take(&mut self.standalone_calls);
         if let Some(id) = self.standalone_slot.take() {
             self.release(id);
         }
         for slot in &mut self.slots {
-            refused.append(&mut slot.waiting);
+            refused.append(&mut slot.undispatched_calls);
         }
         for dequeued in refused {
             dequeued.call.complete(Err(Error::stopped()));
@@ -340,11 +347,11 @@ impl CallSlots {
 }
 
 /// A slot's client id. The generation distinguishes it from earlier uses of the slot.
-fn id_of(index: usize, generation: u32) -> u64 {
+fn client_id_of(index: usize, generation: u32) -> u64 {
     CALL_ID_BIT | u64::from(generation) << INDEX_BITS | index as u64
 }
 
-fn index_of(id: u64) -> usize {
+fn slot_index_of(id: u64) -> usize {
     (id & ((1 << INDEX_BITS) - 1)) as usize
 }
 
@@ -352,11 +359,11 @@ impl CallSink for CallSlots {
     fn capacity(&self, session: Option<u64>) -> usize {
         match session {
             None => CALLS_IN_FLIGHT_MAX
-                .saturating_sub(self.standalone_in_flight + self.standalone.len())
+                .saturating_sub(self.standalone_in_flight + self.standalone_calls.len())
                 .min(CALLS_PER_ITERATION_MAX),
             Some(session_id) => {
                 let id = self.sessions.get(&session_id);
-                let waiting = id.map_or(0, |id| self.slots[index_of(*id)].waiting.len());
+                let waiting = id.map_or(0, |id| self.slots[slot_index_of(*id)].undispatched_calls.len());
                 SESSION_CALLS_DEQUEUED_MAX.saturating_sub(waiting)
             }
         }
@@ -364,7 +371,7 @@ impl CallSink for CallSlots {
 
     fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall) {
         let Some(session_id) = session else {
-            return self.standalone.push_back(dequeued);
+            return self.standalone_calls.push_back(dequeued);
         };
         let id = match self.sessions.get(&session_id) {
             Some(id) => *id,
@@ -382,8 +389,8 @@ impl CallSink for CallSlots {
         let Some(slot) = self.get(id) else {
             return;
         };
-        slot.waiting.push_back(dequeued);
-        if slot.waiting.len() == 1 {
+        slot.undispatched_calls.push_back(dequeued);
+        if slot.undispatched_calls.len() == 1 {
             self.waiting_sessions.push(id);
         }
     }
@@ -391,7 +398,7 @@ impl CallSink for CallSlots {
     fn end_session(&mut self, session: u64) {
         if let Some(id) = self.sessions.remove(&session) {
             if let Some(slot) = self.get(id) {
-                slot.ended = true;
+                slot.has_session_ended = true;
             }
             self.mark_dirty(id);
         }
@@ -409,7 +416,7 @@ impl Clients for CallSlots {
         for (index, slot) in self.slots.iter().enumerate() {
             if slot.is_used && slot.session.is_some() {
                 visit(ClientView {
-                    id: id_of(index, slot.generation),
+                    id: client_id_of(index, slot.generation),
                     session: &slot.client.session,
                     descriptor: -1,
                     input_bytes: 0,
@@ -450,8 +457,8 @@ impl Frontend for CallSlots {
             let queue = self.queue.clone();
             self.has_backlog = queue.drain_into(self);
         }
-        let any = self.run_standalone(engine);
-        self.run_sessions(engine) | any
+        let any = self.dispatch_standalone_calls(engine);
+        self.dispatch_session_calls(engine) | any
     }
 
     fn has_work(&self) -> bool {
@@ -467,22 +474,22 @@ impl Frontend for CallSlots {
     }
 
     fn tick(&mut self, _ring: &Ring, _engine: &mut Engine) {
-        self.cancel_abandoned();
+        self.cancel_abandoned_calls();
     }
 
     fn close(&mut self, _ring: &Ring, _is_graceful: bool) {
         self.is_closing = true;
         self.queue.close();
-        self.reject_waiting();
-        self.cancel_abandoned();
+        self.reject_undispatched_calls();
+        self.cancel_abandoned_calls();
     }
 
     fn abandon(&mut self) {
-        self.abandoned = true;
+        self.is_shutdown_forced = true;
     }
 
     fn is_closed(&self) -> bool {
-        self.is_closing && (self.abandoned || self.slots.iter().all(CallSlot::is_drained))
+        self.is_closing && (self.is_shutdown_forced || self.slots.iter().all(CallSlot::is_drained))
     }
 }
 
@@ -490,13 +497,13 @@ impl Drop for CallSlots {
     /// Resolves all remaining calls, however the core exits.
     fn drop(&mut self) {
         self.queue.close();
-        self.reject_waiting();
+        self.reject_undispatched_calls();
         for call in self
             .slots
             .iter_mut()
             .flat_map(|slot| slot.in_flight.drain(..))
         {
-            call.complete(Err(Error::abandoned()));
+            call.complete(Err(Error::stopped_in_flight()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A batch of calls that are enqueued together.
+//! A batch of calls (in-process commands) that are enqueued together.
 
 use std::fmt;
 use std::pin::Pin;
@@ -58,7 +58,7 @@ impl Calls {
         block_on(self)
     }
 
-    /// Enqueues the calls, in one batch per core.
+    /// Enqueues the calls, in one batch per event-loop thread.
     fn send(&mut self) {
         let is_new = |call: &&mut Call| matches!(call.stage, Stage::New(..));
         let mut remaining: Vec<&mut Call> = self.calls.iter_mut().filter(is_new).collect();
@@ -82,7 +82,7 @@ impl Calls {
                     other => other,
                 };
             }
-            // The core has stopped.
+            // `push_all` returns the calls if the event-loop thread has stopped; fail them.
             for refused in queue.push_all(session, pending).into_iter().flatten() {
                 refused.complete(Err(Error::stopped()));
             }

@@ -1,4 +1,4 @@
-//! The errors of a call, classified by whether a retry is safe.
+//! The errors of a call (an in-process command), classified by whether a retry is safe.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use std::fmt;
 pub enum Error {
     /// The command's error reply (`WRONGTYPE ..`, `ERR syntax error`), from validating or executing it.
     Command(String),
-    /// Nothing was done: there is no leader or quorum, or too much is in flight. Safe to retry.
+    /// The command was not executed: there is no leader or quorum, or too many requests are in flight. Safe to retry.
     Unavailable(String),
-    /// The command may or may not have been executed, and may still be. Do not retry it blindly. Also returned for
-    /// reads that were in flight when the node stopped.
+    /// The command may or may not have been executed, and may still be executed later. Do not retry it blindly. Also
+    /// returned for reads that were in flight when the node stopped.
     Uncertain(String),
-    /// Nothing was done: the node has stopped or failed, and serves no more calls.
+    /// The command was not executed: the node has stopped or failed, and serves no more calls.
     Stopped(String),
 }
 
@@ -27,7 +27,7 @@ impl Error {
         }
     }
 
-    /// Whether nothing was done, so that the same call may be made again.
+    /// Whether the command is known not to have been executed, so that it may be sent again.
     pub fn is_safe_to_retry(&self) -> bool {
         matches!(self, Error::Unavailable(_) | Error::Stopped(_))
     }
@@ -47,8 +47,8 @@ impl Error {
         Error::from_reply(crate::base::error::Unavailable::Stopping.to_string())
     }
 
-    /// The error for a call that was in flight when its core exited.
-    pub(crate) fn abandoned() -> Error {
+    /// The error for a call that was in flight when its event-loop thread exited.
+    pub(crate) fn stopped_in_flight() -> Error {
         Error::Uncertain("UNCERTAIN the node stopped while the command was in flight".into())
     }
 }

@@ -1,4 +1,5 @@
-//! The in-process client: threads of this process send commands to the cores without a socket.
+//! The in-process client: threads of this process send commands to the cores (event-loop threads) without a socket.
+//! Each such command is a *call*.
 //!
 //! ```text
 //! application thread                            core
@@ -8,10 +9,10 @@
 //! ```
 //!
 //! Invariants
-//! - A call runs at most once, and its future always resolves: with the reply, or with what is
-//!   known of the outcome when the node stops.
-//! - Dropping a future before its core has dequeued the call cancels it. After that, only the reply
-//!   is lost.
+//! - A call runs at most once, and its future always resolves: with the reply, or, if the node stops, with an error
+//!   that says whether the command may have run.
+//! - Dropping a future before its core has dequeued the call cancels it. After that, the command may still run, and its
+//!   reply is discarded.
 //! - A future owns its request and reply, so the queue's memory is bounded by the futures that the application holds.
 //!   `base/limits` caps how many calls a core dequeues.
 //! - A session's calls run and complete in the order in which they were first polled.

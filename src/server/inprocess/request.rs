@@ -1,4 +1,4 @@
-//! The owned request of a call, and the commands that calls may not send.
+//! An in-process client request with owned arguments, and the commands that this API rejects.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::error::Error;
 const USE_CONNECTION_HINT: &str =
     "a call has one reply: listen on a connection to one of the nodes";
 
-/// Commands that need a connection, each with an alternative for applications.
+/// Commands that need a socket connection, each with the error text that tells the application what to do instead.
 const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("quit", "there is no connection to close: drop the session"),
     ("shutdown", "the application stops its node: Node::stop"),
@@ -45,10 +45,11 @@ const SESSION_COMMANDS: &[&str] = &[
     "client|setinfo",
 ];
 
-/// A command with its optional level overrides.
+/// A command with optional consistency and durability overrides.
 pub(crate) struct Request {
     args: OwnedArgs,
-    /// The resolved command, if it is internal or must not be looked up by name.
+    /// The command's spec, if the command is internal or must bypass `rename-command`. Otherwise the engine looks the
+    /// command up by name.
     pub resolved_spec: Option<&'static Spec>,
     pub consistency: Option<Consistency>,
     pub durability: Option<Durability>,
@@ -71,7 +72,7 @@ impl Request {
         let mut owned = OwnedArgs::default();
         for arg in args {
             let arg = arg.as_ref();
-            // In the log, each argument has a 4-byte length prefix.
+            // In the Raft log, each argument has a 4-byte length prefix.
             let logged_bytes = owned.args().buffer().len() + arg.len() + 4 * owned.args().len();
             if arg.len() > BULK_BYTES_MAX || logged_bytes > REQUEST_BYTES_MAX {
                 return refused("an argument, or all of them together, are too large");
@@ -111,7 +112,8 @@ impl Request {
         self.args.args()
     }
 
-    /// Resolves the command. Returns `None` for an invalid one, which the engine reports.
+    /// Checks that the command is allowed in-process, and returns its spec. Returns `None` for an unknown or malformed
+    /// command; the engine replies with that error later.
     ///
     /// # Errors
     /// The command needs a connection, or needs a session and `in_session` is false.
@@ -146,7 +148,7 @@ fn check_allowed(spec: Option<&Spec>, in_session: bool) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    fn check(words: &str, in_session: bool) -> Result<Option<&'static str>, String> {
+    fn validate_command_line(words: &str, in_session: bool) -> Result<Option<&'static str>, String> {
         let request = Request::new(words.split(' ')).unwrap();
         let found = request.validate(in_session);
         let name = found.map(|spec| spec.map(|spec| spec.name));
@@ -171,18 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn connection_commands_are_rejected() {
-        assert_eq!(check("get a", false), Ok(Some("get")));
-        assert_eq!(check("nonsense", false), Ok(None));
-        assert_eq!(check("MULTI", true), Ok(Some("multi")));
-        assert!(check("multi", false).unwrap_err().contains("Node::session"));
+    fn validate_rejects_commands_that_need_a_connection_or_a_missing_session() {
+        assert_eq!(validate_command_line("get a", false), Ok(Some("get")));
+        assert_eq!(validate_command_line("nonsense", false), Ok(None));
+        assert_eq!(validate_command_line("MULTI", true), Ok(Some("multi")));
+        assert!(validate_command_line("multi", false).unwrap_err().contains("Node::session"));
         for words in ["QUIT", "client reply off", "with durability low shutdown"] {
             assert!(
-                check(words, true).unwrap_err().starts_with("ERR "),
+                validate_command_line(words, true).unwrap_err().starts_with("ERR "),
                 "{words}"
             );
         }
-        assert!(check("with consistency stale SELECT 1", false).is_err());
+        assert!(validate_command_line("with consistency stale SELECT 1", false).is_err());
         assert!(Request::new(Vec::<Vec<u8>>::new()).is_err());
     }
 }

@@ -32,11 +32,11 @@ const PROTECTED_MODE_REPLY: &[u8] =
 const USERS_UNKNOWN_REPLY: &[u8] =
     b"-LOADING this node has not heard from its cluster yet and does not know the ACL users\r\n";
 
-/// The reply to a client above `maxclients`.
+/// The reply to a client that would exceed `maxclients`.
 const MAXCLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Connections {
-    /// Starts an accept on a listener, unless the server is closing.
+    /// Submits an accept operation for the listener with index `token`, unless the server is closing.
     pub(super) fn accept(&mut self, ring: &Ring, token: u64) {
         if let Some(listener) = self.listeners.get(token as usize)
             && !self.is_closing
@@ -56,7 +56,7 @@ impl Connections {
         // SAFETY: `accept` has just returned this descriptor, so nothing else owns it.
         let first = result.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
         let admitted = first.and_then(|first| {
-            self.descriptors = rt::descriptor_budget();
+            self.descriptor_budget = rt::descriptor_budget();
             self.admit(ring, token, first, now_ms);
             for _ in 1..ACCEPTS_PER_ITERATION_MAX {
                 let socket = self.listeners[token as usize].accept_queued()?;
@@ -70,7 +70,7 @@ impl Connections {
                     tracing::warn!("accept: {error}; connections wait until descriptors free up");
                 }
                 // Retry on the next tick: an immediate retry would fail again in every iteration.
-                self.accept_retries.push(token);
+                self.listeners_to_retry.push(token);
             }
             _ => {
                 self.accept_failed = false;
@@ -79,10 +79,10 @@ impl Connections {
         }
     }
 
-    /// Starts serving an accepted socket, or passes it to the TLS handshake thread or another core.
+    /// Starts serving an accepted socket, or passes it to the TLS handshake thread or another core (event-loop thread).
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
         let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.reserved_descriptors);
-        if !self.descriptors.leaves_reserve(socket.as_raw_fd(), spare) {
+        if !self.descriptor_budget.leaves_reserve(socket.as_raw_fd(), spare) {
             self.counters.connections_rejected += 1;
             if self.listeners[token as usize].kind.handshakes().is_none() {
                 Socket::from_accepted(socket, 0).send_last(MAXCLIENTS_REPLY);
@@ -122,20 +122,20 @@ impl Connections {
                 continue;
             }
             if let Some(id) = self.register(ring, handoff, engine.now_ms()) {
-                self.process_initial_data(ring, id, engine);
+                self.process_data_after_tls_handshake(ring, id, engine);
             }
         }
         any
     }
 
     /// Processes the requests that arrived together with the end of the TLS handshake.
-    fn process_initial_data(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
+    fn process_data_after_tls_handshake(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
         let mut scratch = std::mem::take(&mut self.scratch);
-        let must_queue = self.must_queue;
+        let has_deferred_connections = self.has_deferred_connections;
         if let Some(connection) = self.get(id) {
             let (initial_data, peer_closed) = connection.transport.take_initial_data();
             if !initial_data.is_empty() {
-                connection.receive(&initial_data, id, engine, &mut scratch, must_queue);
+                connection.receive(&initial_data, id, engine, &mut scratch, has_deferred_connections);
             }
             if peer_closed {
                 connection.on_eof();
@@ -152,11 +152,11 @@ impl Connections {
             Handoff::Tls(socket, session) => (socket.into(), Some(session), None),
             Handoff::Unix(socket, path) => (socket, None, Some(path)),
         };
-        // A rejected connection lingers for seconds, so it must not use a descriptor reserved for HTTP or TLS
-        // handshakes.
+        // A rejected connection stays open for seconds so that its client can read the error (a lingering close), so it
+        // must not use a descriptor reserved for HTTP or TLS handshakes.
         let reserved = self.limits.reserved_descriptors;
         let may_linger = self
-            .descriptors
+            .descriptor_budget
             .leaves_reserve(socket.as_raw_fd(), reserved);
         let socket = Socket::from_accepted(socket, self.limits.keepalive_s);
         let rejection = if self.limits.protected_mode
@@ -178,13 +178,13 @@ impl Connections {
         };
         if let Some(text) = rejection {
             self.counters.connections_rejected += 1;
-            if self.rejected_count == REJECTED_LINGERING_MAX || !may_linger {
+            if self.rejected_or_lingering_count == REJECTED_LINGERING_MAX || !may_linger {
                 if session.is_none() {
                     socket.send_last(text);
                 }
                 return None;
             }
-            self.rejected_count += 1;
+            self.rejected_or_lingering_count += 1;
         } else {
             self.counters.connections_received += 1;
         }
@@ -207,10 +207,11 @@ impl Connections {
         };
         let mut connection = Box::new(Connection::new(Transport::new(socket, session), client));
         if let Some(text) = rejection {
-            (connection.is_rejected, connection.counts_as_client) = (true, false);
+            (connection.is_rejected_or_lingering, connection.counts_as_client) = (true, false);
             connection.client.out.extend_from_slice(text);
             connection.close_after_replies();
-            // Most clients send a request right away.
+            // Most clients send a request right away. Closing with that input unread would reset the connection and
+            // discard the error reply.
             connection.may_be_sending = true;
         }
         if connection.counts_as_client {

@@ -1,4 +1,4 @@
-//! Closes connections: gracefully once drained, or at once when they exceed a limit.
+//! Closes connections: gracefully once their replies are sent, or immediately when they exceed a limit.
 
 use crate::base::limits::{LINGER_IDLE_MS, LINGER_MS, REJECTED_LINGERING_MAX};
 
@@ -15,17 +15,17 @@ impl Connections {
             {
                 let wait = connection.client.blocking.cancel();
                 let needs_cleanup = std::mem::take(&mut connection.client.needs_cleanup);
-                self.abandoned_waits.extend(wait);
+                self.cancelled_waits.extend(wait);
                 self.closed.extend(needs_cleanup.then_some(id));
             }
-            let below_limit = self.rejected_count < REJECTED_LINGERING_MAX;
+            let below_limit = self.rejected_or_lingering_count < REJECTED_LINGERING_MAX;
             let Some(connection) = self.get(id) else {
                 continue;
             };
-            let may_linger = !connection.is_killed && (connection.is_rejected || below_limit);
+            let may_linger = !connection.is_killed && (connection.is_rejected_or_lingering || below_limit);
             match connection.phase {
                 Phase::Open => continue,
-                // Checked again when its replies arrive or its send completes.
+                // The connection is checked again when its pending replies arrive or its send completes.
                 Phase::Draining if !connection.is_drained() => continue,
                 Phase::Draining
                     if connection.may_be_sending && !connection.peer_closed && may_linger =>
@@ -36,11 +36,11 @@ impl Connections {
                     };
                     connection.transport.send_close_notify();
                     connection.transport.socket.shutdown_write();
-                    // The client sees it as closed, so it no longer counts towards `maxclients`.
+                    // The client sees the connection as closed, so it no longer counts towards `maxclients`.
                     let was_client = std::mem::take(&mut connection.counts_as_client);
                     let client = connection.client.session.id;
-                    let was_counted = std::mem::replace(&mut connection.is_rejected, true);
-                    self.rejected_count += usize::from(!was_counted);
+                    let was_counted = std::mem::replace(&mut connection.is_rejected_or_lingering, true);
+                    self.rejected_or_lingering_count += usize::from(!was_counted);
                     if was_client {
                         self.shared.remove_client();
                         self.shared.notify(|| ConnectionEvent::Closed(client));
@@ -70,7 +70,7 @@ impl Connections {
         }
     }
 
-    /// Closes a connection at once with a reset, even during a send.
+    /// Closes a connection immediately with a TCP reset, even during a send.
     pub(super) fn abort(&mut self, id: u64) {
         if let Some(connection) = self.get(id)
             && connection.phase != Phase::Broken
@@ -123,7 +123,7 @@ impl Connections {
             .filter_map(|(index, entry)| {
                 let connection = entry.connection.as_deref()?;
                 (connection.phase != Phase::Broken)
-                    .then_some((connection.counted_bytes, id_of(index, entry.generation)))
+                    .then_some((connection.accounted_memory_bytes, id_of(index, entry.generation)))
             });
         if let Some((bytes, id)) = connections.max()
             && let Some(connection) = self.get(id)

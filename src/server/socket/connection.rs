@@ -20,11 +20,11 @@ pub enum Phase {
     /// Accepts no more requests, and closes once the pending replies are sent.
     Draining,
     /// All replies are sent and the write side is shut down. Input is discarded, so that the client can read the last
-    /// replies, until it closes or one of these deadlines passes.
+    /// replies, until the client closes its side or one of these deadlines passes.
     Lingering {
         /// Hard deadline, Unix ms.
         until_ms: u64,
-        /// Extended by each receive; Unix ms.
+        /// Idle deadline, Unix ms. Each receive extends it.
         idle_until_ms: u64,
     },
     /// Nothing more can be sent. The connection is removed once its kernel operations complete.
@@ -41,25 +41,27 @@ pub struct Connection {
     input: QueryBuffer,
     /// The client has closed its side: it sends nothing more.
     pub peer_closed: bool,
-    /// The client may still be sending, so closing must linger: unread input would cause a reset that discards the last
-    /// replies.
+    /// The client may still be sending, so closing must linger: unread input would cause a TCP reset that discards the
+    /// last replies.
     pub may_be_sending: bool,
-    /// Closed by another client or the idle timeout. It has no final reply to read, so it does not linger.
+    /// The connection was closed by `CLIENT KILL`, the idle timeout or shutdown. The client has no final reply to read,
+    /// so the close does not linger.
     pub is_killed: bool,
     /// The next request could not be dispatched yet.
     pub is_waiting: bool,
     /// The next request waits for the reply to a blocking command.
     pub awaits_unblock: bool,
-    /// The connection is registered as waiting, by `Connections::register_waiting`.
-    pub is_queued: bool,
-    /// The connection is in the list of those with output to flush.
+    /// `Connections::register_waiting` has been called for this connection, so it must not be registered again.
+    pub is_registered_as_waiting: bool,
+    /// The connection is listed in `Connections::dirty`, so its output will be flushed.
     pub dirty: bool,
     /// The Unix time at which the output exceeded its soft limit.
     pub over_soft_limit_since_ms: Option<u64>,
-    /// This connection's share of its core's client memory total.
-    pub counted_bytes: usize,
-    /// Rejected or lingering: open only so that the client can read its final reply.
-    pub is_rejected: bool,
+    /// The memory that is currently accounted to this connection for `maxmemory-clients`.
+    pub accounted_memory_bytes: usize,
+    /// The connection was rejected or is in a lingering close. It stays open only so that the client can read its final
+    /// reply.
+    pub is_rejected_or_lingering: bool,
     /// The connection counts towards `maxclients`.
     pub counts_as_client: bool,
 }
@@ -79,17 +81,17 @@ impl Connection {
             is_killed: false,
             is_waiting: false,
             awaits_unblock: false,
-            is_queued: false,
+            is_registered_as_waiting: false,
             dirty: false,
             over_soft_limit_since_ms: None,
-            counted_bytes: 0,
-            is_rejected: false,
+            accounted_memory_bytes: 0,
+            is_rejected_or_lingering: false,
             counts_as_client: true,
         }
     }
 
-    /// Processes received bytes. With `must_queue`, other connections are waiting for the next iteration, and this one
-    /// queues after them.
+    /// Processes received bytes. If `has_deferred_connections` is set, other connections were deferred to the next
+    /// event-loop iteration, so the bytes are only buffered and this connection waits behind them.
     #[inline]
     pub fn receive(
         &mut self,
@@ -97,7 +99,7 @@ impl Connection {
         id: u64,
         engine: &mut Engine,
         scratch: &mut DecodeScratch,
-        must_queue: bool,
+        has_deferred_connections: bool,
     ) {
         if self.phase != Phase::Open {
             self.may_be_sending = true;
@@ -107,7 +109,7 @@ impl Connection {
             return;
         }
         self.client.session.last_active_ms = engine.now_ms();
-        self.is_waiting |= must_queue;
+        self.is_waiting |= has_deferred_connections;
         if self.input.is_empty() && !self.is_waiting {
             let used = self.dispatch_requests(bytes, id, engine, scratch);
             if used < bytes.len() {
@@ -120,7 +122,7 @@ impl Connection {
             }
         }
         if let Some(decoder) = self.requests.partial_request() {
-            self.input.reserve_for(decoder);
+            self.input.reserve_for_partial_request(decoder);
         }
     }
 
@@ -168,10 +170,10 @@ impl Connection {
         used
     }
 
-    /// Moves the next part of a snapshot or replication stream to the output, once the socket is idle. After a snapshot
-    /// the connection closes, unless replication continues.
+    /// Moves the next chunk of an RDB snapshot or replication stream (`SYNC`, `PSYNC`) to the output buffer, once the
+    /// socket is idle. After a snapshot the connection closes, unless replication continues.
     #[cold]
-    pub fn pull_stream(&mut self) {
+    pub fn refill_replication_output(&mut self) {
         if self.transport.is_sending() || !self.client.out.is_empty() {
             return;
         }
@@ -199,13 +201,13 @@ impl Connection {
         }
     }
 
-    /// Whether the client receives a snapshot or replication stream.
+    /// Whether the client receives an RDB snapshot or replication stream.
     #[inline]
     pub fn is_streaming(&self) -> bool {
         self.client.snapshot.is_some() || self.client.replica.is_some()
     }
 
-    /// Whether this is a replica that was dropped for being too slow.
+    /// Whether the client is a `PSYNC` replica that was disconnected for being too slow.
     pub fn is_dropped_replica(&self) -> bool {
         self.client
             .replica
@@ -222,8 +224,9 @@ impl Connection {
         }
     }
 
-    /// Whether all received requests have their replies sent, or the client is blocked, possibly forever.
-    pub fn is_done(&self) -> bool {
+    /// Whether graceful shutdown may close the connection: all received requests have their replies sent, or the client
+    /// is blocked, possibly forever.
+    pub fn can_close_for_shutdown(&self) -> bool {
         let has_input =
             self.is_waiting || !self.input.is_empty() || self.requests.partial_request().is_some();
         self.client.is_blocked() || (!has_input && self.is_drained())
@@ -252,8 +255,8 @@ impl Connection {
         self.close_if_eof();
     }
 
-    /// After EOF, starts closing once all input is dispatched. As in Redis, requests queued after a pause or a WAIT are
-    /// dropped: the wait may never end, and the client may have disconnected.
+    /// After EOF, starts closing once all input is dispatched. As in Redis, requests queued behind a `CLIENT PAUSE` or
+    /// a `WAIT` are dropped: the wait may never end, and the client may have disconnected.
     fn close_if_eof(&mut self) {
         if self.peer_closed && (!self.is_waiting || self.client.is_blocked()) {
             self.close_after_replies();
@@ -278,8 +281,8 @@ impl Connection {
         }
     }
 
-    /// Whether to stop receiving because too many requests wait for the node. False if they wait for the client to read
-    /// its replies: it may not read before it has sent everything.
+    /// Whether to stop receiving because too much input is waiting to be dispatched. False if the input waits only
+    /// because the client has not read its replies: such a client may not read until it has sent all its requests.
     pub fn should_pause_input(&self) -> bool {
         self.is_waiting && self.input.len() > INPUT_BYTES_PAUSE && !self.is_output_full()
     }

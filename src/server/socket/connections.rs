@@ -1,4 +1,4 @@
-//! One core's connection table and its work lists.
+//! The connection table of one core (event-loop thread), and its lists of connections with pending work.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use super::requests::DecodeScratch;
 use super::service::Service;
 use super::shared::{ClientMemory, SharedClients};
 
-/// Maximum connections per core: the table index is part of a 56-bit token.
+/// Maximum connections per core: the table index takes 24 bits of the connection id, which must fit in the 56-bit token
+/// of an I/O operation.
 pub(super) const CORE_CONNECTIONS_MAX: usize = 1 << 24;
 
 /// The connections of one core, and its listeners.
@@ -26,7 +27,7 @@ pub struct Connections {
     pub(super) entries: Vec<TableEntry>,
     free_indexes: Vec<u32>,
     pub(super) count: usize,
-    /// Connections that receive a snapshot or replication stream.
+    /// Connections that receive an RDB snapshot or replication stream (`SYNC`, `PSYNC`).
     pub(super) streaming: Vec<u64>,
     /// Connections with output to flush.
     pub(super) dirty: Vec<u64>,
@@ -34,38 +35,39 @@ pub struct Connections {
     pub(super) waiting: Vec<u64>,
     /// Connections that wait for the end of a `CLIENT PAUSE`.
     pub(super) postponed: Vec<u64>,
-    /// A connection joined `waiting` because its blocking command got its reply.
-    pub(super) has_unblocked: bool,
-    /// The blocking waits of closing or closed clients, which the engine must cancel.
-    pub(super) abandoned_waits: Vec<WaitHandle>,
+    /// Whether a connection was added to `waiting` because its blocking command got its reply.
+    pub(super) has_unblocked_connection: bool,
+    /// Handles of the blocked commands (such as `BLPOP`) of closing or closed clients, which the engine must cancel.
+    pub(super) cancelled_waits: Vec<WaitHandle>,
     /// Some connections have been deferred to the next event-loop iteration. For fairness, new requests must queue
     /// after them.
-    pub(super) must_queue: bool,
-    /// Connections whose receive must be restarted.
+    pub(super) has_deferred_connections: bool,
+    /// Connections whose multishot receive must be submitted again.
     pub(super) to_rearm: Vec<u64>,
     /// Closing connections for `reap` to check.
     pub(super) to_reap: Vec<u64>,
-    /// Closed connections whose state the core has yet to clean up.
+    /// Closed connections whose client state, such as subscriptions, the engine has yet to clean up.
     pub(super) closed: Vec<u64>,
-    /// Number of rejected or lingering connections.
-    pub(super) rejected_count: usize,
+    /// The number of connections that are open only so that the client can read a final reply: rejected ones, and those
+    /// in a lingering close.
+    pub(super) rejected_or_lingering_count: usize,
     pub(super) scratch: DecodeScratch,
     pub(super) limits: ConnectionLimits,
-    /// The descriptor budget as of the last accept. It is reread because a running process' limit can change.
-    pub(super) descriptors: DescriptorBudget,
-    /// Whether the default user needs no password. `None` while the node knows no users.
+    /// The process' file descriptor limit as of the last accept. It is reread because it can change at run time.
+    pub(super) descriptor_budget: DescriptorBudget,
+    /// Whether the default user needs no password. `None` until the node has loaded the ACL users.
     pub(super) is_default_user_nopass: Option<bool>,
     pub(super) is_open: bool,
     pub(super) is_closing: bool,
     /// Shutdown started in this iteration. One more iteration must run, to pick up requests that the kernel has already
     /// received.
-    pub(super) needs_poll: bool,
-    /// Listeners whose accept failed; the next tick retries.
-    pub(super) accept_retries: Vec<u64>,
+    pub(super) needs_final_poll: bool,
+    /// The indexes of listeners whose accept failed. The next timer tick retries them.
+    pub(super) listeners_to_retry: Vec<u64>,
     /// The last accept failed, and the failure was logged.
     pub(super) accept_failed: bool,
     /// The table index at which the next tick continues its periodic checks.
-    pub(super) check_cursor: usize,
+    pub(super) next_sweep_index: usize,
     pub(super) counters: Counters,
     pub(super) memory: ClientMemory,
     pub(super) shared: SharedClients,
@@ -89,8 +91,9 @@ pub(super) fn id_of(index: usize, generation: u32) -> u64 {
 }
 
 impl Connections {
-    /// Creates one core's table. Connections come from `listeners`, once the node serves, and from `handoffs`. `shared`
-    /// has the totals of all cores. Every core reports its readiness to `service`, if there is one.
+    /// Creates one core's table. Connections come from `listeners`, once the node is ready to serve, and from
+    /// `handoffs`. `shared` holds the client count and memory total of all cores. Every core reports its readiness to
+    /// `service`, if there is one.
     pub fn new(
         listeners: Vec<Listener>,
         handoffs: HandoffQueue,
@@ -108,23 +111,23 @@ impl Connections {
             dirty: Vec::new(),
             waiting: Vec::new(),
             postponed: Vec::new(),
-            has_unblocked: false,
-            abandoned_waits: Vec::new(),
-            must_queue: false,
+            has_unblocked_connection: false,
+            cancelled_waits: Vec::new(),
+            has_deferred_connections: false,
             to_rearm: Vec::new(),
             to_reap: Vec::new(),
             closed: Vec::new(),
-            rejected_count: 0,
+            rejected_or_lingering_count: 0,
             scratch: DecodeScratch::default(),
             limits,
-            descriptors: rt::descriptor_budget(),
+            descriptor_budget: rt::descriptor_budget(),
             is_default_user_nopass: None,
             is_open: false,
             is_closing: false,
-            needs_poll: false,
-            accept_retries: Vec::new(),
+            needs_final_poll: false,
+            listeners_to_retry: Vec::new(),
             accept_failed: false,
-            check_cursor: 0,
+            next_sweep_index: 0,
             counters: Counters::default(),
             memory: ClientMemory::default(),
             shared,
@@ -179,8 +182,8 @@ impl Connections {
         entry.generation = entry.generation.wrapping_add(1);
         self.free_indexes.push(index_of(id) as u32);
         self.count -= 1;
-        self.memory.update(connection.counted_bytes, 0);
-        self.rejected_count -= usize::from(connection.is_rejected);
+        self.memory.update(connection.accounted_memory_bytes, 0);
+        self.rejected_or_lingering_count -= usize::from(connection.is_rejected_or_lingering);
         if connection.counts_as_client {
             self.shared.remove_client();
             let closed = || ConnectionEvent::Closed(connection.client.session.id);

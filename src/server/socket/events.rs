@@ -3,7 +3,7 @@
 use crate::base::limits::CONNECTION_EVENTS_MAX;
 use crate::base::sync::Mutex;
 
-/// An event of the connection with this `CLIENT ID`.
+/// A client connected or disconnected. The first field is its `CLIENT ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConnectionEvent {
     /// The client connected from this address.

@@ -17,7 +17,7 @@ use super::connections::{Connections, id_of, index_of};
 use super::limits::ConnectionLimits;
 use super::listener::ListenerKind;
 
-/// The periodic checks visit every connection once in this many ticks, which is one second.
+/// The periodic checks visit every connection once in this many timer ticks, that is, once per second.
 const TICKS_PER_SWEEP: usize = 10;
 
 impl Clients for Connections {
@@ -43,7 +43,7 @@ impl Clients for Connections {
             // Skip connections that their clients already see as closed.
             if let Some(connection) = self.get(id)
                 && matches!(connection.phase, Phase::Open | Phase::Draining)
-                && !connection.is_rejected
+                && !connection.is_rejected_or_lingering
             {
                 visit(ClientView {
                     id,
@@ -65,7 +65,7 @@ impl Clients for Connections {
         if let Some(connection) = self.get(id) {
             connection.close_after_replies();
             connection.is_killed = true;
-            // Stop streaming data at once: the client may have lost its access.
+            // Stop streaming data at once: the client may have been killed because its ACL permissions were revoked.
             (connection.client.snapshot, connection.client.replica) = (None, None);
             self.to_reap.push(id);
             self.mark_dirty(id);
@@ -73,7 +73,7 @@ impl Clients for Connections {
     }
 
     fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
-        std::mem::take(&mut self.abandoned_waits)
+        std::mem::take(&mut self.cancelled_waits)
     }
 
     fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
@@ -139,8 +139,8 @@ impl Connections {
             connection.is_killed = true;
             self.to_reap.push(id);
         } else if idle_ms > BUFFER_IDLE_MS || connection.client.session.role != Role::Normal {
-            // Subscribers always report an idle time of 0, although their next message may come only in hours, so their
-            // buffers are freed too.
+            // Subscribers always report an idle time of 0, but their next message may be hours away, so free their
+            // buffers too.
             connection.release_buffers();
             self.mark_dirty(id);
         }
@@ -151,7 +151,7 @@ impl Connections {
     pub(super) fn account_memory(&mut self, id: u64) {
         if let Some(connection) = self.get(id) {
             let bytes = connection.memory_bytes();
-            let before = std::mem::replace(&mut connection.counted_bytes, bytes);
+            let before = std::mem::replace(&mut connection.accounted_memory_bytes, bytes);
             if bytes != before {
                 self.memory.update(before, bytes);
             }
@@ -179,7 +179,7 @@ impl Frontend for Connections {
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let mut any = self.rearm_receives(ring);
-        if self.handoffs.has_any() {
+        if self.handoffs.has_pending() {
             any |= self.take_handoffs(ring, engine);
         }
         any | self.resume_waiting(engine) | self.rearm_receives(ring)
@@ -188,11 +188,11 @@ impl Frontend for Connections {
     fn has_work(&self) -> bool {
         !self.to_reap.is_empty()
             || !self.to_rearm.is_empty()
-            || !self.abandoned_waits.is_empty()
+            || !self.cancelled_waits.is_empty()
             || !self.closed.is_empty()
-            || self.has_unblocked
-            || self.needs_poll
-            || self.handoffs.has_any()
+            || self.has_unblocked_connection
+            || self.needs_final_poll
+            || self.handoffs.has_pending()
     }
 
     fn flush(&mut self, ring: &Ring, now_ms: u64) {
@@ -210,7 +210,7 @@ impl Frontend for Connections {
                 connection.awaits_unblock && !connection.client.blocking.is_in_flight();
             connection.awaits_unblock &= !is_unblocked;
             if connection.is_streaming() {
-                connection.pull_stream();
+                connection.refill_replication_output();
                 if !self.streaming.contains(&id) {
                     self.streaming.push(id);
                 }
@@ -250,7 +250,7 @@ impl Frontend for Connections {
     }
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
-        for token in std::mem::take(&mut self.accept_retries) {
+        for token in std::mem::take(&mut self.listeners_to_retry) {
             self.accept(ring, token);
         }
         for id in std::mem::take(&mut self.streaming) {
@@ -263,7 +263,7 @@ impl Frontend for Connections {
             self.mark_dirty(id);
         }
         let now_ms = engine.now_ms();
-        let (start, len) = (self.check_cursor, self.entries.len());
+        let (start, len) = (self.next_sweep_index, self.entries.len());
         let end = (start + len / TICKS_PER_SWEEP + 1).min(len);
         for index in start..end {
             let entry = &self.entries[index];
@@ -271,12 +271,12 @@ impl Frontend for Connections {
                 self.check_connection(id_of(index, entry.generation), now_ms);
             }
         }
-        self.check_cursor = if end == len { 0 } else { end };
+        self.next_sweep_index = if end == len { 0 } else { end };
     }
 
     fn close(&mut self, ring: &Ring, is_graceful: bool) {
-        // One more iteration picks up the requests that the kernel has already received.
-        self.needs_poll = !self.is_closing;
+        // Request one more event-loop iteration, to pick up the requests that the kernel has already received.
+        self.needs_final_poll = !self.is_closing;
         if !self.is_closing {
             self.is_closing = true;
             if let Some(service) = &self.service {
@@ -286,12 +286,12 @@ impl Frontend for Connections {
                 ring.cancel_accept(listener.as_raw_fd(), index as u64);
             }
         }
-        if self.needs_poll && is_graceful {
+        if self.needs_final_poll && is_graceful {
             return;
         }
         for id in self.connection_ids() {
             let should_close = |connection: &mut Connection| {
-                connection.phase == Phase::Open && (!is_graceful || connection.is_done())
+                connection.phase == Phase::Open && (!is_graceful || connection.can_close_for_shutdown())
             };
             if self.get(id).is_some_and(should_close) {
                 self.kill(id);

@@ -1,5 +1,5 @@
-//! Hands connections to the core that serves them: TLS connections after their handshake, and Unix socket
-//! connections, which one core accepts for all.
+//! Hands connections to the core (event-loop thread) that will serve them: TLS connections after their handshake, and
+//! Unix socket connections, which one core accepts on behalf of all cores.
 
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -12,10 +12,10 @@ use crate::rt::Doorbell;
 
 /// A connection that no core serves yet.
 pub enum Handoff {
-    /// From a port without TLS.
+    /// A TCP connection without TLS.
     Plain(OwnedFd),
     Tls(TcpStream, Box<Session>),
-    /// From the Unix socket with this path.
+    /// A connection to the Unix socket at this path.
     Unix(OwnedFd, Arc<str>),
 }
 
@@ -26,12 +26,13 @@ pub struct HandoffQueue(Arc<QueueInner>);
 #[derive(Default)]
 struct QueueInner {
     queue: Mutex<Vec<Handoff>>,
-    has_any: AtomicBool,
+    has_pending: AtomicBool,
     doorbell: OnceLock<Doorbell>,
 }
 
 impl HandoffQueue {
-    /// Sets the doorbell that wakes the core. Call once; earlier handoffs are seen when the core next wakes.
+    /// Sets the handle that wakes the core from other threads. Call once; earlier handoffs are seen when the core next
+    /// wakes.
     pub fn set_doorbell(&self, doorbell: Doorbell) {
         // Cannot fail: the queue belongs to one core, which sets its doorbell once.
         let _ = self.0.doorbell.set(doorbell);
@@ -43,23 +44,23 @@ impl HandoffQueue {
         self.push(Handoff::Unix(socket, name.into()));
     }
 
-    /// Hands a connection over, from any thread.
+    /// Enqueues a connection and wakes the core. Callable from any thread.
     pub(super) fn push(&self, handoff: Handoff) {
         self.0.queue.lock().push(handoff);
-        self.0.has_any.store(true, Ordering::Release);
+        self.0.has_pending.store(true, Ordering::Release);
         if let Some(doorbell) = self.0.doorbell.get() {
             doorbell.ring();
         }
     }
 
     #[inline]
-    pub(super) fn has_any(&self) -> bool {
-        self.0.has_any.load(Ordering::Acquire)
+    pub(super) fn has_pending(&self) -> bool {
+        self.0.has_pending.load(Ordering::Acquire)
     }
 
     /// Drains the queue.
     pub(super) fn take(&self) -> Vec<Handoff> {
-        self.0.has_any.store(false, Ordering::Release);
+        self.0.has_pending.store(false, Ordering::Release);
         std::mem::take(&mut *self.0.queue.lock())
     }
 }

@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 
 use crate::net::resp::Decoder;
 
-/// Size of an overflow block: small enough to copy quickly, large enough that a gigabyte makes a short list.
+/// Size of an overflow block: small enough to copy quickly, large enough that a gigabyte of input needs only about a
+/// thousand blocks.
 const BLOCK_BYTES: usize = 1024 * 1024;
 
 /// Request bytes, in order. The first request is contiguous. Bytes that pile up after it while the connection waits are
 /// stored in blocks, so that a large backlog is never moved all at once.
 #[derive(Default)]
 pub struct QueryBuffer {
+    /// The oldest bytes, which the decoder reads. Later bytes may be in `overflow`.
     front: Vec<u8>,
     /// Bytes of `front` already consumed.
     consumed_bytes: usize,
@@ -58,7 +60,7 @@ impl QueryBuffer {
 
     /// Reserves capacity for the rest of the argument that `decoder` is reading, so that a large one is not copied
     /// repeatedly as it grows.
-    pub fn reserve_for(&mut self, decoder: &Decoder) {
+    pub fn reserve_for_partial_request(&mut self, decoder: &Decoder) {
         let wanted = decoder.missing_bytes(self.front.len() - self.consumed_bytes);
         if wanted > self.front.capacity() - self.front.len() {
             self.front.reserve_exact(wanted);
@@ -86,7 +88,7 @@ impl QueryBuffer {
         }
     }
 
-    /// Moves the next overflow block to the front. Returns false if there is none.
+    /// Moves the next overflow block into `front`. Returns false if there is none.
     fn pull_overflow_block(&mut self) -> bool {
         let Some(block) = self.overflow.pop_front() else {
             return false;
@@ -119,7 +121,7 @@ impl QueryBuffer {
 mod tests {
     use super::*;
 
-    /// Bytes are consumed once and in order, for any mix of push sizes, waiting and partial consumption.
+    /// Bytes are consumed once and in order, for any mix of push sizes, paused dispatch and partial consumption.
     #[test]
     fn query_buffer_yields_all_pushed_bytes_in_order() {
         let bytes: Vec<u8> = (0..5 * BLOCK_BYTES)

@@ -17,7 +17,7 @@ impl OutputBufferLimits {
         match session.role {
             Role::Subscriber => self.pubsub,
             Role::Normal | Role::Monitor => self.normal,
-            // A replica's stream is buffered elsewhere, under its own limit.
+            // A replica's stream is buffered in the `psync` module, under its own limit.
             Role::Replica => OutputLimit::default(),
         }
     }
@@ -25,9 +25,9 @@ impl OutputBufferLimits {
 
 #[derive(Debug, Clone)]
 pub struct ConnectionLimits {
-    /// `maxclients`, over all cores.
+    /// `maxclients`, for the whole node.
     pub clients_max: usize,
-    /// Descriptors reserved for HTTP and TLS handshakes.
+    /// File descriptors reserved for HTTP and TLS handshakes.
     pub reserved_descriptors: usize,
     /// Idle timeout; 0 = none.
     pub timeout_s: u64,
@@ -35,9 +35,9 @@ pub struct ConnectionLimits {
     pub output: OutputBufferLimits,
     /// `client-query-buffer-limit`.
     pub query_bytes_max: usize,
-    /// `maxmemory-clients`, over all cores; 0 = unlimited.
+    /// `maxmemory-clients`, for the whole node; 0 = unlimited.
     pub memory_bytes_max: usize,
-    /// Whether only this machine's clients are served (`protected-mode`).
+    /// `protected-mode`: serve only local clients while the default user has no password.
     pub protected_mode: bool,
 }
 

@@ -16,7 +16,7 @@ pub struct Listener {
     pub(super) kind: ListenerKind,
 }
 
-/// How a listener's connections reach the core that serves them.
+/// How a listener's connections reach the core (event-loop thread) that serves them.
 pub(super) enum ListenerKind {
     /// The core that accepts them serves them.
     Plain,
@@ -34,7 +34,8 @@ impl ListenerKind {
     }
 }
 
-/// A Unix socket. The kernel cannot spread its connections among several listeners, so one core accepts for all.
+/// A Unix socket. The kernel cannot spread its connections among several listeners, so one core accepts them all and
+/// distributes them to the cores.
 pub(super) struct UnixAcceptor {
     path: Arc<str>,
     cores: Vec<HandoffQueue>,

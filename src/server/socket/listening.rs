@@ -1,4 +1,4 @@
-//! Resolves the configured client addresses, and opens each core's listeners on them.
+//! Resolves the configured client addresses, and opens listeners on them for each core (event-loop thread).
 
 use std::fmt;
 use std::io;
@@ -19,7 +19,7 @@ pub struct Listening {
     handshakes: Option<Handshakes>,
     /// The path of a Unix socket, and its permissions.
     unix_socket: Option<(String, Option<u32>)>,
-    /// The group that is to own that socket.
+    /// The gid to assign to the Unix socket file (`unixsocketgroup`).
     socket_gid: Option<u32>,
     backlog: i32,
 }
@@ -28,7 +28,7 @@ impl Listening {
     /// Resolves `bind`, `port`, `tls-port` and `unixsocket`, and checks that the TCP addresses are free.
     ///
     /// # Errors
-    /// If an address, the TLS setup or the socket's group is unusable.
+    /// If an address, the TLS setup or `unixsocketgroup` is unusable.
     pub fn of(config: &Config) -> Result<Listening, Fatal> {
         let resolve = |port: u16| match port {
             0 => Ok(Vec::new()),

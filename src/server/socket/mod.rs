@@ -1,21 +1,24 @@
 //! RESP client connections, and the process' integration with its service manager (`service.rs`).
 //!
 //! A connection (`connection.rs`) consists of a socket with its buffers (`transport.rs`) and a request decoder
-//! (`requests.rs`). A core's connections (`connections.rs`) are opened in `accepting.rs`, some through other threads
-//! (`handoff.rs`), served in `traffic.rs` and `waiting.rs`, and closed in `closing.rs`.
+//! (`requests.rs`). Each core (event-loop thread) has a table of connections (`connections.rs`). They are accepted in
+//! `accepting.rs` or handed over by another thread (`handoff.rs`), served in `traffic.rs` and `waiting.rs`, and closed
+//! in `closing.rs`.
 //!
 //! Invariants
 //! - Requests are decoded in the buffer that the kernel wrote them to. Only an incomplete request, or the input of a
 //!   connection that has to wait, is copied.
 //! - A connection has at most one send in flight; replies written meanwhile go out with the next.
-//! - Receiving pauses while a connection's requests wait for the node. It continues if they wait because the client
-//!   does not read its replies, since a client may write everything before it reads. Past `client-query-buffer-limit`
-//!   the connection is closed.
-//! - `maxmemory-clients` bounds the memory of all connections; above it, the largest is evicted.
-//! - An iteration runs commands for a millisecond or two; later requests queue for the next.
-//! - A client soon notices that it was closed: by a reset, or by the last reply and EOF, which it can read even if it
-//!   is still sending.
-//! - A table entry is reused only after all kernel operations of the old connection have completed.
+//! - Receiving pauses while a connection's requests wait for the node to have capacity for them. Receiving continues if
+//!   they wait because the client does not read its replies, since a client may write everything before it reads. Past
+//!   `client-query-buffer-limit` the connection is closed.
+//! - `maxmemory-clients` bounds the memory of all connections; above that limit, the connection with the largest
+//!   buffers is closed.
+//! - An event-loop iteration runs commands for a millisecond or two; the remaining requests wait for the next
+//!   iteration.
+//! - A client soon notices that its connection was closed: it gets either a TCP reset, or the last reply and EOF, which
+//!   it can read even if it is still sending.
+//! - An entry of the connection table is reused only after all kernel operations of the old connection have completed.
 //!
 //! The TLS protocol is in `net/tls/`. HTTP clients are served through in-process calls (`server/inprocess/`).
 

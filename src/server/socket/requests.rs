@@ -8,16 +8,16 @@ use crate::data::keyspace::PREFETCH_BATCH;
 use crate::net::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
 use crate::node::{Engine, ResolvedCommand};
 
-/// Decoding buffers, shared by all connections of a core.
+/// Decoding buffers, shared by all connections of an event-loop thread.
 #[derive(Default)]
 pub struct DecodeScratch {
     /// Decodes requests that arrive complete. A connection has its own decoder only while a request is partly received.
     decoder: Decoder,
-    /// Requests that were decoded ahead, for prefetching, and are not dispatched yet.
+    /// Requests that were decoded ahead, so that their keys can be prefetched, and are not dispatched yet.
     pending: Vec<DecodedRequest>,
     /// The argument spans of the requests in `pending`.
     spans: Vec<Span>,
-    /// Words of the inline commands in `pending`.
+    /// The arguments of the inline (non-multibulk) commands in `pending`.
     inline_buffer: Vec<u8>,
     /// The length of the empty requests (blank lines) that follow the last request in `pending`.
     trailing_bytes: usize,
@@ -136,8 +136,9 @@ impl RequestReader {
         (offset, Flow::Continue)
     }
 
-    /// Decodes the next few requests and resolves their commands, for prefetching. Returns whether there may be more.
-    /// On an error, the caller must still dispatch the requests that were decoded before it.
+    /// Decodes the next few requests and resolves their commands, so that their keys can be prefetched. Returns whether
+    /// `bytes` may hold more complete requests. On an error, the caller must still dispatch the requests that were
+    /// decoded before it.
     #[inline]
     fn decode_ahead(
         &mut self,
@@ -151,13 +152,13 @@ impl RequestReader {
         scratch.inline_buffer.clear();
         let mut partial = self.decoder.take();
         let mut offset = 0;
-        // Bytes of empty requests (`\r\n`), which count towards the next request.
+        // Bytes of empty requests (`\r\n`), which are added to the length of the next request.
         let mut skipped = 0;
         while scratch.pending.len() < PREFETCH_BATCH && offset < bytes.len() {
             let decoder = partial.as_deref_mut().unwrap_or(&mut scratch.decoder);
             let rest = &bytes[offset..];
             let decoded = decoder.decode(rest).inspect_err(|_| {
-                // This may be the core's shared decoder: reset it for the next connection.
+                // This may be the decoder that all connections of this thread share: reset it for the next connection.
                 *decoder = Decoder::default();
             })?;
             let (used, is_inline) = match decoded {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::base::config::Config;
 use crate::base::error::Fatal;
 
-/// Write timeout for systemd notifications, which are sent by a core that also serves clients.
+/// Write timeout for systemd notifications, which are sent by an event-loop thread that also serves clients.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports the node's state to its service manager. Dropping it removes the pid file.
@@ -21,10 +21,10 @@ pub struct Service {
     pid_file: Option<PathBuf>,
     has_pid_file: AtomicBool,
     systemd: Option<UnixDatagram>,
-    /// The readiness pipe to the parent process, after daemonizing.
+    /// After daemonizing: the pipe on which this process tells its parent that it is ready.
     parent: Mutex<Option<File>>,
-    /// Remaining calls of `step` until the node is ready.
-    remaining_steps: AtomicUsize,
+    /// The number of startup steps that must still complete ([`Service::step`]) before the node is ready.
+    remaining_startup_steps: AtomicUsize,
     is_stopping: AtomicBool,
 }
 
@@ -54,12 +54,12 @@ impl Service {
             has_pid_file: AtomicBool::new(false),
             systemd,
             parent: Mutex::new(parent),
-            remaining_steps: AtomicUsize::new(steps),
+            remaining_startup_steps: AtomicUsize::new(steps),
             is_stopping: AtomicBool::new(false),
         })
     }
 
-    /// Writes the pid file. Call it only once an existing file cannot belong to another running node.
+    /// Writes the pid file. Call it only when it is certain that no other running node owns an existing pid file.
     pub fn write_pid_file(&self) {
         if let Some(path) = &self.pid_file {
             match fs::write(path, format!("{}\n", std::process::id())) {
@@ -72,7 +72,7 @@ impl Service {
 
     /// Completes one startup step. The last one notifies systemd and the parent process.
     pub fn step(&self) {
-        if self.remaining_steps.fetch_sub(1, Ordering::AcqRel) != 1 {
+        if self.remaining_startup_steps.fetch_sub(1, Ordering::AcqRel) != 1 {
             return;
         }
         self.notify("READY=1\nSTATUS=Ready to accept connections\n");
@@ -127,8 +127,8 @@ fn notify_socket() -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-/// Forks into a new session. The child returns a pipe, to which it writes one byte when it is ready. The parent waits
-/// for that byte or for the child's exit, and exits.
+/// Forks into a new session. In the child, returns a pipe, to which it writes one byte when it is ready. The parent
+/// waits for that byte or for the child's exit, and exits.
 fn daemonize() -> io::Result<File> {
     let mut ends = [0; 2];
     // SAFETY: `pipe2` returns two new descriptors, and each is wrapped in exactly one `File`.

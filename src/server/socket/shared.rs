@@ -1,5 +1,5 @@
-//! Client state shared by all cores: id allocation, the client count, total buffer memory, and subscribers to
-//! connection events.
+//! Client state shared by all cores (event-loop threads): id allocation, the client count, total buffer memory, and
+//! subscribers to connection events.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,29 +11,29 @@ use super::events::{ConnectionEvent, ConnectionEvents};
 
 /// The client counters that all cores share.
 #[derive(Debug, Clone, Default)]
-pub struct SharedClients(Arc<Counts>);
+pub struct SharedClients(Arc<SharedClientsInner>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct SharedClientsInner {
     /// The last client id assigned.
     last_client_id: AtomicU64,
-    clients: AtomicUsize,
-    bytes: AtomicUsize,
+    client_count: AtomicUsize,
+    memory_bytes: AtomicUsize,
     is_watched: AtomicBool,
     watchers: Mutex<Vec<Weak<ConnectionEvents>>>,
 }
 
 impl SharedClients {
-    /// Counts one more client. Returns false if `clients_max` is reached.
+    /// SharedClientsInner one more client. Returns false if `clients_max` is reached.
     pub(super) fn try_add_client(&self, clients_max: usize) -> bool {
-        let is_admitted = self.0.clients.fetch_add(1, Ordering::Relaxed) < clients_max;
+        let is_admitted = self.0.client_count.fetch_add(1, Ordering::Relaxed) < clients_max;
         if !is_admitted {
             self.remove_client();
         }
         is_admitted
     }
 
-    /// Subscribes to connection events for as long as the result lives.
+    /// Subscribes to connection events for as long as the returned `Arc` is alive.
     pub fn watch(&self) -> Arc<ConnectionEvents> {
         let connection_events = Arc::<ConnectionEvents>::default();
         let mut watchers = self.0.watchers.lock();
@@ -63,11 +63,11 @@ impl SharedClients {
     }
 
     pub(super) fn remove_client(&self) {
-        self.0.clients.fetch_sub(1, Ordering::Relaxed);
+        self.0.client_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Memory of one core's connections.
+/// The buffer memory of one core's connections, as accounted for `maxmemory-clients`.
 #[derive(Debug, Default)]
 pub(super) struct ClientMemory {
     bytes: usize,
@@ -82,7 +82,8 @@ impl ClientMemory {
         self.bytes = self.bytes + after - before;
     }
 
-    /// Updates the shared total if this core's usage changed enough, and then returns the approximate total.
+    /// Updates the shared total if this core's usage changed by at least `CLIENT_MEMORY_SLACK_BYTES`, and then returns
+    /// the approximate total. Otherwise returns `None`.
     #[inline]
     pub fn publish(&mut self, shared: &SharedClients) -> Option<usize> {
         if self.bytes.abs_diff(self.published_bytes) < CLIENT_MEMORY_SLACK_BYTES {
@@ -92,7 +93,7 @@ impl ClientMemory {
         self.published_bytes = bytes;
         // A decrease is added as a wrapped difference; the total itself never wraps.
         let added = bytes.wrapping_sub(published);
-        let before = shared.0.bytes.fetch_add(added, Ordering::Relaxed);
+        let before = shared.0.memory_bytes.fetch_add(added, Ordering::Relaxed);
         Some(before.wrapping_add(added))
     }
 }
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn totals_sum_all_cores_and_small_changes_are_not_published() {
+    fn client_memory_total_sums_all_cores_and_ignores_small_changes() {
         let shared = SharedClients::default();
         let (mut one, mut other) = (ClientMemory::default(), ClientMemory::default());
         one.update(0, CLIENT_MEMORY_SLACK_BYTES - 1);

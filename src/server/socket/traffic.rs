@@ -1,4 +1,4 @@
-//! Handles the ring's completions for client sockets.
+//! Handles I/O completions (io_uring or epoll) for client sockets: accepts, receives and sends.
 
 use std::io;
 
@@ -43,7 +43,7 @@ impl Connections {
         self.counters.socket_reads += 1;
         self.counters.input_bytes += *result.as_ref().unwrap_or(&0) as u64;
         let mut scratch = std::mem::take(&mut self.scratch);
-        let must_queue = self.must_queue;
+        let has_deferred_connections = self.has_deferred_connections;
         if let Some(connection) = self.get(id) {
             connection.transport.receive_in_flight = more;
             match result {
@@ -52,7 +52,7 @@ impl Connections {
                     let session = connection.transport.session.take();
                     match (buffer, session) {
                         (Some(buffer), None) => ring.with_bytes(buffer, length, |bytes| {
-                            connection.receive(bytes, id, engine, &mut scratch, must_queue);
+                            connection.receive(bytes, id, engine, &mut scratch, has_deferred_connections);
                         }),
                         (Some(buffer), Some(mut session)) => {
                             let decrypted = ring.with_bytes_mut(buffer, length, |bytes| {
@@ -62,7 +62,7 @@ impl Connections {
                                         id,
                                         engine,
                                         &mut scratch,
-                                        must_queue,
+                                        has_deferred_connections,
                                     );
                                 })
                             });
@@ -93,7 +93,7 @@ impl Connections {
         self.after_receive(ring, id, more);
     }
 
-    /// Applies backpressure and limits after a receive. `more`: the multishot receive is still armed.
+    /// Applies backpressure and limits after a receive. `more` says whether the multishot receive is still armed.
     #[inline]
     pub(super) fn after_receive(&mut self, ring: &Ring, id: u64, more: bool) {
         let query_bytes_max = self.limits.query_bytes_max;
@@ -104,7 +104,7 @@ impl Connections {
         let over_limit = connection.input_bytes() > query_bytes_max;
         let (is_open, peer_closed) = (connection.phase == Phase::Open, connection.peer_closed);
         let waits = connection.is_waiting;
-        let was_queued = std::mem::replace(&mut connection.is_queued, waits);
+        let was_queued = std::mem::replace(&mut connection.is_registered_as_waiting, waits);
         if should_pause && more {
             ring.cancel_receive(connection.transport.descriptor(), id);
         } else if !more && !should_pause && !peer_closed {

@@ -80,7 +80,7 @@ impl Transport {
             std::mem::swap(&mut self.splices, splices);
         }
         self.sent_bytes = 0;
-        self.send_rest(ring, id);
+        self.send_remaining_bytes(ring, id);
         true
     }
 
@@ -101,11 +101,11 @@ impl Transport {
             self.socket.shutdown();
             return false;
         }
-        self.send_rest(ring, id);
+        self.send_remaining_bytes(ring, id);
         true
     }
 
-    fn send_rest(&mut self, ring: &Ring, id: u64) {
+    fn send_remaining_bytes(&mut self, ring: &Ring, id: u64) {
         self.send_in_flight = true;
         if !self.splices.is_empty() {
             let slices = self.splices.slices(&self.send_buffer, self.sent_bytes);
@@ -141,12 +141,13 @@ impl Transport {
         if !self.splices.is_empty()
             && self.sent_bytes == self.send_buffer.len() + self.splices.bytes()
         {
-            // Release the spliced values now: their keys may have been deleted meanwhile.
+            // Release the references to the zero-copy values now: if their keys were deleted meanwhile, this frees
+            // their memory.
             self.splices.clear();
             self.sent_bytes = self.send_buffer.len();
         }
         if self.sent_bytes < self.send_buffer.len() + self.splices.bytes() && may_continue {
-            self.send_rest(ring, id);
+            self.send_remaining_bytes(ring, id);
         } else if may_continue {
             self.encrypt_and_send(ring, id);
         }
@@ -202,7 +203,8 @@ impl Transport {
 }
 
 impl Drop for Transport {
-    /// Leaks the buffers that the kernel may still read. This happens only if the core's thread exits because of a bug.
+    /// Leaks the buffers that the kernel may still read. This happens only if the event-loop thread exits because of a
+    /// bug.
     fn drop(&mut self) {
         if self.send_in_flight {
             std::mem::forget(std::mem::take(&mut self.send_buffer));

@@ -1,5 +1,5 @@
-//! Connections whose next request could not be dispatched yet. They queue for the next iteration, or are set aside
-//! until a `CLIENT PAUSE` ends or their blocking command gets its reply.
+//! Connections whose next request could not be dispatched yet. They queue for the next event-loop iteration, or are set
+//! aside until a `CLIENT PAUSE` ends or their blocking command gets its reply.
 
 use crate::node::Engine;
 
@@ -22,15 +22,15 @@ impl Connections {
     #[cold]
     pub(super) fn requeue_unblocked(&mut self, id: u64) {
         self.waiting.push(id);
-        self.has_unblocked = true;
+        self.has_unblocked_connection = true;
     }
 
     /// Resumes the waiting connections in order. Returns whether any made progress, or will in the next iteration.
     pub(super) fn resume_waiting(&mut self, engine: &mut Engine) -> bool {
         self.requeue_postponed(engine);
-        self.has_unblocked = false;
+        self.has_unblocked_connection = false;
         if self.waiting.is_empty() {
-            self.must_queue = false;
+            self.has_deferred_connections = false;
             return false;
         }
         let mut any = false;
@@ -51,7 +51,7 @@ impl Connections {
             let (waits, phase) = (connection.is_waiting, connection.phase);
             let client = &connection.client;
             let is_blocked = client.is_postponed || client.blocking.is_in_flight();
-            connection.is_queued = waits;
+            connection.is_registered_as_waiting = waits;
             if !connection.transport.receive_in_flight {
                 self.to_rearm.push(id);
             }
@@ -66,12 +66,12 @@ impl Connections {
             self.mark_dirty(id);
         }
         self.waiting.append(&mut progressed);
-        self.must_queue = engine.is_iteration_over() && !self.waiting.is_empty();
+        self.has_deferred_connections = engine.is_iteration_over() && !self.waiting.is_empty();
         self.scratch = scratch;
-        any | self.must_queue
+        any | self.has_deferred_connections
     }
 
-    /// Queues the postponed connections once the pause is over.
+    /// Moves the connections that `CLIENT PAUSE` postponed back to the waiting queue, once the pause is over.
     fn requeue_postponed(&mut self, engine: &Engine) {
         if engine.is_paused() {
             return;

@@ -1,14 +1,14 @@
 //! Compares the replies of a single shard with those of several shards.
 
-use super::{Check, Replies, Scenario};
+use super::{ReplyCheck, Replies, Scenario};
 
-pub(super) fn replies_match(check: &Check, expected: &[u8], actual: &[u8]) -> bool {
+pub(super) fn replies_match(check: &ReplyCheck, expected: &[u8], actual: &[u8]) -> bool {
     match check {
-        Check::SameBytes | Check::SequenceLength => expected == actual,
-        Check::SameElements | Check::AllKeys => {
+        ReplyCheck::SameBytes | ReplyCheck::SequenceKeyCount => expected == actual,
+        ReplyCheck::SameElements | ReplyCheck::AllKeys => {
             sorted_elements(expected) == sorted_elements(actual)
         }
-        Check::Transaction(checks)
+        ReplyCheck::Transaction(checks)
             if expected.starts_with(b"*") && !expected.starts_with(b"*-1") =>
         {
             let (expected, actual) = (elements(expected), elements(actual));
@@ -19,12 +19,12 @@ pub(super) fn replies_match(check: &Check, expected: &[u8], actual: &[u8]) -> bo
                     .zip(expected.iter().zip(actual))
                     .all(|(check, (expected, actual))| replies_match(check, expected, actual))
         }
-        Check::Transaction(_) => expected == actual,
-        Check::SameCount => {
+        ReplyCheck::Transaction(_) => expected == actual,
+        ReplyCheck::SameCount => {
             let header = |bytes: &[u8]| bytes.iter().position(|byte| *byte == b'\r');
             expected[..header(expected).unwrap()] == actual[..header(actual).unwrap()]
         }
-        Check::Scan | Check::RandomKey => true,
+        ReplyCheck::Scan | ReplyCheck::RandomKey => true,
     }
 }
 
@@ -34,9 +34,9 @@ pub(super) fn check_key_listings(scenario: &Scenario, replies: &Replies) {
     for (number, check) in &scenario.checks {
         let bytes = &replies.0[number].1[..];
         match check {
-            Check::Scan => scanned.extend(elements(elements(bytes)[1])),
-            Check::RandomKey => random_keys.push(bytes),
-            Check::AllKeys => {
+            ReplyCheck::Scan => scanned.extend(elements(elements(bytes)[1])),
+            ReplyCheck::RandomKey => random_keys.push(bytes),
+            ReplyCheck::AllKeys => {
                 let all = sorted_elements(bytes);
                 scanned.sort_unstable();
                 assert_eq!(scanned, all, "SCAN and KEYS return different keys");
@@ -51,7 +51,7 @@ pub(super) fn check_key_listings(scenario: &Scenario, replies: &Replies) {
     }
 }
 
-/// The elements of an array.
+/// The encoded elements of a RESP array.
 fn elements(bytes: &[u8]) -> Vec<&[u8]> {
     let mut offset = bytes.windows(2).position(|two| two == b"\r\n").unwrap() + 2;
     let mut found = Vec::new();

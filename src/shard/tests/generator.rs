@@ -1,4 +1,5 @@
-//! Generates test scenarios: deliveries of random commands, run on a reference shard as they are generated.
+//! Generates test scenarios: sequences of deliveries (log entries, with reads between their writes) of random commands.
+//! Each delivery runs on a single reference shard as soon as it is generated.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use crate::net::resp::{Args, Protocol};
 use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
 
 use super::{
-    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, Check, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost,
+    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, ReplyCheck, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost,
     atomic_key,
 };
 
@@ -62,19 +63,19 @@ pub(super) struct Generator {
     pub(super) scenario: Scenario,
     pub(super) reference: Shard,
     replies: Replies,
-    index: u64,
+    log_index: u64,
     command_count: u64,
-    /// Writes are logged without their slot, as a single-shard node logs them.
+    /// Whether writes omit the hash slot from their log header, as on a single-shard node.
     omits_slots: bool,
-    /// FLUSHALL and similar commands may occur, in which case no keys are written to `SEQUENCE_DB`.
+    /// Whether FLUSHALL and similar commands may be generated. If so, no keys are written to `SEQUENCE_DB`.
     may_flush: bool,
-    /// The latest state of the keys in `ATOMIC_KEYS_DB`. It only increases. If it is even, all the keys have this
-    /// value; if it is odd, they are deleted.
+    /// A counter for the writes to the keys in `ATOMIC_KEYS_DB`, which are always written together. If it is even, all
+    /// those keys have the counter as their value; if it is odd, they are deleted.
     atomic_keys_state: u64,
     watched: Vec<(u64, WatchedKey)>,
     batches: Vec<DeliveredBatch>,
     pub(super) payload: Vec<u8>,
-    local: BatchOrigin,
+    batch_origin: BatchOrigin,
 }
 
 impl Generator {
@@ -92,13 +93,13 @@ impl Generator {
             },
             reference: Shard::new(0, 1, 1),
             replies: Replies::default(),
-            index: 0,
+            log_index: 0,
             command_count: 0,
             atomic_keys_state: 1,
             watched: Vec::new(),
             batches: Vec::new(),
             payload: Vec::new(),
-            local: BatchOrigin::default(),
+            batch_origin: BatchOrigin::default(),
         }
     }
 
@@ -113,7 +114,7 @@ impl Generator {
             for _ in 0..1 + self.rng.below(3) {
                 let start = self.payload.len();
                 for _ in 0..1 + self.rng.below(6) {
-                    self.random_step();
+                    self.add_random_commands();
                 }
                 self.end_batch(start..self.payload.len());
             }
@@ -126,7 +127,8 @@ impl Generator {
         (self.scenario, self.replies, digest)
     }
 
-    /// Number of the last command so far; the first is 1.
+    /// The number of commands generated so far. Commands are numbered from 1, so this is also the last command's
+    /// number.
     pub(super) fn command_count(&self) -> u64 {
         self.command_count
     }
@@ -135,7 +137,7 @@ impl Generator {
     pub(super) fn checkpoint_chunks(&mut self) -> Vec<Vec<u8>> {
         let catalog = self.reference.first_chunk(0);
         let keyspace = &mut self.reference.keyspace;
-        keyspace.start_snapshot(None, Version::last_in_entry(self.index).0);
+        keyspace.start_snapshot(None, Version::last_in_entry(self.log_index).0);
         let mut chunks = Vec::from_iter(catalog);
         loop {
             let mut chunk = Vec::new();
@@ -149,9 +151,9 @@ impl Generator {
     }
 
     pub(super) fn end_batch(&mut self, commands: Range<usize>) {
-        let mut local = std::mem::take(&mut self.local);
+        let mut local = std::mem::take(&mut self.batch_origin);
         local.core = self.batches.len();
-        // A batch that another node proposed gets no replies here.
+        // A batch that another node proposed gets no replies on this node.
         let is_remote = local.reads.is_empty() && self.rng.below(8) == 0;
         if is_remote {
             for caller in &local.callers {
@@ -164,13 +166,13 @@ impl Generator {
 
     pub(super) fn end_delivery(&mut self) {
         let writes = !self.payload.is_empty();
-        self.index += u64::from(writes);
-        let digested = writes && self.index.is_multiple_of(3);
-        let prefix_bits = (self.index % 4) as u8;
+        self.log_index += u64::from(writes);
+        let digested = writes && self.log_index.is_multiple_of(3);
+        let prefix_bits = (self.log_index % 4) as u8;
         let id = self.scenario.deliveries.len() as u64 + 1;
         let delivery = Arc::new(Delivery {
             id,
-            index: self.index,
+            index: self.log_index,
             now_ms: NOW_MS + id * 1000,
             seed: self.rng.next_u64(),
             payload: std::mem::take(&mut self.payload).into(),
@@ -199,10 +201,10 @@ impl Generator {
     }
 
     /// Adds one command, or a few related ones.
-    fn random_step(&mut self) {
+    fn add_random_commands(&mut self) {
         match self.rng.below(20) {
             0..=2 => self.write_atomic_keys(),
-            3 if !self.may_flush => self.sequence_step(),
+            3 if !self.may_flush => self.add_sequence_command(),
             3 => self.flush(),
             4 => self.list_keys(),
             5 => self.watch(),
@@ -253,10 +255,11 @@ impl Generator {
         self.push(0, &words("FLUSHALL"));
     }
 
-    fn sequence_step(&mut self) {
+    /// Creates the next key in `SEQUENCE_DB`, or counts its keys with `DBSIZE`.
+    fn add_sequence_command(&mut self) {
         if self.rng.below(3) == 0 {
             let number = self.push(SEQUENCE_DB, &words("DBSIZE"));
-            self.scenario.checks.insert(number, Check::SequenceLength);
+            self.scenario.checks.insert(number, ReplyCheck::SequenceKeyCount);
             return;
         }
         let name = format!("row{}", self.scenario.sequence.len());
@@ -270,30 +273,30 @@ impl Generator {
         for shard in 0..shards {
             let cursor = shard << 7 | (shards - 1);
             let number = self.push(0, &words(&format!("SCAN {cursor} COUNT 1000")));
-            self.scenario.checks.insert(number, Check::Scan);
+            self.scenario.checks.insert(number, ReplyCheck::Scan);
         }
         let number = self.push(0, &words("RANDOMKEY"));
-        self.scenario.checks.insert(number, Check::RandomKey);
+        self.scenario.checks.insert(number, ReplyCheck::RandomKey);
         let number = self.push(0, &words("KEYS *"));
-        self.scenario.checks.insert(number, Check::AllKeys);
+        self.scenario.checks.insert(number, ReplyCheck::AllKeys);
     }
 
     fn watch(&mut self) {
         let key = ["a", "b", "c", "ab", "abc"][self.rng.below(5)];
-        let number = self.next_number();
+        let number = self.next_command_number();
         let watched = WatchedKey {
             db: 0,
             version: UNKNOWN_VERSION,
             key: key.into(),
         };
         mutation::write_slices(
-            &mut self.local.reads,
+            &mut self.batch_origin.reads,
             KEY_VERSION_ID,
             slot_of(key.as_bytes()),
             0,
             &[key.as_bytes()],
         );
-        self.record(number, true, Check::SameBytes);
+        self.register_caller_and_check(number, true, ReplyCheck::SameBytes);
         self.watched.push((number, watched));
     }
 
@@ -311,7 +314,7 @@ impl Generator {
             };
             let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
             writes |= matches!(spec.route, Route::Write | Route::WriteAll(_));
-            checks.push(check_of(spec));
+            checks.push(reply_check_for(spec));
             let mut bytes = Vec::new();
             with_args(&words, |args| {
                 mutation::write(&mut bytes, spec.id, mutation::NO_SINGLE_SLOT, db, args);
@@ -319,11 +322,12 @@ impl Generator {
             queued.push(bytes);
         }
         if writes {
-            // Logged commands get the same random numbers on every replica.
+            // A transaction with writes goes through the log, so it gets the same random numbers on every replica and
+            // its replies must match exactly.
             let random = checks
                 .iter_mut()
-                .filter(|check| **check == Check::SameCount);
-            random.for_each(|check| *check = Check::SameBytes);
+                .filter(|check| **check == ReplyCheck::SameCount);
+            random.for_each(|check| *check = ReplyCheck::SameBytes);
         }
         // A watched key's version is known only once the delivery of its `WATCH` has run.
         let known = |(_, watched): &&(u64, WatchedKey)| watched.version != UNKNOWN_VERSION;
@@ -341,23 +345,23 @@ impl Generator {
         let list = encode_watched_keys(&watched);
         let mut arguments: Vec<&[u8]> = vec![&list];
         arguments.extend(queued.iter().map(|bytes| &bytes[..]));
-        let number = self.next_number();
+        let number = self.next_command_number();
         let out = if writes {
             &mut self.payload
         } else {
-            &mut self.local.reads
+            &mut self.batch_origin.reads
         };
         mutation::write_slices(out, EXEC_ID, mutation::NO_SINGLE_SLOT, db, &arguments);
-        self.record(number, !writes, Check::Transaction(checks));
+        self.register_caller_and_check(number, !writes, ReplyCheck::Transaction(checks));
     }
 
-    fn next_number(&mut self) -> u64 {
+    fn next_command_number(&mut self) -> u64 {
         self.command_count += 1;
         self.command_count
     }
 
     pub(super) fn push(&mut self, db: u8, words: &[String]) -> u64 {
-        let number = self.next_number();
+        let number = self.next_command_number();
         let name = words[0].to_lowercase();
         let internal = || {
             (RELEASE_SLOTS_ID..=ALLOW_DROP_ID)
@@ -368,7 +372,7 @@ impl Generator {
         let read = !matches!(spec.route, Route::Write | Route::WriteAll(_));
         let omits_slot = self.omits_slots && !read;
         let out = if read {
-            &mut self.local.reads
+            &mut self.batch_origin.reads
         } else {
             &mut self.payload
         };
@@ -379,13 +383,13 @@ impl Generator {
             };
             mutation::write(out, spec.id, slot, db, args);
         });
-        self.record(number, read, check_of(spec));
+        self.register_caller_and_check(number, read, reply_check_for(spec));
         number
     }
 
-    fn record(&mut self, number: u64, is_read: bool, check: Check) {
+    fn register_caller_and_check(&mut self, number: u64, is_read: bool, check: ReplyCheck) {
         self.scenario.checks.insert(number, check);
-        self.local.callers.push(Caller {
+        self.batch_origin.callers.push(Caller {
             client: number,
             seq: 0,
             core: 0,
@@ -399,15 +403,15 @@ impl Generator {
     }
 }
 
-fn check_of(spec: &Spec) -> Check {
+fn reply_check_for(spec: &Spec) -> ReplyCheck {
     match spec.name {
-        "keys" => Check::SameElements,
-        "srandmember" | "hrandfield" | "zrandmember" => Check::SameCount,
-        _ => Check::SameBytes,
+        "keys" => ReplyCheck::SameElements,
+        "srandmember" | "hrandfield" | "zrandmember" => ReplyCheck::SameCount,
+        _ => ReplyCheck::SameBytes,
     }
 }
 
-/// The slot that a multi-shard node logs with a command, computed as the `node` module does.
+/// The hash slot that a node with several shards stores in a command's log header, computed as the `node` module does.
 pub(super) fn slot_in_log(spec: &Spec, args: Args<'_>) -> u16 {
     if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
         return mutation::NO_SINGLE_SLOT;

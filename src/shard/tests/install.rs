@@ -1,5 +1,5 @@
 //! Lagging shards install another node's checkpoint, and continue as if they had applied the whole log. Covers direct
-//! reads, cross-shard commands and watched keys.
+//! reads (which bypass the log), cross-shard commands and watched keys.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) fn snapshot_reader(
     store.snapshot_reader(shards).unwrap()
 }
 
-/// A delivery that replaces the shards' state with a checkpoint at `index`.
+/// A delivery (a unit of work for the shards) that replaces their state with a checkpoint at `index`.
 pub(super) fn install_delivery(id: u64, index: u64, reader: SnapshotReader) -> Arc<Delivery> {
     Arc::new(Delivery {
         id,
@@ -57,8 +57,8 @@ fn run_seed(seed: u64, shards: usize) {
 
     // The shards get the first six and the last eight deliveries. The checkpoint replaces the eight in between.
     let (id, index) = (scenario.deliveries[13].id, scenario.deliveries[13].index);
-    let replacing = install_delivery(id, index, snapshot_reader(&store, chunks, shards));
-    scenario.deliveries.splice(6..14, [replacing]);
+    let installation = install_delivery(id, index, snapshot_reader(&store, chunks, shards));
+    scenario.deliveries.splice(6..14, [installation]);
     scenario.checks.retain(|number, _| !missed.contains(number));
 
     run_and_compare(seed, shards, &scenario, &reference, digest);

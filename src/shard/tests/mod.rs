@@ -1,9 +1,9 @@
 //! Checks that several shards, randomly interleaved, give the same results as a single shard.
 //!
-//! A seed generates a log: deliveries of random commands, transactions and reads. One shard runs it as the reference.
-//! Then several shards get the same deliveries, each at its own pace, while readers send direct reads, which bypass the
-//! log. Messages between shards arrive in random order, but FIFO for each pair. Replies and digests must match, all
-//! work must finish, and the direct reads must be linearizable.
+//! A seed generates a sequence of *deliveries* (log entries, with reads between their writes) of random commands and
+//! transactions. One shard runs it as the reference. Then several shards get the same deliveries, each at its own pace,
+//! while readers send direct reads, which bypass the log. Messages between shards arrive in random order, but FIFO for
+//! each pair. Replies and digests must match, all work must finish, and the direct reads must be linearizable.
 
 mod compare;
 mod generator;
@@ -30,40 +30,43 @@ use node::Node;
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// Request numbers from here on are direct reads; lower ones are commands in the log.
+/// Direct reads are numbered upwards from this value; the commands in deliveries have lower numbers.
 const FIRST_DIRECT_READ: u64 = 1 << 40;
 
 /// The number of *atomic keys*: keys on many shards that are always written together, in their own database.
 const ATOMIC_KEY_COUNT: usize = 8;
 const ATOMIC_KEYS_DB: u8 = 5;
 
-/// Database of the *sequence*: keys that are created in order, one per command.
+/// The database of the *sequence keys*, which are created in order, one per command, to check that `DBSIZE` is
+/// linearizable.
 const SEQUENCE_DB: u8 = 6;
 
 /// How a command's reply is compared with the reference.
 #[derive(Clone, Debug, PartialEq)]
-enum Check {
+enum ReplyCheck {
     /// The same bytes on any number of shards.
     SameBytes,
     /// The same elements in any order.
     SameElements,
     /// A transaction, with the checks of its commands.
-    Transaction(Vec<Check>),
-    /// The same number of elements. Random reads differ between nodes.
+    Transaction(Vec<ReplyCheck>),
+    /// The same number of elements. Used for reads such as `SRANDMEMBER`, whose random picks differ between nodes.
     SameCount,
-    /// A subset of the keys that the next [`Check::AllKeys`] returns.
+    /// A `SCAN` reply: a subset of the keys that the next [`ReplyCheck::AllKeys`] returns.
     Scan,
-    /// One of the keys that the next [`Check::AllKeys`] returns.
+    /// One of the keys that the next [`ReplyCheck::AllKeys`] returns.
     RandomKey,
+    /// A `KEYS *` reply: the same keys in any order.
     AllKeys,
-    /// The number of sequence keys created so far.
-    SequenceLength,
+    /// A `DBSIZE` reply: the number of sequence keys created so far.
+    SequenceKeyCount,
 }
 
 struct Scenario {
     shards: usize,
     deliveries: Vec<Arc<Delivery>>,
-    checks: BTreeMap<u64, Check>,
+    /// How to check each reply, by command number.
+    checks: BTreeMap<u64, ReplyCheck>,
     /// The number of the command that created each sequence key.
     sequence: Vec<u64>,
 }
@@ -83,7 +86,7 @@ struct TestHost<'d> {
     replies: &'d mut Replies,
     /// Messages in flight, by sender and receiver.
     channels: &'d mut [Vec<VecDeque<ShardMessage>>],
-    /// Commands left in this iteration's budget.
+    /// The number of commands that the shard may still run before it must yield.
     budget: usize,
 }
 
@@ -94,7 +97,7 @@ impl Host for TestHost<'_> {
         let mut bytes = Vec::new();
         write(&mut bytes);
         let before = self.replies.0.insert(caller.client, (self.time, bytes));
-        assert!(before.is_none(), "{} answered twice", caller.client);
+        assert!(before.is_none(), "command {} got two replies", caller.client);
     }
 
     fn on_blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {
@@ -152,17 +155,17 @@ fn run_and_compare(
 ) -> Node {
     let mut node = Node::new(seed, shards);
     node.run(scenario);
-    node.check_end(scenario);
+    node.check_all_work_finished(scenario);
     for (number, check) in &scenario.checks {
         let (expected, actual) = (&reference.0[number].1, &node.replies.0[number].1);
         assert!(
             replies_match(check, expected, actual),
-            "command {number}: {} for reference, {} on {shards} shards",
+            "command {number}: expected {} as on the reference shard, got {} with {shards} shards",
             format_reply(expected),
             format_reply(actual)
         );
     }
-    node.check_sequence(scenario);
+    node.check_dbsize_is_linearizable(scenario);
     assert_eq!(
         node.digest(),
         digest,
@@ -174,7 +177,7 @@ fn run_and_compare(
 fn run_seed(seed: u64, shards: usize) {
     let (scenario, reference, digest) = Generator::new(seed, shards).into_random_scenario();
     let node = run_and_compare(seed, shards, &scenario, &reference, digest);
-    assert!(!reference.1.is_empty(), "no intermediate digests");
+    assert!(!reference.1.is_empty(), "the scenario requested no digest");
     assert_eq!(reference.1, node.replies.1, "intermediate digests differ");
     check_key_listings(&scenario, &node.replies);
 }

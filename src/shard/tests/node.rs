@@ -1,4 +1,5 @@
-//! A test node: several shards that run a scenario, with concurrent direct readers.
+//! A test node: several shards that run a scenario's deliveries (log entries and ordered reads), while clients send
+//! *direct reads*, which bypass the log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,21 +14,22 @@ use crate::shard::{
 };
 
 use super::{
-    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, Check, FIRST_DIRECT_READ, NOW_MS, Replies, SEQUENCE_DB,
+    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, ReplyCheck, FIRST_DIRECT_READ, NOW_MS, Replies, SEQUENCE_DB,
     Scenario, TestHost, atomic_key,
 };
 
 /// A client that reads, one at a time, the keys in `ATOMIC_KEYS_DB`, which are always written together.
 #[derive(Default)]
-struct Reader {
+struct AtomicKeysReader {
     /// The request number and the key's index of the read in flight.
     in_flight: Option<(u64, usize)>,
-    /// The newest state of those keys that this reader has seen. Later reads must not return an older one.
+    /// The newest state of those keys that this reader has seen: their common value, or an odd number if they were
+    /// deleted. Later reads must not return an older state.
     atomic_keys_state: u64,
 }
 
 /// A direct `EXISTS` of a key in `SEQUENCE_DB`: its request number, the key's index, and when it was sent.
-struct Probe {
+struct ExistsProbe {
     number: u64,
     index: usize,
     sent_at: usize,
@@ -41,12 +43,12 @@ pub(super) struct Node {
     /// For each shard, the index of its next delivery in the scenario.
     next_delivery: Vec<usize>,
     router: Router,
-    /// For each published delivery, the shards that need it.
-    published: Vec<ShardSet>,
+    /// For each delivery that the router has routed, the shards that need it.
+    shards_by_delivery: Vec<ShardSet>,
     time: usize,
-    readers: Vec<Reader>,
-    probes: Vec<Probe>,
-    last_direct_read: u64,
+    readers: Vec<AtomicKeysReader>,
+    probes: Vec<ExistsProbe>,
+    last_direct_read_number: u64,
 }
 
 impl Node {
@@ -61,16 +63,16 @@ impl Node {
             rng: Rng::new(!seed),
             shards: (0..shards).map(shard).collect(),
             router: Router::new(shards, fences),
-            published: Vec::new(),
+            shards_by_delivery: Vec::new(),
             channels: (0..shards)
                 .map(|_| (0..shards).map(|_| VecDeque::new()).collect())
                 .collect(),
             replies: Replies::default(),
             next_delivery: vec![0; shards],
             time: 0,
-            readers: (0..3).map(|_| Reader::default()).collect(),
+            readers: (0..3).map(|_| AtomicKeysReader::default()).collect(),
             probes: Vec::new(),
-            last_direct_read: FIRST_DIRECT_READ,
+            last_direct_read_number: FIRST_DIRECT_READ,
         }
     }
 
@@ -112,16 +114,16 @@ impl Node {
                 .flat_map(|from| (0..shards).map(move |to| (from, to)))
                 .filter(|(from, to)| !self.channels[*from][*to].is_empty())
                 .collect();
-            let replacing: Vec<usize> = (0..shards)
+            let installing: Vec<usize> = (0..shards)
                 .filter(|shard| self.shards[*shard].is_installing_snapshot())
                 .collect();
             let interrupted: Vec<usize> = (0..shards)
                 .filter(|shard| self.shards[*shard].is_interrupted())
                 .collect();
-            let capturing: Vec<usize> = (0..shards)
+            let snapshotting: Vec<usize> = (0..shards)
                 .filter(|shard| self.shards[*shard].is_writing_snapshot())
                 .collect();
-            for shard in &capturing {
+            for shard in &snapshotting {
                 if self.rng.below(4) == 0 {
                     self.with_shard(*shard, |shard, host| {
                         if let SnapshotStep::End(result) = shard.snapshot_step(300) {
@@ -133,7 +135,7 @@ impl Node {
                     });
                 }
             }
-            if [&lagging, &replacing, &interrupted, &capturing]
+            if [&lagging, &installing, &interrupted, &snapshotting]
                 .iter()
                 .all(|none| none.is_empty())
                 && mail.is_empty()
@@ -145,8 +147,8 @@ impl Node {
                     let shard = interrupted[self.rng.below(interrupted.len())];
                     self.with_shard(shard, |shard, host| shard.run(host));
                 }
-                4 if !replacing.is_empty() => {
-                    let shard = replacing[self.rng.below(replacing.len())];
+                4 if !installing.is_empty() => {
+                    let shard = installing[self.rng.below(installing.len())];
                     self.with_shard(shard, |shard, host| {
                         shard.install_snapshot_step(NOW_MS, host);
                     });
@@ -154,7 +156,7 @@ impl Node {
                 0 => {
                     for _ in 0..4 {
                         self.send_read(scenario);
-                        self.check_reads();
+                        self.check_reads_are_monotonic();
                     }
                 }
                 1 if !lagging.is_empty() => {
@@ -173,7 +175,7 @@ impl Node {
                 }
                 _ => {}
             }
-            self.check_reads();
+            self.check_reads_are_monotonic();
         }
     }
 
@@ -183,14 +185,14 @@ impl Node {
         let number = self.next_delivery[shard];
         let delivery = scenario.deliveries[number].clone();
         self.next_delivery[shard] += 1;
-        if number == self.published.len() {
+        if number == self.shards_by_delivery.len() {
             let routing = PlanOptions {
                 layout: Layout::new(self.shards.len(), false),
                 keeps_change_order: number % 4 == 3,
             };
-            self.published.push(self.router.publish(&delivery, routing));
+            self.shards_by_delivery.push(self.router.publish(&delivery, routing));
         }
-        if self.published[number].contains(shard) || number + 1 == scenario.deliveries.len() {
+        if self.shards_by_delivery[number].contains(shard) || number + 1 == scenario.deliveries.len() {
             self.with_shard(shard, |shard, host| {
                 shard.deliver(delivery);
                 shard.run(host);
@@ -198,8 +200,8 @@ impl Node {
         }
     }
 
-    /// Fault injection: gives each shard read fences that the router never advances, so direct reads do not wait for
-    /// multi-shard commands.
+    /// Fault injection: disconnects each shard's read fences (the deliveries that a direct read must wait for) from the
+    /// router, so that direct reads do not wait for multi-shard commands.
     pub(super) fn disable_fences(&mut self) {
         let shards = self.shards.len();
         self.shards
@@ -218,12 +220,12 @@ impl Node {
 
     /// Sends a direct read.
     fn send_read(&mut self, scenario: &Scenario) {
-        self.last_direct_read += 1;
-        let number = self.last_direct_read;
+        self.last_direct_read_number += 1;
+        let number = self.last_direct_read_number;
         if !scenario.sequence.is_empty() && self.rng.below(2) == 0 {
             let index = self.rng.below(scenario.sequence.len());
             let sent_at = self.time;
-            self.probes.push(Probe {
+            self.probes.push(ExistsProbe {
                 number,
                 index,
                 sent_at,
@@ -258,7 +260,7 @@ impl Node {
     }
 
     /// Checks that each reader's reads are monotonic.
-    fn check_reads(&mut self) {
+    fn check_reads_are_monotonic(&mut self) {
         for reader in &mut self.readers {
             let Some((number, key)) = reader.in_flight else {
                 continue;
@@ -268,8 +270,8 @@ impl Node {
             };
             reader.in_flight = None;
             let seen = if bytes == b"$-1\r\n" {
-                // Nil: the keys were deleted. Odd states denote deletion, so assume the first one at or after the
-                // reader's state.
+                // Nil: the keys were deleted. Odd states denote deletion, so assume the lowest odd state that is not
+                // below the reader's state.
                 reader.atomic_keys_state | 1
             } else {
                 let text = String::from_utf8_lossy(bytes);
@@ -285,10 +287,10 @@ impl Node {
     }
 
     /// Checks that all work has finished.
-    pub(super) fn check_end(&self, scenario: &Scenario) {
+    pub(super) fn check_all_work_finished(&self, scenario: &Scenario) {
         for shard in &self.shards {
             assert_eq!(shard.fault(), None);
-            assert_eq!(shard.backlog(), 0, "shard {} waits for ever", shard.id());
+            assert_eq!(shard.backlog(), 0, "shard {} is stuck", shard.id());
             assert!(shard.is_readable() && shard.held_reads.is_empty());
             assert!(shard.loans.is_empty() && shard.partial_replies.is_empty());
             assert!(!shard.is_fenced() && shard.pending_results.is_empty());
@@ -301,10 +303,10 @@ impl Node {
         for number in scenario.checks.keys() {
             assert!(
                 self.replies.0.contains_key(number),
-                "{number} was not answered"
+                "command {number} got no reply"
             );
         }
-        for number in FIRST_DIRECT_READ + 1..=self.last_direct_read {
+        for number in FIRST_DIRECT_READ + 1..=self.last_direct_read_number {
             let unused = self.probes.iter().all(|probe| probe.number != number);
             assert!(unused || self.replies.0.contains_key(&number));
         }
@@ -312,11 +314,11 @@ impl Node {
 
     /// Checks that `DBSIZE` is linearizable. Suppose it counts key A of `SEQUENCE_DB` but not a later key B. Then no
     /// read that starts after B's write was acknowledged may miss A.
-    pub(super) fn check_sequence(&self, scenario: &Scenario) {
+    pub(super) fn check_dbsize_is_linearizable(&self, scenario: &Scenario) {
         let lengths = scenario
             .checks
             .iter()
-            .filter(|one| *one.1 == Check::SequenceLength);
+            .filter(|one| *one.1 == ReplyCheck::SequenceKeyCount);
         for (number, _) in lengths {
             let (_, bytes) = &self.replies.0[number];
             let text = String::from_utf8_lossy(bytes);
@@ -332,7 +334,7 @@ impl Node {
                 let missed = self.replies.0[&probe.number].1 == b":0\r\n";
                 assert!(
                     !(missed && probe.index < length && probe.sent_at > acknowledged),
-                    "key {} was missed after a later one that DBSIZE did not count",
+                    "DBSIZE counted key {}, but a read missed it after the write of an uncounted key was acknowledged",
                     probe.index
                 );
             }

@@ -1,4 +1,5 @@
-//! A checkpoint holds the state at its position, even if commands borrow keys and keyspaces while it is written.
+//! Checks that a checkpoint holds exactly the state at its log position, even if cross-shard commands move keys or
+//! whole keyspaces between shards while it is written.
 
 use std::sync::{Arc, Mutex};
 
@@ -30,8 +31,8 @@ pub(super) fn checkpoint_digest(store: &Store, shards: usize) -> Digest {
     sum
 }
 
-/// A delivery that starts a snapshot for `writer`'s checkpoint. It shares the id of `before`, so that the ids stay in
-/// order.
+/// A delivery (a unit of work for the shards) that starts a snapshot for `writer`'s checkpoint. It reuses the id of the
+/// preceding delivery, `before`, so that the ids stay in order.
 pub(super) fn snapshot_delivery(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
     Arc::new(Delivery {
         id: before.id,
@@ -67,7 +68,7 @@ fn run_seed(seed: u64, shards: usize) {
 }
 
 #[test]
-fn checkpoint_includes_keys_lent_while_it_is_written() {
+fn checkpoint_includes_keys_moved_to_another_shard_while_it_is_written() {
     run_seeds(0..10, [1, 2, 4], run_seed);
 }
 
@@ -99,7 +100,8 @@ fn run_incremental_checkpoints(seed: u64, shards: usize) {
         let snapshot = snapshot_delivery(&writer, scenario.deliveries.last().unwrap());
         scenario.deliveries.push(snapshot);
         node.run(&scenario);
-        // After an abandoned checkpoint, the next one must cover its changes too.
+        // After an abandoned checkpoint, the next one must also include the changes that the abandoned one would have
+        // held.
         if seed.is_multiple_of(3) && number == 2 {
             drop(writer);
             continue;
