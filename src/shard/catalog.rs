@@ -80,8 +80,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Sets the catalog directly. Used when a witness starts: it receives no entry payloads, so it cannot rebuild the catalog from
-    /// the log.
+    /// Sets the catalog directly. Used when a witness starts: it receives no entry payloads, so it cannot rebuild the
+    /// catalog from the log.
     pub fn set_catalog(&mut self, catalog: Catalog) {
         self.catalog = Arc::new(catalog);
     }
