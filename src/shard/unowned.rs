@@ -1,13 +1,15 @@
 //! Deletes (*drops*) unowned keys in the background: those whose slots have moved to another Raft group in a split. The
-//! drop runs between the internal commands `__allowdrop` and `__dropped` in the log.
+//! deletion starts when the internal command `__allowdrop` is applied, and must be finished when `__dropped` is
+//! applied.
 //!
-//! Each replica drops at its own pace, which cannot cause divergence:
-//! - No logged command touches such a key. A command that names one is rejected (`ownership.rs`), and scripts and
-//!   custom commands are confined to their slots. `DBSIZE` counts them, but no write can depend on its reply.
-//! - Digests exclude them meanwhile.
-//! - `__dropped` waits until the shard is done, so no later state has unowned keys.
+//! Each replica deletes them at its own pace, which cannot cause divergence:
+//! - No command in the Raft log touches such a key. A command that names one is rejected (`ownership.rs`), and scripts
+//!   and custom commands are confined to their slots. `DBSIZE` counts unowned keys, but no write can depend on its
+//!   reply.
+//! - The digests that compare replicas exclude unowned keys while the deletion runs.
+//! - Applying `__dropped` waits until the shard has deleted all unowned keys, so no later state has any.
 //!
-//! The cursor is not persisted. A shard that loads a checkpoint scans from the start.
+//! The scan cursor is not persisted. A shard that loads a checkpoint scans from the start.
 
 use std::time::{Duration, Instant};
 
@@ -22,27 +24,29 @@ use super::worker::Shard;
 #[derive(Default)]
 pub(super) struct DropProgress {
     cursor: DropCursor,
-    /// When the next step is due; `None` before the first.
+    /// When the next bounded deletion step is due; `None` before the first step.
     next_step_at: Option<Instant>,
 }
 
 impl Shard {
-    /// Whether a drop is allowed and unfinished.
+    /// Whether this shard may delete unowned keys and has not finished doing so.
     #[inline]
-    pub(super) fn is_dropping(&self) -> bool {
+    pub(super) fn is_dropping_unowned_keys(&self) -> bool {
         self.catalog.may_drop_unowned() && !self.drop_progress.cursor.is_at_end()
     }
 
-    /// The group's slots, if this shard has no keys outside them.
+    /// The slots of this node's Raft group, if this shard has no keys outside them.
     pub fn slots_if_no_unowned_keys(&self) -> Option<SlotRange> {
         let is_clean = !self.catalog.has_unowned_keys() || self.drop_progress.cursor.is_at_end();
         is_clean.then(|| self.catalog.slots())
     }
 
-    /// The time until the next step; `None` if there is no drop, or it is blocked.
+    /// The time until the next deletion step is due. `None` if there is nothing to delete, or if the deletion must wait
+    /// because another shard has borrowed the keyspace, a snapshot is being installed, or writing a snapshot has fallen
+    /// behind.
     #[inline]
     pub fn next_drop_delay(&self) -> Option<Duration> {
-        if !self.is_dropping()
+        if !self.is_dropping_unowned_keys()
             || self.is_lent()
             || self.is_installing_snapshot
             || self.is_snapshot_lagging()
@@ -57,7 +61,7 @@ impl Shard {
         )
     }
 
-    /// Runs one step of the drop if one is due, or several if it is overdue. Returns whether any step ran.
+    /// Runs one deletion step if one is due, or several if it is overdue. Returns whether any step ran.
     #[inline]
     pub fn poll_drop(&mut self) -> bool {
         if self.next_drop_delay() != Some(Duration::ZERO) {
@@ -67,20 +71,21 @@ impl Shard {
         let late =
             started.saturating_duration_since(self.drop_progress.next_step_at.unwrap_or(started));
         let budget = (late / DROP_TIME_DIVISOR).min(Duration::from_micros(DROP_CATCH_UP_US_MAX));
-        self.drop_step();
+        self.run_key_drop_step();
         let step = started.elapsed().max(Duration::from_micros(1));
         while self.next_drop_delay().is_some() && started.elapsed() + step < budget {
-            self.drop_step();
+            self.run_key_drop_step();
         }
         self.drop_progress.next_step_at = Some(Instant::now() + step * (DROP_TIME_DIVISOR - 1));
         true
     }
 
-    /// Drops the remaining keys without pauses. Returns false if the iteration's budget runs out first.
+    /// Deletes the remaining unowned keys without pausing between steps. Returns false if the work budget of this
+    /// event-loop iteration runs out first.
     #[cold]
     pub(super) fn finish_drop(&mut self, host: &mut impl Host) -> bool {
-        while self.is_dropping() {
-            self.drop_step();
+        while self.is_dropping_unowned_keys() {
+            self.run_key_drop_step();
             host.charge(DROP_STEP_KEYS as u64 * DROP_KEY_NS);
             if host.should_yield() {
                 self.is_interrupted = true;
@@ -90,7 +95,7 @@ impl Shard {
         true
     }
 
-    pub(super) fn drop_step(&mut self) {
+    pub(super) fn run_key_drop_step(&mut self) {
         let (cursor, slots) = (&mut self.drop_progress.cursor, self.catalog.slots());
         self.keyspace.drop_unowned(cursor, slots, DROP_STEP_KEYS);
     }

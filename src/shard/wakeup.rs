@@ -1,6 +1,7 @@
 //! Wakes blocked clients (*waiters*), and ends their waits on timeout, disconnect or `CLIENT UNBLOCK`.
 //!
-//! A *hold* is a reference count that delays a command's reply until the waiters that it woke have been served.
+//! A woken waiter's command is proposed again: a *retry*. A *hold* is a reference count that delays a command's reply
+//! until the waiters that it woke have been served.
 
 use crate::base::clock;
 use crate::base::slot::{shard_of, slot_of};
@@ -14,7 +15,7 @@ use super::loan::ShardMessage;
 use super::ownership::redirect;
 use super::waiting::{
     DEMOTED, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason, WaitMessage, WaitUpdate,
-    Waiter, WaiterRetry, WaiterStage, Wake,
+    Waiter, WaiterRetry, WaiterStage, WakeAction,
 };
 use super::worker::Shard;
 
@@ -67,7 +68,7 @@ impl Shard {
         let entry = self.keyspace.db(key.0 as usize).peek(&key.1, 0);
         let value = entry.map(|entry| entry.value());
         for (waiter, home, wake) in self.waiting.queues.wake(&key, value) {
-            let hold = hold.filter(|_| !matches!(wake, Wake::After(_)));
+            let hold = hold.filter(|_| !matches!(wake, WakeAction::After(_)));
             let hold = hold.map(|id| {
                 self.waiting.holds.acquire(id);
                 HoldId { shard: self.id, id }
@@ -85,14 +86,14 @@ impl Shard {
     fn wake_waiter(
         &mut self,
         waiter: WaiterId,
-        wake: Wake,
+        wake: WakeAction,
         hold: Option<HoldId>,
         host: &mut impl Host,
     ) {
         match wake {
-            Wake::Now => {}
-            Wake::Fail(error) => self.waiting.waiters.fail_if_unserved(waiter, error),
-            Wake::After(delay_ms) => {
+            WakeAction::Now => {}
+            WakeAction::Fail(error) => self.waiting.waiters.fail_if_unserved(waiter, error),
+            WakeAction::After(delay_ms) => {
                 // Round up, so that the timer never fires early.
                 let retry_at_ms = clock::monotonic_ms().saturating_add(delay_ms + 1);
                 return self
@@ -106,8 +107,8 @@ impl Shard {
         }
     }
 
-    /// Drops the caller's count on the hold `id`, after all woken waiters were added to it. `on_release` runs when the
-    /// count reaches zero, which may be now.
+    /// Sets the action of the hold `id`, then releases the reference that the caller kept while it woke waiters.
+    /// `on_release` runs when the count reaches zero, which may be now.
     pub(super) fn release_hold_with(
         &mut self,
         id: CommandId,
@@ -140,7 +141,7 @@ impl Shard {
         }
     }
 
-    /// Checks every key that has waiters, after a snapshot was installed.
+    /// Wakes the waiters that can be served on any key. Called after a snapshot installation has replaced the keyspace.
     pub(super) fn check_all_keys(&mut self, host: &mut impl Host) {
         self.waiting.unchecked_keys.clear();
         for key in self.waiting.queues.keys(None) {
@@ -148,7 +149,8 @@ impl Shard {
         }
     }
 
-    /// Handles the wait messages from other shards. Must be called before any further command runs.
+    /// Handles other shards' messages about waiters, and wakes the waiters on keys that could not be checked earlier.
+    /// Must be called before any further command runs.
     pub(super) fn handle_wait_messages(&mut self, host: &mut impl Host) {
         for message in std::mem::take(&mut self.waiting.inbox) {
             match message {
@@ -209,7 +211,8 @@ impl Shard {
         self.release_holds(holds, host);
     }
 
-    /// Records that every voter has persisted a waiter's retry or, with an `error`, that this is uncertain.
+    /// For durability `all`: records that every voter has persisted a waiter's retry or, with an `error`, that this is
+    /// uncertain.
     pub fn on_retry_acked_by_all(
         &mut self,
         id: WaiterId,
@@ -222,7 +225,7 @@ impl Shard {
             return;
         }
         if let Some(error) = error {
-            self.waiting.holds.fail(id, error);
+            self.waiting.holds.replace_reply_with_error(id, error);
         }
         self.release_holds(vec![HoldId { shard: self.id, id }], host);
     }
@@ -231,12 +234,12 @@ impl Shard {
     pub fn end_wait(&mut self, id: WaiterId, reason: UnblockReason, host: &mut impl Host) {
         match self.waiting.waiters.get_mut(id) {
             Some(waiter) if waiter.stage == WaiterStage::InFlight => {
-                let first = match reason {
+                let discarded = match reason {
                     UnblockReason::Disconnected => waiter.unblock_reason.replace(reason),
                     _ if waiter.unblock_reason.is_none() => waiter.unblock_reason.replace(reason),
                     _ => Some(reason),
                 };
-                if let Some(UnblockReason::Unblocked(_, requester)) = first {
+                if let Some(UnblockReason::Unblocked(_, requester)) = discarded {
                     host.on_unblock_result(requester, false);
                 }
             }
@@ -249,7 +252,8 @@ impl Shard {
         }
     }
 
-    /// Checks a waiter's command against its changed ACL `user`, and ends the wait if it is now denied.
+    /// Checks a waiter's command against the changed ACL rules of its `user`, and ends the wait if the command is now
+    /// denied.
     pub fn recheck_wait_acl(&mut self, id: WaiterId, user: &User, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;
@@ -267,13 +271,13 @@ impl Shard {
 
     /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due.
     pub fn expire_waits(&mut self, host: &mut impl Host) {
-        if self.is_demoted() {
-            for id in self.waiting.waiters.take_started_on_primary() {
+        if self.has_become_replica_with_waiters() {
+            for id in self.waiting.waiters.take_waiters_started_on_primary() {
                 self.end_wait(id, UnblockReason::Failed(DEMOTED), host);
             }
         }
         let now_ms = clock::monotonic_ms();
-        self.waiting.waiters.wake_due(now_ms);
+        self.waiting.waiters.wake_due_retries(now_ms);
         while let Some(id) = self.waiting.waiters.pop_timed_out(now_ms) {
             let waiter = self.waiting.waiters.get_mut(id);
             // With a retry in flight, the timeout is checked when the retry is applied.
@@ -286,15 +290,15 @@ impl Shard {
     /// The next wait timeout or retry time, on the monotonic clock.
     #[inline]
     pub fn next_wait_due_ms(&self) -> Option<u64> {
-        match self.is_demoted() {
+        match self.has_become_replica_with_waiters() {
             true => Some(0),
-            false => self.waiting.waiters.first_due_ms(),
+            false => self.waiting.waiters.next_timer_ms(),
         }
     }
 
     /// Whether the cluster has become a replica of another server since a client blocked.
     #[inline]
-    fn is_demoted(&self) -> bool {
+    fn has_become_replica_with_waiters(&self) -> bool {
         self.waiting.waiters.any_started_on_primary() && self.catalog.has_active_source()
     }
 
@@ -335,7 +339,7 @@ impl Shard {
     }
 }
 
-/// Sends a held reply. Returns the holds that waited for it.
+/// Sends a held reply. Returns the holds that the caller must now release.
 fn send_held_reply(held_reply: HeldReply, host: &mut impl Host) -> Vec<HoldId> {
     if let Some(index) = held_reply.index {
         host.on_waiter_served(held_reply.origin, &held_reply.caller, index);
@@ -367,7 +371,7 @@ pub(super) fn unserved_reply(
     let mut bytes = Vec::new();
     if let Some(reply) = reason.reply() {
         encode(&reply, waiter.caller.protocol, &mut bytes);
-        record_stats(&waiter, &reply, host);
+        record_unserved_command_stats(&waiter, &reply, host);
     }
     HeldReply {
         origin: waiter.origin,
@@ -379,7 +383,7 @@ pub(super) fn unserved_reply(
 }
 
 /// Records command statistics for a blocking command that was never served.
-fn record_stats(waiter: &Waiter, reply: &Reply<'_>, host: &mut impl Host) {
+fn record_unserved_command_stats(waiter: &Waiter, reply: &Reply<'_>, host: &mut impl Host) {
     let mut spans = Vec::new();
     let header = mutation::parse_header(&waiter.command);
     if let Some(args) =

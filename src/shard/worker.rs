@@ -1,8 +1,9 @@
-//! The shard and its queue of *deliveries*: committed entries, and reads ordered between them. Deliveries run in order,
-//! and stall while they need keys that are *lent*: moved to another shard for a cross-shard command.
+//! The shard and its queue of *deliveries*: committed log entries, and reads ordered between them. Deliveries run in
+//! order, and stall while they need keys that are *lent*: moved to another shard for a cross-shard command.
 //!
-//! The queue is bounded by what connections may submit, and by back-pressure on the log. An entry counts towards that
-//! back-pressure until every shard has dropped its payload, so nothing may keep a slice of the payload.
+//! The queue is bounded by what connections may submit, and by back-pressure on applying the log. A log entry counts
+//! towards the back-pressure limit until every shard has dropped its payload, so nothing may keep a slice of the
+//! payload.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,49 +43,64 @@ use super::waiting::WaitState;
 /// One core's part of the keyspace, with the state needed to run commands on it in log order.
 pub struct Shard {
     pub(super) id: usize,
+    /// The number of shards on this node.
     pub(super) shards: usize,
     pub(super) keyspace: Keyspace,
+    /// The replicated state other than keys, such as settings, users and scripts.
     pub(super) catalog: Arc<Catalog>,
     /// The new catalog, if the current command has changed it.
     pub(super) changed_catalog: Option<Arc<Catalog>>,
+    /// Collects the key changes that commands make, and the commands to propagate to Redis replicas.
     pub(super) sink: ChangeSink,
-    /// The random generator for reads.
+    /// The random number generator for read-only commands.
     pub(super) rng: Rng,
     pub(super) deliveries: VecDeque<Arc<Delivery>>,
     /// The position at which the first queued delivery resumes.
-    pub(super) cursor: Cursor,
-    /// Log index up to which everything has run.
+    pub(super) cursor: DeliveryCursor,
+    /// The log index up to which this shard has applied all entries.
     pub(super) applied_index: u64,
+    /// The keys that this shard has lent to other shards, each with its database.
     pub(super) lent_keys: HashSet<(u8, Vec<u8>), RandomState>,
-    /// The command that blocks the whole shard: it borrowed the keyspace, or it runs on every shard.
+    /// The command that blocks the whole shard: another shard has borrowed the entire keyspace to run it, or it runs on
+    /// every shard.
     pub(super) suspended_by: Option<LoanId>,
-    /// Received loans by command, each with the lending shard's id and whether that shard has blocked clients.
+    /// The keys or keyspaces (*loans*) that other shards have lent to this one, by the command that needs them. Each
+    /// comes with the id of the lending shard and whether that shard has blocked clients.
     pub(super) loans: HashMap<LoanId, Vec<(usize, Loan, bool)>>,
-    /// Set while this shard holds all keyspaces, for consecutive commands that may touch any key.
+    /// Set while this shard has borrowed the keyspaces of all other shards, for consecutive commands that may touch any
+    /// key.
     pub(super) gathered: Option<GatheredKeyspaces>,
-    /// Commands up to this one already ran on the shard that borrowed this keyspace.
+    /// This shard skips the commands up to and including this id: they already ran on the shard that borrowed its
+    /// keyspace.
     pub(super) skip_through: Option<LoanId>,
     /// On shard 0: the replies collected so far for each command that runs on every shard.
     pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
-    /// This shard's results for the multi-shard commands of the batch at the cursor.
+    /// This shard's results for its *subrequests* in the current batch. A subrequest is one shard's portion of a
+    /// multi-shard command such as `MGET`.
     pub(super) subrequest_outputs: SubrequestOutputs,
-    /// The shards' results that this shard combines into replies, by delivery and batch. They move to
-    /// `complete_results` once all have arrived.
+    /// Subrequest results from the shards, which this shard combines into replies, by delivery id and batch index. A
+    /// batch's results move to `complete_results` once all have arrived.
     pub(super) pending_results: HashMap<(u64, usize), Vec<SubrequestResults>>,
     pub(super) complete_results: VecDeque<Vec<SubrequestResults>>,
+    /// Caches which scripts access only the slot of their declared keys, and so can run on a single shard.
     pub(super) confinement: ConfinementCache,
     /// Reads that bypass the log and wait for a lent key.
     pub(super) held_reads: VecDeque<DeferredRead>,
-    /// Reads that bypass the log and wait for a delivery, each with that delivery's id (its *fence*).
+    /// Reads that bypass the log and wait for a delivery, each with the id of the delivery that must finish first (the
+    /// read's *fence*).
     pub(super) fenced_reads: VecDeque<(u64, DeferredRead)>,
+    /// For each shard, the id of the delivery that it must finish before it serves a read that bypasses the log.
     pub(super) fences: Fences,
     /// Id of the last delivery that has run.
     pub(super) finished_delivery_id: u64,
+    /// The state of blocked clients.
     pub(super) waiting: WaitState,
     /// Eviction candidates sampled earlier.
     eviction_pool: EvictionPool,
     compaction: Compaction,
+    /// The progress of deleting keys whose slots have moved to another Raft group.
     pub(super) drop_progress: DropProgress,
+    /// The copy-on-write snapshot that is being written to a checkpoint, if any.
     pub(super) snapshot: Option<RunningSnapshot>,
     /// The result of a snapshot that ended in [`Shard::catch_up_snapshot`], kept until the event loop collects it.
     pub(super) snapshot_result: Option<Result<(), String>>,
@@ -96,30 +112,31 @@ pub struct Shard {
     pub(super) spans: Vec<Span>,
     /// The cluster version, if the cluster replicates from another server (`REPLICAOF`) during the current delivery.
     /// Client writes are then rejected by the rules of that version.
-    read_only_version: Option<u16>,
+    cluster_version_if_replica: Option<u16>,
     /// The slots that this Raft group serves during the current delivery. `None` unless the cluster has several groups.
     pub(super) served_slots: Option<SlotRange>,
-    /// Set if the log holds something that this version cannot run. The node must stop.
+    /// Set after a fatal error, such as a command in the log that this version cannot run. The node must stop.
     pub(super) fault: Option<String>,
 }
 
 /// A shard's position within the delivery that it is running.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Cursor {
+pub(super) struct DeliveryCursor {
     pub(super) has_started: bool,
     pub(super) batch_index: usize,
-    /// The index of the current command in the batch or, with several shards, in this shard's worklist.
-    pub(super) item: usize,
+    /// The index of the current command in the batch or, with several shards, in this shard's *worklist*: the batch's
+    /// commands that involve this shard.
+    pub(super) item_index: usize,
     /// The index of the first worklist item whose keys are not prefetched yet.
-    pub(super) prefetched: usize,
-    /// With one shard: byte offsets into the batch's writes and reads.
+    pub(super) prefetch_end_index: usize,
+    /// With one shard: the byte offsets of the next command in the batch's encoded writes, and in its encoded reads.
     pub(super) write_offset: usize,
     pub(super) read_offset: usize,
     /// The number of commands in the delivery before the current command or, with several shards, before the current
     /// batch.
     pub(super) ordinal: u32,
     /// Like `ordinal`, but counts only writes.
-    pub(super) writes: u32,
+    pub(super) write_ordinal: u32,
     /// The command at the cursor ran here already and waits for the other shards.
     pub(super) has_run_locally: bool,
 }
@@ -133,7 +150,8 @@ pub(super) enum Step {
 }
 
 impl Shard {
-    /// Creates an empty shard, number `id` of `shards`. `seed` determines the order of scans.
+    /// Creates an empty shard, number `id` of `shards`. `seed` seeds the key hash, and so determines the order in which
+    /// `SCAN` returns keys.
     pub fn new(id: usize, shards: usize, seed: u64) -> Self {
         Shard {
             id,
@@ -144,7 +162,7 @@ impl Shard {
             sink: ChangeSink::default(),
             rng: Rng::new(clock::now_us().wrapping_add(id as u64)),
             deliveries: VecDeque::new(),
-            cursor: Cursor::default(),
+            cursor: DeliveryCursor::default(),
             applied_index: 0,
             lent_keys: HashSet::default(),
             suspended_by: None,
@@ -169,7 +187,7 @@ impl Shard {
             is_installing_snapshot: false,
             is_interrupted: false,
             spans: Vec::new(),
-            read_only_version: None,
+            cluster_version_if_replica: None,
             served_slots: None,
             fault: None,
         }
@@ -192,7 +210,7 @@ impl Shard {
         &mut self.keyspace
     }
 
-    /// Log index up to which everything has run here.
+    /// The log index up to which this shard has applied all entries.
     pub fn applied_index(&self) -> u64 {
         self.applied_index
     }
@@ -213,7 +231,7 @@ impl Shard {
         self.is_interrupted
     }
 
-    /// Whether reads may run at once, whatever their keys.
+    /// Whether a read of any key can run immediately: no key is lent and the shard is not suspended.
     #[inline]
     pub fn is_readable(&self) -> bool {
         self.lent_keys.is_empty() && !self.is_suspended()
@@ -232,15 +250,16 @@ impl Shard {
         self.suspended_by.is_some() || self.cursor.has_run_locally || self.is_installing_snapshot
     }
 
-    /// Like [`Shard::run`], which always runs at least one command, but does nothing if this iteration's budget has
-    /// already interrupted the shard.
+    /// Calls [`Shard::run`], unless the shard has already been interrupted and the work budget of this event-loop
+    /// iteration is still exhausted. `run` itself always executes at least one command.
     pub fn run_within_budget(&mut self, host: &mut impl Host) {
         if !(self.is_interrupted && host.should_yield()) {
             self.run(host);
         }
     }
 
-    /// Runs deliveries until all are done, one waits for another shard, or the iteration's budget is spent.
+    /// Runs deliveries until all are done, one waits for another shard, or the work budget of this event-loop iteration
+    /// is spent.
     pub fn run(&mut self, host: &mut impl Host) {
         self.is_interrupted = false;
         while let Some(delivery) = self.deliveries.front().cloned() {
@@ -277,10 +296,11 @@ impl Shard {
             self.advance_applied(delivery.index);
             self.finished_delivery_id = delivery.id;
         }
-        self.cursor = Cursor::default();
+        self.cursor = DeliveryCursor::default();
     }
 
-    /// Reports the digest of a slice of the keyspace. Returns false while keys are lent, since it must include them.
+    /// Reports the digest (checksum) of the keys in `slice`, for comparison between replicas. Returns false while keys
+    /// are lent, since the digest must include them.
     fn report_digest(&mut self, index: u64, slice: ScanOrderRange, host: &mut impl Host) -> bool {
         if !self.lent_keys.is_empty() {
             return false;
@@ -295,8 +315,8 @@ impl Shard {
         true
     }
 
-    /// Configures access recording for the eviction policy. While the keyspace is lent, this has no lasting effect, and
-    /// a later call applies the setting.
+    /// Makes the keyspace track the recency or frequency of key accesses, as the eviction policy needs. While the
+    /// keyspace is lent, this has no lasting effect, and a later call applies the setting.
     pub fn configure_access_tracking(&mut self) {
         let eviction = self.catalog.eviction();
         let recording = match eviction.policy.map(|policy| policy.order) {
@@ -317,8 +337,8 @@ impl Shard {
         self.sink.read_sample.take()
     }
 
-    /// Selects keys to evict by the policy, to free `bytes` bytes. Selects none while the keyspace is lent or a
-    /// snapshot is being installed.
+    /// Selects keys to evict according to the eviction policy, enough to free `bytes` bytes. Selects none while the
+    /// keyspace is lent or a snapshot is being installed.
     pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
         if self.is_lent() || self.is_installing_snapshot {
             return Victims::default();
@@ -330,21 +350,22 @@ impl Shard {
             .find_victims(&mut self.eviction_pool, eviction, bytes, now_ms, next_seed)
     }
 
-    /// Defragments keys in sparsely used memory. `parts` sets the amount of work, in units of about 0.1 ms.
-    pub fn compact(&mut self, now_ms: u64, parts: usize) {
-        // Skip this while other groups' keys are being deleted, which would free the moved keys and fragment memory
-        // again.
+    /// Defragments memory by moving keys out of sparsely used allocator pages. `work_units` sets the amount of work, in
+    /// units of about 0.1 ms.
+    pub fn compact(&mut self, now_ms: u64, work_units: usize) {
+        // Skip this while the keys of other Raft groups are being deleted: that would free the keys just relocated, and
+        // fragment memory again.
         if !self.is_lent() && !self.is_installing_snapshot && !self.catalog.may_drop_unowned() {
             self.keyspace.compact(
                 &mut self.compaction,
                 now_ms,
-                parts,
+                work_units,
                 allocator::is_in_sparse_page,
             );
         }
     }
 
-    /// The context for a read whose connection is on this shard's core.
+    /// Builds the command context for a read-only command whose connection is on this shard's core.
     #[inline]
     pub fn context(&mut self, db: usize, now_ms: u64, resp3: bool) -> Context<'_> {
         Context {
@@ -417,7 +438,7 @@ impl Shard {
         }
     }
 
-    /// Runs the deliveries and held reads that are no longer blocked.
+    /// Runs the deliveries and deferred reads that are no longer blocked.
     pub fn resume(&mut self, now_ms: u64, host: &mut impl Host) {
         self.reply_to_completed_batches(host);
         self.handle_wait_messages(host);
@@ -457,8 +478,9 @@ impl Shard {
     /// Runs the rest of `delivery`. Returns false if it must wait for another shard or the next iteration.
     fn run_delivery(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
         if !std::mem::replace(&mut self.cursor.has_started, true) {
-            // Fixed per delivery so that all shards agree: a catalog change takes effect with the next delivery.
-            self.read_only_version = self
+            // These values are read once per delivery so that all shards agree on them: a catalog change takes effect
+            // with the next delivery.
+            self.cluster_version_if_replica = self
                 .catalog
                 .has_active_source()
                 .then(|| self.catalog.version());
@@ -472,7 +494,7 @@ impl Shard {
             while let Some((caller, bytes)) =
                 self.command_at_cursor(commands, batch.local.as_deref())
             {
-                if self.cursor.item.is_multiple_of(PREFETCH_BATCH) {
+                if self.cursor.item_index.is_multiple_of(PREFETCH_BATCH) {
                     self.prefetch(bytes);
                 }
                 let Some((header, spec)) = self.decode(bytes) else {
@@ -481,7 +503,7 @@ impl Shard {
                 if spec.id == FINISH_DROP_ID && !self.finish_drop(host) {
                     return false;
                 }
-                let ordinals = (self.cursor.ordinal, self.cursor.writes);
+                let ordinals = (self.cursor.ordinal, self.cursor.write_ordinal);
                 let command = Command::from_delivery(
                     delivery,
                     batch,
@@ -499,18 +521,18 @@ impl Shard {
                     }
                     None => self.execute(&command, &mut [], host),
                 }
-                self.advance(header.length, caller.is_some_and(|caller| caller.is_read));
+                self.advance_cursor(header.length, caller.is_some_and(|caller| caller.is_read));
                 if host.should_yield() {
                     self.is_interrupted = true;
                     return false;
                 }
             }
-            self.cursor = Cursor {
+            self.cursor = DeliveryCursor {
                 has_started: true,
                 batch_index: self.cursor.batch_index + 1,
                 ordinal: self.cursor.ordinal,
-                writes: self.cursor.writes,
-                ..Cursor::default()
+                write_ordinal: self.cursor.write_ordinal,
+                ..DeliveryCursor::default()
             };
         }
         true
@@ -536,7 +558,7 @@ impl Shard {
         let cursor = &self.cursor;
         match local {
             Some(local) => {
-                let caller = local.callers.get(cursor.item)?;
+                let caller = local.callers.get(cursor.item_index)?;
                 let bytes = if caller.is_read {
                     &local.reads[cursor.read_offset..]
                 } else {
@@ -550,23 +572,23 @@ impl Shard {
     }
 
     #[inline]
-    fn advance(&mut self, length: usize, read: bool) {
+    fn advance_cursor(&mut self, length: usize, read: bool) {
         let cursor = &mut self.cursor;
-        cursor.item += 1;
+        cursor.item_index += 1;
         cursor.ordinal += 1;
         cursor.has_run_locally = false;
         if read {
             cursor.read_offset += length;
         } else {
             cursor.write_offset += length;
-            cursor.writes += 1;
+            cursor.write_ordinal += 1;
         }
     }
 
     /// Whether the command is a client's write while the cluster is a replica of another server.
     #[inline]
     pub(super) fn is_write_on_replica(&self, command: &Command<'_>) -> bool {
-        self.read_only_version.is_some_and(|version| {
+        self.cluster_version_if_replica.is_some_and(|version| {
             !command.caller.is_some_and(|caller| caller.is_read)
                 && is_rejected_while_replicating(command.spec, command.bytes, version)
         })
@@ -593,7 +615,7 @@ impl Shard {
     }
 }
 
-// A shard's position in the log, which never moves back.
+// The methods below ensure that a shard's log index never decreases.
 //
 // Indexes may repeat, since reads and checkpoints run between entries, and may have gaps: blank entries are not
 // delivered, and a checkpoint install skips entries.
@@ -623,8 +645,8 @@ impl Shard {
 }
 
 impl Shard {
-    /// Takes the commands recorded for Redis replicas since the last call. They are recorded only at the host's
-    /// request.
+    /// Takes the commands recorded for propagation to Redis replicas since the last call. They are recorded only while
+    /// the [`Host`] asks for that.
     pub fn take_propagated(&mut self) -> PropagationBuffer {
         std::mem::take(&mut self.sink.propagated)
     }

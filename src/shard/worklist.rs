@@ -1,4 +1,6 @@
-//! On a node with several shards: runs this shard's *worklists*, its own commands from each batch of a delivery.
+//! Runs a *delivery* (a committed log entry, with the reads ordered around it) on a node with several shards. Each
+//! batch of commands has a *plan*, which gives every shard a *worklist* of the commands that involve it. A *subrequest*
+//! is one shard's portion of a multi-shard command such as `MGET`.
 
 use std::sync::Arc;
 
@@ -10,9 +12,9 @@ use crate::data::keyspace::PREFETCH_BATCH;
 use super::delivery::{Caller, DeliveredBatch, Delivery};
 use super::execute::{Command, Host};
 use super::plan::{Plan, PlanOptions, Work, WorkItem};
-use super::worker::{Cursor, Shard, Step};
+use super::worker::{DeliveryCursor, Shard, Step};
 
-/// How many keys of a multi-shard command the worklist prefetches. The handler prefetches any further keys.
+/// How many keys of a subrequest are prefetched here. The command's handler prefetches any further keys.
 const SUBREQUEST_PREFETCH_KEYS: usize = 2;
 
 /// Returns the caller of a command in a batch, and the batch's bytes from that command on.
@@ -33,7 +35,8 @@ pub(super) fn locate_command<'d>(
 }
 
 impl Shard {
-    /// The plan of a batch. Normally the router has built it; otherwise it is built here.
+    /// Returns the plan of a batch. Normally it was built before the batch reached this shard; otherwise it is built
+    /// here.
     #[inline]
     pub(super) fn plan_of<'d>(&self, delivery: &Delivery, batch: &'d DeliveredBatch) -> &'d Plan {
         batch.plan(
@@ -42,20 +45,20 @@ impl Shard {
         )
     }
 
-    /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next iteration.
+    /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next event-loop iteration.
     pub(super) fn run_worklists(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
         while let Some(batch) = delivery.batches.get(self.cursor.batch_index) {
             let plan = self.plan_of(delivery, batch);
             let worklist = plan.worklist(self.id);
-            while let Some(item) = worklist.get(self.cursor.item) {
-                if self.cursor.item >= self.cursor.prefetched {
-                    self.cursor.prefetched =
-                        self.cursor.item + self.prefetch_worklist(delivery, batch, plan);
+            while let Some(item) = worklist.get(self.cursor.item_index) {
+                if self.cursor.item_index >= self.cursor.prefetch_end_index {
+                    self.cursor.prefetch_end_index =
+                        self.cursor.item_index + self.prefetch_worklist(delivery, batch, plan);
                 }
-                if self.step_item(delivery, batch, plan, item, host) == Step::Stalled {
+                if self.try_run_work_item(delivery, batch, plan, item, host) == Step::Stalled {
                     return false;
                 }
-                self.cursor.item += 1;
+                self.cursor.item_index += 1;
                 self.cursor.has_run_locally = false;
                 if self.suspended_by.is_some() {
                     return false;
@@ -68,21 +71,21 @@ impl Shard {
             if batch.local.is_some() && plan.subrequest_shards.contains(self.id) {
                 self.send_subrequest_results(delivery, plan, host);
             }
-            self.cursor = Cursor {
+            self.cursor = DeliveryCursor {
                 batch_index: self.cursor.batch_index + 1,
                 ordinal: self.cursor.ordinal + plan.command_count,
-                writes: self.cursor.writes + plan.write_count,
+                write_ordinal: self.cursor.write_ordinal + plan.write_count,
                 has_started: true,
-                ..Cursor::default()
+                ..DeliveryCursor::default()
             };
         }
         true
     }
 
-    /// Prefetches the keys of the next items. Returns the number of items covered.
+    /// Prefetches the keys of the next worklist items. Returns the number of items that it has looked at.
     fn prefetch_worklist(&self, delivery: &Delivery, batch: &DeliveredBatch, plan: &Plan) -> usize {
         let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH], 0, 0);
-        for item in &plan.worklist(self.id)[self.cursor.item..] {
+        for item in &plan.worklist(self.id)[self.cursor.item_index..] {
             if count + SUBREQUEST_PREFETCH_KEYS > PREFETCH_BATCH {
                 break;
             }
@@ -126,7 +129,7 @@ impl Shard {
     }
 
     #[inline]
-    fn step_item(
+    fn try_run_work_item(
         &mut self,
         delivery: &Delivery,
         batch: &DeliveredBatch,
@@ -139,7 +142,7 @@ impl Shard {
             return Step::Done;
         }
         let is_confined = match item.work {
-            // If all keyspaces are here already, the script runs on them.
+            // If this shard has already borrowed all keyspaces for the previous command, the script runs on them too.
             Work::Script { .. } if self.continues_gathered_run(id) => false,
             Work::Script { name, .. } => self
                 .confinement
@@ -168,14 +171,15 @@ impl Shard {
         let Some((header, spec)) = self.decode(bytes) else {
             return Step::Stalled;
         };
-        let ordinals = (id.1, self.cursor.writes + item.writes_before);
+        let ordinals = (id.1, self.cursor.write_ordinal + item.writes_before);
         let command =
             Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
         let misplaced = self
             .served_slots
             .and_then(|slots| self.placement_outside(&command, slots));
         if misplaced.is_some() || self.is_write_on_replica(&command) {
-            // A single shard reroutes all commands of a slot, so that they stay in order.
+            // If another Raft group serves a slot, a single shard forwards all commands for that slot, so that they
+            // stay in order.
             let replier = match misplaced {
                 Some(Placement::Slot(slot)) => shard_of(slot, self.shards),
                 _ => replier,

@@ -1,5 +1,5 @@
-//! Tests that replicas and their checkpoints stay consistent while each deletes the keys of other Raft groups at its
-//! own pace.
+//! Tests that replicas and their checkpoints stay consistent while each replica, at its own pace, deletes (*drops*) its
+//! *unowned* keys: those whose slots have moved to another Raft group.
 
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
@@ -12,9 +12,9 @@ use super::node::Node;
 use super::snapshot::{checkpoint_digest, snapshot_delivery};
 use super::{Scenario, run_seeds};
 
-const KEYS: usize = 6000;
+const KEY_COUNT: usize = 6000;
 
-/// The log index of `__allowdrop`, which lets the shards delete the keys of other groups.
+/// The log index of the internal command `__allowdrop`, which lets the shards start deleting unowned keys.
 const ALLOW_DROP_INDEX: usize = 3;
 
 fn append_entry(generator: &mut Generator, commands: impl IntoIterator<Item = (u8, String)>) {
@@ -25,22 +25,23 @@ fn append_entry(generator: &mut Generator, commands: impl IntoIterator<Item = (u
     generator.end_delivery();
 }
 
-/// A log that fills three databases, gives half of the slots away, and allows the drop.
-fn log_allowing_drop(seed: u64, shards: usize) -> Generator {
+/// Builds a log that fills three databases, gives half of the slots to another Raft group, and then allows their keys
+/// to be deleted.
+fn build_log_through_allow_drop(seed: u64, shards: usize) -> Generator {
     let mut generator = Generator::new(seed, shards);
     let set = |n: usize| ([0, 1, 15][n % 3], format!("SET key:{n} v"));
-    append_entry(&mut generator, (0..KEYS).map(set));
+    append_entry(&mut generator, (0..KEY_COUNT).map(set));
     append_entry(&mut generator, [(0, "__release 8192".into())]);
     append_entry(&mut generator, [(0, "__allowdrop 8192".into())]);
     generator
 }
 
-/// Runs those of the first `count` deliveries that `node` has not run yet.
-fn run_deliveries(node: &mut Node, script: &Scenario, count: usize) {
+/// Runs `node` until it has applied the first `count` log entries of `scenario`.
+fn run_deliveries(node: &mut Node, scenario: &Scenario, count: usize) {
     node.run(&Scenario {
-        shards: script.shards,
-        deliveries: script.deliveries[..count].to_vec(),
-        checks: script.checks.clone(),
+        shards: scenario.shards,
+        deliveries: scenario.deliveries[..count].to_vec(),
+        checks: scenario.checks.clone(),
         sequence: Vec::new(),
     });
 }
@@ -53,23 +54,23 @@ fn key_count(node: &Node) -> usize {
 
 fn owned_key_count() -> usize {
     let is_owned = |n: &usize| slot_of(format!("key:{n}").as_bytes()) < 8192;
-    (0..KEYS).filter(is_owned).count()
+    (0..KEY_COUNT).filter(is_owned).count()
 }
 
-fn drop_step_on_all(node: &mut Node) {
-    node.shards.iter_mut().for_each(Shard::drop_step);
+fn run_drop_step_on_all_shards(node: &mut Node) {
+    node.shards.iter_mut().for_each(Shard::run_key_drop_step);
 }
 
 #[test]
-fn nothing_is_dropped_until_the_log_allows_it() {
-    let (script, ..) = log_allowing_drop(0, 2).finish();
+fn unowned_keys_are_deleted_only_after_allowdrop_is_applied() {
+    let (scenario, ..) = build_log_through_allow_drop(0, 2).finish();
     let mut node = Node::new(0, 2);
-    run_deliveries(&mut node, &script, ALLOW_DROP_INDEX - 1);
+    run_deliveries(&mut node, &scenario, ALLOW_DROP_INDEX - 1);
     assert!(!node.shards.iter_mut().any(Shard::poll_drop));
-    run_deliveries(&mut node, &script, ALLOW_DROP_INDEX);
+    run_deliveries(&mut node, &scenario, ALLOW_DROP_INDEX);
     assert_eq!(
         (key_count(&node), node.shards[1].slots_if_no_unowned_keys()),
-        (KEYS, None)
+        (KEY_COUNT, None)
     );
     while node
         .shards
@@ -82,9 +83,9 @@ fn nothing_is_dropped_until_the_log_allows_it() {
 }
 
 #[test]
-fn replicas_agree_however_much_each_has_dropped() {
+fn replica_digests_match_while_unowned_keys_are_partly_deleted() {
     run_seeds(0..3, [1, 2, 4], |seed, shards| {
-        let mut generator = log_allowing_drop(seed, shards);
+        let mut generator = build_log_through_allow_drop(seed, shards);
         for round in 0..9 {
             let commands = (0..30).flat_map(|n| {
                 let key = format!("key:{}", round * 90 + n * 3);
@@ -94,16 +95,16 @@ fn replicas_agree_however_much_each_has_dropped() {
             append_entry(&mut generator, commands.map(|line| (0, line)));
         }
         append_entry(&mut generator, [(0, "__dropped 8192".into())]);
-        let (script, reference, digest) = generator.finish();
+        let (scenario, reference, digest) = generator.finish();
         let mut node = Node::new(seed, shards);
-        for count in ALLOW_DROP_INDEX..script.deliveries.len() {
-            run_deliveries(&mut node, &script, count);
+        for count in ALLOW_DROP_INDEX..scenario.deliveries.len() {
+            run_deliveries(&mut node, &scenario, count);
             if count % 3 == 0 {
-                drop_step_on_all(&mut node);
+                run_drop_step_on_all_shards(&mut node);
             }
         }
-        assert!((owned_key_count() + 1..KEYS).contains(&key_count(&node)));
-        run_deliveries(&mut node, &script, script.deliveries.len());
+        assert!((owned_key_count() + 1..KEY_COUNT).contains(&key_count(&node)));
+        run_deliveries(&mut node, &scenario, scenario.deliveries.len());
         assert_eq!(
             (key_count(&node), node.digest()),
             (owned_key_count(), digest)
@@ -113,19 +114,19 @@ fn replicas_agree_however_much_each_has_dropped() {
 }
 
 #[test]
-fn a_checkpoint_keeps_unowned_keys_that_are_dropped_after_it_starts() {
+fn a_checkpoint_keeps_unowned_keys_that_are_deleted_after_it_starts() {
     run_seeds(0..2, [1, 2, 4], |seed, shards| {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let mut generator = log_allowing_drop(seed, shards);
+        let mut generator = build_log_through_allow_drop(seed, shards);
         for _ in 0..3 {
             append_entry(&mut generator, [(0, "INCR {b}".into())]);
         }
-        let (script, ..) = generator.finish();
+        let (scenario, ..) = generator.finish();
         let mut node = Node::new(seed, shards);
-        for count in ALLOW_DROP_INDEX..=script.deliveries.len() {
-            run_deliveries(&mut node, &script, count);
-            let (last, expected) = (&script.deliveries[count - 1], node.digest());
+        for count in ALLOW_DROP_INDEX..=scenario.deliveries.len() {
+            run_deliveries(&mut node, &scenario, count);
+            let (last, expected) = (&scenario.deliveries[count - 1], node.digest());
             block_on(store.wait_idle());
             let origin = CheckpointOrigin {
                 index: last.index,
@@ -133,7 +134,7 @@ fn a_checkpoint_keeps_unowned_keys_that_are_dropped_after_it_starts() {
             };
             let writer = store.start(origin).unwrap();
             (0..shards).for_each(|shard| node.deliver(shard, snapshot_delivery(&writer, last)));
-            drop_step_on_all(&mut node);
+            run_drop_step_on_all_shards(&mut node);
             assert_ne!(node.digest(), expected);
             for shard in &mut node.shards {
                 while shard.is_writing_snapshot() {
@@ -149,27 +150,27 @@ fn a_checkpoint_keeps_unowned_keys_that_are_dropped_after_it_starts() {
 }
 
 #[test]
-fn checkpoint_install_restarts_a_finished_drop() {
+fn installing_a_checkpoint_restarts_the_deletion_of_unowned_keys() {
     run_seeds(0..1, [1, 2, 4], |seed, shards| {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let mut generator = log_allowing_drop(seed, shards);
+        let mut generator = build_log_through_allow_drop(seed, shards);
         append_entry(&mut generator, [(0, "INCR {b}".into())]);
         let chunks = generator.checkpoint_chunks();
         append_entry(&mut generator, [(0, "__dropped 8192".into())]);
-        let (mut script, _, digest) = generator.finish();
-        let missed = &mut script.deliveries[ALLOW_DROP_INDEX];
+        let (mut scenario, _, digest) = generator.finish();
+        let missed = &mut scenario.deliveries[ALLOW_DROP_INDEX];
         *missed = install_delivery(
             missed.id,
             missed.index,
             snapshot_reader(&store, chunks, shards),
         );
         let mut node = Node::new(seed, shards);
-        run_deliveries(&mut node, &script, ALLOW_DROP_INDEX);
+        run_deliveries(&mut node, &scenario, ALLOW_DROP_INDEX);
         while key_count(&node) > owned_key_count() {
-            drop_step_on_all(&mut node);
+            run_drop_step_on_all_shards(&mut node);
         }
-        node.run(&script);
+        node.run(&scenario);
         assert_eq!(
             (key_count(&node), node.digest()),
             (owned_key_count() + 1, digest)

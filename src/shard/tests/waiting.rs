@@ -1,5 +1,5 @@
-//! Blocking commands on randomly interleaved shards: no element is popped twice or lost, no client stays blocked while
-//! it could be served, and every held reply is sent.
+//! Tests blocking commands on shards that run in a random interleaving: no element is popped twice or lost, no client
+//! stays blocked while it could be served, and every reply that was delayed for a woken client is eventually sent.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,26 +20,27 @@ use super::{NOW_MS, run_seeds};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}d", "e", "f"];
 
-/// The replies, blocked clients and shard messages of the test node.
+/// What the test node's shards have output: replies, blocked clients and messages to other shards.
 #[derive(Default)]
-struct NodeIo {
+struct ShardOutputs {
     replies: HashMap<u64, Vec<u8>>,
-    /// The blocked clients, each with its shard and waiter id.
-    waiting: BTreeMap<u64, (usize, WaiterId)>,
+    /// The blocked clients by client id, each with the shard that manages its wait and its id there.
+    blocked_clients: BTreeMap<u64, (usize, WaiterId)>,
+    /// Messages in flight, indexed by sending shard and then by receiving shard.
     channels: Vec<Vec<VecDeque<ShardMessage>>>,
 }
 
-/// One shard's access to the [`NodeIo`].
-struct WaitHost<'h> {
-    io: &'h mut NodeIo,
+/// The [`Host`] of one shard, which records the shard's output in [`ShardOutputs`].
+struct TestHost<'h> {
+    outputs: &'h mut ShardOutputs,
     shard: usize,
-    /// Commands left in this iteration's budget.
+    /// The number of commands that the shard may still run before it must yield.
     budget: usize,
 }
 
-impl Listener for WaitHost<'_> {}
+impl Listener for TestHost<'_> {}
 
-impl Host for WaitHost<'_> {
+impl Host for TestHost<'_> {
     fn reply(&mut self, _origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         assert!(
             caller.waiter().is_none(),
@@ -47,14 +48,14 @@ impl Host for WaitHost<'_> {
         );
         let mut bytes = Vec::new();
         write(&mut bytes);
-        self.io.waiting.remove(&caller.client);
-        let before = self.io.replies.insert(caller.client, bytes);
+        self.outputs.blocked_clients.remove(&caller.client);
+        let before = self.outputs.replies.insert(caller.client, bytes);
         assert!(before.is_none(), "{} is answered twice", caller.client);
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
         assert_ne!(shard, self.shard, "a shard must not send to itself");
-        self.io.channels[self.shard][shard].push_back(message);
+        self.outputs.channels[self.shard][shard].push_back(message);
     }
 
     fn report_digest(&mut self, _index: u64, _slice: ScanOrderRange, _digest: Digest, _us: u64) {}
@@ -79,7 +80,7 @@ impl Host for WaitHost<'_> {
     }
 
     fn on_blocked(&mut self, _: usize, caller: &Caller, waiter: WaiterId, _: bool) -> bool {
-        let before = self.io.waiting.insert(caller.client, (self.shard, waiter));
+        let before = self.outputs.blocked_clients.insert(caller.client, (self.shard, waiter));
         assert!(before.is_none());
         true
     }
@@ -93,22 +94,25 @@ impl Host for WaitHost<'_> {
 #[derive(Default)]
 struct Batch {
     commands: Vec<u8>,
+    /// What is not logged of the batch: the callers of its commands, and its reads.
     local: BatchOrigin,
 }
 
 struct Node {
     rng: Rng,
     shards: Vec<Shard>,
-    io: NodeIo,
+    outputs: ShardOutputs,
     batches: Vec<Batch>,
+    /// The simulated Raft log: one `Delivery` per committed entry.
     deliveries: Vec<Arc<Delivery>>,
+    /// For each shard, the index in `deliveries` of the next entry to give to it.
     next_delivery: Vec<usize>,
     /// The requests by client number. Each client sends one.
     requests: BTreeMap<u64, Vec<String>>,
     /// The number of list elements pushed so far.
     pushed_count: u64,
-    /// The number of commands that failed as uncertain but were logged.
-    uncertain_count: usize,
+    /// The number of retries whose client got an `UNCERTAIN` error although the command was committed.
+    uncertain_retry_count: usize,
 }
 
 impl Node {
@@ -117,22 +121,22 @@ impl Node {
         Node {
             rng: Rng::new(seed),
             shards: (0..shards).map(|id| Shard::new(id, shards, 1)).collect(),
-            io: NodeIo {
+            outputs: ShardOutputs {
                 channels: (0..shards).map(|_| channels()).collect(),
-                ..NodeIo::default()
+                ..ShardOutputs::default()
             },
             batches: (0..shards).map(|_| Batch::default()).collect(),
             deliveries: Vec::new(),
             next_delivery: vec![0; shards],
             requests: BTreeMap::new(),
             pushed_count: 0,
-            uncertain_count: 0,
+            uncertain_retry_count: 0,
         }
     }
 
-    fn with_shard(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut WaitHost<'_>)) {
-        let mut host = WaitHost {
-            io: &mut self.io,
+    fn with_shard(&mut self, shard: usize, act: impl FnOnce(&mut Shard, &mut TestHost<'_>)) {
+        let mut host = TestHost {
+            outputs: &mut self.outputs,
             shard,
             budget: 1 + self.rng.below(6),
         };
@@ -140,7 +144,7 @@ impl Node {
     }
 
     /// Adds a random client request to a batch.
-    fn send_request(&mut self) {
+    fn send_random_request(&mut self) {
         let mut key = || KEYS[self.rng.below(KEYS.len())];
         let (one, other) = (key(), key());
         let line = match self.rng.below(12) {
@@ -183,7 +187,8 @@ impl Node {
         self.requests.insert(number, words);
     }
 
-    /// Proposes the retries of woken waiters, and rejects some of them.
+    /// Proposes the commands of woken clients again (*retries*), and randomly rejects some of them. `is_paused`
+    /// simulates `CLIENT PAUSE`.
     fn propose_retries(&mut self, is_paused: bool) {
         for shard in 0..self.shards.len() {
             while let Some(retry) = self.shards[shard].next_retry(is_paused) {
@@ -196,11 +201,11 @@ impl Node {
                         self.with_shard(shard, |one, host| {
                             one.on_retry_rejected(retry.waiter, Some(error), host);
                         });
-                        // The command is logged anyway, without this node's knowledge.
+                        // The command is committed anyway, but this node no longer knows which client sent it.
                         let commands = retry.command.to_vec();
                         let local = BatchOrigin::default();
-                        self.uncertain_count += 1;
-                        self.log(vec![(commands, local)], false);
+                        self.uncertain_retry_count += 1;
+                        self.append_log_entry(vec![(commands, local)], false);
                     }
                     _ => {
                         let batch = &mut self.batches[shard];
@@ -216,25 +221,25 @@ impl Node {
         }
     }
 
-    /// Logs the batches of all cores.
-    fn log_batches(&mut self) {
+    /// Commits the pending batches of all cores as one log entry.
+    fn commit_pending_batches(&mut self) {
         let batches = std::mem::take(&mut self.batches);
         self.batches = (0..self.shards.len()).map(|_| Batch::default()).collect();
         let parts = batches.into_iter().enumerate().map(|(core, mut batch)| {
             batch.local.core = core;
             (batch.commands, batch.local)
         });
-        self.log(parts.collect(), true);
+        self.append_log_entry(parts.collect(), true);
     }
 
-    fn log(&mut self, batches: Vec<(Vec<u8>, BatchOrigin)>, known: bool) {
+    fn append_log_entry(&mut self, batches: Vec<(Vec<u8>, BatchOrigin)>, has_local_callers: bool) {
         let (mut payload, mut parts) = (Vec::new(), Vec::new());
         for (commands, local) in batches {
             let start = payload.len();
             payload.extend(commands);
             parts.push(DeliveredBatch::new(
                 start..payload.len(),
-                known.then(|| Arc::new(local)),
+                has_local_callers.then(|| Arc::new(local)),
             ));
         }
         let id = self.deliveries.len() as u64 + 1;
@@ -251,9 +256,9 @@ impl Node {
         }));
     }
 
-    /// Ends a random wait by disconnect, timeout or `CLIENT UNBLOCK`.
-    fn end_random_wait(&mut self) {
-        let waiting: Vec<_> = self.io.waiting.values().copied().collect();
+    /// Unblocks a random client by disconnect, timeout or `CLIENT UNBLOCK`.
+    fn unblock_random_client(&mut self) {
+        let waiting: Vec<_> = self.outputs.blocked_clients.values().copied().collect();
         if !waiting.is_empty() {
             let (shard, waiter) = waiting[self.rng.below(waiting.len())];
             let reason = match self.rng.below(3) {
@@ -265,14 +270,15 @@ impl Node {
         }
     }
 
-    /// Runs one random step. Returns false if none is possible.
+    /// Lets a random shard apply its next log entry, receive a message, or resume after yielding. Returns false if no
+    /// shard has such work.
     fn step(&mut self) -> bool {
         let shards = self.shards.len();
         let lagging =
             (0..shards).filter(|shard| self.next_delivery[*shard] < self.deliveries.len());
         let mut steps: Vec<(usize, Option<usize>)> = lagging.map(|shard| (shard, None)).collect();
         for from in 0..shards {
-            let mail = (0..shards).filter(|to| !self.io.channels[from][*to].is_empty());
+            let mail = (0..shards).filter(|to| !self.outputs.channels[from][*to].is_empty());
             steps.extend(mail.map(|to| (to, Some(from))));
         }
         let stopped = (0..shards).filter(|shard| self.shards[*shard].is_interrupted());
@@ -292,7 +298,7 @@ impl Node {
             }
             Some(from) if from == shard => self.with_shard(shard, |one, host| one.run(host)),
             Some(from) => {
-                let message = self.io.channels[from][shard].pop_front().unwrap();
+                let message = self.outputs.channels[from][shard].pop_front().unwrap();
                 self.with_shard(shard, |one, host| {
                     one.receive(message);
                     one.resume(NOW_MS, host);
@@ -317,12 +323,12 @@ impl Node {
             {
                 break;
             }
-            self.log_batches();
+            self.commit_pending_batches();
         }
     }
 
     /// The list lengths in database 0 by key, and the elements in databases 0 and 1.
-    fn lists(&self) -> (BTreeMap<String, usize>, BTreeSet<String>) {
+    fn list_lengths_and_elements(&self) -> (BTreeMap<String, usize>, BTreeSet<String>) {
         let (mut lengths, mut elements) = (BTreeMap::new(), BTreeSet::new());
         for (db, key) in [0, 1].into_iter().flat_map(|db| KEYS.map(|key| (db, key))) {
             let entries = self.shards.iter();
@@ -341,11 +347,11 @@ impl Node {
         (lengths, elements)
     }
 
-    fn check(&self) {
-        let (lengths, mut seen) = self.lists();
+    fn check_invariants(&self) {
+        let (lengths, mut seen) = self.list_lengths_and_elements();
         for (client, words) in &self.requests {
-            if !self.io.waiting.contains_key(client) {
-                let reply = self.io.replies.get(client);
+            if !self.outputs.blocked_clients.contains_key(client) {
+                let reply = self.outputs.replies.get(client);
                 let reply = reply.unwrap_or_else(|| panic!("{words:?} was not answered"));
                 if words[0].ends_with("POP") {
                     let text = String::from_utf8_lossy(reply);
@@ -369,18 +375,18 @@ impl Node {
             }
         }
         let lost = self.pushed_count as usize - seen.len();
-        // Each uncertain command may have popped two elements.
+        // Each retry that ended with `UNCERTAIN` may have popped two elements that no client received.
         assert!(
-            lost <= 2 * self.uncertain_count,
-            "{lost} lost of {}",
+            lost <= 2 * self.uncertain_retry_count,
+            "{lost} of {} pushed elements were lost",
             self.pushed_count
         );
         for shard in &self.shards {
             assert_eq!(shard.fault(), None);
             assert!(shard.is_readable() && shard.backlog() == 0);
-            assert!(shard.waiting.holds.is_empty(), "a reply is held for ever");
+            assert!(shard.waiting.holds.is_empty(), "a delayed reply was never sent");
         }
-        if self.io.waiting.is_empty() {
+        if self.outputs.blocked_clients.is_empty() {
             assert!(
                 self.shards
                     .iter()
@@ -395,21 +401,21 @@ fn run_seed(seed: u64, shards: usize) {
     for round in 0..4 {
         for _ in 0..200 {
             match node.rng.below(10) {
-                0..2 => node.send_request(),
+                0..2 => node.send_random_request(),
                 2 => node.propose_retries(round == 2),
-                3 => node.log_batches(),
-                4 if round > 0 && node.rng.below(4) == 0 => node.end_random_wait(),
+                3 => node.commit_pending_batches(),
+                4 if round > 0 && node.rng.below(4) == 0 => node.unblock_random_client(),
                 _ => drop(node.step()),
             }
         }
         node.run_until_idle();
-        node.check();
+        node.check_invariants();
     }
-    while !node.io.waiting.is_empty() {
-        node.end_random_wait();
+    while !node.outputs.blocked_clients.is_empty() {
+        node.unblock_random_client();
         node.run_until_idle();
     }
-    node.check();
+    node.check_invariants();
 }
 
 #[test]
@@ -419,6 +425,6 @@ fn blocked_clients_miss_no_wakeup() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn blocked_clients_miss_no_wakeup_at_length() {
+fn blocked_clients_miss_no_wakeup_over_many_seeds() {
     run_seeds(1000..20_000, [1, 2, 5], run_seed);
 }

@@ -10,10 +10,11 @@ use super::HoldId;
 
 /// An encoded reply that has not been sent yet.
 pub struct HeldReply {
+    /// The core that submitted the command.
     pub origin: usize,
     pub caller: Caller,
     pub bytes: Vec<u8>,
-    /// The log index of the write that ended the wait.
+    /// For the reply to a blocked client: the log index of the write that served it.
     pub index: Option<u64>,
     /// The holds to release once this reply is sent.
     pub holds: Vec<HoldId>,
@@ -22,7 +23,7 @@ pub struct HeldReply {
 /// The action to take when a hold's count reaches zero.
 pub enum OnRelease {
     Reply(HeldReply),
-    /// Release the same command's hold on the shard with this id.
+    /// Decrements the same command's hold on the shard with this id.
     Notify(usize),
 }
 
@@ -31,7 +32,8 @@ struct Hold {
     on_release: Option<OnRelease>,
 }
 
-/// Reference-counted holds by command id. A waiter's retry uses the waiter's id.
+/// Reference-counted holds by command id. When a woken waiter's command is run again, its hold is keyed by the waiter's
+/// id.
 #[derive(Default)]
 pub struct Holds(HashMap<CommandId, Hold>);
 
@@ -45,7 +47,7 @@ impl Holds {
         hold.count += 1;
     }
 
-    /// Sets the action of the hold `id`, if that exists.
+    /// Sets the action to take when the count of the hold `id` reaches zero. Does nothing if there is no such hold.
     pub fn set_on_release(&mut self, id: CommandId, on_release: OnRelease) {
         if let Some(hold) = self.0.get_mut(&id) {
             hold.on_release = Some(on_release);
@@ -71,8 +73,8 @@ impl Holds {
         self.0.is_empty()
     }
 
-    /// Replaces the reply held at `id` with `error`.
-    pub fn fail(&mut self, id: CommandId, error: &Error) {
+    /// Replaces the reply that the hold `id` delays with `error`.
+    pub fn replace_reply_with_error(&mut self, id: CommandId, error: &Error) {
         let hold = self.0.get_mut(&id);
         if let Some(OnRelease::Reply(reply)) = hold.and_then(|hold| hold.on_release.as_mut()) {
             reply.bytes.clear();

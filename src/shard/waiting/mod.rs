@@ -1,9 +1,10 @@
-//! Clients that wait for keys (`BLPOP`, `XREAD BLOCK`), on the node that has their connections.
+//! The state of blocked clients (`BLPOP`, `XREAD BLOCK`), called *waiters*. It exists only on the node to which each
+//! client is connected.
 //!
 //! A blocking command runs like any other, on every replica. If it returns null, the shard that ran it on the client's
-//! node registers a waiter, and is that waiter's *home* shard. Waiters are not in the log. When a key gets a value that
-//! can serve a waiter, the first one in its queue is woken: its command is proposed again, and this *retry* either
-//! succeeds or keeps waiting.
+//! node registers a waiter, and is that waiter's *home* shard. Waiters are not in the Raft log. When a key gets a value
+//! that can serve a waiter, the first waiter in the key's queue is woken: its command is proposed again, and this
+//! *retry* either succeeds or keeps waiting.
 //!
 //! ```text
 //! BLPOP a b 0   finds nothing -> joins the queues of a and b
@@ -12,17 +13,20 @@
 //! ```
 //!
 //! Invariants
-//! - A waiter is queued at its command's log position, so it misses no push. A key of another shard is borrowed at that
-//!   point, and the queue update travels back with the key.
-//! - A waiter's id is the position of its first command. So queues are in arrival order, and a waiter whose retry finds
-//!   nothing keeps its position.
+//! - A waiter is queued at its command's log position, so it misses no push. If a key belongs to another shard, that
+//!   shard (the *lender*) moves the key to the home shard for the command, and gets the update for its wait queue
+//!   together with the returned key.
+//! - A waiter's id is the log position of the command that blocked it. So queues are in arrival order, and a waiter
+//!   whose retry finds nothing keeps its place in them.
 //! - After each change of a key, as many waiters are woken as its value can serve.
-//! - A blocked `XREADGROUP` is also woken when its consumer group is deleted. One that claims idle entries also has a
-//!   retry timer. A change of the stream moves that timer earlier if an entry may become idle before it fires.
-//! - A waiter with a retry in flight stays until the retry is applied, even past its timeout, so that a popped element
-//!   reaches its client.
-//! - A command's reply is held until the waiters that it woke are served or block again. So a chain of `BLMOVE`s
-//!   completes before the client that triggered it gets its reply. Waiters on other nodes do not hold replies.
+//! - A blocked `XREADGROUP` is also woken when its consumer group is deleted. An `XREADGROUP` that claims idle pending
+//!   entries also has a retry timer. A change of the stream moves that timer earlier if an entry may become idle before
+//!   it fires.
+//! - A waiter with a retry in flight stays registered until the retry is applied, even past its timeout, so that a
+//!   popped element reaches its client.
+//! - A command's reply is held back until the waiters that it woke are served or block again. A reference count, the
+//!   *hold*, tracks these waiters. So a chain of `BLMOVE`s completes before the client that triggered it gets its
+//!   reply. Waiters on other nodes do not delay replies.
 //! - Without waiters, the cost per command is one extra branch.
 //!
 //! This module holds the state. The logic is in `shard/blocking.rs` (while commands run) and `shard/wakeup.rs` (between
@@ -39,7 +43,7 @@ use crate::command::Spec;
 use super::delivery::{CommandId, WaiterId};
 
 pub use holds::{HeldReply, Holds, OnRelease};
-pub use queues::{WaitQueues, Wake};
+pub use queues::{WaitQueues, WakeAction};
 pub use waiters::{DEMOTED, UnblockReason, Waiter, WaiterRetry, WaiterStage, Waiters};
 
 /// A database and a key.
@@ -54,11 +58,12 @@ pub struct WaitState {
     pub holds: Holds,
     /// Messages from other shards that are not handled yet.
     pub inbox: Vec<WaitMessage>,
-    /// Keys that could not be checked for waiters yet, because they were lent.
+    /// Keys that could not be checked for waiters yet, because they were lent to another shard or a snapshot was being
+    /// installed.
     pub unchecked_keys: Vec<Key>,
     /// The shards that lent keys to the current command, and whether each has waiters.
     pub lenders: Vec<(usize, bool)>,
-    /// The update to send to those lenders.
+    /// The current command's effect on the wait queues, to be sent to the `lenders` with their keys.
     pub update: Option<Arc<WaitUpdate>>,
 }
 
@@ -70,23 +75,24 @@ pub enum ReadyKeys {
     Database(u8),
 }
 
-/// Identifies the hold on the reply of a command that woke waiters: its shard and its command.
+/// Identifies a hold by the shard that keeps its count and by the command whose reply it delays.
 #[derive(Debug, Clone, Copy)]
 pub struct HoldId {
     pub shard: usize,
     pub id: CommandId,
 }
 
-/// A waiter's entry in the wait queues of its keys.
+/// Describes a waiter that is to be added to, or removed from, the wait queues of its keys.
 #[derive(Debug, Clone)]
 pub struct WaiterPosition {
     pub waiter: WaiterId,
+    /// The shard that manages the waiter.
     pub home: usize,
     pub spec: &'static Spec,
     pub keys: Arc<[Key]>,
-    /// Selects the queue; see [`crate::command::BlockingSpec::queue_name`].
+    /// Selects one of each key's wait queues; see [`crate::command::BlockingSpec::queue_name`].
     pub queue_name: Arc<[u8]>,
-    /// Set if the waiter claims pending entries that have been idle this long.
+    /// Set if the waiter is an `XREADGROUP` that claims pending stream entries that have been idle this long.
     pub min_idle_ms: Option<u64>,
     /// If true, the waiter is added to the queues as still blocked. If false, it is removed from them.
     pub is_queued: bool,
@@ -109,8 +115,9 @@ pub enum WaitMessage {
     /// Removes a waiter from the queues.
     Dequeue(WaiterPosition),
     /// Wakes a waiter. Sent to its home shard.
-    Wake(WaiterId, Wake, Option<HoldId>),
-    /// Decrements this command's hold: the waiters that the sender woke for it have been served.
+    Wake(WaiterId, WakeAction, Option<HoldId>),
+    /// Decrements this command's hold: the waiters that the sending shard woke on behalf of the command have been
+    /// served.
     ReleaseHold(CommandId),
 }
 
@@ -136,13 +143,14 @@ impl WaitState {
         self.lenders = lenders;
     }
 
-    /// Takes the update for the lenders, after the command has run.
+    /// Takes the wait queue update for the lenders, after the command has run.
     pub fn take_update(&mut self) -> Option<Arc<WaitUpdate>> {
         self.lenders.clear();
         self.update.take()
     }
 
-    /// Queues the update that came with returned keys, for `handle_wait_messages`.
+    /// Queues the wait queue update that arrived with keys returned by another shard. `handle_wait_messages` applies
+    /// it.
     pub fn receive_update(&mut self, update: Option<Arc<WaitUpdate>>) {
         self.inbox.extend(update.map(WaitMessage::Update));
     }

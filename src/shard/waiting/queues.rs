@@ -1,4 +1,4 @@
-//! Per-key queues of blocked clients, in arrival order.
+//! Per-key queues of blocked clients (*waiters*), in arrival order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::{Key, WaiterPosition};
 #[derive(Default)]
 pub struct WaitQueues {
     by_key: HashMap<Key, Vec<WaitQueue>>,
-    /// The number of queues that belong to consumer groups.
-    group_queues: usize,
+    /// The number of queues whose waiters read from a stream consumer group (`XREADGROUP`).
+    consumer_group_queue_count: usize,
 }
 
-/// When and how a waiter's command is retried.
+/// When a woken waiter's blocking command is run again (*retried*), and what happens if it finds no data.
 #[derive(Debug, Clone)]
-pub enum Wake {
+pub enum WakeAction {
     Now,
     /// Retry now. If the retry finds nothing, the wait ends with this error.
     Fail(Error),
@@ -30,12 +30,13 @@ pub enum Wake {
 }
 
 /// A blocked `XREADGROUP` that also claims pending entries once they have been idle for `min_idle_ms`.
-struct Claimant {
+struct ClaimingWaiter {
+    /// The shard that manages the waiter.
     home: usize,
     min_idle_ms: u64,
-    /// This queue has set the waiter's retry timer early enough for any pending entry that was delivered at or after
-    /// this Unix time. `u64::MAX` if it has set no timer.
-    covered_ms: u64,
+    /// A Unix time. The waiter's retry timer already fires early enough to claim any pending entry that was delivered
+    /// to a consumer at or after this time. `u64::MAX` if this queue has not set the timer.
+    timer_covers_since_ms: u64,
 }
 
 /// The clients blocked on one key by commands of one family, such as list commands. Each is stored with its *home*
@@ -44,35 +45,37 @@ struct WaitQueue {
     family: Group,
     /// Distinguishes queues of the same family; see [`BlockingSpec::queue_name`].
     name: Arc<[u8]>,
-    waits: &'static BlockingSpec,
+    blocking_spec: &'static BlockingSpec,
+    /// The waiters that have not been woken, each with its home shard.
     waiting: BTreeMap<WaiterId, usize>,
+    /// The waiters whose retry is outstanding, each with its home shard.
     woken: BTreeMap<WaiterId, usize>,
-    claimants: BTreeMap<WaiterId, Claimant>,
+    claiming_waiters: BTreeMap<WaiterId, ClaimingWaiter>,
 }
 
 impl WaitQueue {
-    /// Wakes the claimants, or moves their retry timers earlier, if a pending entry may become claimable before those
-    /// timers fire.
-    fn wake_claimants(
+    /// Wakes the waiters that claim idle entries, or moves their retry timers earlier, if a pending entry may become
+    /// claimable before those timers fire.
+    fn wake_claiming_waiters(
         &mut self,
         value: Option<ValueRef<'_>>,
-        wakeups: &mut Vec<(WaiterId, usize, Wake)>,
+        wakeups: &mut Vec<(WaiterId, usize, WakeAction)>,
     ) {
-        let reader = self.waits.group_reader.as_ref();
-        let Some(reader) = reader.filter(|_| !self.claimants.is_empty()) else {
+        let reader = self.blocking_spec.group_reader.as_ref();
+        let Some(reader) = reader.filter(|_| !self.claiming_waiters.is_empty()) else {
             return;
         };
-        // Measure idle time from now at the latest: a new entry may be about to be delivered to a consumer and become
-        // pending, and that triggers no wakeup.
+        // Assume that an entry became pending no later than now: a new entry may be about to be delivered to a consumer
+        // and become pending, and that triggers no wakeup.
         let now_ms = clock::now_ms();
         let since_ms =
             (reader.pending_since_ms)(value, &self.name).map_or(now_ms, |ms| ms.min(now_ms));
-        for (waiter, claimant) in &mut self.claimants {
-            if since_ms < claimant.covered_ms && !self.woken.contains_key(waiter) {
-                claimant.covered_ms = since_ms;
+        for (waiter, claimant) in &mut self.claiming_waiters {
+            if since_ms < claimant.timer_covers_since_ms && !self.woken.contains_key(waiter) {
+                claimant.timer_covers_since_ms = since_ms;
                 let wake = match claimant.min_idle_ms.saturating_sub(now_ms - since_ms) {
-                    0 => Wake::Now,
-                    delay_ms => Wake::After(delay_ms),
+                    0 => WakeAction::Now,
+                    delay_ms => WakeAction::After(delay_ms),
                 };
                 wakeups.push((*waiter, claimant.home, wake));
             }
@@ -87,7 +90,7 @@ impl WaitQueues {
     }
 
     pub fn has_group_readers(&self) -> bool {
-        self.group_queues > 0
+        self.consumer_group_queue_count > 0
     }
 
     /// The number of keys with waiters.
@@ -102,38 +105,38 @@ impl WaitQueues {
         selected.cloned().collect()
     }
 
-    /// Queues a waiter. After a retry that found nothing, it gets its old position back.
-    pub fn enqueue(&mut self, key: &Key, position: &WaiterPosition, waits: &'static BlockingSpec) {
+    /// Queues a waiter. After a retry that found nothing, it gets its old place in the queue back.
+    pub fn enqueue(&mut self, key: &Key, position: &WaiterPosition, blocking_spec: &'static BlockingSpec) {
         let (family, waiter) = (position.spec.group, position.waiter);
         let queues = self.by_key.entry(key.clone()).or_default();
         let is_match =
             |queue: &WaitQueue| queue.family == family && queue.name == position.queue_name;
         let found = queues.iter().position(is_match);
         let index = found.unwrap_or_else(|| {
-            self.group_queues += usize::from(waits.group_reader.is_some());
+            self.consumer_group_queue_count += usize::from(blocking_spec.group_reader.is_some());
             queues.push(WaitQueue {
                 family,
                 name: position.queue_name.clone(),
-                waits,
+                blocking_spec,
                 waiting: BTreeMap::new(),
                 woken: BTreeMap::new(),
-                claimants: BTreeMap::new(),
+                claiming_waiters: BTreeMap::new(),
             });
             queues.len() - 1
         });
         queues[index].woken.remove(&waiter);
         queues[index].waiting.insert(waiter, position.home);
         if let Some(min_idle_ms) = position.min_idle_ms {
-            let claimant = Claimant {
+            let claimant = ClaimingWaiter {
                 home: position.home,
                 min_idle_ms,
-                covered_ms: u64::MAX,
+                timer_covers_since_ms: u64::MAX,
             };
-            queues[index].claimants.insert(waiter, claimant);
+            queues[index].claiming_waiters.insert(waiter, claimant);
         }
     }
 
-    /// Removes a waiter. Returns whether it had been woken, in which case the next one may need waking.
+    /// Removes a waiter. Returns whether it had been woken, in which case the next waiter in the queue may need waking.
     pub fn dequeue(&mut self, key: &Key, waiter: WaiterId) -> bool {
         let Some(queues) = self.by_key.get_mut(key) else {
             return false;
@@ -142,9 +145,9 @@ impl WaitQueues {
         queues.retain_mut(|queue| {
             was_woken |= queue.woken.remove(&waiter).is_some();
             queue.waiting.remove(&waiter);
-            queue.claimants.remove(&waiter);
+            queue.claiming_waiters.remove(&waiter);
             let is_empty = queue.waiting.is_empty() && queue.woken.is_empty();
-            self.group_queues -= usize::from(is_empty && queue.waits.group_reader.is_some());
+            self.consumer_group_queue_count -= usize::from(is_empty && queue.blocking_spec.group_reader.is_some());
             !is_empty
         });
         if queues.is_empty() {
@@ -155,15 +158,15 @@ impl WaitQueues {
 
     /// Selects the waiters to wake for the key's current `value`, and returns them with their home shards.
     ///
-    /// Waiters that are woken together share a home shard, which proposes their retries in order. The next ones are
+    /// Waiters that are woken together share a home shard, which proposes their retries in order. Further waiters are
     /// woken when these leave the queue.
-    pub fn wake(&mut self, key: &Key, value: Option<ValueRef<'_>>) -> Vec<(WaiterId, usize, Wake)> {
+    pub fn wake(&mut self, key: &Key, value: Option<ValueRef<'_>>) -> Vec<(WaiterId, usize, WakeAction)> {
         let mut wakeups = Vec::new();
         for queue in self.by_key.get_mut(key).into_iter().flatten() {
-            let served = (queue.waits.max_unblocked)(value, &queue.name);
-            let reader = queue.waits.group_reader.as_ref();
+            let served = (queue.blocking_spec.max_unblocked)(value, &queue.name);
+            let reader = queue.blocking_spec.group_reader.as_ref();
             let error = reader.and_then(|reader| (reader.error)(value, &key.1, &queue.name));
-            let wake = error.map_or(Wake::Now, Wake::Fail);
+            let wake = error.map_or(WakeAction::Now, WakeAction::Fail);
             while queue.woken.len() < served
                 && let Some(next) = queue.waiting.first_entry()
                 && (served == usize::MAX
@@ -177,7 +180,7 @@ impl WaitQueues {
                 queue.woken.insert(woken.0, woken.1);
                 wakeups.push((woken.0, woken.1, wake.clone()));
             }
-            queue.wake_claimants(value, &mut wakeups);
+            queue.wake_claiming_waiters(value, &mut wakeups);
         }
         wakeups
     }

@@ -1,4 +1,5 @@
-//! The blocked clients that one shard manages: their callers, commands to retry, and deadlines.
+//! The blocked clients (*waiters*) that one shard manages, with their commands and deadlines. When a waiter is woken,
+//! its command is proposed again: a *retry*.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,16 +14,18 @@ use super::{HoldId, Key, WaiterPosition};
 
 /// A blocked client.
 pub struct Waiter {
+    /// The core that submitted the command.
     pub origin: usize,
     pub caller: Caller,
     pub spec: &'static Spec,
-    /// The command to retry, as a mutation.
+    /// The command to retry, in the encoding that the Raft log uses for commands (`command::mutation`).
     pub command: Arc<[u8]>,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
     /// See [`WaiterPosition::min_idle_ms`].
     pub min_idle_ms: Option<u64>,
-    /// The cluster was not a replica when the wait started. If it becomes one, the wait ends.
+    /// The cluster was not a replica of another server (`REPLICAOF`) when the client blocked. If it becomes one, the
+    /// client is unblocked with an error.
     pub started_on_primary: bool,
     /// The durability level of retries; `None` for the server's default.
     pub durability: Option<Durability>,
@@ -31,27 +34,29 @@ pub struct Waiter {
     /// When to retry even if no key has changed, on the monotonic clock.
     pub retry_at_ms: Option<u64>,
     pub stage: WaiterStage,
-    /// The holds that delay the replies of the commands that woke this waiter. They are released when it is served or
-    /// blocks again.
+    /// The *holds* (reference counts) that delay the replies of the commands that woke this waiter. They are released
+    /// when it is served or blocks again.
     pub holds: Vec<HoldId>,
     /// If set, the wait ends for this reason when the next retry finds nothing.
     pub unblock_reason: Option<UnblockReason>,
-    /// The number of applied retries that every voter must persist (durability `all`), minus the number for which that
-    /// result has arrived. Negative if a result arrives before this shard has applied the retry.
+    /// With durability `all`, each retry needs an acknowledgement that every voter has persisted it. This is the number
+    /// of applied retries minus the number of acknowledgements (or failures) received. Negative if one arrives before
+    /// this shard has applied the retry.
     pub pending_acks: isize,
-    /// The error if one of those retries may not be on every voter's disk.
+    /// With durability `all`: the error to reply with if a retry may not be on every voter's disk.
     pub ack_error: Option<Error>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaiterStage {
     Blocked,
-    /// A retry is to be proposed.
+    /// The waiter was woken, and its retry has yet to be proposed.
     Woken,
+    /// The retry has been proposed, but not yet applied.
     InFlight,
 }
 
-/// Why a wait ends without being served.
+/// Why a client is unblocked without being served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnblockReason {
     TimedOut,
@@ -61,12 +66,12 @@ pub enum UnblockReason {
     Disconnected,
     /// The command cannot run, or its outcome is unknown.
     Failed(Error),
-    /// Another group serves its keys now.
+    /// Another Raft group now serves the command's keys.
     Moved(Placement),
 }
 
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
-const UNBLOCKED: Error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+const CLIENT_UNBLOCK_ERROR: Error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
 /// The reply to a blocked client when the cluster becomes a replica of another server.
 pub const DEMOTED: Error = Error::fixed(
@@ -78,7 +83,7 @@ impl UnblockReason {
     pub fn reply(&self) -> Option<Reply<'static>> {
         match self {
             UnblockReason::TimedOut | UnblockReason::Unblocked(false, _) => Some(Reply::NullArray),
-            UnblockReason::Unblocked(true, _) => Some(Reply::Error(UNBLOCKED)),
+            UnblockReason::Unblocked(true, _) => Some(Reply::Error(CLIENT_UNBLOCK_ERROR)),
             UnblockReason::Failed(error) => Some(Reply::Error(error.clone())),
             UnblockReason::Disconnected | UnblockReason::Moved(_) => None,
         }
@@ -86,7 +91,8 @@ impl UnblockReason {
 }
 
 impl Waiter {
-    /// The queue entry that adds or removes this waiter.
+    /// Builds the entry that adds this waiter to the wait queues of its keys if `is_queued`, or else removes it from
+    /// them.
     pub fn position(&self, waiter: WaiterId, home: usize, is_queued: bool) -> WaiterPosition {
         WaiterPosition {
             waiter,
@@ -119,7 +125,8 @@ pub struct WaiterRetry {
     pub durability: Option<Durability>,
 }
 
-/// The waiters of one shard. A client blocks on one command at a time, so the number of clients bounds their number.
+/// The waiters of one shard. A client blocks on one command at a time, so the number of clients bounds the number of
+/// waiters.
 #[derive(Default)]
 pub struct Waiters {
     by_id: HashMap<WaiterId, Waiter>,
@@ -127,11 +134,12 @@ pub struct Waiters {
     deadlines: BTreeSet<(u64, WaiterId)>,
     /// Waiters with a retry timer, ordered by its time.
     retry_timers: BTreeSet<(u64, WaiterId)>,
-    /// Waiters to retry, in order. May contain ids that were since removed or proposed.
+    /// Waiters to retry, in order. May contain waiters that have since been removed, or whose retry has been proposed.
     woken: VecDeque<WaiterId>,
     /// Waiters to retry first when `CLIENT PAUSE` ends.
     postponed: VecDeque<WaiterId>,
-    /// Whether a waiter with [`Waiter::started_on_primary`] was added since [`Waiters::take_started_on_primary`].
+    /// Whether a waiter with [`Waiter::started_on_primary`] was added since the last call of
+    /// [`Waiters::take_waiters_started_on_primary`].
     any_started_on_primary: bool,
 }
 
@@ -145,13 +153,14 @@ impl Waiters {
         self.by_id.insert(id, waiter);
     }
 
-    /// Whether [`Waiters::take_started_on_primary`] may return any waiter.
+    /// Whether [`Waiters::take_waiters_started_on_primary`] may return any waiter.
     pub fn any_started_on_primary(&self) -> bool {
         self.any_started_on_primary
     }
 
-    /// The waiters that blocked before the cluster became a replica.
-    pub fn take_started_on_primary(&mut self) -> Vec<WaiterId> {
+    /// Returns the waiters that blocked before the cluster became a replica of another server, and resets
+    /// [`Waiters::any_started_on_primary`].
+    pub fn take_waiters_started_on_primary(&mut self) -> Vec<WaiterId> {
         self.any_started_on_primary = false;
         let demoted = self
             .by_id
@@ -160,7 +169,7 @@ impl Waiters {
         demoted.map(|(id, _)| *id).collect()
     }
 
-    /// If the next run of a waiter's command finds nothing, the wait ends with this error.
+    /// Makes the wait end with `error` if the waiter's next retry finds nothing.
     pub fn fail_if_unserved(&mut self, id: WaiterId, error: Error) {
         if let Some(waiter) = self.by_id.get_mut(&id) {
             waiter
@@ -209,15 +218,16 @@ impl Waiters {
         }
     }
 
-    /// Wakes a waiter, unless a retry is in flight. Returns whether the waiter exists, and so will release `hold`.
+    /// Wakes a waiter, unless a retry is in flight. Returns false if the waiter no longer exists; the caller must then
+    /// release `hold` itself.
     pub fn wake(&mut self, id: WaiterId, hold: Option<HoldId>) -> bool {
         let Some(waiter) = self.by_id.get_mut(&id) else {
             return false;
         };
         waiter.holds.extend(hold);
         if waiter.stage != WaiterStage::InFlight {
-            // Queue it even if it is already woken: `CLIENT PAUSE` may have postponed it, back when no other command's
-            // reply was waiting for it.
+            // Queue the waiter even if it is already woken: `CLIENT PAUSE` may have postponed its retry, which must go
+            // ahead if another command's reply now waits for it.
             waiter.stage = WaiterStage::Woken;
             self.woken.push_back(id);
         }
@@ -253,13 +263,13 @@ impl Waiters {
     }
 
     /// The earliest deadline or retry time, on the monotonic clock.
-    pub fn first_due_ms(&self) -> Option<u64> {
+    pub fn next_timer_ms(&self) -> Option<u64> {
         let (due, retry) = (self.deadlines.first(), self.retry_timers.first());
         due.into_iter().chain(retry).map(|first| first.0).min()
     }
 
     /// Wakes the waiters whose retry timer is due.
-    pub fn wake_due(&mut self, now_ms: u64) {
+    pub fn wake_due_retries(&mut self, now_ms: u64) {
         while let Some((retry_at_ms, id)) = self.retry_timers.first().copied()
             && retry_at_ms <= now_ms
         {

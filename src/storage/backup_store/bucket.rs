@@ -1,5 +1,5 @@
-//! An S3-compatible bucket. The endpoint and credentials come from the standard AWS variables (`AWS_ACCESS_KEY_ID`,
-//! `AWS_REGION`, `AWS_ENDPOINT_URL`, ..), or on AWS from the instance role.
+//! Stores backups in an S3-compatible bucket. The endpoint and credentials come from the standard AWS environment
+//! variables (such as `AWS_ACCESS_KEY_ID`, `AWS_REGION` and `AWS_ENDPOINT_URL`), or on AWS from the instance role.
 //!
 //! An object's key is its path exactly as the user wrote it. Release `1286908` (a commit hash) percent-encoded
 //! characters such as `ü`, `~` and `%` in the key itself, so listing, reading and removing also try that legacy
@@ -24,7 +24,7 @@ use super::transport::Transport;
 use super::{Listing, S3_SCHEME};
 
 /// The retry limits for transient request failures.
-const RETRIES: usize = 5;
+const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The idle timeout of a download.
@@ -32,11 +32,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The size of every multipart upload part but the last: Cloudflare R2 requires equal parts. One part is buffered in
 /// memory. A file's length is not known in advance, so this size limits a file to 880 GB.
-const PART_BYTES: usize = 84 << 20;
-const PARTS_MAX: usize = 10_000;
+const UPLOAD_PART_BYTES: usize = 84 << 20;
+const UPLOAD_PARTS_MAX: usize = 10_000;
 
-/// A part is collected in blocks of this size, so that a small file takes little memory.
-const BLOCK_BYTES: usize = 1 << 20;
+/// An upload part is buffered in blocks of this size, so that a small file takes little memory.
+const BUFFER_BLOCK_BYTES: usize = 1 << 20;
 
 pub struct Bucket {
     name: String,
@@ -58,7 +58,7 @@ impl Bucket {
         let mut runtime = runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build();
         let retry = RetryConfig {
-            max_retries: RETRIES,
+            max_retries: RETRIES_MAX,
             retry_timeout: RETRY_TIMEOUT,
             ..RetryConfig::default()
         };
@@ -132,7 +132,7 @@ impl Bucket {
         let upload = self.runtime.block_on(self.store.put_multipart(&key));
         Ok(Upload {
             upload: upload.map_err(|error| format_error(&error))?,
-            part: new_part(),
+            part: new_part_buffer(),
             part_count: 0,
             is_finished: false,
             bucket: self.clone(),
@@ -140,8 +140,8 @@ impl Bucket {
     }
 }
 
-/// Formats an error on one line, without secrets. The error's URL may contain the endpoint's login or a web identity
-/// token, and an S3 error document may echo the request, with the session token, after its message.
+/// Formats an error on one line, without secrets. The error's URL may contain the endpoint's user name and password or
+/// a web identity token, and an S3 error document may echo the request, with the session token, after its message.
 fn format_error(error: &object_store::Error) -> String {
     let text = error.to_string();
     let cut = |tag: &str| Some(&text[..text.find(tag)? + tag.len()]);
@@ -153,8 +153,8 @@ fn to_io_error(error: object_store::Error) -> io::Error {
     io::Error::other(format_error(&error))
 }
 
-/// The key of a file, or with an empty name the prefix of a folder. Only a path segment that `object_store` forbids in
-/// a key (`.`, `..`, control characters) is encoded.
+/// The object key of a file or, if `name` is empty, the key prefix of the folder. Only a path segment that
+/// `object_store` forbids in a key (`.`, `..`, control characters) is encoded.
 fn object_key(folder: &str, name: &str) -> Key {
     let segments = folder.split('/').chain([name]);
     let parts = segments.map(|text| PathPart::parse(text).unwrap_or_else(|_| text.into()));
@@ -166,8 +166,8 @@ fn legacy_key(folder: &str, name: &str) -> Option<Key> {
     Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != object_key(folder, name))
 }
 
-fn new_part() -> PutPayloadMut {
-    PutPayloadMut::new().with_block_size(BLOCK_BYTES)
+fn new_part_buffer() -> PutPayloadMut {
+    PutPayloadMut::new().with_block_size(BUFFER_BLOCK_BYTES)
 }
 
 /// A streaming download. `object_store` resumes it if the connection breaks.
@@ -204,12 +204,12 @@ pub struct Upload {
 
 impl Upload {
     fn upload_part(&mut self) -> io::Result<()> {
-        if self.part_count == PARTS_MAX {
-            let gigabytes = PART_BYTES * PARTS_MAX / 1_000_000_000;
+        if self.part_count == UPLOAD_PARTS_MAX {
+            let gigabytes = UPLOAD_PART_BYTES * UPLOAD_PARTS_MAX / 1_000_000_000;
             let reason = format!("object too large: the limit is {gigabytes} GB");
             return Err(io::Error::other(reason));
         }
-        let part = std::mem::replace(&mut self.part, new_part());
+        let part = std::mem::replace(&mut self.part, new_part_buffer());
         self.part_count += 1;
         let sent = self.upload.put_part(part.freeze());
         self.bucket.runtime.block_on(sent).map_err(to_io_error)
@@ -218,15 +218,15 @@ impl Upload {
 
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(PART_BYTES - self.part.content_length());
+        let count = bytes.len().min(UPLOAD_PART_BYTES - self.part.content_length());
         self.part.extend_from_slice(&bytes[..count]);
-        if self.part.content_length() == PART_BYTES {
+        if self.part.content_length() == UPLOAD_PART_BYTES {
             self.upload_part()?;
         }
         Ok(count)
     }
 
-    /// Does nothing: only the last part may be short.
+    /// Does nothing: flushing would upload a short part, and only the last part of an upload may be short.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -7,7 +7,7 @@ use crate::data::rdb::{FileReader, Item, RdbError};
 
 use super::file::BackupWriter;
 
-/// The prefix of [`copy`] errors caused by the target rather than the server.
+/// The prefix of [`copy`] errors caused by writing the destination rather than by reading from the server.
 pub const WRITE_FAILED: &str = "write failed";
 
 /// The amount of data copied.
@@ -27,7 +27,8 @@ impl fmt::Display for CopyStats {
 struct TeeReader<R> {
     source: R,
     target: Box<dyn BackupWriter>,
-    /// The bytes of the last read, not yet written. They may extend past the end of the RDB file.
+    /// The bytes that the last `read` call returned, not yet written to `target`. They may extend past the end of the
+    /// RDB file.
     last_read: Vec<u8>,
     written_bytes: u64,
     write_error: Option<io::Error>,

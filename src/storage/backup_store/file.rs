@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The suffix of an unfinished file.
+/// The suffix of a *partial file*: the temporary name under which a file is written until it is finished.
 pub const PARTIAL_SUFFIX: &str = ".partial";
 
 /// The error for a file that another writer has locked.
@@ -26,7 +26,7 @@ pub enum FileAccess {
     /// As the umask allows.
     Default,
     /// Only the owner, because the file contains password hashes.
-    Owner,
+    OwnerOnly,
 }
 
 /// A file on the local file system.
@@ -42,7 +42,7 @@ impl LocalFile {
         fs::create_dir_all(parent_dir(path))?;
         let mode = match access {
             FileAccess::Default => 0o666,
-            FileAccess::Owner => 0o600,
+            FileAccess::OwnerOnly => 0o600,
         };
         // A writer holds a lock on its partial file, so an unlocked one is left over from a failed attempt.
         let is_locked = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
@@ -64,8 +64,8 @@ impl LocalFile {
         })
     }
 
-    /// Whether the partial path still refers to this file. On a file system without locks, another writer may have
-    /// replaced it.
+    /// Whether the `.partial` path still refers to the file that this writer has open. On a file system without locks,
+    /// another writer may have replaced it.
     fn owns_partial_path(&self) -> bool {
         let (opened, named) = (
             self.file.get_ref().metadata(),

@@ -1,4 +1,5 @@
-//! Backups of a partitioned cluster: a file for each Raft group, in a subfolder named after its slots.
+//! Backups of a cluster whose slots are divided among several Raft groups: one file per group, in a subfolder named
+//! after the group's slots.
 //!
 //! ```text
 //! FOLDER/quorate-DATE.rdb                     all slots: from before the first split
@@ -22,7 +23,8 @@ use super::{Location, backup_file_name, is_backup_name};
 /// snapshot has all slots.
 pub const SLOTS_FIELD: &str = "quorate-slots";
 
-/// The auxiliary field of a partial export: one for each range of slots that was left out.
+/// The RDB auxiliary field that marks an export as incomplete. It appears once for each range of slots that was left
+/// out.
 pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
 
 const FOLDER_PREFIX: &str = "slots-";
@@ -81,7 +83,7 @@ pub fn common_slots(a: SlotRange, b: SlotRange) -> Option<SlotRange> {
     })
 }
 
-/// A file in the folder of the group with these slots.
+/// A file in the backup folder of the group that owns, or used to own, `slots`.
 struct BackupFile {
     name: String,
     slots: SlotRange,
@@ -109,7 +111,7 @@ impl BackupFile {
 
 /// The backups that a restore takes from a location.
 pub struct RestorePlan {
-    /// Files with the slots to take from them, in slot order.
+    /// The backup files, each with the slots to restore from it, in slot order.
     pub files: Vec<(PathBuf, SlotRange)>,
     /// Backups skipped because they are dated in the future.
     pub future_dated: Vec<PathBuf>,
@@ -147,12 +149,12 @@ impl Location {
         Ok(files)
     }
 
-    /// Selects the newest backups for a restore. Those dated after `now_s` are skipped, unless no other backup has
-    /// their slots.
+    /// Selects the newest backups for a restore. Backups dated after `now_s` by more than the allowed clock skew are
+    /// skipped, unless no other backup has their slots.
     ///
     /// Each of the `wanted` slots comes from the newest backup that holds it. Without `wanted`, only entire files are
-    /// used: a file that shares slots with a newer one predates a split, and is skipped. In both cases some slots may
-    /// be missing.
+    /// used: a file that shares slots with a newer one predates a split, and is skipped. In both cases the result may
+    /// not cover all slots.
     ///
     /// # Errors
     /// The location cannot be listed.
@@ -232,25 +234,25 @@ impl Location {
 mod tests {
     use super::*;
 
-    fn range(text: &str) -> SlotRange {
+    fn slot_range(text: &str) -> SlotRange {
         parse_slots(text.as_bytes()).unwrap()
     }
 
     #[test]
     fn missing_slots_reports_gaps_and_overlaps() {
-        let missing = |texts: [&str; 2]| missing_slots(&texts.map(range));
+        let missing = |texts: [&str; 2]| missing_slots(&texts.map(slot_range));
         assert_eq!(missing(["8-16383", "0-7"]), Ok(Vec::new()));
-        let gaps = ["0", "8", "16383"].map(range);
+        let gaps = ["0", "8", "16383"].map(slot_range);
         assert_eq!(missing(["1-7", "9-16382"]), Ok(gaps.into()));
-        assert_eq!(missing(["0-16383", "5-9"]), Err(range("5-9")));
+        assert_eq!(missing(["0-16383", "5-9"]), Err(slot_range("5-9")));
         for text in ["", "5-4", "0-16384", "0-65535", "1-2-3"] {
             parse_slots(text.as_bytes()).unwrap_err();
         }
     }
 
-    fn add(location: &Location, slots: &str, started_s: u64) -> PathBuf {
+    fn create_empty_backup(location: &Location, slots: &str, started_s: u64) -> PathBuf {
         let path = location
-            .for_group(range(slots))
+            .for_group(slot_range(slots))
             .path(&backup_file_name(started_s));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, "").unwrap();
@@ -261,7 +263,7 @@ mod tests {
     fn restore_skips_a_pre_split_backup_if_a_newer_one_overlaps() {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
-        let add = |slots, started_s| add(&location, slots, started_s);
+        let add = |slots, started_s| create_empty_backup(&location, slots, started_s);
         let newest = || {
             let parts = location.plan_restore(None, 30).unwrap().files;
             Vec::from_iter(parts.into_iter().map(|(path, _)| path))
@@ -274,7 +276,7 @@ mod tests {
         assert_eq!(newest(), groups);
         groups[0] = add("0-99", 20);
         assert_eq!(newest(), groups);
-        // The cluster was restored as one group.
+        // A newer backup of all slots, as made after the cluster was restored as a single group, supersedes both.
         let whole = vec![add("0-16383", 30)];
         assert_eq!(newest(), whole);
         assert_eq!(
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wanted_slot_comes_from_its_newest_backup() {
+    fn restore_takes_each_requested_slot_from_its_newest_backup() {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
         let files = [
@@ -293,8 +295,8 @@ mod tests {
             ("200-299", 20),
             ("100-199", 9999),
         ];
-        let [whole, _, middle, future] = files.map(|(slots, at_s)| add(&location, slots, at_s));
-        let newest = location.plan_restore(Some(range("100-399")), 30).unwrap();
+        let [whole, _, middle, future] = files.map(|(slots, at_s)| create_empty_backup(&location, slots, at_s));
+        let newest = location.plan_restore(Some(slot_range("100-399")), 30).unwrap();
         let parts = [
             (&whole, "100-199"),
             (&middle, "200-299"),
@@ -302,7 +304,7 @@ mod tests {
         ];
         assert_eq!(
             newest.files,
-            parts.map(|(path, slots)| (path.clone(), range(slots)))
+            parts.map(|(path, slots)| (path.clone(), slot_range(slots)))
         );
         assert_eq!(newest.future_dated, [future]);
     }
@@ -312,8 +314,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::Folder(folder.path().into());
         let old = [("0-16383", 1), ("0-16383", 2), ("100-16383", 3)];
-        let old = old.map(|(slots, started_s)| add(&location, slots, started_s));
-        let future = add(&location, "200-16383", 99_000_000_000);
+        let old = old.map(|(slots, started_s)| create_empty_backup(&location, slots, started_s));
+        let future = create_empty_backup(&location, "200-16383", 99_000_000_000);
         for (slots, started_s, expected) in [
             ("0-99", 4, [false, true, true]),
             ("0-99", 5, [false, true, true]),
@@ -322,9 +324,9 @@ mod tests {
             ("200-16383", 8, [false, false, true]),
             ("200-16383", 9, [false, false, false]),
         ] {
-            add(&location, slots, started_s);
+            create_empty_backup(&location, slots, started_s);
             location
-                .prune(range(slots), 2, &backup_file_name(started_s))
+                .prune(slot_range(slots), 2, &backup_file_name(started_s))
                 .unwrap();
             assert_eq!(
                 old.each_ref().map(|path| path.exists()),
@@ -335,11 +337,11 @@ mod tests {
         assert!(future.exists() && !old[2].parent().unwrap().exists());
         // Pruning one group does not affect another.
         location
-            .prune(range("0-99"), 1, &backup_file_name(5))
+            .prune(slot_range("0-99"), 1, &backup_file_name(5))
             .unwrap();
         let count = |slots| {
             location
-                .for_group(range(slots))
+                .for_group(slot_range(slots))
                 .list_backups()
                 .unwrap()
                 .len()

@@ -1,4 +1,4 @@
-//! Users and settings in a backup. These are auxiliary RDB fields, which Redis and Valkey skip.
+//! ACL users and settings in a backup. They are stored as auxiliary RDB fields, which Redis and Valkey skip.
 //!
 //! | field | value | one field per |
 //! |---|---|---|
@@ -6,7 +6,7 @@
 //! | `quorate-setting` | name, a space, and the value as `CONFIG GET` shows it | cluster-wide setting |
 //!
 //! They may appear anywhere in the file. `SYNC` never sends them: a scheduled backup reads them from its checkpoint,
-//! and `quorate backup` asks with `ACL LIST` and `CONFIG GET`, so the usual permissions apply.
+//! and `quorate backup` fetches them with `ACL LIST` and `CONFIG GET`, so the usual permissions apply.
 
 use std::io;
 
@@ -46,13 +46,13 @@ impl Metadata {
         }
     }
 
-    /// Adds the user of a line of `ACL LIST`.
+    /// Adds the user that one line of `ACL LIST` output describes.
     pub fn add_listed_user(&mut self, line: &[u8]) {
         self.users
             .extend(line.strip_prefix(b"user ").map(split_name_value));
     }
 
-    /// The auxiliary fields: name and value.
+    /// Encodes the users and settings as RDB auxiliary fields, each a field name and a value.
     pub fn to_aux_fields(&self) -> Vec<(&'static [u8], Vec<u8>)> {
         let users = self.users.iter().map(|pair| (USER_FIELD, pair));
         let settings = self.settings.iter().map(|pair| (SETTING_FIELD, pair));

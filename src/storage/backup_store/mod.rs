@@ -3,10 +3,10 @@
 //! ```text
 //! mod.rs        a backup location: naming, listing and retention
 //! copy.rs       validates and copies a snapshot from a server
-//! groups.rs     the backups of a partitioned cluster
+//! groups.rs     the backups of a cluster with several Raft groups
 //! metadata.rs   users and settings in a backup
 //! file.rs       writes one file
-//! output.rs     the destination of an export: also pipes, and compression
+//! output.rs     the destination of an export (a file, an object or a pipe), optionally compressed
 //! bucket.rs     an S3 bucket
 //! transport.rs  HTTP requests to the bucket
 //! ```
@@ -14,7 +14,7 @@
 //! Invariants
 //! - A backup gets its final name only when it is complete and durable. The entire file is validated while it is
 //!   written.
-//! - Retention removes only older backups, and the partial files of earlier failed attempts.
+//! - Retention removes only older backups, and the unfinished (`.partial`) files of earlier failed attempts.
 //! - A backup is removed only when each of its slots is in the configured number of newer backups.
 //! - A backup that is dated in the future does not count as a newer backup for retention, and is never removed.
 //! - Every call blocks, so nothing here runs on a core's executor thread.
@@ -56,8 +56,9 @@ const S3_SCHEME: &str = "s3://";
 const NAME_PREFIX: &str = "quorate-";
 const NAME_SUFFIX: &str = ".rdb";
 
-/// Attempts to find an unused name, one per second.
-const NAME_ATTEMPTS: usize = 30;
+/// How often to try to find an unused backup file name. Names contain the time in seconds, so there is one attempt per
+/// second.
+const UNIQUE_NAME_ATTEMPTS_MAX: usize = 30;
 
 /// The files and subfolders of a folder, with their sizes.
 type Listing = BTreeMap<String, u64>;
@@ -76,7 +77,7 @@ impl StoredBackup {
     }
 }
 
-/// A local folder, or a key prefix in a bucket.
+/// Where backups are stored: a local folder, or a key prefix in a bucket.
 pub enum Location {
     Folder(PathBuf),
     Bucket(Arc<Bucket>, String),
@@ -90,7 +91,8 @@ pub fn is_remote(path: &Path) -> bool {
 
 /// Rejects credentials in a URL. They would become part of the path, and so appear in every message about it.
 ///
-/// `@`, `:` and `?` alone are valid in a key, and Ceph names buckets `tenant:bucket`.
+/// An `@`, `:` or `?` is not rejected by itself: these are valid in an object key, and Ceph names buckets
+/// `tenant:bucket`.
 fn reject_credentials(text: &str) -> Result<(), String> {
     const SECRET_PARAMETERS: [&str; 6] =
         ["credential", "key", "pass", "secret", "signature", "token"];
@@ -145,7 +147,7 @@ fn is_backup_name(name: &str) -> bool {
 }
 
 impl Location {
-    /// A folder, or `s3://bucket/folder`.
+    /// Parses a local folder path, or a URL of the form `s3://bucket/folder`.
     ///
     /// # Errors
     /// The URL holds credentials, or the environment's S3 settings are invalid.
@@ -161,7 +163,7 @@ impl Location {
     /// Splits a path into its location and file name.
     ///
     /// # Errors
-    /// As [`Location::parse`], or the path names no file.
+    /// [`Location::parse`] fails, or the path has no file name.
     pub fn parse_file_path(path: &str) -> Result<(Location, String), String> {
         reject_credentials(path)?;
         let (folder, name) = match path.rsplit_once('/') {
@@ -242,13 +244,13 @@ impl Location {
     /// # Errors
     /// The file cannot be created.
     pub fn start_backup(&self) -> Result<(String, Box<dyn BackupWriter>), String> {
-        for _ in 0..NAME_ATTEMPTS {
+        for _ in 0..UNIQUE_NAME_ATTEMPTS_MAX {
             let name = backup_file_name(clock::now_ms() / 1000);
-            match self.create(&name, FileAccess::Owner) {
+            match self.create(&name, FileAccess::OwnerOnly) {
                 Err(reason) if reason != FILE_LOCKED_ERROR => {
                     return Err(format!("{}: {reason}", self.path(&name).display()));
                 }
-                // A bucket policy may allow writing without listing.
+                // Ignore listing errors: a bucket policy may allow writing but not listing.
                 Ok(target) if !self.list().unwrap_or_default().contains_key(&name) => {
                     return Ok((name, target));
                 }
@@ -264,9 +266,10 @@ impl Location {
     /// Stores the RDB stream `from` as a backup.
     ///
     /// # Errors
-    /// A one-line message. An existing file of that name is left unchanged.
+    /// The stream is invalid or cannot be stored. The error is a one-line message. An existing file of that name is
+    /// left unchanged.
     pub fn write(&self, name: &str, from: impl Read) -> Result<CopyStats, String> {
-        let target = self.create(name, FileAccess::Owner);
+        let target = self.create(name, FileAccess::OwnerOnly);
         let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
         copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
     }
@@ -310,7 +313,7 @@ impl Location {
     }
 }
 
-/// A Unix time in seconds as `20261224T161500Z`.
+/// Formats a Unix time in seconds in the form `20261224T161500Z`.
 fn format_date(seconds: u64) -> String {
     let (days, second) = (seconds / 86_400, seconds % 86_400);
     // Count years from March, so that a leap day is the last day of its year.
@@ -333,10 +336,10 @@ fn format_date(seconds: u64) -> String {
 
 /// The inverse of [`format_date`].
 fn parse_date(text: &str) -> Option<u64> {
-    /// The start of the year 10000.
-    const END_S: u64 = 253_402_300_800;
+    /// The upper bound of the search: later dates need a fifth digit for the year.
+    const YEAR_10000_START_S: u64 = 253_402_300_800;
     // Formatted dates sort chronologically, so a binary search avoids inverse calendar arithmetic.
-    let (mut low, mut high) = (0, END_S);
+    let (mut low, mut high) = (0, YEAR_10000_START_S);
     while low < high {
         let middle = u64::midpoint(low, high);
         match format_date(middle).as_str() < text {
@@ -373,7 +376,7 @@ mod tests {
         finished.finish().unwrap();
         let (second, mut running) = location.start_backup().unwrap();
         assert_eq!(
-            location.create(&second, FileAccess::Owner).err().unwrap(),
+            location.create(&second, FileAccess::OwnerOnly).err().unwrap(),
             FILE_LOCKED_ERROR
         );
         let (third, mut last) = location.start_backup().unwrap();
@@ -419,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_in_a_url_are_refused_and_not_quoted() {
+    fn credentials_in_a_url_are_rejected_without_being_echoed() {
         for url in [
             "s3://KEY:s3cret@bucket",
             "s3://KEY:s3cret/s3cret@bucket/a",

@@ -10,16 +10,17 @@ use flate2::write::GzEncoder;
 use super::Location;
 use super::file::{BackupWriter, FileAccess};
 
-/// Names of standard output.
+/// The paths that mean standard output.
 const STDOUT_PATHS: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
 /// Directories whose entries are open descriptors, even if they resolve to regular files.
 const DESCRIPTOR_DIRS: [&str; 2] = ["/dev/fd/", "/proc/self/fd/"];
 
-/// An open output.
+/// The opened destination of an export.
 pub struct Output {
     pub target: Box<dyn BackupWriter>,
-    /// Whether the output is a stream. A stream may be standard output, so messages must be printed elsewhere.
+    /// Whether the destination is a pipe, a device or an open descriptor. That may be standard output, so messages must
+    /// be printed elsewhere.
     pub is_stream: bool,
 }
 
@@ -36,10 +37,10 @@ impl Output {
             || fs::metadata(path).is_ok_and(|found| !found.is_file());
         let is_stream = is_special || STDOUT_PATHS.contains(&path);
         let target: Box<dyn BackupWriter> = if STDOUT_PATHS.contains(&path) {
-            Box::new(Stream(stdout().lock()))
+            Box::new(StreamWriter(stdout().lock()))
         } else if is_special {
             let file = OpenOptions::new().write(true).open(path);
-            Box::new(Stream(file.map_err(|error| with_context(&error))?))
+            Box::new(StreamWriter(file.map_err(|error| with_context(&error))?))
         } else {
             let (location, name) = Location::parse_file_path(path)?;
             let created = location.create(&name, FileAccess::Default);
@@ -78,10 +79,11 @@ impl BackupWriter for zstd::Encoder<'static, Box<dyn BackupWriter>> {
     }
 }
 
-/// An output that cannot be renamed or synced. After a failure its reader has a truncated file.
-struct Stream<W>(W);
+/// A destination such as a pipe, which cannot be renamed or fsynced. If the export fails, the process that reads it
+/// gets a truncated file.
+struct StreamWriter<W>(W);
 
-impl<W: Write> Write for Stream<W> {
+impl<W: Write> Write for StreamWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -91,7 +93,7 @@ impl<W: Write> Write for Stream<W> {
     }
 }
 
-impl<W: Write> BackupWriter for Stream<W> {
+impl<W: Write> BackupWriter for StreamWriter<W> {
     fn finish(&mut self) -> io::Result<()> {
         self.flush()
     }

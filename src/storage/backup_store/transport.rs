@@ -24,14 +24,14 @@ use rustls::ClientConfig;
 use crate::net::http_client;
 use crate::net::tls;
 
-/// The timeout until a response starts. It must cover the upload of an entire multipart part.
+/// The timeout until a response starts. It must cover the upload of one entire part of a multipart upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The variable that names a CA bundle, as in the AWS tools.
+/// The environment variable that names a CA bundle, as in the AWS tools.
 const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
 
-/// An HTTP client that opens a connection for each request. The tokio runtime runs only during a call, so it would not
-/// notice that an idle connection was closed.
+/// An HTTP client that opens a connection for each request. The tokio runtime runs only while a caller blocks on a
+/// bucket operation, so it would not notice that an idle connection was closed.
 #[derive(Debug, Clone)]
 pub struct Transport {
     /// The TLS configuration. A failure to load it affects only HTTPS requests.
@@ -54,15 +54,16 @@ impl Transport {
             Err(_) => tls::client_config_without_roots()?,
         };
         let mut builder = http_client::builder(&tls);
-        if uri.host().is_some_and(is_instance_local) {
+        if uri.host().is_some_and(is_instance_metadata_host) {
             builder = builder.no_proxy();
         }
         Ok(builder.build()?)
     }
 }
 
-/// Whether `host` is a link-local credentials endpoint. Through a proxy it would return the proxy's credentials.
-fn is_instance_local(host: &str) -> bool {
+/// Whether `host` is a link-local or EC2 instance metadata address, from which cloud credentials are fetched. Through a
+/// proxy, such a request would return the credentials of the proxy's machine.
+fn is_instance_metadata_host(host: &str) -> bool {
     let is_ec2 = |address: Ipv6Addr| address.segments()[..2] == [0xfd00, 0xec2];
     match host.trim_matches(['[', ']']).parse() {
         Ok(IpAddr::V4(address)) => address.is_link_local(),
@@ -92,7 +93,7 @@ impl HttpService for Transport {
     }
 }
 
-/// Classifies an error for retries.
+/// Converts a `reqwest` error. The kind of the result tells `object_store` whether to retry.
 fn to_http_error(error: reqwest::Error) -> HttpError {
     let kind = if error.is_builder() {
         HttpErrorKind::Unknown
@@ -109,12 +110,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_instance_local_hosts_bypass_the_proxy() {
+    fn only_instance_metadata_hosts_bypass_the_proxy() {
         for host in ["169.254.0.1", "[fe80::1]", "[fd00:ec2::1]"] {
-            assert!(is_instance_local(host), "{host}");
+            assert!(is_instance_metadata_host(host), "{host}");
         }
         for host in ["127.0.0.1", "10.0.0.1", "[fd00::1]", "storage.example"] {
-            assert!(!is_instance_local(host), "{host}");
+            assert!(!is_instance_metadata_host(host), "{host}");
         }
     }
 }

@@ -1,5 +1,6 @@
-//! The fjall database that stores checkpoints: a manifest, and one fjall keyspace per layer (the full base or an
-//! increment).
+//! The fjall (LSM-tree) database that stores checkpoints. A checkpoint consists of *layers*: a full base and any
+//! incremental ones. Each layer has its own fjall keyspace (a column family), and the *manifest* keyspace records the
+//! layers of the newest checkpoint.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,22 +19,23 @@ use super::migration::migrate;
 use super::run_writer::LayerSummary;
 
 pub(super) const MANIFEST_KEYSPACE: &str = "manifest";
-pub(super) const NEWEST_KEY: &str = "newest";
+pub(super) const NEWEST_CHECKPOINT_KEY: &str = "newest";
 
-/// The dummy row that [`advance_seqno`] writes.
-const SEQNO_KEY: &str = "outrun";
+/// The key of the dummy row that [`advance_seqno`] writes.
+const SEQNO_DUMMY_KEY: &str = "outrun";
 
 /// The number of dummy writes in [`advance_seqno`]. It exceeds the number of fjall sequence numbers that are used to
 /// create one keyspace and delete all keyspaces of a checkpoint, at two per keyspace.
-const SEQNO_WRITES: usize = 64;
+const SEQNO_DUMMY_WRITE_COUNT: usize = 64;
 
-const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_WRITES);
+const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_DUMMY_WRITE_COUNT);
 
 /// The cache and journals are small, since only the manifest uses them.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 
-/// With one worker, unsynced writes starve journal rotation, and the journals grow to gigabytes.
+/// The number of fjall's background threads. With only one, unsynced writes starve journal rotation, and the journals
+/// grow to gigabytes.
 const WORKER_THREADS: usize = 2;
 
 /// The checkpoint database. The checkpoint thread writes it, and loader threads read it.
@@ -61,7 +63,7 @@ impl CheckpointDb {
         };
         checkpoint_db.database()?;
         checkpoint_db
-            .remove_unreferenced()
+            .remove_unreferenced_layers()
             .map_err(|error| Fatal::io("removing an unfinished checkpoint in", dir, error))?;
         Ok(checkpoint_db)
     }
@@ -119,31 +121,31 @@ impl CheckpointDb {
     }
 
     /// Records a complete layer in the manifest as the newest checkpoint. An incremental layer extends the previous
-    /// checkpoint, which must be at log index `since`. Blocks.
+    /// checkpoint, which must be at log index `previous_index`. Blocks.
     pub fn publish(
         &self,
         (database, keyspace): (&Database, &Keyspace),
         (origin, is_ahead_of_log): (CheckpointOrigin, bool),
-        since: Option<u64>,
-        runs_written: LayerSummary,
+        previous_index: Option<u64>,
+        summary: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
         let (mut layers, mut keyspaces) = (Vec::new(), Vec::new());
-        if !runs_written.layer.inherited_ranges.is_empty() {
+        if !summary.layer.inherited_ranges.is_empty() {
             let previous = self.pin_newest();
-            let previous = previous.filter(|(meta, _)| Some(meta.origin.index) == since);
+            let previous = previous.filter(|(meta, _)| Some(meta.origin.index) == previous_index);
             let Some((meta, pinned)) = previous else {
                 let reason = "the base of this incremental checkpoint has changed: this is a bug";
                 return Err(io::Error::other(reason));
             };
             (layers, keyspaces) = (meta.layers, pinned);
         }
-        let generation = runs_written.layer.generation;
-        layers.push(runs_written.layer);
+        let generation = summary.layer.generation;
+        layers.push(summary.layer);
         keyspaces.push(keyspace.clone());
         let meta = CheckpointMeta {
             origin,
             generation,
-            entry_count: runs_written.total_entries,
+            entry_count: summary.total_entries,
             is_ahead_of_log,
             layers,
         };
@@ -151,7 +153,7 @@ impl CheckpointDb {
             .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
             .map_err(to_io_error)?;
         manifest
-            .insert(NEWEST_KEY, meta.to_bytes())
+            .insert(NEWEST_CHECKPOINT_KEY, meta.to_bytes())
             .map_err(to_io_error)?;
         flush(database, &manifest)?;
         *self.newest.lock() = Some(NewestCheckpoint {
@@ -161,22 +163,23 @@ impl CheckpointDb {
         Ok(meta)
     }
 
-    /// Retries a failed [`CheckpointDb::publish`] of a received checkpoint, on a reopened database. Blocks.
+    /// Retries a failed [`CheckpointDb::publish`] of a checkpoint received from another node, on a reopened database.
+    /// Blocks.
     pub fn republish(
         &self,
         origin: CheckpointOrigin,
-        runs_written: LayerSummary,
+        summary: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
         self.close();
         let database = self.database().map_err(reopen_error)?;
-        let name = runs_written.layer.keyspace_name();
+        let name = summary.layer.keyspace_name();
         if !database.keyspace_exists(&name) {
             return Err(io::Error::other(format!("{name} is missing")));
         }
         let keyspace = database
             .keyspace(&name, layer_keyspace_options)
             .map_err(to_io_error)?;
-        self.publish((&database, &keyspace), (origin, true), None, runs_written)
+        self.publish((&database, &keyspace), (origin, true), None, summary)
     }
 
     /// Whether a failure has closed the database.
@@ -188,13 +191,13 @@ impl CheckpointDb {
         &self.dir
     }
 
-    /// Converts a storage engine read error into a startup error.
+    /// Converts a fjall read error into a [`Fatal`] error.
     pub fn to_fatal(&self, error: fjall::Error) -> Fatal {
         to_fatal(&self.dir, error)
     }
 
     /// Removes every layer keyspace that the manifest does not reference. Blocks.
-    pub fn remove_unreferenced(&self) -> io::Result<()> {
+    pub fn remove_unreferenced_layers(&self) -> io::Result<()> {
         let database = self.database().map_err(reopen_error)?;
         let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
         let live: Vec<String> = layers.iter().map(Layer::keyspace_name).collect();
@@ -211,7 +214,8 @@ impl CheckpointDb {
     }
 }
 
-/// Rows are read rarely and only in order, so filters and compaction are disabled.
+/// The options of a layer's fjall keyspace. Rows are read rarely and only in key order, so Bloom filters and compaction
+/// are disabled.
 pub(super) fn layer_keyspace_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .expect_point_read_hits(true)
@@ -228,13 +232,14 @@ pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
     let manifest = database
         .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
         .map_err(to_io_error)?;
-    for _ in 0..SEQNO_WRITES {
-        manifest.insert(SEQNO_KEY, []).map_err(to_io_error)?;
+    for _ in 0..SEQNO_DUMMY_WRITE_COUNT {
+        manifest.insert(SEQNO_DUMMY_KEY, []).map_err(to_io_error)?;
     }
     database.persist(PersistMode::SyncAll).map_err(to_io_error)
 }
 
-/// Syncs, then flushes the journal into tables, because a corrupt journal silently loses its tail at startup.
+/// Syncs fjall's journal, then flushes the keyspace's memtable to SSTables. The journal alone is not enough: at
+/// startup, fjall silently drops the tail of a corrupt journal.
 pub(super) fn flush(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
     lsm::flush(database, keyspace).map_err(to_io_error)
 }
@@ -260,14 +265,14 @@ fn read_manifest(dir: &Path, database: &Database) -> Result<Option<NewestCheckpo
         .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
         .map_err(|error| to_fatal(dir, error))?;
     let Some(row) = manifest
-        .get(NEWEST_KEY)
+        .get(NEWEST_CHECKPOINT_KEY)
         .map_err(|error| to_fatal(dir, error))?
     else {
         return Ok(None);
     };
     let meta = CheckpointMeta::from_bytes(&row).map_err(|reason| {
         corrupt(format!(
-            "row {NEWEST_KEY} of {MANIFEST_KEYSPACE}: {}",
+            "row {NEWEST_CHECKPOINT_KEY} of {MANIFEST_KEYSPACE}: {}",
             reason.0
         ))
     })?;

@@ -1,5 +1,5 @@
-//! Streams a checkpoint to a follower as frames (`frame.rs`). A dedicated thread reads them, and any executor can poll
-//! the stream.
+//! Streams a checkpoint to a follower as frames (`frame.rs`). A dedicated thread reads the checkpoint and encodes the
+//! frames, and any executor can poll the stream.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,16 +17,17 @@ use crate::rt::WakeRegistration;
 
 use super::database::CheckpointDb;
 use super::frame::FrameEncoder;
-use super::load::read;
+use super::load::read_checkpoint;
 use super::meta::CheckpointMeta;
 use super::store::Store;
 
-/// A stream of one checkpoint's frames. The checkpoint stays pinned even when newer ones are written. Reading starts at
-/// the first poll. The stream ends with an error, or with an end frame if the checkpoint is intact.
+/// A stream of one checkpoint's frames. The checkpoint is *pinned*: its files are kept even when newer checkpoints
+/// replace it. Reading starts at the first poll. The stream ends with an error, or with an end frame if the checkpoint
+/// is intact.
 pub struct Export {
     /// The checkpoint to read. Taken by the first poll.
     checkpoint: Option<PinnedCheckpoint>,
-    pipe: Arc<Pipe>,
+    queue: Arc<FrameQueue>,
     wake_registration: WakeRegistration,
 }
 
@@ -37,13 +38,13 @@ struct PinnedCheckpoint {
 }
 
 #[derive(Default)]
-struct Pipe {
-    state: Mutex<PipeState>,
+struct FrameQueue {
+    state: Mutex<FrameQueueState>,
     not_full: Condvar,
 }
 
 #[derive(Default)]
-struct PipeState {
+struct FrameQueueState {
     frames: VecDeque<Vec<u8>>,
     /// The reader thread's result, once it has finished.
     result: Option<io::Result<()>>,
@@ -64,7 +65,7 @@ impl Store {
         };
         let export = Export {
             checkpoint: Some(start),
-            pipe: Arc::default(),
+            queue: Arc::default(),
             wake_registration: WakeRegistration::default(),
         };
         Some((meta, export))
@@ -92,7 +93,7 @@ impl CheckpointScan {
         self.0.meta.origin.index
     }
 
-    /// Calls `sink` with each chunk in order. Blocks until all are read.
+    /// Calls `sink` with each chunk (a batch of serialized keys) in order. Blocks until all are read.
     ///
     /// # Errors
     /// The errors of [`Store::load`], including those from `sink`.
@@ -110,7 +111,7 @@ impl CheckpointScan {
                 sink(chunk)
             }
         };
-        read(&checkpoint_db, &meta, &keyspaces, 1, take, |_, _| {})
+        read_checkpoint(&checkpoint_db, &meta, &keyspaces, 1, take, |_, _| {})
     }
 }
 
@@ -120,13 +121,13 @@ impl Stream for Export {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         if let Some(checkpoint) = this.checkpoint.take()
-            && let Err(error) = checkpoint.spawn_reader(this.pipe.clone())
+            && let Err(error) = checkpoint.spawn_reader(this.queue.clone())
         {
-            this.pipe.close(Err(error));
+            this.queue.close(Err(error));
         }
-        let mut state = this.pipe.state.lock();
+        let mut state = this.queue.state.lock();
         if let Some(frame) = state.frames.pop_front() {
-            this.pipe.not_full.notify_one();
+            this.queue.not_full.notify_one();
             return Poll::Ready(Some(Ok(frame.into())));
         }
         match &mut state.result {
@@ -141,29 +142,30 @@ impl Stream for Export {
 
 impl Drop for Export {
     fn drop(&mut self) {
-        self.pipe.state.lock().is_consumer_dropped = true;
-        self.pipe.not_full.notify_one();
+        self.queue.state.lock().is_consumer_dropped = true;
+        self.queue.not_full.notify_one();
         if let Some(checkpoint) = self.checkpoint.take() {
-            // Dropping the last reference to a superseded layer deletes its files, which must not block an executor.
+            // Dropping the last reference to the fjall keyspace of a superseded checkpoint deletes its files, which
+            // must not block an executor.
             let _ = std::thread::Builder::new().spawn(move || drop(checkpoint));
         }
     }
 }
 
 impl PinnedCheckpoint {
-    fn spawn_reader(self, pipe: Arc<Pipe>) -> io::Result<()> {
-        let read = move || pipe.close(self.read(&pipe).map_err(io::Error::other));
+    fn spawn_reader(self, queue: Arc<FrameQueue>) -> io::Result<()> {
+        let read = move || queue.close(self.read_into_queue(&queue).map_err(io::Error::other));
         std::thread::Builder::new()
             .name("checkpoint-export".into())
             .spawn(read)
             .map(drop)
     }
 
-    fn read(&self, pipe: &Pipe) -> Result<(), Fatal> {
+    fn read_into_queue(&self, queue: &FrameQueue) -> Result<(), Fatal> {
         // A single thread reads, so the lock is uncontended.
         let encoder = Mutex::<FrameEncoder>::default();
         let lock_encoder = || encoder.lock();
-        pipe.put(lock_encoder().encode_start())?;
+        queue.put(lock_encoder().encode_start())?;
         let sink = |_| {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
                 let mut encoder = lock_encoder();
@@ -172,10 +174,10 @@ impl PinnedCheckpoint {
                     .map_err(|reason| Fatal::Corrupt {
                         what: format!("invalid checkpoint chunk: {}", reason.0),
                     })?;
-                frames.try_for_each(|frame| pipe.put(frame))
+                frames.try_for_each(|frame| queue.put(frame))
             }
         };
-        read(
+        read_checkpoint(
             &self.checkpoint_db,
             &self.meta,
             &self.keyspaces,
@@ -183,12 +185,12 @@ impl PinnedCheckpoint {
             sink,
             |_, _| {},
         )?;
-        pipe.put(lock_encoder().encode_end())
+        queue.put(lock_encoder().encode_end())
     }
 }
 
-impl Pipe {
-    /// Queues a frame, blocking while the pipe is full.
+impl FrameQueue {
+    /// Queues a frame, blocking while the queue is full.
     fn put(&self, frame: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         while state.frames.len() >= CHECKPOINT_EXPORT_MESSAGES && !state.is_consumer_dropped {

@@ -2,13 +2,13 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 8 | XXH3-64 of the rest, seeded with the previous frame's checksum (0 for the first) |
-//! | 1 | kind, which determines the content after the frame number |
+//! | 8 | XXH3-64 of the rest of the frame, seeded with the previous frame's checksum (0 for the first frame) |
+//! | 1 | frame kind, which determines the content that follows the frame number |
 //! | 8 | frame number, from 0 |
 //! | .. | kind 1 (start): `FRAME_VERSION` (1 byte), then `CHUNK_VERSION` (1 byte) |
 //! | .. | kind 2 (chunk part): a part of a chunk that continues in the next frame |
 //! | .. | kind 3 (chunk end): the last part of a chunk, which is usually the entire chunk |
-//! | .. | kind 4 (end): the 24-byte digest of all entries and the catalog |
+//! | .. | kind 4 (end): the 24-byte digest of all keys and of the catalog (the replicated state other than keys) |
 //!
 //! Integers are little-endian. Checksums are chained, so a frame that is corrupt, out of sequence or from another
 //! checkpoint is rejected.
@@ -182,7 +182,7 @@ mod tests {
     use crate::data::value::chunk::{put_entry, start_chunk};
     use crate::data::value::{Text, Value};
 
-    /// A chunk of about `length` bytes, with one entry.
+    /// A chunk of about `length` bytes, with one key.
     fn chunk(length: usize) -> Vec<u8> {
         let mut chunk = Vec::new();
         start_chunk(&mut chunk);

@@ -1,4 +1,5 @@
-//! Receives another node's checkpoint: verifies its frames and stores them as a local checkpoint.
+//! Receives another node's checkpoint: verifies the frames in which it arrives (`frame.rs`) and stores them as a local
+//! checkpoint.
 
 use std::io;
 
@@ -15,8 +16,8 @@ use super::writer::{ChunkSink, Writer};
 
 /// An incoming checkpoint. Dropping it without [`Import::finish`] aborts it and keeps the previous checkpoint.
 ///
-/// Memory use is bounded by the queue, as for a local checkpoint, plus one chunk, which can be as large as the largest
-/// entry.
+/// Memory use is bounded by the checkpoint thread's queue, as for a local checkpoint, plus one chunk (a batch of
+/// serialized keys), which can be as large as the largest value.
 pub struct Import {
     writer: Writer,
     sink: ChunkSink,
@@ -32,7 +33,7 @@ impl Store {
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
     pub fn import(&self, origin: CheckpointOrigin) -> io::Result<Import> {
-        let writer = self.start_with(origin, true)?;
+        let writer = self.start_local_or_import(origin, true)?;
         Ok(Import {
             sink: writer.sink(),
             writer,
@@ -44,8 +45,8 @@ impl Store {
 }
 
 impl Import {
-    /// Receives all frames, makes the rows durable and verifies them against the sender's digest. Does not publish the
-    /// checkpoint.
+    /// Receives all frames, makes their content durable and verifies it against the sender's digest. The previous
+    /// checkpoint stays in effect until [`Import::finish`].
     ///
     /// # Errors
     /// A frame is corrupt or missing, or a write fails. The import cannot be finished.
@@ -58,7 +59,7 @@ impl Import {
                 let reason = "the incoming checkpoint is truncated";
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason));
             };
-            self.receive(&frame?).await?;
+            self.receive_frame(&frame?).await?;
         }
         self.sync_and_verify().await
     }
@@ -67,7 +68,7 @@ impl Import {
     ///
     /// # Errors
     /// The frame is corrupt or out of sequence, or a write fails.
-    pub async fn receive(&mut self, frame: &Bytes) -> io::Result<()> {
+    pub async fn receive_frame(&mut self, frame: &Bytes) -> io::Result<()> {
         // This is the only producer, so the capacity is still available after the wait.
         self.sink
             .wait_for_capacity(self.decoder.buffered_bytes() + frame.len())
@@ -94,7 +95,7 @@ impl Import {
             return Ok(());
         }
         if let Some(digest) = self.expected_digest {
-            self.writer.seal(digest).await?;
+            self.writer.sync_and_verify(digest).await?;
             self.is_verified = true;
         }
         Ok(())

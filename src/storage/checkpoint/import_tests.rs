@@ -79,7 +79,7 @@ fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
     }
     let mut import = start_import(&store, &meta);
     receive_all(&mut import, &frames).unwrap();
-    // Fully received, but not yet published.
+    // Fully received, but `finish` has not been called, so the previous checkpoint is still the newest.
     assert!(load(&store, 2).unwrap().unwrap().1 == local);
     let received = block_on(import.finish()).unwrap();
     assert_eq!(
@@ -110,7 +110,7 @@ fn a_digest_mismatch_fails_the_import() {
     let mut chunk = Vec::new();
     start_chunk(&mut chunk);
     put_catalog(&mut chunk, b"catalog");
-    // Add it to the digest without sending its frames.
+    // Add the chunk to the digest without sending its frames.
     drop(encoder.encode_chunk(&chunk).unwrap());
     forged.push(encoder.encode_end().into());
     let mut import = start_import(&store, &meta);
@@ -138,7 +138,7 @@ fn a_crash_during_an_import_leaves_one_intact_checkpoint() {
     let mut import = start_import(&store, &meta);
     crash_point("begun");
     for frame in &frames[..frames.len() / 2] {
-        block_on(import.receive(frame)).unwrap();
+        block_on(import.receive_frame(frame)).unwrap();
     }
     crash_point("half");
     receive_all(&mut import, &frames[frames.len() / 2..]).unwrap();
@@ -179,7 +179,7 @@ fn imports_and_local_checkpoints_exclude_each_other() {
     receive_all(&mut import, &frames).unwrap();
     assert!(
         store.start(meta.origin.clone()).is_err(),
-        "busy until published or dropped"
+        "the store must stay busy until the import is finished or dropped"
     );
     drop(import);
     block_on(store.wait_idle());
@@ -187,7 +187,8 @@ fn imports_and_local_checkpoints_exclude_each_other() {
     write_checkpoint(&store, 5, &generate_model(1, 10), 1);
 }
 
-/// Installs one shard's chunks until the reader reports completion or failure.
+/// Loads one shard's chunks (batches of serialized keys) into `keyspace` until the reader reports completion or
+/// failure.
 fn load_shard(reader: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPoll {
     loop {
         match reader.poll_chunk(shard) {
@@ -257,11 +258,11 @@ fn a_snapshot_reader_failure_reaches_every_shard() {
     write_checkpoint(&store, 5, &generate_model(1, 3000), 2);
     let reader = store.snapshot_reader(2).unwrap();
     let mut keyspace = Keyspace::new(1);
-    reader.fail("shard 1 cannot".into());
+    reader.fail("shard 1 failed to load".into());
     let SnapshotPoll::Failed(reason) = load_shard(&reader, 0, &mut keyspace) else {
         panic!("expected a failure");
     };
-    assert_eq!(reason, "shard 1 cannot");
+    assert_eq!(reason, "shard 1 failed to load");
     assert!(block_on(reader.wait_complete()).is_err());
     // Dropping an unconsumed reader stops its thread, so the store can be dropped.
     let unread = store.snapshot_reader(1).unwrap();

@@ -1,4 +1,5 @@
-//! Tests of incremental checkpoints against an in-memory model.
+//! Tests of incremental checkpoints against an in-memory model. A checkpoint is a full base plus incremental *layers*,
+//! which hold only the changed keys.
 
 use crate::base::limits::{CHECKPOINT_LAYERS_MAX, DATABASES};
 use crate::base::sync::block_on;
@@ -6,14 +7,14 @@ use crate::rt::test_rng::TestRng;
 
 use super::row::{META_SLOT, REMOVED_SLOT};
 use super::tests::{
-    Model, PreviousCheckpoint, check_crash_points, expect_corrupt, find_row, generate_model,
-    layer_keyspace_names, load, start_checkpoint, tamper, write_checkpoint, write_model,
+    Model, PreviousCheckpoint, check_crash_points, expect_corruption_error, find_row, generate_model,
+    layer_keyspace_names, load, start_checkpoint, tamper_with_rows, write_checkpoint, write_model,
 };
 use super::*;
 
-const ALL_DATABASES: u16 = u16::MAX >> (16 - DATABASES);
+const ALL_DATABASES_MASK: u16 = u16::MAX >> (16 - DATABASES);
 
-/// Changes, removes and adds a few keys, both small and multi-row ones.
+/// Changes, removes and adds a few keys, both small ones and ones whose value spans several storage rows.
 fn mutate_randomly(model: &mut Model, rng: &mut TestRng) {
     let values: Vec<_> = model.values().cloned().collect();
     let keys: Vec<_> = model.keys().cloned().collect();
@@ -35,7 +36,7 @@ fn mutate_randomly(model: &mut Model, rng: &mut TestRng) {
 }
 
 /// Writes an incremental checkpoint if the store allows one, otherwise a full one.
-fn write_changes(
+fn write_next_checkpoint(
     store: &Store,
     index: u64,
     (before, current): (&Model, &Model),
@@ -69,7 +70,8 @@ fn incremental_checkpoints_match_the_model() {
             drop(writer);
             block_on(store.wait_idle());
         }
-        // Sometimes a database is flushed, or its changes are not tracked.
+        // Sometimes a database is flushed, or its changes are not tracked, so that it inherits nothing from the
+        // previous checkpoint.
         let databases = match rng.below(4) {
             0 => {
                 current.retain(|(db, _), _| *db != 1);
@@ -77,12 +79,12 @@ fn incremental_checkpoints_match_the_model() {
                     (1, b"new".to_vec()),
                     before.values().next().unwrap().clone(),
                 );
-                ALL_DATABASES & !2
+                ALL_DATABASES_MASK & !2
             }
-            _ => ALL_DATABASES,
+            _ => ALL_DATABASES_MASK,
         };
         let shards = 1 + rng.below(4);
-        let meta = write_changes(&store, index, (&before, &current), databases, shards);
+        let meta = write_next_checkpoint(&store, index, (&before, &current), databases, shards);
         match newest.allows_incremental() {
             true => layers += 1,
             false => bases += 1,
@@ -109,7 +111,7 @@ fn incremental_checkpoints_match_the_model() {
     assert_eq!(layer_keyspace_names(dir.path()).len(), newest.layers.len());
 }
 
-/// A few changed keys cost a few rows, and the number of layers is bounded.
+/// A layer with few changed keys is small, and the number of layers is bounded.
 #[test]
 fn layer_size_is_proportional_to_the_changes() {
     let dir = tempfile::tempdir().unwrap();
@@ -120,7 +122,7 @@ fn layer_size_is_proportional_to_the_changes() {
         let before = current.clone();
         let value = current[&(1, b"key:1".to_vec())].clone();
         current.insert((0, format!("key:{number}").into_bytes()), value);
-        let meta = write_changes(&store, 2 + number, (&before, &current), ALL_DATABASES, 1);
+        let meta = write_next_checkpoint(&store, 2 + number, (&before, &current), ALL_DATABASES_MASK, 1);
         let layer = meta.layers.last().unwrap();
         if number < CHECKPOINT_LAYERS_MAX as u64 {
             assert!(
@@ -149,7 +151,7 @@ fn a_crash_never_mixes_two_checkpoints() {
         let writer = start_checkpoint(&store, index);
         let previous = PreviousCheckpoint {
             model: &before,
-            databases: ALL_DATABASES,
+            databases: ALL_DATABASES_MASK,
         };
         assert!(writer.sink().previous_index().is_some());
         write_model(&writer, &current, Some(previous).filter(|_| !is_full), 2);
@@ -172,7 +174,7 @@ fn a_missing_row_in_any_layer_is_detected() {
             (0, b"key:10".to_vec()),
             before[&(1, b"key:11".to_vec())].clone(),
         );
-        write_changes(&store, 2, (&before, &current), ALL_DATABASES, 1);
+        write_next_checkpoint(&store, 2, (&before, &current), ALL_DATABASES_MASK, 1);
         assert!(load(&store, 2).unwrap().unwrap().1 == current);
     }
     let is_removed = |row: &[u8]| row.starts_with(&REMOVED_SLOT.to_be_bytes());
@@ -184,12 +186,12 @@ fn a_missing_row_in_any_layer_is_detected() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         super::tests::copy_dir(original.path(), dir.path());
-        tamper(dir.path(), keyspace_name, |rows| {
+        tamper_with_rows(dir.path(), keyspace_name, |rows| {
             let (row, _) = find_row(rows, key);
             assert_eq!(is_removed(&row), removal);
             rows.remove(row).unwrap();
         });
-        let message = expect_corrupt(dir.path());
+        let message = expect_corruption_error(dir.path());
         assert!(
             message.contains("rows with checksum") && message.contains(keyspace_name),
             "{message}"

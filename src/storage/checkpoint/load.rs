@@ -1,4 +1,8 @@
-//! Loads a checkpoint, reading each shard's slots in parallel.
+//! Loads a checkpoint, reading the slots of different shards in parallel.
+//!
+//! A checkpoint consists of *layers*: a full base and any incremental ones. Their *rows* (fjall key-value pairs) hold
+//! *records*, each an *entry* (a Redis key with its value) or metadata. Shards receive the records in batches, called
+//! *chunks*.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -18,13 +22,13 @@ use super::row::{LayerChecksum, META_SLOT, RowReader};
 use super::store::Store;
 
 /// The number of entries between calls of `progress`.
-const PROGRESS_ENTRIES: u64 = 65_536;
+const PROGRESS_INTERVAL_ENTRIES: u64 = 65_536;
 
 /// Whether a shard gets its entries before or after the metadata records, which hold each database's entry count.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LoadOrder {
     EntriesFirst,
-    CountsFirst,
+    MetadataFirst,
 }
 
 /// State shared by the threads of a load.
@@ -39,7 +43,7 @@ struct Loader<'l> {
     next_shard: AtomicUsize,
     loaded_entries: AtomicU64,
     /// Set when a thread fails, so that the others stop.
-    failed: AtomicBool,
+    has_failed: AtomicBool,
     progress: &'l (dyn Fn(u64, u64) + Sync),
 }
 
@@ -65,14 +69,15 @@ impl Store {
         let Some((meta, keyspaces)) = self.checkpoint_db().reopen_and_pin()? else {
             return Ok(None);
         };
-        let to = (shards, LoadOrder::CountsFirst);
-        read_in_order(self.checkpoint_db(), &meta, &keyspaces, to, sink, progress)?;
+        let to = (shards, LoadOrder::MetadataFirst);
+        read_with_load_order(self.checkpoint_db(), &meta, &keyspaces, to, sink, progress)?;
         Ok(Some(meta))
     }
 }
 
-/// Reads and verifies a checkpoint. See [`Store::load`].
-pub(super) fn read<S>(
+/// Reads and verifies a checkpoint like [`Store::load`], except that each shard gets its entries before the metadata
+/// records.
+pub(super) fn read_checkpoint<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
     keyspaces: &[Keyspace],
@@ -83,7 +88,7 @@ pub(super) fn read<S>(
 where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
-    read_in_order(
+    read_with_load_order(
         checkpoint_db,
         meta,
         keyspaces,
@@ -93,7 +98,7 @@ where
     )
 }
 
-fn read_in_order<S>(
+fn read_with_load_order<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
     keyspaces: &[Keyspace],
@@ -113,7 +118,7 @@ where
         order,
         next_shard: AtomicUsize::new(0),
         loaded_entries: AtomicU64::new(0),
-        failed: AtomicBool::new(false),
+        has_failed: AtomicBool::new(false),
         progress: &progress,
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -157,12 +162,12 @@ impl Loader<'_> {
         let mut checksums = vec![LayerChecksum::default(); self.meta.layers.len()];
         loop {
             let shard = self.next_shard.fetch_add(1, Ordering::Relaxed);
-            if shard >= self.shard_count || self.failed.load(Ordering::Relaxed) {
+            if shard >= self.shard_count || self.has_failed.load(Ordering::Relaxed) {
                 return Ok(checksums);
             }
             let result = self.load_shard(shard, sink(shard));
             if result.is_err() {
-                self.failed.store(true, Ordering::Relaxed);
+                self.has_failed.store(true, Ordering::Relaxed);
             }
             add_checksums(&mut checksums, &result?);
         }
@@ -178,25 +183,25 @@ impl Loader<'_> {
         let mut chunk = Vec::new();
         let mut ranges: Vec<_> = slots_of(shard, self.shard_count).collect();
         ranges.push(META_SLOT..META_SLOT + 1);
-        if self.order == LoadOrder::CountsFirst {
+        if self.order == LoadOrder::MetadataFirst {
             ranges.rotate_right(1);
         }
         for slots in ranges {
             let is_meta = slots.start == META_SLOT;
-            let fault = |fault| self.to_fatal(fault);
+            let to_fatal = |error| self.to_fatal(error);
             let mut rows = LayerMerge::new(layers, self.keyspaces, &self.oldest_live_layers, slots)
-                .map_err(fault)?;
+                .map_err(to_fatal)?;
             let (mut reader, mut last) = (RowReader::default(), None);
-            while let Some(row) = rows.next().map_err(fault)? {
-                // Every layer has all metadata records, so only the newest layer's apply.
+            while let Some(row) = rows.next().map_err(to_fatal)? {
+                // Every layer has all metadata records, so only those of the newest layer are used.
                 if is_meta && row.layer + 1 < layers.len() {
                     continue;
                 }
                 start_chunk(&mut chunk);
                 let read = reader.read(&row.key, &row.value, |record, bytes| {
                     let is_stale =
-                        matches!(&record, Record::Entry(entry) if rows.supersedes(&row, entry.key));
-                    if !is_stale && self.count_and_filter(shard, &record) {
+                        matches!(&record, Record::Entry(entry) if rows.is_packed_key_superseded(&row, entry.key));
+                    if !is_stale && self.count_record_and_check_needed(shard, &record) {
                         chunk.extend_from_slice(bytes);
                     }
                 });
@@ -204,7 +209,7 @@ impl Loader<'_> {
                 last = Some(row);
                 if chunk.len() >= CHECKPOINT_READ_BYTES {
                     sink(std::mem::take(&mut chunk))?;
-                    if self.failed.load(Ordering::Relaxed) {
+                    if self.has_failed.load(Ordering::Relaxed) {
                         return Ok(checksums);
                     }
                 }
@@ -224,11 +229,11 @@ impl Loader<'_> {
     }
 
     /// Updates the progress, and returns whether the shard needs this record.
-    fn count_and_filter(&self, shard: usize, record: &Record<'_>) -> bool {
+    fn count_record_and_check_needed(&self, shard: usize, record: &Record<'_>) -> bool {
         match record {
             Record::Entry(_) => {
                 let entries = self.loaded_entries.fetch_add(1, Ordering::Relaxed) + 1;
-                if entries.is_multiple_of(PROGRESS_ENTRIES) || entries == self.meta.entry_count {
+                if entries.is_multiple_of(PROGRESS_INTERVAL_ENTRIES) || entries == self.meta.entry_count {
                     (self.progress)(entries, self.meta.entry_count);
                 }
                 true
@@ -240,7 +245,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Verifies the row checksums and the entry count against the manifest.
+    /// Verifies the row checksums and the entry count against the values in the checkpoint's metadata.
     fn verify(&self, checksums: &[LayerChecksum]) -> Result<(), Fatal> {
         for (layer, found) in self.meta.layers.iter().zip(checksums) {
             if layer.checksum != *found {
@@ -280,10 +285,10 @@ impl Loader<'_> {
         }
     }
 
-    fn to_fatal(&self, fault: RowError) -> Fatal {
-        let error = match fault.kind {
+    fn to_fatal(&self, row_error: RowError) -> Fatal {
+        let error = match row_error.kind {
             RowErrorKind::Corrupt(reason) => {
-                return self.corrupt_row(fault.layer, &fault.row, &reason);
+                return self.corrupt_row(row_error.layer, &row_error.row, &reason);
             }
             RowErrorKind::Unreadable(error) => error,
         };
@@ -291,8 +296,8 @@ impl Loader<'_> {
             Fatal::Corrupt { what } => Fatal::Corrupt {
                 what: format!(
                     "{what} ({}, after row {})",
-                    self.meta.layers[fault.layer].keyspace_name(),
-                    format_row_key(&fault.row)
+                    self.meta.layers[row_error.layer].keyspace_name(),
+                    format_row_key(&row_error.row)
                 ),
             },
             other => other,

@@ -1,4 +1,5 @@
-//! Merges the rows of a checkpoint's layers. The newest row of each key wins.
+//! Merges the rows (fjall key-value pairs, see `row.rs`) of a checkpoint's *layers*: its full base and the incremental
+//! checkpoints on top of it. The newest row of each key wins. A *removal row* is a tombstone for a deleted key.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
@@ -16,16 +17,16 @@ use crate::storage::lsm::to_io_error;
 
 use super::meta::Layer;
 use super::row::{
-    LayerChecksum, META_SLOT, REMOVED_PREFIX_BYTES, REMOVED_SLOT, SLOT_DB_PREFIX_BYTES, entry_name,
+    LayerChecksum, META_SLOT, REMOVAL_ROW_PREFIX_BYTES, REMOVED_SLOT, SLOT_DB_PREFIX_BYTES, entry_name,
     is_pack, verify_row,
 };
 
-/// For each slot and database, the oldest layer whose rows are still live. A layer that does not inherit a slot and
-/// database makes all older layers obsolete there.
+/// For each slot and database, the oldest layer whose rows are still live. Each layer lists the slots and databases
+/// that it inherits from older layers; everywhere else, the rows of older layers are obsolete.
 pub(super) struct OldestLiveLayers(Vec<[u8; DATABASES]>);
 
 impl OldestLiveLayers {
-    /// O(slots × databases × layers).
+    /// Takes O(slots × databases × layers) time.
     pub fn new(layers: &[Layer]) -> OldestLiveLayers {
         let mut oldest_live_layers = vec![[0; DATABASES]; SLOTS];
         for (number, layer) in (0u8..).zip(layers).skip(1) {
@@ -48,8 +49,8 @@ impl OldestLiveLayers {
         OldestLiveLayers(oldest_live_layers)
     }
 
-    /// Whether `layer` still applies to the slot and database of this row key.
-    fn applies(&self, layer: usize, key: &[u8]) -> bool {
+    /// Whether the rows of `layer` are still live in the slot and database of the row key `key`.
+    fn is_live(&self, layer: usize, key: &[u8]) -> bool {
         let Some(([high, low, db], _)) = key.split_first_chunk() else {
             return true;
         };
@@ -59,14 +60,14 @@ impl OldestLiveLayers {
     }
 }
 
-/// A live row.
+/// A row that no newer layer has superseded.
 pub(super) struct Row {
     pub key: UserKey,
     pub value: UserValue,
     pub layer: usize,
 }
 
-/// A read error, with its layer and row.
+/// A read error, with the layer and the row key at which it occurred.
 pub(super) struct RowError {
     pub layer: usize,
     pub row: UserKey,
@@ -74,18 +75,18 @@ pub(super) struct RowError {
 }
 
 pub(super) enum RowErrorKind {
-    /// The storage engine failed to read past the row.
+    /// The storage engine failed to read the row that follows [`RowError::row`].
     Unreadable(fjall::Error),
     /// The row failed verification.
     Corrupt(DeserializeError),
 }
 
-/// One sorted stream of rows.
+/// An iterator over one sorted key range of one layer.
 struct RowCursor {
     rows: fjall::Iter,
     /// The keyspace and key range that `rows` iterates over.
     range: Box<(Keyspace, Range<UserKey>)>,
-    /// The next row.
+    /// The key and value of the row that the merge takes next from this cursor.
     key: UserKey,
     value: UserValue,
     /// The length of the row key prefix that is skipped when keys are compared. Nonzero only for removal rows.
@@ -98,9 +99,11 @@ pub(super) struct LayerMerge<'l> {
     oldest_live_layers: &'l OldestLiveLayers,
     /// The cursor with the lowest key is on top; ties go to the newest layer.
     cursors: BinaryHeap<RowCursor>,
+    /// The key of the row that was merged last, and its [`RowCursor::prefix_bytes`].
     last_row: Option<(UserKey, usize)>,
-    /// The keys that incremental layers set or remove in the last row's slot and database. Pack rows, which hold many
-    /// entries, sort after these keys' rows and are filtered against this set.
+    /// The Redis keys that incremental layers set or remove in the slot and database of `last_row`. A *pack* is a row
+    /// of the base that holds many Redis keys. Packs sort after the rows of single keys, and their content is filtered
+    /// against this set.
     superseded_keys: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
     /// The checksum of all rows read, per layer.
     pub checksums: Vec<LayerChecksum>,
@@ -134,7 +137,7 @@ impl<'l> LayerMerge<'l> {
                 let [run_high, run_low] = run.to_be_bytes();
                 let row_key = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
                 let keys = row_key(first).into()..row_key(end).into();
-                merge.add_cursor(number, REMOVED_PREFIX_BYTES, keyspace, keys)?;
+                merge.add_cursor(number, REMOVAL_ROW_PREFIX_BYTES, keyspace, keys)?;
             }
         }
         Ok(merge)
@@ -191,17 +194,17 @@ impl<'l> LayerMerge<'l> {
                     .extend(entry_name(merged).map(Box::from));
             }
             self.last_row = Some((key.clone(), prefix_bytes));
-            if prefix_bytes == 0 && self.oldest_live_layers.applies(layer, merged) {
+            if prefix_bytes == 0 && self.oldest_live_layers.is_live(layer, merged) {
                 return Ok(Some(Row { key, value, layer }));
             }
         }
         Ok(None)
     }
 
-    /// Whether an incremental layer has overwritten or removed `key`, which is one of the entries packed into `row`.
+    /// Whether an incremental layer has overwritten or removed `key`, which is one of the Redis keys packed into `row`.
     /// `row` must be the row that [`LayerMerge::next`] returned last.
     #[inline]
-    pub fn supersedes(&self, row: &Row, key: &[u8]) -> bool {
+    pub fn is_packed_key_superseded(&self, row: &Row, key: &[u8]) -> bool {
         !self.superseded_keys.is_empty() && is_pack(&row.key) && self.superseded_keys.contains(key)
     }
 }
@@ -213,7 +216,7 @@ impl RowCursor {
         checksum: &mut LayerChecksum,
     ) -> Result<Option<(UserKey, UserValue)>, RowError> {
         let row = match self.rows.next().map(fjall::Guard::into_inner) {
-            Some(Err(error)) if lacks_descriptors(&error) => self.resume(),
+            Some(Err(error)) if is_out_of_file_descriptors(&error) => self.read_with_new_iterator(),
             row => row,
         };
         let Some(row) = row else {
@@ -233,7 +236,7 @@ impl RowCursor {
 
     /// Reads the row after `self.key` with a new iterator, retrying until a file descriptor is free for the table file.
     #[cold]
-    fn resume(&mut self) -> Option<fjall::Result<(UserKey, UserValue)>> {
+    fn read_with_new_iterator(&mut self) -> Option<fjall::Result<(UserKey, UserValue)>> {
         let (keyspace, keys) = &*self.range;
         let start = match self.key.is_empty() {
             true => Bound::Included(keys.start.clone()),
@@ -242,14 +245,14 @@ impl RowCursor {
         let row = disk::retry_open(keyspace.path(), || {
             self.rows = keyspace.range((start.clone(), Bound::Excluded(keys.end.clone())));
             match self.rows.next().map(fjall::Guard::into_inner) {
-                Some(Err(error)) if lacks_descriptors(&error) => Err(to_io_error(error)),
+                Some(Err(error)) if is_out_of_file_descriptors(&error) => Err(to_io_error(error)),
                 row => Ok(row),
             }
         });
         row.unwrap_or_else(|error| Some(Err(error.into())))
     }
 
-    fn merged_key(&self) -> &[u8] {
+    fn comparison_key(&self) -> &[u8] {
         self.key.get(self.prefix_bytes..).unwrap_or_default()
     }
 
@@ -258,16 +261,16 @@ impl RowCursor {
     }
 }
 
-fn lacks_descriptors(error: &fjall::Error) -> bool {
+fn is_out_of_file_descriptors(error: &fjall::Error) -> bool {
     find_os_error(error).is_some_and(|error| disk::lacks_descriptors(&error))
 }
 
 impl Ord for RowCursor {
     fn cmp(&self, other: &Self) -> Ordering {
-        let lower_key = || other.merged_key().cmp(self.merged_key());
+        let lower_key = || other.comparison_key().cmp(self.comparison_key());
         lower_key()
             .then(self.layer.cmp(&other.layer))
-            // Within a layer, an entry wins over a removal: the key was recreated.
+            // Within a layer, a key's own row wins over its removal row: the key was recreated.
             .then(other.is_removal().cmp(&self.is_removal()))
     }
 }

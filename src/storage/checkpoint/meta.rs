@@ -1,10 +1,13 @@
-//! Checkpoint metadata, and its encoding as the manifest row.
+//! Checkpoint metadata, and its encoding as the *manifest* row, which identifies the newest checkpoint.
+//!
+//! A checkpoint consists of *layers*: a full base and any incremental ones. A layer's *rows* are fjall key-value pairs
+//! (`row.rs`), written in sorted runs. A *removal row* is a tombstone for a deleted key.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | version of this layout (currently 3) |
 //! | 1 | version of the chunk format ([`CHUNK_VERSION`]) |
-//! | 8 | generation |
+//! | 8 | generation: the sequence number of the checkpoint |
 //! | 8, 8, 8 | term, leader and index of the last included log entry |
 //! | 8 | hash table seed |
 //! | 8 | number of entries (keys) |
@@ -18,8 +21,8 @@
 //! |---|---|
 //! | 8, 8, 8, 8 | generation, number of rows, sum of the rows' checksums, size of the rows in bytes |
 //! | 2 | number of sorted runs that hold removal rows |
-//! | 2 | number of inherited ranges: slots and databases in which older layers still apply |
-//! | 2, 2, 2 | per inherited range: database mask, first slot, exclusive end slot |
+//! | 2 | number of inherited ranges: slots and databases in which the rows of older layers remain valid |
+//! | 2, 2, 2 | per inherited range: bitmask of databases, first slot, exclusive end slot |
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -31,8 +34,8 @@ use super::row::LayerChecksum;
 
 const MANIFEST_VERSION: u8 = 3;
 
-/// Scanning this many keys takes about as long as writing one.
-const SCANS_PER_WRITE: u64 = 8;
+/// The cost of writing one key to a checkpoint, measured in keys scanned for changes.
+const KEY_SCANS_PER_KEY_WRITE: u64 = 8;
 
 /// A checkpoint's log position, with the membership and hash seed at that position.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -41,17 +44,18 @@ pub struct CheckpointOrigin {
     pub leader: u64,
     /// The index of the last log entry that the checkpoint includes.
     pub index: u64,
-    /// The membership at that entry. Opaque here.
+    /// The serialized Raft membership at that entry. This module does not parse it.
     pub membership: Vec<u8>,
     /// The hash table seed, persisted so that `SCAN` cursors survive a restart.
     pub seed: u64,
 }
 
-/// A complete checkpoint.
+/// The metadata of a complete checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointMeta {
     pub origin: CheckpointOrigin,
-    /// A counter that is higher than that of every earlier complete checkpoint in this directory.
+    /// The checkpoint's sequence number, which is higher than that of every earlier complete checkpoint in this
+    /// directory.
     pub generation: u64,
     /// The number of entries (keys), including expired ones not yet removed.
     pub entry_count: u64,
@@ -71,7 +75,7 @@ pub(super) struct Layer {
     pub bytes: u64,
     /// The number of sorted runs that hold removal rows.
     pub removal_run_count: u16,
-    /// The slots and databases in which older layers still apply. Empty for a base.
+    /// The slots and databases in which the rows of older layers remain valid. Empty for a base.
     pub inherited_ranges: Vec<InheritedRange>,
 }
 
@@ -86,7 +90,7 @@ impl CheckpointMeta {
         self.layers.last().map_or(0, |layer| layer.bytes)
     }
 
-    /// Whether the next checkpoint may be a layer on this one.
+    /// Whether the next checkpoint may be incremental, that is, another layer on top of this checkpoint.
     pub(super) fn allows_incremental(&self) -> bool {
         let base_bytes = self.layers.first().map_or(0, |base| base.bytes);
         let layer_bytes = self.total_bytes() - base_bytes;
@@ -98,7 +102,7 @@ impl CheckpointMeta {
     /// in the same time. An incremental checkpoint only scans the keys, while a full one writes them all.
     pub fn next_cost_bytes(&self) -> u64 {
         match self.allows_incremental() {
-            true => self.total_bytes() / SCANS_PER_WRITE,
+            true => self.total_bytes() / KEY_SCANS_PER_KEY_WRITE,
             false => self.total_bytes(),
         }
     }
@@ -223,7 +227,7 @@ fn read_layer(reader: &mut ByteReader<'_>) -> Result<Layer, DeserializeError> {
 mod tests {
     use super::*;
 
-    fn sample() -> CheckpointMeta {
+    fn sample_meta() -> CheckpointMeta {
         let layer = |generation, bytes, inherited_ranges| Layer {
             generation,
             checksum: LayerChecksum { rows: 5, sum: 99 },
@@ -256,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_manifest_round_trips_and_corruption_is_rejected() {
-        let meta = sample();
+        let meta = sample_meta();
         let bytes = meta.to_bytes();
         assert_eq!(CheckpointMeta::from_bytes(&bytes).unwrap(), meta);
         for offset in 0..bytes.len() {
@@ -274,11 +278,11 @@ mod tests {
     }
 
     #[test]
-    fn layer_count_and_size_are_bounded() {
-        let mut meta = sample();
+    fn a_full_checkpoint_is_required_once_layers_are_too_many_or_too_large() {
+        let mut meta = sample_meta();
         let layer = meta.layers[1].clone();
         assert!(meta.allows_incremental());
-        assert_eq!(meta.next_cost_bytes(), 4196 / SCANS_PER_WRITE);
+        assert_eq!(meta.next_cost_bytes(), 4196 / KEY_SCANS_PER_KEY_WRITE);
         meta.layers[1].bytes = 4096 / CHECKPOINT_LAYERS_DIVISOR + 1;
         assert!(!meta.allows_incremental(), "too many bytes");
         assert_eq!(meta.next_cost_bytes(), meta.total_bytes());

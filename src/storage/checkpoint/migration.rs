@@ -1,7 +1,8 @@
-//! Converts a checkpoint of the legacy release ([`crate::base::legacy`]) to the current format, by copying it into the
-//! fjall keyspace of the next generation.
+//! Converts a checkpoint of the legacy release ([`crate::base::legacy`]) to the current format, by copying it into a
+//! new fjall keyspace with the next generation (checkpoint sequence number).
 //!
-//! The legacy keyspace is kept until the manifest references the new one, so a crash only restarts the copy.
+//! The legacy keyspace is kept until the manifest (the row that identifies the newest checkpoint) references the new
+//! one, so a crash only restarts the copy.
 
 use std::path::Path;
 
@@ -16,10 +17,10 @@ use crate::rt::failpoint;
 use crate::storage::lsm::to_fatal;
 
 use super::database::{
-    MANIFEST_KEYSPACE, NEWEST_KEY, advance_seqno, flush, layer_keyspace_options,
+    MANIFEST_KEYSPACE, NEWEST_CHECKPOINT_KEY, advance_seqno, flush, layer_keyspace_options,
 };
 use super::meta::{CheckpointMeta, CheckpointOrigin, keyspace_name};
-use super::run_writer::{LayerSummary, RunWriter};
+use super::run_writer::{LayerSummary, SortedRunWriter};
 
 /// Migrates the checkpoint if the manifest is a legacy one. The legacy keyspace is deleted later, as unreferenced.
 /// Blocks.
@@ -30,7 +31,7 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     let failed = |error| to_fatal(dir, error);
     let manifest = database.keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default);
     let manifest = manifest.map_err(failed)?;
-    let row = manifest.get(NEWEST_KEY).map_err(failed)?;
+    let row = manifest.get(NEWEST_CHECKPOINT_KEY).map_err(failed)?;
     let Some(old) = row.and_then(|row| Manifest::decode(&row)) else {
         return Ok(());
     };
@@ -54,10 +55,10 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     let target_keyspace = open(&target)?;
     failpoint("image-created");
     let digest = Digest::from_bytes(&old.digest);
-    let written = copy(
+    let written = copy_and_verify_records(
         dir,
         &open(&source)?,
-        RunWriter::new(&target_keyspace, generation, false),
+        SortedRunWriter::new(&target_keyspace, generation, false),
         digest,
     )?;
     failpoint("image-written");
@@ -75,17 +76,17 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
         layers: vec![written.layer],
     };
     manifest
-        .insert(NEWEST_KEY, meta.to_bytes())
+        .insert(NEWEST_CHECKPOINT_KEY, meta.to_bytes())
         .map_err(failed)?;
     failpoint("manifest-written");
     flush(database, &manifest).map_err(|error| write_error(dir, error))
 }
 
 /// Copies all records, and verifies them against the legacy manifest's digest.
-fn copy(
+fn copy_and_verify_records(
     dir: &Path,
     source: &Keyspace,
-    mut writer: RunWriter<'_>,
+    mut writer: SortedRunWriter<'_>,
     expected: Digest,
 ) -> Result<LayerSummary, Fatal> {
     let mut digest = Digest::default();

@@ -1,24 +1,25 @@
-//! Checkpoints: the keyspace at one log index, stored in fjall.
+//! Checkpoints: all Redis data as of one Raft log index, stored in fjall (an LSM-tree storage engine).
 //!
-//! A checkpoint consists of a full base and a few incremental layers. A layer holds the keys changed or deleted since
-//! the previous checkpoint. Shards produce and consume this data as *chunks*: batches of serialized records
-//! (`data/value/chunk.rs`). A new base is written when the layers grow too many or too large ([`crate::base::limits`]),
-//! or when a shard has not tracked its changes.
+//! A checkpoint consists of *layers*: a full base and a few incremental layers. An incremental layer holds the keys
+//! changed or deleted since the previous checkpoint. Shards produce and consume this data as *chunks*: batches of
+//! serialized records (`data/value/chunk.rs`). A new base is written when the incremental layers grow too many or too
+//! large ([`crate::base::limits`]), or when a shard has not tracked its changes.
 //!
-//! Each base or layer has its own fjall keyspace, named `image-<generation>`. The manifest references a keyspace only
-//! after all its rows are durable, and obsolete keyspaces are deleted only after that. So after the first checkpoint, a
-//! complete one always exists.
+//! Each layer has its own fjall keyspace (a column family), named `image-<generation>` after the sequence number of the
+//! checkpoint that wrote it. The *manifest* lists the layers of the newest checkpoint. It references a layer only after
+//! all the layer's *rows* (fjall key-value pairs) are durable, and obsolete layers are deleted only after that. So
+//! after the first checkpoint, a complete one always exists.
 //!
-//! | keyspace | key | value |
+//! | fjall keyspace | row key | row value |
 //! |---|---|---|
 //! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
-//! | `image-<generation>` | slot, database, row type and name, see `row.rs` | a checksum, then a chunk record |
+//! | `image-<generation>` | slot, database, row type and Redis key, see `row.rs` | a checksum, then a chunk record |
 //!
-//! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Whether older layers still apply is
-//! recorded per shard and database.
+//! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Each layer lists the slot ranges and
+//! databases that it inherits from older layers; everywhere else, their rows are obsolete.
 //!
-//! Rows are sorted by slot and each holds entries of one slot, so any number of shards, or a follower that takes over a
-//! slot range, can read their ranges in parallel.
+//! Rows are sorted by slot and each row holds keys of only one slot, so any number of shards, or a follower that takes
+//! over a slot range, can read their ranges in parallel.
 //!
 //! To transfer a checkpoint, the sender's [`Export`] streams frames (`frame.rs`) to the receiver's [`Import`], which
 //! stores them as an ordinary base. A [`SnapshotReader`] then feeds it to the running shards.
@@ -28,8 +29,8 @@
 //!   that a load, an export or a snapshot reader starts, and by [`Store::open`].
 //! - The store thread's queue of chunks is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]).
 //!   Producers wait asynchronously for capacity.
-//! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint an entry count. A
-//!   corrupt checkpoint is rejected with an error that names the row, and is never repaired.
+//! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint a key count. A corrupt
+//!   checkpoint is rejected with an error that names the row, and is never repaired.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
 //!   write poisons it.
 //!

@@ -1,5 +1,5 @@
-//! The queue of chunks for the checkpoint thread, bounded in bytes. Producers on any executor never block; the consumer
-//! does.
+//! The queue of chunks (batches of serialized keys) for the checkpoint thread, bounded in bytes. Producers may run on
+//! any executor and wait asynchronously; the checkpoint thread blocks while the queue is empty.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -28,18 +28,18 @@ pub enum PutError {
 /// The channel for a checkpoint's result.
 pub(super) type ResultSender = oneshot::Sender<io::Result<CheckpointMeta>>;
 
-/// A request to sync and verify the written rows: the expected digest and the channel for the result.
-pub(super) struct SealRequest {
+/// A request to make the written chunks durable and to verify them against `digest`.
+pub(super) struct VerifyRequest {
     pub digest: Digest,
     pub result_sender: oneshot::Sender<io::Result<()>>,
 }
 
 /// A work item for the checkpoint thread.
-pub(super) enum Work {
+pub(super) enum WorkItem {
     Chunk(Vec<u8>),
-    /// All chunks are consumed: sync and verify the rows, then wait for `Finish` or `Abort`.
-    Seal(SealRequest),
-    /// All chunks are consumed: publish the checkpoint.
+    /// All chunks are consumed: make them durable and verify them, then wait for `Finish` or `Abort`.
+    SyncAndVerify(VerifyRequest),
+    /// All chunks are consumed: make this checkpoint the newest one.
     Finish(ResultSender),
     Abort,
 }
@@ -50,11 +50,11 @@ enum CloseRequest {
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     chunks: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// Processed after the queued chunks.
-    seal: Option<SealRequest>,
+    /// A pending request, which is processed after the queued chunks.
+    verify_request: Option<VerifyRequest>,
     /// See [`Writer::mark_ahead_of_log`](super::Writer::mark_ahead_of_log).
     is_ahead_of_log: bool,
     /// Set once no more chunks will be queued.
@@ -68,9 +68,9 @@ struct State {
 /// The queue of one checkpoint's chunks.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// The log index of the previous checkpoint, if this one may be an incremental layer on top of it.
+    /// The log index of the previous checkpoint, if this one may be incremental, holding only the changes since then.
     previous_index: Option<u64>,
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     not_empty: Condvar,
 }
 
@@ -127,14 +127,14 @@ impl Queue {
     }
 
     /// Requests a sync and verification after the queued chunks.
-    pub fn seal(&self, seal: SealRequest) {
+    pub fn request_sync_and_verify(&self, verify_request: VerifyRequest) {
         let mut state = self.state.lock();
         if state.error.is_some() || state.close_request.is_some() {
             // The receiver may have been dropped.
-            let _ = seal.result_sender.send(Err(state.failure()));
+            let _ = verify_request.result_sender.send(Err(state.failure()));
             return;
         }
-        state.seal = Some(seal);
+        state.verify_request = Some(verify_request);
         self.not_empty.notify_one();
     }
 
@@ -150,7 +150,7 @@ impl Queue {
         self.not_empty.notify_one();
     }
 
-    /// Aborts the checkpoint, unless the thread has already begun to publish it.
+    /// Aborts the checkpoint, unless the thread has already begun to complete it.
     pub fn abort(&self) {
         self.state.lock().abort();
         self.not_empty.notify_one();
@@ -168,23 +168,23 @@ impl Queue {
     }
 
     /// Blocks until the next work item is available.
-    pub fn take(&self) -> Work {
+    pub fn take(&self) -> WorkItem {
         let mut state = self.state.lock();
         loop {
             if let Some(chunk) = state.chunks.pop_front() {
                 state.bytes -= chunk.len();
                 state.wake_all();
-                return Work::Chunk(chunk);
+                return WorkItem::Chunk(chunk);
             }
-            if let Some(seal) = state.seal.take() {
-                return Work::Seal(seal);
+            if let Some(verify_request) = state.verify_request.take() {
+                return WorkItem::SyncAndVerify(verify_request);
             }
             match state.close_request.take() {
-                Some(CloseRequest::Finish(outcome)) => return Work::Finish(outcome),
+                Some(CloseRequest::Finish(outcome)) => return WorkItem::Finish(outcome),
                 Some(CloseRequest::Abort) => {
                     // Put the abort request back, so that later chunks are rejected.
                     state.close_request = Some(CloseRequest::Abort);
-                    return Work::Abort;
+                    return WorkItem::Abort;
                 }
                 None => {}
             }
@@ -198,7 +198,7 @@ impl Queue {
     }
 }
 
-impl State {
+impl QueueState {
     fn has_capacity(&self, bytes: usize) -> bool {
         self.chunks.is_empty() || self.bytes + bytes <= CHECKPOINT_QUEUE_BYTES
     }
@@ -214,8 +214,8 @@ impl State {
     fn abort(&mut self) {
         self.chunks.clear();
         self.bytes = 0;
-        // Dropping the sender cancels a pending seal.
-        self.seal = None;
+        // Dropping the sender cancels a pending verify request.
+        self.verify_request = None;
         if let Some(CloseRequest::Finish(outcome)) = self.close_request.replace(CloseRequest::Abort)
         {
             let _ = outcome.send(Err(self.failure()));
@@ -242,7 +242,7 @@ mod tests {
         let (outcome, done) = oneshot::channel();
         queue.finish(outcome);
         queue.abort();
-        assert!(matches!(queue.take(), Work::Abort));
+        assert!(matches!(queue.take(), WorkItem::Abort));
         assert!(block_on(done).unwrap().is_err());
     }
 
@@ -261,13 +261,13 @@ mod tests {
         };
         assert_eq!(taken, CHECKPOINT_QUEUE_BYTES / 100_000);
         assert!(queue.queued_bytes() <= CHECKPOINT_QUEUE_BYTES);
-        assert_eq!(chunk.len(), 100_000, "returned intact");
+        assert_eq!(chunk.len(), 100_000, "the rejected chunk must be returned intact");
         // Freed capacity wakes a waiting producer.
         let waiting = {
             let queue = queue.clone();
             std::thread::spawn(move || block_on(queue.wait_for_capacity(100_000)))
         };
-        assert!(matches!(queue.take(), Work::Chunk(_)));
+        assert!(matches!(queue.take(), WorkItem::Chunk(_)));
         waiting.join().unwrap();
         // An oversized chunk is accepted only by an empty queue.
         let huge = vec![0; CHECKPOINT_QUEUE_BYTES + 1];

@@ -35,14 +35,15 @@ fn populated_keyspace(shard: usize) -> Keyspace {
     keyspace
 }
 
-fn sum(digests: impl Iterator<Item = Digest>) -> Digest {
+fn sum_digests(digests: impl Iterator<Item = Digest>) -> Digest {
     digests.fold(Digest::default(), |mut sum, digest| {
         sum += digest;
         sum
     })
 }
 
-/// Writes a shard into a checkpoint step by step, and modifies keys between the steps.
+/// Writes a copy-on-write snapshot of one shard's keyspace to a checkpoint step by step, and modifies keys between the
+/// steps.
 fn write_snapshot(keyspace: &mut Keyspace, sink: &ChunkSink) {
     keyspace.start_snapshot(None, 20_000);
     let mut version = 20_000;
@@ -69,7 +70,7 @@ fn keyspaces_round_trip_with_any_number_of_shards() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let mut keyspaces: Vec<Keyspace> = (0..SHARDS).map(populated_keyspace).collect();
-    let digest = sum(keyspaces.iter().map(Keyspace::digest));
+    let digest = sum_digests(keyspaces.iter().map(Keyspace::digest));
     let removed: Vec<(String, u64)> = (0..12_000)
         .step_by(7)
         .map(|n| format!("key:{n}"))
@@ -110,7 +111,7 @@ fn keyspaces_round_trip_with_any_number_of_shards() {
             .into_iter()
             .map(|keyspace| keyspace.into_inner().unwrap())
             .collect();
-        assert_eq!(sum(all.iter().map(Keyspace::digest)), digest);
+        assert_eq!(sum_digests(all.iter().map(Keyspace::digest)), digest);
         for (key, version) in &removed {
             let shard = shard_of(slot_of(key.as_bytes()), shards);
             let key = key.as_bytes();

@@ -8,26 +8,26 @@
 //! | 2 | slot, big-endian; [`META_SLOT`] for metadata records; [`REMOVED_SLOT`] for removed keys |
 //! | 1 | database |
 //! | 1 | row type, which determines the rest of the key |
-//! | .. | type 0 (an entry): the entry's name, defined below |
+//! | .. | type 0 (an entry): the entry's *name*, normally its Redis key (see below) |
 //! | 8, 4 | type 1 (part of a multi-part record): record number, part number, both big-endian |
 //! | 8 | type 2 (a metadata record): record number, big-endian |
 //! | 8 | type 3 (a pack of entries): pack number, big-endian |
 //!
-//! A removal row is a tombstone for a deleted entry. Its key is [`REMOVED_SLOT`], the number of the sorted run that
-//! wrote it (2 bytes), then the row key of the removed entry. Several sorted runs may cover the same keys. If a layer
-//! has both a removal and an entry for a key, the entry wins.
+//! A *removal row* is a tombstone for a deleted entry. Its key is [`REMOVED_SLOT`], the number of the sorted run
+//! (`run_writer.rs`) that contains it (2 bytes), then the row key of the removed entry. Several sorted runs may cover
+//! the same keys. If a layer has both a removal and an entry for a key, the entry wins.
 //!
-//! A pack holds the records of several short entries of its slot and database, since the storage engine's cost is per
-//! row. Only a base has packs, from cluster version 2 on. A row for the same key in an incremental layer supersedes a
-//! packed entry.
+//! A *pack* is a row that holds the records of several short entries of its slot and database, since the storage
+//! engine's cost is per row. Only a base has packs, from cluster version 2 on. A row for the same key in an incremental
+//! layer supersedes a packed entry.
 //!
-//! An entry's name is its key or, if that is too long for a row, a prefix followed by the key's SHA-256. Record numbers
-//! are unique within a directory.
+//! An entry's name is its Redis key or, if that is too long for a row, a prefix followed by the key's SHA-256. Record
+//! numbers are unique within a checkpoint directory.
 //!
 //! A row's value is a checksum followed by the content. The checksum is the content's XXH3-64, seeded with the hash of
 //! the row key. The content is a record or a part of one. If an entry's record is too long for one row, the entry's row
-//! holds a zero byte and the record number, and the record is stored in type 1 rows. Its first part starts with the
-//! total length (8 bytes).
+//! holds a zero byte and the record number, and the record is stored in type 1 rows. The first of these rows starts
+//! with the record's total length (8 bytes).
 
 use std::collections::HashSet;
 use std::ops::AddAssign;
@@ -46,16 +46,16 @@ pub(super) const META_SLOT: u16 = SLOTS as u16;
 /// The pseudo-slot of removal rows. Sorts last.
 pub(super) const REMOVED_SLOT: u16 = META_SLOT + 1;
 
-/// The bytes of a removal row's key that precede the entry's row key.
-pub(super) const REMOVED_PREFIX_BYTES: usize = 4;
+/// The number of bytes of a removal row's key that precede the entry's row key.
+pub(super) const REMOVAL_ROW_PREFIX_BYTES: usize = 4;
 
-/// The longest key that is stored verbatim in a row key. The storage engine's limit is 65535 bytes.
-const KEY_BYTES_MAX: usize = 60_000;
+/// The length of the longest Redis key that is stored verbatim in a row key. The storage engine's limit is 65535 bytes.
+const VERBATIM_KEY_BYTES_MAX: usize = 60_000;
 
-const ROW_ENTRY: u8 = 0;
-const ROW_PART: u8 = 1;
-const ROW_META: u8 = 2;
-const ROW_PACK: u8 = 3;
+const ROW_TYPE_ENTRY: u8 = 0;
+const ROW_TYPE_RECORD_PART: u8 = 1;
+const ROW_TYPE_METADATA: u8 = 2;
+const ROW_TYPE_PACK: u8 = 3;
 
 /// The length of the slot and database at the start of a row key.
 pub(super) const SLOT_DB_PREFIX_BYTES: usize = 3;
@@ -65,7 +65,8 @@ const MULTIPART_REF_TAG: u8 = 0;
 
 const CHECKSUM_BYTES: usize = 8;
 
-/// The prefix of a row key. Sorts in row order.
+/// The leading bytes of a row key, before the entry's name or the part number. Prefixes sort in the same order as their
+/// rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowPrefix {
     /// Zero-padded after `length`.
@@ -87,27 +88,27 @@ impl RowPrefix {
         self
     }
 
-    /// The prefix of an entry's row. The name follows.
+    /// The prefix of an entry's row. The entry's name completes the row key.
     pub fn for_entry(db: u8, key: &[u8]) -> RowPrefix {
-        RowPrefix::new(slot_of(key), db, ROW_ENTRY)
+        RowPrefix::new(slot_of(key), db, ROW_TYPE_ENTRY)
     }
 
-    /// The prefix of a pack. The pack number follows.
+    /// The prefix of a pack. The pack number completes the row key.
     pub fn for_pack(db: u8, key: &[u8]) -> RowPrefix {
-        RowPrefix::new(slot_of(key), db, ROW_PACK)
+        RowPrefix::new(slot_of(key), db, ROW_TYPE_PACK)
     }
 
-    /// The prefix of a multi-part record. The part number follows.
+    /// The prefix of the rows of a multi-part record. The part number completes each row key.
     pub fn for_multipart(db: u8, key: &[u8], number: u64) -> RowPrefix {
-        RowPrefix::new(slot_of(key), db, ROW_PART).with_number(number)
+        RowPrefix::new(slot_of(key), db, ROW_TYPE_RECORD_PART).with_number(number)
     }
 
-    /// The key of a metadata record.
+    /// The complete row key of a metadata record.
     pub fn for_metadata(db: u8, number: u64) -> RowPrefix {
-        RowPrefix::new(META_SLOT, db, ROW_META).with_number(number)
+        RowPrefix::new(META_SLOT, db, ROW_TYPE_METADATA).with_number(number)
     }
 
-    /// The prefix of a removal row. The name follows.
+    /// The prefix of a removal row. The removed entry's name completes the row key.
     pub fn for_removal(run: u16, db: u8, key: &[u8]) -> RowPrefix {
         let mut buffer = [0; 12];
         buffer[..2].copy_from_slice(&REMOVED_SLOT.to_be_bytes());
@@ -124,18 +125,18 @@ impl RowPrefix {
 /// The shortened name of an overlong key, or `None` if the key is stored verbatim.
 pub(super) fn hashed_name(key: &[u8]) -> Option<Vec<u8>> {
     let front = key
-        .get(..KEY_BYTES_MAX)
-        .filter(|_| key.len() > KEY_BYTES_MAX)?;
+        .get(..VERBATIM_KEY_BYTES_MAX)
+        .filter(|_| key.len() > VERBATIM_KEY_BYTES_MAX)?;
     Some([front, Sha256::digest(key).as_slice()].concat())
 }
 
 /// Extracts the entry's name from a row key; `None` if the row is not of the entry type.
 pub(super) fn entry_name(key: &[u8]) -> Option<&[u8]> {
-    key.get(SLOT_DB_PREFIX_BYTES..)?.strip_prefix(&[ROW_ENTRY])
+    key.get(SLOT_DB_PREFIX_BYTES..)?.strip_prefix(&[ROW_TYPE_ENTRY])
 }
 
 pub(super) fn is_pack(key: &[u8]) -> bool {
-    key.get(SLOT_DB_PREFIX_BYTES) == Some(&ROW_PACK)
+    key.get(SLOT_DB_PREFIX_BYTES) == Some(&ROW_TYPE_PACK)
 }
 
 /// Whether a record must be split across rows.
@@ -161,14 +162,15 @@ impl AddAssign for LayerChecksum {
 #[derive(Default)]
 pub(super) struct RowWriter {
     pub checksum: LayerChecksum,
-    /// Bytes of keys and values.
+    /// The total size of the row keys and values emitted so far.
     pub written_bytes: u64,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl RowWriter {
-    /// Emits one row, with a key of `prefix` and `name`, and `content` as its value.
+    /// Emits one row, whose key is `prefix` followed by `name`, and whose value is a checksum followed by both slices
+    /// of `content`.
     fn emit_row<E>(
         &mut self,
         prefix: &RowPrefix,
@@ -284,10 +286,10 @@ impl RowReader {
         let (head, name) = key
             .split_first_chunk::<4>()
             .ok_or(DeserializeError("key too short"))?;
-        if head[3] == ROW_PART {
+        if head[3] == ROW_TYPE_RECORD_PART {
             return self.read_part(name, content, emit);
         }
-        if head[3] == ROW_PACK {
+        if head[3] == ROW_TYPE_PACK {
             let mut rest = content;
             while !rest.is_empty() {
                 let (record @ Record::Entry(_), length) = read_record(rest)? else {
@@ -336,7 +338,7 @@ impl RowReader {
             if !self.pending_references.remove(&record_number) {
                 return Ok(());
             }
-            self.check_no_partial()?;
+            self.check_no_partial_record()?;
             let (total_len, rest) = content
                 .split_first_chunk::<8>()
                 .ok_or(DeserializeError("too short"))?;
@@ -369,7 +371,7 @@ impl RowReader {
         Ok(())
     }
 
-    fn check_no_partial(&self) -> Result<(), DeserializeError> {
+    fn check_no_partial_record(&self) -> Result<(), DeserializeError> {
         match self.partial_record {
             None => Ok(()),
             Some(_) => Err(DeserializeError("preceding parts are missing")),
@@ -379,9 +381,9 @@ impl RowReader {
     /// Checks for incomplete records after the last row.
     ///
     /// # Errors
-    /// When parts of an entry are missing.
+    /// Parts of a multi-part record are missing.
     pub fn finish(&self) -> Result<(), DeserializeError> {
-        self.check_no_partial()?;
+        self.check_no_partial_record()?;
         match self.pending_references.is_empty() {
             true => Ok(()),
             false => Err(DeserializeError("a preceding record is missing")),

@@ -1,4 +1,6 @@
-//! Writes checkpoint chunks to disk as sorted runs, as in an external merge sort.
+//! Writes one *layer* of a checkpoint (a full base or an increment) to disk as sorted runs, as in an external merge
+//! sort. The input is *chunks*: batches of serialized *records*, each an *entry* (a Redis key with its value) or
+//! metadata. The output is *rows*: fjall key-value pairs (`row.rs`).
 //!
 //! Chunks arrive in the order of the shards' hash tables. Each run is sorted by row key and ingested directly as
 //! SSTables, bypassing fjall's journal and memtable, so a row is written only once. The key ranges of runs overlap, and
@@ -24,20 +26,21 @@ use super::meta::Layer;
 use super::row::{RowPrefix, RowWriter, hashed_name, needs_multipart};
 
 /// Writes the rows of one checkpoint.
-pub(super) struct RunWriter<'d> {
+pub(super) struct SortedRunWriter<'d> {
     keyspace: &'d Keyspace,
     layer: Layer,
     run: PendingRun,
     /// The memory limit of a run.
     run_bytes_max: usize,
     row_writer: RowWriter,
-    /// The last record number assigned. Each generation has its own range.
+    /// The last number given to a multi-part record, metadata record or packed row, to make its row key unique. Each
+    /// generation (checkpoint sequence number) has its own range of numbers.
     last_record_number: u64,
     digest: Digest,
     /// The entry count that the shards reported.
     expected_entries: u64,
     /// Whether several short entries are packed into one row.
-    use_packs: bool,
+    use_packed_rows: bool,
 }
 
 /// A summary of the written layer.
@@ -62,24 +65,25 @@ struct PendingRun {
 /// A pending row, which points into the run's chunks.
 struct PendingRow {
     prefix: RowPrefix,
-    name: Span,
+    name: ChunkSpan,
     content: RowContent,
 }
 
 enum RowContent {
-    Record(Span),
+    Record(ChunkSpan),
     /// A record that is written as several rows. Only the span's start is meaningful.
-    Multipart(Span),
+    Multipart(ChunkSpan),
     /// An entry row that only refers to the multi-part record with this number.
     Reference(u64),
-    Removed,
+    /// A tombstone for a deleted key.
+    Removal,
     /// A short record that shares a row with its neighbours in the same slot and database.
-    Packed(Span),
+    Packed(ChunkSpan),
 }
 
 /// A byte range in one of a run's chunks. `len` is meaningful only for data that fits in one row.
 #[derive(Clone, Copy, Default)]
-struct Span {
+struct ChunkSpan {
     chunk_index: u32,
     len: u32,
     offset: usize,
@@ -87,11 +91,11 @@ struct Span {
 
 const _: () = assert!(size_of::<PendingRow>() <= 56);
 
-impl<'d> RunWriter<'d> {
-    /// Starts an empty base or layer for `generation`.
-    pub fn new(keyspace: &'d Keyspace, generation: u64, use_packs: bool) -> Self {
+impl<'d> SortedRunWriter<'d> {
+    /// Starts an empty layer for the checkpoint with the sequence number `generation`.
+    pub fn new(keyspace: &'d Keyspace, generation: u64, use_packed_rows: bool) -> Self {
         let run_bytes = (memory::used_bytes() / CHECKPOINT_SORT_DIVISOR) as usize;
-        RunWriter {
+        SortedRunWriter {
             keyspace,
             layer: Layer {
                 generation,
@@ -103,14 +107,14 @@ impl<'d> RunWriter<'d> {
             last_record_number: generation << 32,
             digest: Digest::default(),
             expected_entries: 0,
-            use_packs,
+            use_packed_rows,
         }
     }
 
     /// Adds a chunk's records to the pending run, and writes the run once it is full.
     pub fn add_chunk(&mut self, chunk: Vec<u8>) -> io::Result<()> {
         let mut reader = ChunkReader::new(&chunk).map_err(chunk_error)?;
-        let mut record_span = Span {
+        let mut record_span = ChunkSpan {
             chunk_index: self.run.chunks.len() as u32,
             offset: chunk.len() - reader.remaining_bytes(),
             len: 0,
@@ -120,7 +124,7 @@ impl<'d> RunWriter<'d> {
             record_span.len = bytes.len() as u32;
             match record {
                 Record::Entry(entry)
-                    if self.use_packs && bytes.len() <= CHECKPOINT_PACKED_RECORD_BYTES_MAX =>
+                    if self.use_packed_rows && bytes.len() <= CHECKPOINT_PACKED_RECORD_BYTES_MAX =>
                 {
                     self.digest += entry.digest();
                     let name = record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut long_names);
@@ -138,7 +142,7 @@ impl<'d> RunWriter<'d> {
                         self.run
                             .add(prefix, name, RowContent::Reference(self.last_record_number));
                         self.run
-                            .add(parts, Span::default(), RowContent::Multipart(record_span));
+                            .add(parts, ChunkSpan::default(), RowContent::Multipart(record_span));
                     } else {
                         self.run.add(prefix, name, RowContent::Record(record_span));
                     }
@@ -146,19 +150,19 @@ impl<'d> RunWriter<'d> {
                 Record::Removed { db, key } => {
                     let name = record_span.name_span(REMOVED_KEY_OFFSET, key, &mut long_names);
                     let prefix = RowPrefix::for_removal(self.layer.removal_run_count, db, key);
-                    self.run.add(prefix, name, RowContent::Removed);
+                    self.run.add(prefix, name, RowContent::Removal);
                     self.run.has_removals = true;
                 }
                 Record::Inherited(range) => self.layer.inherited_ranges.push(range),
                 Record::Database { db, entries, .. } => {
                     self.expected_entries += entries;
-                    self.add_meta(db, record_span);
+                    self.add_metadata_record(db, record_span);
                 }
                 Record::Catalog(catalog) => {
                     self.digest += Digest::of_catalog(catalog);
-                    self.add_meta(0, record_span);
+                    self.add_metadata_record(0, record_span);
                 }
-                Record::Tombstones(tombs) => self.add_meta(tombs.db, record_span),
+                Record::Tombstones(tombs) => self.add_metadata_record(tombs.db, record_span),
             }
             record_span.offset += bytes.len();
         }
@@ -171,11 +175,11 @@ impl<'d> RunWriter<'d> {
         Ok(())
     }
 
-    fn add_meta(&mut self, db: u8, record: Span) {
+    fn add_metadata_record(&mut self, db: u8, record: ChunkSpan) {
         self.last_record_number += 1;
         let prefix = RowPrefix::for_metadata(db, self.last_record_number);
         self.run
-            .add(prefix, Span::default(), RowContent::Record(record));
+            .add(prefix, ChunkSpan::default(), RowContent::Record(record));
     }
 
     /// Makes the rows durable. Idempotent.
@@ -225,12 +229,12 @@ impl<'d> RunWriter<'d> {
             let emit = |key: &[u8], value: &[u8]| tables.write(key, value);
             let written = match item.content {
                 // The key was removed, recreated and removed again.
-                RowContent::Removed if is_duplicate => Ok(()),
+                RowContent::Removal if is_duplicate => Ok(()),
                 _ if is_duplicate => {
                     let reason = "an entry was captured twice: this is a bug";
                     return Err(io::Error::other(reason));
                 }
-                RowContent::Removed => self.row_writer.emit_record(&item.prefix, name, &[], emit),
+                RowContent::Removal => self.row_writer.emit_record(&item.prefix, name, &[], emit),
                 RowContent::Record(record) => {
                     let record = record.resolve(&chunks);
                     self.row_writer
@@ -280,7 +284,7 @@ impl PendingRun {
         self.bytes + self.rows.len() * size_of::<PendingRow>()
     }
 
-    fn add(&mut self, prefix: RowPrefix, name: Span, content: RowContent) {
+    fn add(&mut self, prefix: RowPrefix, name: ChunkSpan, content: RowContent) {
         self.rows.push(PendingRow {
             prefix,
             name,
@@ -289,7 +293,7 @@ impl PendingRun {
     }
 }
 
-impl Span {
+impl ChunkSpan {
     fn resolve(self, chunks: &[Vec<u8>]) -> &[u8] {
         let chunk = chunks.get(self.chunk_index as usize);
         let end = self.offset + self.len as usize;
@@ -297,11 +301,12 @@ impl Span {
         bytes.unwrap_or_default()
     }
 
-    /// Returns the span of the row name for the key at `key_offset` in this record. A hashed name is pushed to
-    /// `long_names`, which the caller appends after this chunk.
-    fn name_span(self, key_offset: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> Span {
+    /// Returns the span of the name that ends the row key: normally the Redis key at `key_offset` in this record. An
+    /// overlong key is shortened with a hash instead, and that name is pushed to `long_names`, which the caller appends
+    /// to the run's chunks after the current chunk.
+    fn name_span(self, key_offset: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> ChunkSpan {
         let Some(name) = hashed_name(key) else {
-            return Span {
+            return ChunkSpan {
                 offset: self.offset + key_offset,
                 len: key.len() as u32,
                 ..self
@@ -309,7 +314,7 @@ impl Span {
         };
         let len = name.len() as u32;
         long_names.push(name);
-        Span {
+        ChunkSpan {
             chunk_index: self.chunk_index + long_names.len() as u32,
             len,
             offset: 0,

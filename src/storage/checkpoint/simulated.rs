@@ -1,6 +1,8 @@
 //! The simulator's checkpoint [`Store`]: in memory, with disk delays and without threads.
 //!
-//! The content of a [`CheckpointDb`] is durable. An unfinished checkpoint is lost when the process exits.
+//! The content of a [`CheckpointDb`] survives a simulated restart; an unfinished checkpoint does not. As in the real
+//! store, data arrives in *chunks*: batches of serialized records, each an *entry* (a Redis key with its value) or
+//! metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -55,7 +57,8 @@ struct PendingCheckpoint {
 }
 
 impl PendingCheckpoint {
-    /// Replaces the previous checkpoint, or merges this layer into it.
+    /// Makes this checkpoint the newest one. A full checkpoint replaces the previous one, and an incremental checkpoint
+    /// is merged with it.
     fn publish(&self, chunks: &[Bytes]) -> io::Result<CheckpointMeta> {
         let mut checkpoint_db = self.checkpoint_db.0.lock();
         let previous = checkpoint_db.as_ref();
@@ -68,7 +71,7 @@ impl PendingCheckpoint {
         merged.add_chunks(chunks, &mut layer.inherited_ranges)?;
         let previous = previous.filter(|_| !layer.inherited_ranges.is_empty());
         if let Some((_, chunks)) = previous {
-            merged.inherit(chunks, &layer.inherited_ranges)?;
+            merged.add_inherited_entries(chunks, &layer.inherited_ranges)?;
         }
         if merged.entries.len() as u64 != merged.expected_entries {
             let (found, announced) = (merged.entries.len(), merged.expected_entries);
@@ -89,12 +92,12 @@ impl PendingCheckpoint {
     }
 }
 
-/// The merged content of a checkpoint.
+/// The complete content of a checkpoint, including the entries that an incremental one inherits.
 #[derive(Default)]
 struct MergedCheckpoint {
     /// Records of entries, by database and key.
     entries: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
-    removed: BTreeSet<(u8, Vec<u8>)>,
+    removed_keys: BTreeSet<(u8, Vec<u8>)>,
     metadata: Vec<u8>,
     expected_entries: u64,
 }
@@ -107,14 +110,14 @@ impl MergedCheckpoint {
         inherited: &mut Vec<InheritedRange>,
     ) -> io::Result<()> {
         for chunk in chunks {
-            each_record(chunk, |record, bytes| match record {
+            for_each_record(chunk, |record, bytes| match record {
                 Record::Entry(entry) => {
                     let key = (entry.db, entry.key.to_vec());
                     let before = self.entries.insert(key, bytes.to_vec());
                     assert!(before.is_none(), "an entry was serialized twice");
                 }
                 Record::Removed { db, key } => {
-                    self.removed.insert((*db, key.to_vec()));
+                    self.removed_keys.insert((*db, key.to_vec()));
                 }
                 Record::Inherited(range) => inherited.push(*range),
                 other => {
@@ -128,10 +131,11 @@ impl MergedCheckpoint {
         Ok(())
     }
 
-    /// Adds the previous checkpoint's entries that still apply.
-    fn inherit(&mut self, chunks: &[Bytes], inherited: &[InheritedRange]) -> io::Result<()> {
+    /// Adds the previous checkpoint's entries that lie in the `inherited` slots and databases, and were neither
+    /// overwritten nor removed.
+    fn add_inherited_entries(&mut self, chunks: &[Bytes], inherited: &[InheritedRange]) -> io::Result<()> {
         for chunk in chunks {
-            each_record(chunk, |record, bytes| {
+            for_each_record(chunk, |record, bytes| {
                 let Record::Entry(entry) = record else {
                     return;
                 };
@@ -140,7 +144,7 @@ impl MergedCheckpoint {
                     range.database_mask >> entry.db & 1 == 1
                         && (range.slot_first..range.slot_end).contains(&slot)
                 };
-                if inherited.iter().any(covers) && !self.removed.contains(&key) {
+                if inherited.iter().any(covers) && !self.removed_keys.contains(&key) {
                     self.entries.entry(key).or_insert_with(|| bytes.to_vec());
                 }
             })?;
@@ -171,7 +175,7 @@ async fn disk_delay(us_max: u64) {
 fn digest_of(chunks: &[Bytes]) -> io::Result<Digest> {
     let mut digest = Digest::default();
     for chunk in chunks {
-        each_record(chunk, |record, _| match record {
+        for_each_record(chunk, |record, _| match record {
             Record::Entry(entry) => digest += entry.digest(),
             Record::Catalog(catalog) => digest += Digest::of_catalog(catalog),
             _ => {}
@@ -180,7 +184,7 @@ fn digest_of(chunks: &[Bytes]) -> io::Result<Digest> {
     Ok(digest)
 }
 
-fn each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::Result<()> {
+fn for_each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::Result<()> {
     let corrupt =
         |error: crate::data::value::DeserializeError| io::Error::other(error.0.to_string());
     let mut reader = ChunkReader::new(chunk).map_err(corrupt)?;
@@ -195,7 +199,7 @@ fn chunk_for_shard(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<
     let mut part = Vec::new();
     start_chunk(&mut part);
     for chunk in chunks {
-        each_record(chunk, |record, bytes| {
+        for_each_record(chunk, |record, bytes| {
             let wanted = match record {
                 Record::Entry(entry) => shard_of(slot_of(entry.key), shards) == shard,
                 _ => true,
@@ -212,7 +216,7 @@ impl Store {
     /// Returns an empty store, for callers outside a simulation.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn open(_dir: &Path) -> Result<Store, Fatal> {
         Ok(Store::with_database(Arc::default()))
     }
@@ -255,16 +259,16 @@ impl Store {
         false
     }
 
-    /// Does nothing: the simulated store has no row format.
+    /// Does nothing: the simulated store has no on-disk rows into which it could pack entries.
     pub fn allow_packs(&self) {}
 
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written.
     pub fn start(&self, origin: CheckpointOrigin) -> io::Result<Writer> {
-        self.start_with(origin, false)
+        self.start_local_or_import(origin, false)
     }
 
-    fn start_with(&self, origin: CheckpointOrigin, is_import: bool) -> io::Result<Writer> {
+    fn start_local_or_import(&self, origin: CheckpointOrigin, is_import: bool) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -314,7 +318,7 @@ impl Store {
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written.
     pub fn import(&self, origin: CheckpointOrigin) -> io::Result<Import> {
-        let writer = self.start_with(origin, true)?;
+        let writer = self.start_local_or_import(origin, true)?;
         Ok(Import { writer })
     }
 
@@ -434,7 +438,7 @@ impl Writer {
         self.0.is_closed.store(true, Ordering::Relaxed);
         let chunks = std::mem::take(&mut *self.0.chunks.lock());
         let meta = self.0.publish(&chunks)?;
-        // A crash during this delay leaves the checkpoint complete but unacknowledged.
+        // A crash during this delay leaves the checkpoint complete, although the caller never learns that.
         disk_delay(500).await;
         Ok(meta)
     }
@@ -465,7 +469,7 @@ impl ChunkSink {
     pub async fn wait_for_capacity(&self, _bytes: usize) {}
 
     /// # Errors
-    /// As [`ChunkSink::try_put`].
+    /// The checkpoint was aborted.
     pub async fn put(&self, chunk: Vec<u8>) -> io::Result<()> {
         match self.try_put(chunk) {
             Err(PutError::Failed(error)) => Err(error),

@@ -1,7 +1,7 @@
 //! Streams the newest checkpoint to the shards of a running node, for snapshot installation. Reader threads produce
-//! chunks, and each shard's core takes them without blocking.
+//! chunks (batches of serialized keys), and each shard's core takes them without blocking.
 //!
-//! A shard sees the end of the stream only after every shard has loaded its part and the entire checkpoint is verified.
+//! A shard sees the end of the stream only after every shard has loaded its keys and the entire checkpoint is verified.
 //! Shards must not serve requests while they load; then no shard serves the new state while another serves the old one.
 
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use crate::rt::cross_thread;
 
 /// A checkpoint stream shared by all shards. Dropping it stops the reader threads.
 pub struct SnapshotReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedQueues>,
 }
 
 /// The result of polling for a shard's next chunk.
@@ -26,25 +26,25 @@ pub enum SnapshotPoll {
     Chunk(Vec<u8>),
     /// The next chunk is not ready, or another shard is still loading. Wait for [`SnapshotReader::ready`].
     Pending,
-    /// Every shard has loaded its part.
+    /// Every shard has loaded all its chunks.
     Complete,
     /// The checkpoint is corrupt, or a shard failed to load it. The data loaded so far must not be served.
     Failed(String),
 }
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
+struct SharedQueues {
+    state: Mutex<StreamState>,
     not_full: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct StreamState {
     queues: Vec<ShardQueue>,
     /// The entire checkpoint has been read and verified.
     is_verified: bool,
     error: Option<String>,
-    /// The reader has been dropped.
+    /// The [`SnapshotReader`] has been dropped.
     is_reader_dropped: bool,
     wakers: Vec<Waker>,
 }
@@ -67,7 +67,7 @@ impl super::Store {
             .checkpoint_db()
             .pin_newest()
             .ok_or_else(|| io::Error::other("there is no checkpoint to read"))?;
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<SharedQueues>::default();
         shared
             .state
             .lock()
@@ -80,7 +80,7 @@ impl super::Store {
                 move |chunk| producer.put(shard, chunk)
             };
             let result =
-                super::load::read(&checkpoint_db, &meta, &keyspaces, shards, sink, |_, _| {});
+                super::load::read_checkpoint(&checkpoint_db, &meta, &keyspaces, shards, sink, |_, _| {});
             let mut state = producer.state.lock();
             match result {
                 Ok(()) => state.is_verified = true,
@@ -99,7 +99,7 @@ impl SnapshotReader {
     /// Creates a reader from a checkpoint in memory, given as one chunk per shard.
     #[cfg(feature = "sim")]
     pub(super) fn from_chunks(parts: Vec<Vec<u8>>) -> SnapshotReader {
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<SharedQueues>::default();
         let queues = parts.into_iter().map(|part| ShardQueue {
             chunks: [part].into(),
             is_done: false,
@@ -143,7 +143,7 @@ impl SnapshotReader {
     /// Resolves when `shard` should poll again after [`SnapshotPoll::Pending`]. Cancel-safe.
     pub async fn ready(&self, shard: usize) {
         self.shared
-            .wait(|state| {
+            .wait_until(|state| {
                 let queue = &state.queues[shard];
                 let can_progress =
                     !queue.chunks.is_empty() || (state.is_verified && !queue.is_done);
@@ -152,12 +152,12 @@ impl SnapshotReader {
             .await;
     }
 
-    /// Resolves when every shard has loaded its part.
+    /// Resolves when every shard has loaded all its chunks.
     ///
     /// # Errors
     /// The checkpoint is corrupt, or a shard failed to load it.
     pub async fn wait_complete(&self) -> io::Result<()> {
-        let wait = self.shared.wait(|state| match &state.error {
+        let wait = self.shared.wait_until(|state| match &state.error {
             Some(reason) => Some(Err(io::Error::other(reason.clone()))),
             None => state.is_complete().then_some(Ok(())),
         });
@@ -172,11 +172,11 @@ impl Drop for SnapshotReader {
     }
 }
 
-impl Shared {
+impl SharedQueues {
     /// Queues a chunk, blocking while the shard's queue is full.
     fn put(&self, shard: usize, chunk: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
-        let is_stopped = |state: &State| state.is_reader_dropped || state.error.is_some();
+        let is_stopped = |state: &StreamState| state.is_reader_dropped || state.error.is_some();
         while state.queues[shard].chunks.len() >= CHECKPOINT_INSTALL_CHUNKS && !is_stopped(&state) {
             state = unpoisoned(self.not_full.wait(state));
         }
@@ -190,7 +190,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn wait<T>(&self, ready: impl Fn(&State) -> Option<T>) -> T {
+    async fn wait_until<T>(&self, ready: impl Fn(&StreamState) -> Option<T>) -> T {
         let found = poll_fn(|context| {
             let mut state = self.state.lock();
             if let Some(ready) = ready(&state) {
@@ -206,7 +206,7 @@ impl Shared {
     }
 }
 
-impl State {
+impl StreamState {
     fn is_complete(&self) -> bool {
         self.error.is_none() && self.is_verified && self.queues.iter().all(|queue| queue.is_done)
     }

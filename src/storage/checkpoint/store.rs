@@ -1,4 +1,5 @@
-//! The store of checkpoints, and its thread.
+//! The checkpoint [`Store`], and the background thread that writes its checkpoints. A checkpoint consists of *layers*
+//! (a full base and any incremental ones), and is *published* by recording these in the manifest.
 
 use std::future::poll_fn;
 use std::io;
@@ -20,25 +21,26 @@ use crate::rt::cross_thread;
 
 use super::database::CheckpointDb;
 use super::meta::{CheckpointMeta, CheckpointOrigin};
-use super::queue::{Queue, Work};
-use super::run_writer::RunWriter;
+use super::queue::{Queue, WorkItem};
+use super::run_writer::SortedRunWriter;
 use super::writer::Writer;
 
 /// A node's checkpoints. Thread-safe; only one checkpoint is written at a time.
 pub struct Store {
     checkpoint_db: Arc<CheckpointDb>,
-    jobs: Option<Sender<Job>>,
+    jobs: Option<Sender<WriteJob>>,
     busy: Arc<BusyState>,
     /// The queue of the checkpoint being written, if any.
     current_queue: Mutex<Weak<Queue>>,
-    use_packs: AtomicBool,
+    use_packed_rows: AtomicBool,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Job {
+/// A request to the checkpoint thread to write one checkpoint.
+struct WriteJob {
     origin: CheckpointOrigin,
     is_import: bool,
-    use_packs: bool,
+    use_packed_rows: bool,
     queue: Arc<Queue>,
 }
 
@@ -80,15 +82,15 @@ impl Store {
             jobs: Some(jobs),
             busy,
             current_queue: Mutex::default(),
-            use_packs: AtomicBool::new(false),
+            use_packed_rows: AtomicBool::new(false),
             thread: Some(thread),
         })
     }
 
-    /// Lets future full checkpoints pack several entries into one row (`row.rs`). A release of cluster version 1 cannot
-    /// read such rows.
+    /// Lets future full checkpoints pack several small keys into one storage row (`row.rs`). Releases that support only
+    /// cluster version 1 cannot read such rows.
     pub fn allow_packs(&self) {
-        self.use_packs.store(true, Ordering::Relaxed);
+        self.use_packed_rows.store(true, Ordering::Relaxed);
     }
 
     /// Starts a checkpoint of the state at `origin`. Does not block.
@@ -96,11 +98,11 @@ impl Store {
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
     pub fn start(&self, origin: CheckpointOrigin) -> io::Result<Writer> {
-        self.start_with(origin, false)
+        self.start_local_or_import(origin, false)
     }
 
     /// Like [`Store::start`]. `is_import` is true if the content comes from another node.
-    pub(super) fn start_with(
+    pub(super) fn start_local_or_import(
         &self,
         origin: CheckpointOrigin,
         is_import: bool,
@@ -114,10 +116,10 @@ impl Store {
             .newest()
             .filter(|newest| !is_import && newest.allows_incremental());
         let queue = Arc::new(Queue::new(newest.map(|newest| newest.origin.index)));
-        let job = Job {
+        let job = WriteJob {
             origin,
             is_import,
-            use_packs: queue.previous_index().is_none() && self.use_packs.load(Ordering::Relaxed),
+            use_packed_rows: queue.previous_index().is_none() && self.use_packed_rows.load(Ordering::Relaxed),
             queue: queue.clone(),
         };
         // The channel is empty: the thread clears `busy` only when it is about to wait for the next job.
@@ -179,12 +181,12 @@ impl Drop for Store {
 }
 
 /// The checkpoint thread: runs one job at a time until the store is dropped.
-fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &BusyState) {
+fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<WriteJob>, busy: &BusyState) {
     for generation in generation + 1.. {
         let Some(job) = next_job(checkpoint_db, jobs) else {
             return;
         };
-        // Releases all waiters, even on a panic.
+        // Closes the job's queue and wakes all tasks that wait for the job, even on a panic.
         let _guard = JobGuard {
             queue: &job.queue,
             busy,
@@ -193,28 +195,29 @@ fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>,
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
         if let Err(error) = result {
-            // Do not log a full disk for a local checkpoint: the node retries those, and logs the first failure itself.
+            // Do not log a full disk for a local checkpoint: the node retries the checkpoint, and logs the first
+            // failure itself.
             if !is_full || job.is_import {
                 tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
             }
             job.queue.fail(&error);
             checkpoint_db.close();
         }
-        if let Err(error) = checkpoint_db.remove_unreferenced() {
+        if let Err(error) = checkpoint_db.remove_unreferenced_layers() {
             tracing::warn!(%error, "cannot remove a superseded checkpoint");
             checkpoint_db.close();
         }
     }
 }
 
-/// Waits for a job, and meanwhile reopens a database that failed: followers may need its checkpoint.
-fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<Job>) -> Option<Job> {
+/// Waits for a job, and meanwhile reopens the database if an error has closed it: followers may need its checkpoint.
+fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<WriteJob>) -> Option<WriteJob> {
     while checkpoint_db.is_closed() {
         match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_REOPEN_MS)) {
             Ok(job) => return Some(job),
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => checkpoint_db
-                .remove_unreferenced()
+                .remove_unreferenced_layers()
                 .unwrap_or_else(|_| checkpoint_db.close()),
         }
     }
@@ -235,21 +238,21 @@ impl Drop for JobGuard<'_> {
 }
 
 /// Writes one checkpoint and publishes it in the manifest.
-fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
+fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &WriteJob, generation: u64) -> io::Result<()> {
     let (database, keyspace) = checkpoint_db.create_layer_keyspace(generation)?;
-    let mut run_writer = RunWriter::new(&keyspace, generation, job.use_packs);
+    let mut run_writer = SortedRunWriter::new(&keyspace, generation, job.use_packed_rows);
     let outcome = loop {
         match job.queue.take() {
-            Work::Chunk(chunk) => run_writer.add_chunk(chunk)?,
-            Work::Seal(seal) => {
-                let sealed = sync_and_verify(&mut run_writer, seal.digest);
-                let failure = clone_error(&sealed);
+            WorkItem::Chunk(chunk) => run_writer.add_chunk(chunk)?,
+            WorkItem::SyncAndVerify(request) => {
+                let verified = sync_and_verify(&mut run_writer, request.digest);
+                let failure = clone_error(&verified);
                 // A caller that dropped the receiver also aborts the checkpoint.
-                let _ = seal.result_sender.send(sealed);
+                let _ = request.result_sender.send(verified);
                 failure.map_or(Ok(()), Err)?;
             }
-            Work::Finish(outcome) => break outcome,
-            Work::Abort => return Ok(()),
+            WorkItem::Finish(outcome) => break outcome,
+            WorkItem::Abort => return Ok(()),
         }
     };
     let summary = run_writer.complete();
@@ -264,8 +267,8 @@ fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) ->
             summary.clone(),
         );
         drop((database, keyspace));
-        // Raft has already accepted a received checkpoint, so an error would stop the node until a restart. Retry
-        // instead.
+        // Raft has already accepted a checkpoint that was received from another node, so an error would stop the node
+        // until a restart. Retry instead.
         if let (Err(error), true) = (&result, job.is_import) {
             tracing::error!(%error, "cannot publish the received checkpoint; retrying");
             while result.is_err() && !job.queue.is_aborted() {
@@ -280,8 +283,8 @@ fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) ->
     failure.map_or(Ok(()), Err)
 }
 
-/// Makes the rows durable and verifies them against the sender's digest.
-fn sync_and_verify(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
+/// Makes a received checkpoint's data durable and verifies it against the sending node's digest.
+fn sync_and_verify(run_writer: &mut SortedRunWriter<'_>, digest: Digest) -> io::Result<()> {
     let summary = run_writer.complete()?;
     if summary.digest == digest {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Tests of the checkpoint store against a model: a map by database and key.
+//! Tests of the checkpoint store against an in-memory model of the data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use crate::data::value::{Text, Value};
 
 use super::*;
 
+/// Maps a database and key to the serialized value, the expiry time and the key version.
 pub(super) type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
 pub(super) fn origin(index: u64) -> CheckpointOrigin {
@@ -37,7 +38,8 @@ fn encode_value(value: &[u8]) -> Vec<u8> {
     encoded
 }
 
-/// Builds entries of all sizes, including multi-row values, overlong keys and an empty entry.
+/// Builds keys and values of all sizes, including values that span several storage rows, keys too long for a row key,
+/// and an empty key with an empty value.
 pub(super) fn generate_model(seed: u64, entries: u64) -> Model {
     let mut model = Model::new();
     for n in 0..entries {
@@ -59,7 +61,7 @@ pub(super) fn generate_model(seed: u64, entries: u64) -> Model {
     model
 }
 
-/// The previous checkpoint's content, and the databases that inherit from it.
+/// The previous checkpoint's content, and a bitmask of the databases in which an incremental checkpoint inherits it.
 #[derive(Clone, Copy)]
 pub(super) struct PreviousCheckpoint<'m> {
     pub model: &'m Model,
@@ -95,7 +97,7 @@ pub(super) fn write_model(
                     .collect();
                 put_tombstones(&mut chunk, 3, 0, &tombstones);
                 if let Some(previous) = previous {
-                    put_changes(&mut chunk, previous, model, (shard, shards));
+                    put_inherited_ranges_and_removals(&mut chunk, previous, model, (shard, shards));
                 }
                 let is_unchanged = |db: u8, key: &Vec<u8>, content: &(Vec<u8>, u64, u64)| {
                     let previous = previous.filter(|previous| previous.is_inherited(db));
@@ -125,8 +127,9 @@ pub(super) fn write_model(
     });
 }
 
-/// Writes the inherited ranges and the removed keys. Some of these keys are recreated by later entries.
-fn put_changes(
+/// Writes the records that only an incremental checkpoint has: the slots and databases that it inherits, and the
+/// removed keys. Some of the removed keys are written again later in the same checkpoint.
+fn put_inherited_ranges_and_removals(
     chunk: &mut Vec<u8>,
     previous: PreviousCheckpoint<'_>,
     model: &Model,
@@ -226,7 +229,7 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
     Ok(Some((loaded, all)))
 }
 
-/// Lists `dir`. Empty if the store has just removed it, as happens to a superseded layer.
+/// Lists `dir`. Empty if the store has just removed it, as happens to the files of a superseded checkpoint.
 fn list_dir(dir: &Path) -> Vec<std::fs::DirEntry> {
     match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
@@ -335,9 +338,10 @@ fn an_unfinished_checkpoint_keeps_the_previous_one() {
     assert_eq!(layer_keyspace_names(dir.path()), ["image-1"]);
 }
 
-/// The thread is still creating the fjall keyspace when the store is dropped, so every chunk is still queued.
+/// The checkpoint thread is still creating the fjall keyspace when the store is dropped, so every chunk is still
+/// queued.
 #[test]
-fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
+fn dropping_the_store_during_finish_never_leaves_a_truncated_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let small = |seed| -> Model { generate_model(seed, 50).into_iter().take(50).collect() };
     let (first, second) = (small(1), small(2));
@@ -405,8 +409,8 @@ fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
     check_crash_points((dir.path(), &store), writer, (&first, &second));
 }
 
-/// Modifies a layer's rows directly in the storage engine.
-pub(super) fn tamper(dir: &Path, keyspace_name: &str, change: impl FnOnce(&fjall::Keyspace)) {
+/// Modifies the stored rows of a checkpoint directly in the fjall keyspace `keyspace_name`.
+pub(super) fn tamper_with_rows(dir: &Path, keyspace_name: &str, change: impl FnOnce(&fjall::Keyspace)) {
     let database = Database::builder(dir).open().unwrap();
     let rows = database
         .keyspace(keyspace_name, KeyspaceCreateOptions::default)
@@ -423,19 +427,19 @@ pub(super) fn find_row(rows: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>)
         .unwrap()
 }
 
-pub(super) fn expect_corrupt(dir: &Path) -> String {
+pub(super) fn expect_corruption_error(dir: &Path) -> String {
     let store = Store::open(dir).unwrap();
     match load(&store, 2) {
         Err(Fatal::Corrupt { what }) => what,
         other => panic!(
-            "not refused: {:?}",
+            "the corrupt checkpoint was not rejected: {:?}",
             other.map(|loaded| loaded.map(|it| it.0))
         ),
     }
 }
 
 #[test]
-fn a_corrupt_row_fails_the_load_and_is_named() {
+fn a_corrupt_row_fails_the_load_with_an_error_that_identifies_it() {
     let original = tempfile::tempdir().unwrap();
     write_checkpoint(
         &Store::open(original.path()).unwrap(),
@@ -443,8 +447,8 @@ fn a_corrupt_row_fails_the_load_and_is_named() {
         &generate_model(1, 300),
         2,
     );
-    type Change = fn(&fjall::Keyspace);
-    let changes: [(&str, Change); 6] = [
+    type Corruption = fn(&fjall::Keyspace);
+    let changes: [(&str, Corruption); 6] = [
         ("key:123\": checksum mismatch", |rows| {
             let (row, mut value) = find_row(rows, b"key:123");
             let last = value.len() - 1;
@@ -476,8 +480,8 @@ fn a_corrupt_row_fails_the_load_and_is_named() {
     for (expected, change) in changes {
         let dir = tempfile::tempdir().unwrap();
         copy_dir(original.path(), dir.path());
-        tamper(dir.path(), "image-1", change);
-        let what = expect_corrupt(dir.path());
+        tamper_with_rows(dir.path(), "image-1", change);
+        let what = expect_corruption_error(dir.path());
         assert!(
             what.contains(expected) && what.contains("image-1"),
             "{what}"
@@ -486,7 +490,7 @@ fn a_corrupt_row_fails_the_load_and_is_named() {
 }
 
 #[test]
-fn a_flipped_byte_on_disk_is_never_served() {
+fn a_bit_flip_on_disk_never_loads_as_wrong_data() {
     let original = tempfile::tempdir().unwrap();
     let content = generate_model(1, 300);
     write_checkpoint(&Store::open(original.path()).unwrap(), 5, &content, 2);
@@ -522,7 +526,7 @@ fn a_flipped_byte_on_disk_is_never_served() {
             Ok(loaded) => assert!(loaded.unwrap().1 == content),
         }
     }
-    assert!(rejected > 8, "{rejected} of 12");
+    assert!(rejected > 8, "only {rejected} of 12 corrupt copies were rejected");
 }
 
 #[test]
@@ -585,8 +589,8 @@ fn an_export_stays_importable_after_it_is_superseded() {
     drop((unread, partly_read));
     let follower = Store::open(follower_dir.path()).unwrap();
     let mut import = follower.import(meta.origin.clone()).unwrap();
-    block_on(import.receive(&block_on(export.next()).unwrap().unwrap())).unwrap();
-    // The export continues while newer checkpoints replace its source.
+    block_on(import.receive_frame(&block_on(export.next()).unwrap().unwrap())).unwrap();
+    // The export continues while newer checkpoints replace the checkpoint that it reads.
     for index in 6..9 {
         write_checkpoint(&store, index, &second, 2);
     }

@@ -1,4 +1,5 @@
-//! Handles for writing a checkpoint, usable from any thread or executor.
+//! Handles for writing a checkpoint, usable from any thread or executor. Shards submit their data as *chunks* (batches
+//! of serialized keys), and the checkpoint is *published*, that is, made the newest one, once it is complete.
 
 use std::io;
 use std::sync::Arc;
@@ -9,12 +10,12 @@ use crate::data::value::Digest;
 use crate::rt::file::receive_from_thread;
 
 use super::meta::CheckpointMeta;
-use super::queue::{PutError, Queue, SealRequest};
+use super::queue::{PutError, Queue, VerifyRequest};
 
 /// A checkpoint being written. Dropping it without [`Writer::finish`] aborts it.
 pub struct Writer {
     queue: Arc<Queue>,
-    finishing: bool,
+    is_finishing: bool,
 }
 
 /// Submits one shard's chunks to a checkpoint. Cheap to clone.
@@ -27,7 +28,7 @@ impl Writer {
     pub(super) fn new(queue: Arc<Queue>) -> Self {
         Writer {
             queue,
-            finishing: false,
+            is_finishing: false,
         }
     }
 
@@ -38,7 +39,8 @@ impl Writer {
         }
     }
 
-    /// Records in the manifest that the log may end before this checkpoint, as for a received one.
+    /// Records in the checkpoint's metadata that this node's Raft log may end before the checkpoint's index, as it may
+    /// for a checkpoint received from another node.
     pub fn mark_ahead_of_log(&self) {
         self.queue.mark_ahead_of_log();
     }
@@ -48,9 +50,9 @@ impl Writer {
     ///
     /// # Errors
     /// A write fails, or the digest does not match.
-    pub(super) async fn seal(&self, digest: Digest) -> io::Result<()> {
+    pub(super) async fn sync_and_verify(&self, digest: Digest) -> io::Result<()> {
         let (result_sender, done) = oneshot::channel();
-        self.queue.seal(SealRequest {
+        self.queue.request_sync_and_verify(VerifyRequest {
             digest,
             result_sender,
         });
@@ -67,7 +69,7 @@ impl Writer {
     /// The write failed. The previous checkpoint remains.
     pub async fn finish(mut self) -> io::Result<CheckpointMeta> {
         let (outcome, done) = oneshot::channel();
-        self.finishing = true;
+        self.is_finishing = true;
         self.queue.finish(outcome);
         let done = receive_from_thread(done).await;
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
@@ -76,7 +78,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        if !self.finishing {
+        if !self.is_finishing {
             self.queue.abort();
         }
     }

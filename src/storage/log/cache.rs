@@ -1,21 +1,24 @@
-//! The in-memory view of a log: its bounds, and a cache of recent records.
+//! The in-memory view of the Raft log: its first and last positions, and a cache of its most recent entries
+//! (*records*).
 //!
-//! Appends, truncations and purges show here immediately, before they reach the disk.
+//! Appends, truncations and purges are visible here immediately, before they reach the disk.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::{Position, Record};
 
-/// Bytes that a record costs in memory besides its payload, roughly.
+/// The approximate memory overhead of a record, in addition to its payload.
 const RECORD_OVERHEAD_BYTES: usize = 96;
 
 pub(crate) struct LogCache {
-    purged: Option<Position>,
+    /// The last record that was purged from the front of the log.
+    last_purged: Option<Position>,
+    /// The last record of the log or, if the log is empty, the last purged record.
     last: Option<Position>,
-    /// Index of the first record, if there is one.
+    /// The index of the log's first record, cached or not. Meaningful only if the log is not empty.
     first_index: u64,
-    /// The records from some index to the last one, without a gap.
+    /// The cached records: a contiguous suffix of the log.
     recent_records: VecDeque<Record>,
     recent_bytes: usize,
     recent_bytes_max: usize,
@@ -35,7 +38,7 @@ impl LogCache {
     ) -> Self {
         let last = last.max_by_index(purged);
         LogCache {
-            purged,
+            last_purged: purged,
             last,
             first_index: start.unwrap_or(last.map_or(0, |last| last.index + 1)),
             recent_records: VecDeque::new(),
@@ -49,7 +52,7 @@ impl LogCache {
     }
 
     pub(crate) fn purged(&self) -> Option<Position> {
-        self.purged
+        self.last_purged
     }
 
     /// Appends records. Panics if an index does not follow the last one.
@@ -81,7 +84,7 @@ impl LogCache {
 
     /// Removes the records after `last`, which is clamped to the log's bounds.
     pub(crate) fn truncate_after(&mut self, last: Option<Position>) {
-        let last = last.max_by_index(self.purged);
+        let last = last.max_by_index(self.last_purged);
         let Some(end) = self.last else { return };
         if last.is_some_and(|last| last.index >= end.index) {
             return;
@@ -100,13 +103,13 @@ impl LogCache {
 
     /// Removes the records up to and including `through`.
     pub(crate) fn purge(&mut self, through: Position) {
-        if self.purged.is_some_and(|old| old.index >= through.index) {
+        if self.last_purged.is_some_and(|old| old.index >= through.index) {
             return;
         }
-        self.purged = Some(through);
+        self.last_purged = Some(through);
         self.first_index = self.first_index.max(through.index + 1);
-        self.last = self.last.max_by_index(self.purged);
-        self.drop_before(through.index + 1);
+        self.last = self.last.max_by_index(self.last_purged);
+        self.evict_before(through.index + 1);
     }
 
     /// Evicts the oldest records while over the size limit, but only up to `written`, the last index readable from
@@ -115,14 +118,14 @@ impl LogCache {
         while self.recent_bytes > self.recent_bytes_max {
             match self.recent_records.front() {
                 Some(record) if record.position.index <= written => {
-                    self.drop_before(record.position.index + 1);
+                    self.evict_before(record.position.index + 1);
                 }
                 _ => break,
             }
         }
     }
 
-    fn drop_before(&mut self, index: u64) {
+    fn evict_before(&mut self, index: u64) {
         while let Some(record) = self.recent_records.front() {
             if record.position.index >= index {
                 break;
@@ -139,7 +142,7 @@ impl LogCache {
         start..end.max(start)
     }
 
-    /// Index of the oldest record in memory; the end of the log when there is none.
+    /// The index of the oldest cached record or, if none is cached, the index after the end of the log.
     pub(crate) fn first_cached_index(&self) -> u64 {
         match self.recent_records.front() {
             Some(record) => record.position.index,
@@ -147,7 +150,7 @@ impl LogCache {
         }
     }
 
-    /// Appends the records in `range` to `records`, if its start is cached. Stops before the payloads exceed
+    /// Appends the records in `range` to `records`, if the first of them is cached. Stops before the payloads exceed
     /// `bytes_max`, unless `records` is still empty.
     pub(crate) fn read_into(&self, range: Range<u64>, bytes_max: usize, records: &mut Vec<Record>) {
         let base = self.first_cached_index();
@@ -167,7 +170,7 @@ impl LogCache {
     }
 }
 
-/// Picks the later position by index alone, since truncated records may have any term.
+/// Picks the position with the higher index. Terms are not compared, since a truncated record may have any term.
 pub(crate) trait MaxByIndex {
     fn max_by_index(self, other: Self) -> Self;
 }
