@@ -8,8 +8,9 @@ use super::arguments::Arguments;
 pub struct Filter {
     /// The databases to import. Empty means all.
     databases: Vec<u64>,
+    /// The `--match` pattern, as given and compiled.
     pattern: Option<(String, Pattern)>,
-    /// The slots to import from the current file.
+    /// The hash slots to import from the file that is being read.
     pub slots: SlotRange,
 }
 

@@ -9,7 +9,7 @@ use super::link::Link;
 use super::outcome::Omissions;
 
 /// The end of the error message when a group's slots are not the expected ones.
-pub const SLOTS_CHANGED: &str =
+pub const SLOTS_CHANGED_HINT: &str =
     "the cluster was split meanwhile, or its nodes do not agree yet; try again";
 
 /// A Raft group's slots, and the node of that group that the tool connects to.
@@ -27,12 +27,12 @@ impl Group {
         }
     }
 
-    /// The groups with their leaders, in slot order, according to a node of a partitioned cluster.
+    /// Asks a node of a partitioned cluster for all groups, in slot order. Each endpoint is that of the group's leader.
     ///
     /// # Errors
-    /// If the node refuses, or does not know a group for every slot.
+    /// If `CLUSTER SLOTS` fails, or the node does not know a group for every slot.
     pub fn list(link: &mut Link) -> Result<Vec<Group>, String> {
-        let (groups, missing) = Group::list_known(link)?;
+        let (groups, missing) = Group::list_with_missing_slots(link)?;
         match missing.first() {
             None => Ok(groups),
             Some(slots) => Err(unknown_owner_error(&link.endpoint, *slots)),
@@ -42,8 +42,8 @@ impl Group {
     /// Like [`Group::list`], but also returns the slots for which the node knows no group, instead of failing.
     ///
     /// # Errors
-    /// If the node refuses, or reports two groups for a slot.
-    pub fn list_known(link: &mut Link) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
+    /// If `CLUSTER SLOTS` fails, or the node reports two groups for a slot.
+    pub fn list_with_missing_slots(link: &mut Link) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
         let seed = link.endpoint.clone();
         let ranges = link.slot_ranges(&seed)?.into_iter();
         let groups = ranges.map(|(first, last, host, port)| Group {
@@ -66,7 +66,7 @@ impl Group {
     /// The groups to which an import writes.
     ///
     /// # Errors
-    /// The server may be partitioned, and its groups cannot be listed.
+    /// If the cluster is still forming, or may be partitioned but its groups cannot be listed.
     pub fn list_for_import(link: &mut Link) -> Result<Vec<Group>, String> {
         let info = Info::from_reply(&link.call(&["INFO", "cluster"])?);
         if info.field("cluster_forming") == Some("1") {
@@ -86,15 +86,16 @@ impl Group {
         Ok(vec![Group::with_all_slots(&link.endpoint)])
     }
 
-    /// Checks the slots that the node reports for itself, which unlike its map of other groups are never stale.
+    /// Compares this group's slots with `found`, the slots that the group's node reports for itself. That report is
+    /// never stale, unlike the slot map from which the group was listed.
     ///
     /// # Errors
-    /// If they differ from this group's.
+    /// If the slot ranges differ.
     pub fn check_slots(&self, found: SlotRange) -> Result<(), String> {
         match found == self.slots {
             true => Ok(()),
             false => Err(format!(
-                "{} has slots {found}, not {}: {SLOTS_CHANGED}",
+                "{} has slots {found}, not {}: {SLOTS_CHANGED_HINT}",
                 self.endpoint, self.slots
             )),
         }
@@ -111,10 +112,10 @@ impl Group {
 
 /// The error for slots that a node's slot map assigns to no group, or to two.
 pub fn unknown_owner_error(node: &Endpoint, slots: SlotRange) -> String {
-    format!("{node} does not know which group serves slots {slots}: {SLOTS_CHANGED}")
+    format!("{node} does not know which group serves slots {slots}: {SLOTS_CHANGED_HINT}")
 }
 
-/// Records the slots that a partial export lacks, if this auxiliary field names them.
+/// If this RDB auxiliary field lists slots that a partial export lacks, records them as an omission.
 pub fn record_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions) {
     if name == MISSING_SLOTS_FIELD.as_bytes() {
         let reason = "range of slots that this partial export lacks";
@@ -123,10 +124,10 @@ pub fn record_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions
 }
 
 /// The slots of a quorate node's own group, from its `INFO cluster`.
-pub fn local_slots(info: &Info) -> Option<SlotRange> {
+pub fn own_group_slots(info: &Info) -> Option<SlotRange> {
     parse_slots(info.field("cluster_group_slots")?.as_bytes()).ok()
 }
 
 pub fn is_partitioned(info: &Info) -> bool {
-    local_slots(info).is_some_and(|slots| slots != SlotRange::ALL)
+    own_group_slots(info).is_some_and(|slots| slots != SlotRange::ALL)
 }

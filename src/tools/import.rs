@@ -1,4 +1,4 @@
-//! `quorate import`: from files or a live server, into a running server or a new directory.
+//! `quorate import`: loads data from files or a live server into a running server or a new data directory.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -53,8 +53,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The auxiliary fields of an RDB file: name and value.
 pub type AuxFields = [(Vec<u8>, Vec<u8>)];
 
-/// Called with the node of a new directory after the keys are loaded, before its checkpoint.
-pub type AfterLoad<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
+/// A hook for an import into a new data directory. It is called with the endpoint of the temporary node, after the keys
+/// are loaded and before the node writes its checkpoint.
+pub type AfterLoadHook<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
 fn define(command: Command) -> Command {
     let flush = "If the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those\n\
@@ -76,8 +77,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let path = Path::new(&arguments.positional[0]);
     let open = || {
         let (source, filter) = Source::open(arguments, path)?;
-        warn_about_users(source.aux());
-        let mut fields = source.aux().iter();
+        warn_if_backup_has_users(source.aux_fields());
+        let mut fields = source.aux_fields().iter();
         if let Some((_, slots)) = fields.find(|(name, _)| name == SLOTS_FIELD.as_bytes()) {
             let slots = slots.escape_ascii();
             errln!("this file is one group of a partitioned cluster: it has slots {slots} only");
@@ -97,29 +98,29 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let bookmark = source.bookmark(arguments, &target);
             let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
             let mut omissions = source.load(arguments, loader, bookmark)?;
-            record_missing(&target, source.aux(), &mut omissions)?;
+            record_missing(&target, source.aux_fields(), &mut omissions)?;
             omissions.finish(arguments)
         }
-        (None, Some(directory)) => into_directory(arguments, &open, directory, &record_missing),
+        (None, Some(directory)) => import_into_directory(arguments, &open, directory, &record_missing),
         _ => Err("exactly one of --to and --dir is required; see --help".into()),
     }
 }
 
-fn warn_about_users(aux: &AuxFields) {
+fn warn_if_backup_has_users(aux: &AuxFields) {
     if !Metadata::from_fields(aux).users.is_empty() {
         errln!("this backup also has users and settings, which only `quorate restore` applies");
     }
 }
 
-/// Starts a node on a new directory, loads the source into it, and stops it.
+/// Starts a temporary node on a new data directory, loads the source into it, and stops the node.
 ///
 /// # Errors
 /// After a [`Failure::Error`] no data is left in the directory.
-pub fn into_directory(
+pub fn import_into_directory(
     arguments: &Arguments,
     open: &dyn Fn() -> Result<(Source, Filter), String>,
     directory: &str,
-    after_load: &AfterLoad<'_>,
+    after_load: &AfterLoadHook<'_>,
 ) -> Result<(), Failure> {
     let with_path = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
     let path = Path::new(directory);
@@ -151,7 +152,7 @@ pub fn into_directory(
         let target = Endpoint::parse(&socket)?;
         let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
         let mut omissions = source.load(arguments, loader, None)?;
-        after_load(&target, source.aux(), &mut omissions)?;
+        after_load(&target, source.aux_fields(), &mut omissions)?;
         // With a checkpoint, the first start has no log to replay.
         let saved = node.execute(["SAVE"]).wait();
         saved.map(|_| omissions).map_err(|error| with_path(&error))
@@ -167,7 +168,8 @@ pub fn into_directory(
     omissions.finish(arguments)
 }
 
-/// Removes what a failed import has written. A directory that the user made stays, with its owner and mode.
+/// Removes what a failed import has written. A directory that existed before the import is kept, with its owner and
+/// mode.
 fn remove_failed_import(directory: &Path, keeps_directory: bool) {
     for item in fs::read_dir(directory).into_iter().flatten().flatten() {
         let _ = fs::remove_file(item.path()).or_else(|_| fs::remove_dir_all(item.path()));
@@ -209,7 +211,7 @@ impl Source {
         Ok((Source::from_files(arguments, &parts)?, filter))
     }
 
-    /// Opens files and validates them to the end. Each comes with the slots to import from it.
+    /// Opens files and validates them to the end. Each path is paired with the slots to import from that file.
     ///
     /// # Errors
     /// If a file is missing, corrupt or truncated.
@@ -233,7 +235,7 @@ impl Source {
         }
     }
 
-    pub fn aux(&self) -> &AuxFields {
+    pub fn aux_fields(&self) -> &AuxFields {
         match self {
             Source::Files(_, prescan) => &prescan.aux,
             Source::Live(_) => &[],
@@ -241,14 +243,15 @@ impl Source {
     }
 
     /// The slots that are loaded from each file.
-    pub fn slots(&self) -> &[Vec<SlotRange>] {
+    pub fn slots_per_file(&self) -> &[Vec<SlotRange>] {
         match self {
             Source::Files(_, prescan) => &prescan.slots,
             Source::Live(_) => &[],
         }
     }
 
-    /// `None` if an import of this source cannot be resumed.
+    /// The bookmark, a file that stores the offset at which an interrupted import resumes. `None` if an import of this
+    /// source cannot be resumed.
     fn bookmark(&self, arguments: &Arguments, target: &Endpoint) -> Option<Bookmark> {
         match self {
             Source::Files(inputs, prescan) if !prescan.has_commands => {
@@ -270,7 +273,7 @@ impl Source {
     ) -> Result<Omissions, String> {
         let (inputs, prescan) = match self {
             Source::Live(servers) => {
-                scan::copy(servers, &mut loader)?;
+                scan::copy_live_server(servers, &mut loader)?;
                 return loader.finish();
             }
             Source::Files(inputs, prescan) => (inputs, prescan),
@@ -283,7 +286,7 @@ impl Source {
         };
         for (db, is_flushed) in (0..).zip(prescan.flushed_databases) {
             if is_flushed && arguments.has("--flush") {
-                loader.flush(db)?;
+                loader.flush_database(db)?;
             }
         }
         let loaded = load_files(inputs, prescan, &mut loader, bookmark.as_ref(), resume_at);
@@ -321,7 +324,7 @@ fn load_files(
         replay.start_file();
         loader.filter.slots = input.slots;
         base_offset += each_record(input, &mut |record, offset| {
-            records += u64::from(record.is_counted());
+            records += u64::from(record.counts_toward_progress());
             progress.update(records, base_offset + offset);
             if let Some(bookmark) = bookmark
                 && loader.pipeline.confirmed_offset != confirmed
@@ -336,7 +339,7 @@ fn load_files(
                     }
                     if prescan.is_touched_by_aof(entry.db, entry.key) {
                         replay.load_entry(&entry, dialect)?;
-                    } else if let Some(db) = prescan.destination(entry.db)
+                    } else if let Some(db) = prescan.destination_db(entry.db)
                         && (base_offset + offset >= resume_at
                             || entry.has_more
                             || entry.is_continuation)
@@ -344,18 +347,18 @@ fn load_files(
                         loader.load_entry(&Entry { db, ..entry }, dialect)?;
                     }
                 }
-                InputRecord::Item(Item::Library(_), _) if !prescan.is_catalog_source(file) => {}
+                InputRecord::Item(Item::Library(_), _) if !prescan.is_metadata_source(file) => {}
                 InputRecord::Item(Item::Library(code), _) if prescan.has_commands => {
                     replay.load_library(code, loader)
                 }
                 InputRecord::Item(Item::Library(code), _) => loader.load_library(code)?,
                 InputRecord::Item(Item::Skipped(skipped), _) => {
-                    if let Some(db) = prescan.destination(skipped.db) {
+                    if let Some(db) = prescan.destination_db(skipped.db) {
                         loader.record_skipped(&SkippedEntry { db, ..skipped })?;
                     }
                 }
                 InputRecord::Item(Item::Aux(..) | Item::End, _) | InputRecord::NoChecksum => {}
-                InputRecord::NoFormat => errln!(
+                InputRecord::NoFormatVersion => errln!(
                     "{input} does not state its format, so truncation cannot be detected. If release 1286908 \
                      wrote it, it has no field expiries, consumer groups or functions."
                 ),

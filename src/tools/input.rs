@@ -1,4 +1,4 @@
-//! A tool's input: a local file, an object in a bucket or a pipe, optionally compressed.
+//! A tool's input: a local file, an object in an S3 bucket or a pipe, optionally compressed.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -15,7 +15,8 @@ use super::manifest;
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
-/// A zstd file may begin with a skippable frame, as `pzstd` writes them. Its first byte varies.
+/// Bytes 1 to 3 of the magic number of a zstd skippable frame; byte 0 varies. `pzstd` begins its files with such a
+/// frame.
 const ZSTD_SKIPPABLE_MAGIC: &[u8] = &[0x2a, 0x4d, 0x18];
 
 /// The largest window that `zstd --long` writes: 2 GiB.
@@ -24,9 +25,10 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 31;
 /// A file that can be read more than once, with the same content each time.
 pub struct Input {
     path: PathBuf,
-    /// The open file and its length when opened, because a server may still append to an AOF. `None` for an object in a
-    /// bucket.
-    local: Option<(File, u64)>,
+    /// The open file and its length when it was opened. Reads stop at that length, because a server may still append to
+    /// an AOF. `None` for an object in an S3 bucket.
+    local_file: Option<(File, u64)>,
+    /// The input is a pipe whose content was copied to a temporary file.
     is_buffered_pipe: bool,
     /// Set for an AOF that a manifest lists. Any other empty input is an error.
     pub may_be_empty: bool,
@@ -67,7 +69,7 @@ impl Input {
     fn open(path: &Path) -> Result<Input, String> {
         let mut input = Input {
             path: path.into(),
-            local: None,
+            local_file: None,
             is_buffered_pipe: false,
             may_be_empty: false,
             slots: SlotRange::ALL,
@@ -90,7 +92,7 @@ impl Input {
             let file = File::open(&self.path)?;
             let metadata = file.metadata()?;
             if metadata.is_file() {
-                self.local = Some((file, metadata.len()));
+                self.local_file = Some((file, metadata.len()));
                 return Ok(());
             }
             Box::new(file)
@@ -105,22 +107,22 @@ impl Input {
             let folder = folder.display();
             io::Error::other(format!("cannot buffer it in {folder} (TMPDIR): {error}"))
         };
-        (self.local, self.is_buffered_pipe) = (Some(copied.map_err(failed)?), true);
+        (self.local_file, self.is_buffered_pipe) = (Some(copied.map_err(failed)?), true);
         Ok(())
     }
 
     /// The path and metadata of a regular local file.
     pub fn regular_file(&self) -> Option<(&Path, fs::Metadata)> {
-        let (file, _) = self.local.as_ref().filter(|_| !self.is_buffered_pipe)?;
+        let (file, _) = self.local_file.as_ref().filter(|_| !self.is_buffered_pipe)?;
         Some((&self.path, file.metadata().ok()?))
     }
 
-    /// Reads from the start, decompressed.
+    /// Returns a reader of the decompressed content, from the start.
     ///
     /// # Errors
     /// If the file cannot be read.
     pub fn read(&self) -> Result<Box<dyn Read + '_>, String> {
-        let raw: Box<dyn Read> = match &self.local {
+        let raw: Box<dyn Read> = match &self.local_file {
             None => backup_store::open(&self.path)?,
             Some((file, length)) => {
                 let mut file = file;
@@ -145,7 +147,8 @@ fn decompress<'r>(raw: Box<dyn Read + 'r>) -> io::Result<Box<dyn Read + 'r>> {
     Ok(Box::new(reader))
 }
 
-/// The first `count` bytes, or all if there are fewer, and a reader that still begins with them.
+/// Returns the first `count` bytes (fewer at the end of the input), and a reader of the whole input, including those
+/// bytes.
 ///
 /// # Errors
 /// If the read fails.

@@ -1,4 +1,5 @@
-//! Keys as lines of JSON. `json_read.rs` reads them back without loss; `docs/migration.md` has the format.
+//! Writes keys as JSON lines, one key per line. `json_read.rs` reads them back without loss; `docs/migration.md` has
+//! the format.
 
 use crate::data::rdb::{Dialect, Entry, Item, read_value};
 use crate::data::value::{
@@ -9,16 +10,19 @@ use crate::storage::backup_store::MISSING_SLOTS_FIELD;
 
 use super::loader::corrupt_value_error;
 
-/// The format version in the first line. A file that states it must have a last line with `"end"`.
-pub const FORMAT: u64 = 2;
+/// The format version, written in the first line. A file with a format version must have an `"end"` member in its last
+/// line.
+pub const FORMAT_VERSION: u64 = 2;
 
-/// Writes one line per key. File metadata is added to the first and last line, so that every line of a non-empty export
-/// has a key.
+/// Writes one line per key. File metadata is added to the first and last line, not written on lines of its own, so that
+/// every line of a non-empty export holds a Redis key.
 #[derive(Default)]
 pub struct JsonWriter {
     /// Whether the last line still lacks its closing brace.
     is_line_open: bool,
+    /// The code of the function libraries, kept for the last line.
     libraries: Vec<Vec<u8>>,
+    /// The slot ranges that a partial export lacks, kept for the last line.
     missing_slots: Vec<Vec<u8>>,
 }
 
@@ -38,7 +42,7 @@ impl JsonWriter {
                 push_str(out, if self.is_line_open { "}\n{" } else { "{" });
                 write_entry(entry, dialect, out)?;
                 if !std::mem::replace(&mut self.is_line_open, true) {
-                    push_str(out, &format!(",\"format\":{FORMAT}"));
+                    push_str(out, &format!(",\"format\":{FORMAT_VERSION}"));
                 }
             }
             Item::Library(code) => self.libraries.push(code.to_vec()),
@@ -47,7 +51,7 @@ impl JsonWriter {
             }
             Item::End => {
                 if !self.is_line_open {
-                    push_str(out, &format!("{{\"format\":{FORMAT}"));
+                    push_str(out, &format!("{{\"format\":{FORMAT_VERSION}"));
                 }
                 push_str(out, ",\"end\":{\"functions\":");
                 write_joined(*b"[]", self.libraries.iter(), out, |code, out| {
@@ -127,9 +131,9 @@ fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Writes a JSON member name. Names must be text, so binary ones are escaped. `escapes` means that the line has such a
-/// name, and backslashes in its other names must then be escaped too.
-fn write_name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
+/// Writes a JSON member name. Names must be text, so binary ones are escaped. `escapes` is true if any name on this
+/// line is binary. Backslashes in its text names are then escaped too.
+fn write_member_name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
     match std::str::from_utf8(bytes) {
         Ok(name) if escapes => write_bytes(name.replace('\\', "\\\\").as_bytes(), out),
         Ok(_) => write_bytes(bytes, out),
@@ -138,7 +142,7 @@ fn write_name(bytes: &[u8], escapes: bool, out: &mut Vec<u8>) {
     out.push(b':');
 }
 
-/// Writes elements with commas between.
+/// Writes a comma-separated list between the two `brackets`.
 fn write_joined<T>(
     brackets: [u8; 2],
     items: impl Iterator<Item = T>,
@@ -169,7 +173,7 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
                 set.range(0, set.len()),
                 out,
                 |(member, score), out| {
-                    write_name(member, escapes, out);
+                    write_member_name(member, escapes, out);
                     match score.is_finite() {
                         true => push_str(out, &format_double(score)),
                         false => push_str(out, &format!("\"{}\"", format_double(score))),
@@ -193,7 +197,7 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
 
 fn write_hash(hash: &Hash, escapes: bool, out: &mut Vec<u8>) {
     write_joined(*b"{}", hash.iter(), out, |(field, value), out| {
-        write_name(field, escapes, out);
+        write_member_name(field, escapes, out);
         write_bytes(value, out);
     });
     if hash.next_expiry_ms().is_some() {
@@ -202,13 +206,13 @@ fn write_hash(hash: &Hash, escapes: bool, out: &mut Vec<u8>) {
             .iter()
             .filter_map(|(field, _)| Some((field, hash.expiry_ms(field)?)));
         write_joined(*b"{}", expiries, out, |(field, at_ms), out| {
-            write_name(field, escapes, out);
+            write_member_name(field, escapes, out);
             push_str(out, &at_ms.to_string());
         });
     }
 }
 
-fn format_id(id: StreamId) -> String {
+fn format_stream_id(id: StreamId) -> String {
     format!("\"{}-{}\"", id.ms, id.seq)
 }
 
@@ -230,8 +234,8 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
         out.push(b'}');
     });
     let (last, deleted) = (
-        format_id(stream.last_id()),
-        format_id(stream.max_deleted_id()),
+        format_stream_id(stream.last_id()),
+        format_stream_id(stream.max_deleted_id()),
     );
     push_str(
         out,
@@ -242,7 +246,7 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
         &format!(r#","entries_added":{},"groups":"#, stream.entries_added()),
     );
     write_joined(*b"[]", stream.groups(), out, |(name, group), out| {
-        write_group(name, group, out)
+        write_consumer_group(name, group, out)
     });
     if let Some(idempotency) = stream.idempotency() {
         write_idempotency(idempotency, out);
@@ -250,10 +254,10 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-fn write_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
+fn write_consumer_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
     push_str(out, r#"{"name":"#);
     write_bytes(name, out);
-    let (last, read) = (format_id(group.last_id), number_or_null(group.entries_read));
+    let (last, read) = (format_stream_id(group.last_id), number_or_null(group.entries_read));
     push_str(
         out,
         &format!(r#","last_id":{last},"entries_read":{read},"consumers":"#),
@@ -272,7 +276,7 @@ fn write_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
             out,
             |entry, out| {
                 let (id, at, count) = (
-                    format_id(entry.id),
+                    format_stream_id(entry.id),
                     entry.delivered_ms,
                     entry.delivery_count,
                 );
@@ -291,7 +295,7 @@ fn write_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
             out,
             &format!(
                 r#"{{"id":{},"deliveries":{}}}"#,
-                format_id(entry.id),
+                format_stream_id(entry.id),
                 entry.delivery_count
             ),
         );
@@ -322,7 +326,7 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut Vec<u8>) {
         write_bytes(producer, out);
         push_str(out, r#","iid":"#);
         write_bytes(iid, out);
-        push_str(out, &format!(r#","id":{}}}"#, format_id(entry)));
+        push_str(out, &format!(r#","id":{}}}"#, format_stream_id(entry)));
     });
     out.push(b'}');
 }

@@ -1,4 +1,4 @@
-//! Reads the JSON lines that `json.rs` writes, as the items of an RDB file.
+//! Reads the JSON lines that `json.rs` writes, and converts them to the items that the RDB reader would produce.
 
 use std::io::{BufRead, BufReader, Read};
 
@@ -13,11 +13,11 @@ use crate::data::value::{
 use crate::net::resp::parse_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
 
-use super::json::FORMAT;
+use super::json::FORMAT_VERSION;
 use super::records::{InputRecord, RecordVisitor};
 
-/// The members allowed in a key's line. Any other would be dropped silently, so it is an error.
-const MEMBERS: [&str; 11] = [
+/// The JSON members allowed in a key's line. An unknown member is an error, because its data would be lost silently.
+const ALLOWED_JSON_MEMBERS: [&str; 11] = [
     "db",
     "key",
     "type",
@@ -31,14 +31,14 @@ const MEMBERS: [&str; 11] = [
     "end",
 ];
 
-/// A marker that the reader stores in a line's `"escaped"` member if its names use the legacy escaping; see
-/// [`legacy_name`].
-const LEGACY_ESCAPES: &str = "legacy";
+/// A marker that the reader stores in a line's `"escaped"` member if its hash field or sorted set member names use the
+/// legacy escaping; see [`decode_legacy_name`].
+const LEGACY_ESCAPES_MARKER: &str = "legacy";
 
-/// Calls `visit` with the keys and function libraries of a file. Returns its length.
+/// Calls `visit` with the keys and function libraries of a file. Returns the file's length in bytes.
 ///
 /// # Errors
-/// If a line is invalid (with its number), or `visit` fails.
+/// If a line is invalid (the message has the line number), or `visit` fails.
 pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let mut file = BufReader::with_capacity(1 << 20, file);
     let (mut bytes, mut position, mut previous) = (Vec::new(), 0, None);
@@ -76,7 +76,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
             Err(error) => return Err(invalid(&error)),
         };
         if let Some(format) = line.get("format") {
-            if *format != FORMAT {
+            if *format != FORMAT_VERSION {
                 return Err(invalid(&format!(
                     "format {format} is unknown: use a newer quorate"
                 )));
@@ -87,7 +87,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
             (awaits_end, has_format) = (true, true);
         }
         if !has_format && has_legacy_escapes(&line) {
-            line["escaped"] = Json::from(LEGACY_ESCAPES);
+            line["escaped"] = Json::from(LEGACY_ESCAPES_MARKER);
         }
         let end = line.get("end");
         if end.is_none() || line.get("type").is_some() || line.get("key").is_some() {
@@ -121,7 +121,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
         return Err(format!("empty input: end of file at byte {position}"));
     }
     if !has_format {
-        visit(InputRecord::NoFormat, position)?;
+        visit(InputRecord::NoFormatVersion, position)?;
     }
     if awaits_end {
         let reason = "the last line, with \"end\" and a newline, is missing";
@@ -130,20 +130,21 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
     Ok(position)
 }
 
-/// A line's key, with its value in RDB form.
+/// The Redis key on one line, with its value in RDB encoding.
 struct ParsedKey {
     db: u64,
     name: Vec<u8>,
     expires_at_ms: u64,
     content: Vec<u8>,
-    continues: bool,
+    /// This line adds elements to the previous line's collection.
+    is_continuation: bool,
 }
 
 impl ParsedKey {
     fn parse(line: &Json, previous: &Option<ParsedKey>) -> Result<ParsedKey, String> {
         let invalid = |member: &str| format!("\"{member}\" is missing or invalid");
         let mut members = line.as_object().ok_or("expected an object")?.keys();
-        if let Some(unknown) = members.find(|member| !MEMBERS.contains(&member.as_str())) {
+        if let Some(unknown) = members.find(|member| !ALLOWED_JSON_MEMBERS.contains(&member.as_str())) {
             return Err(format!("unknown member \"{unknown}\""));
         }
         let name = parse_bytes(&line["key"]).ok_or_else(|| invalid("key"))?;
@@ -158,12 +159,12 @@ impl ParsedKey {
             name,
             expires_at_ms: expiry.unwrap_or(0),
             content: Vec::new(),
-            continues: line["continues"] == true,
+            is_continuation: line["continues"] == true,
         };
         write_value(value.view(), RdbFormat::Redis72, &mut key.content);
         let is_continued = |before: &ParsedKey| (before.db, &before.name) == (key.db, &key.name);
         let is_divisible = ["list", "set", "hash", "zset"].contains(&kind);
-        match !key.continues || is_divisible && previous.as_ref().is_some_and(is_continued) {
+        match !key.is_continuation || is_divisible && previous.as_ref().is_some_and(is_continued) {
             true => Ok(key),
             false => Err("continuation of a key that is not on the previous line".into()),
         }
@@ -175,7 +176,7 @@ impl ParsedKey {
             key: &self.name,
             expires_at_ms: self.expires_at_ms,
             content: &self.content,
-            is_continuation: self.continues,
+            is_continuation: self.is_continuation,
             has_more: false,
         }
     }
@@ -217,7 +218,7 @@ fn parse_bytes(json: &Json) -> Option<Vec<u8>> {
 
 /// Decodes a name exported by the release of commit `1286908`, which escaped only non-UTF-8 names and did not set
 /// `"escaped"`.
-fn legacy_name(name: &str) -> Option<Vec<u8>> {
+fn decode_legacy_name(name: &str) -> Option<Vec<u8>> {
     let bytes = unescape(name)?;
     (std::str::from_utf8(&bytes).is_err() && bytes.escape_ascii().to_string() == name)
         .then_some(bytes)
@@ -228,14 +229,14 @@ fn has_legacy_escapes(line: &Json) -> bool {
         .as_object()
         .into_iter()
         .flat_map(|value| value.keys());
-    line.get("escaped").is_none() && names.any(|name| legacy_name(name).is_some())
+    line.get("escaped").is_none() && names.any(|name| decode_legacy_name(name).is_some())
 }
 
 /// Decodes the name of a hash field or sorted set member.
 fn decode_name(name: &str, line: &Json) -> Option<Vec<u8>> {
     match &line["escaped"] {
         Json::Bool(true) => unescape(name),
-        escaped if *escaped == LEGACY_ESCAPES => legacy_name(name).or(Some(name.into())),
+        escaped if *escaped == LEGACY_ESCAPES_MARKER => decode_legacy_name(name).or(Some(name.into())),
         _ => Some(name.into()),
     }
 }
@@ -321,14 +322,14 @@ pub fn parse_id(text: &str) -> Option<StreamId> {
     })
 }
 
-fn parse_json_id(json: &Json) -> Option<StreamId> {
+fn parse_json_stream_id(json: &Json) -> Option<StreamId> {
     parse_id(json.as_str()?)
 }
 
 fn parse_stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -> Option<Stream> {
     let mut stream = Stream::new(limits);
     for entry in entries.as_array()? {
-        let id = parse_json_id(&entry["id"]).filter(|id| *id > stream.last_id())?;
+        let id = parse_json_stream_id(&entry["id"]).filter(|id| *id > stream.last_id())?;
         let pair = |pair: &Json| <[Vec<u8>; 2]>::try_from(parse_array(pair, parse_bytes)?).ok();
         let fields = parse_array(&entry["fields"], pair).filter(|fields| !fields.is_empty())?;
         stream.append(
@@ -340,18 +341,18 @@ fn parse_stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -
     let Some(state) = state else {
         return Some(stream);
     };
-    let last_id = parse_json_id(&state["last_id"]).filter(|id| *id >= stream.last_id())?;
+    let last_id = parse_json_stream_id(&state["last_id"]).filter(|id| *id >= stream.last_id())?;
     let added = state["entries_added"]
         .as_u64()
         .filter(|added| *added >= stream.len() as u64)?;
     stream.set_ids(
         last_id,
-        Some(parse_json_id(&state["max_deleted_id"])?),
+        Some(parse_json_stream_id(&state["max_deleted_id"])?),
         Some(added),
     );
     for json in state["groups"].as_array()? {
         let name = parse_bytes(&json["name"]).filter(|name| stream.group(name).is_none())?;
-        stream.put_group(&name, parse_group(json)?);
+        stream.put_group(&name, parse_consumer_group(json)?);
     }
     if let Some(json) = state.get("idempotency") {
         stream.set_idempotency(parse_idempotency(json)?);
@@ -359,9 +360,9 @@ fn parse_stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -
     Some(stream)
 }
 
-fn parse_group(json: &Json) -> Option<ConsumerGroup> {
+fn parse_consumer_group(json: &Json) -> Option<ConsumerGroup> {
     let entries_read = parse_optional(&json["entries_read"], Json::as_u64)?;
-    let mut group = ConsumerGroup::new(parse_json_id(&json["last_id"])?, entries_read);
+    let mut group = ConsumerGroup::new(parse_json_stream_id(&json["last_id"])?, entries_read);
     for consumer in json["consumers"].as_array()? {
         let (name, seen_ms) = (
             parse_bytes(&consumer["name"])?,
@@ -375,7 +376,7 @@ fn parse_group(json: &Json) -> Option<ConsumerGroup> {
             );
             group.assign(
                 &name,
-                parse_json_id(&entry["id"])?,
+                parse_json_stream_id(&entry["id"])?,
                 delivered_ms,
                 deliveries,
                 seen_ms,
@@ -384,7 +385,7 @@ fn parse_group(json: &Json) -> Option<ConsumerGroup> {
         group.set_active_time(&name, parse_optional(&consumer["active_ms"], Json::as_u64)?);
     }
     for entry in json["released"].as_array()? {
-        group.release(parse_json_id(&entry["id"])?, entry["deliveries"].as_u64()?);
+        group.release(parse_json_stream_id(&entry["id"])?, entry["deliveries"].as_u64()?);
     }
     Some(group)
 }
@@ -404,7 +405,7 @@ fn parse_idempotency(json: &Json) -> Option<Idempotency> {
         idempotency.record(
             &producer,
             &parse_bytes(&message["iid"])?,
-            parse_json_id(&message["id"])?,
+            parse_json_stream_id(&message["id"])?,
         );
     }
     idempotency.added_count = json["added"].as_u64()?;

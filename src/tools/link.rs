@@ -1,4 +1,4 @@
-//! A tool's connection to one server. Its errors name the server.
+//! A tool's connection to one server. Its error messages include the server's address.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::base::slot::SLOTS;
 use crate::command::session::TOOL_NAME;
 use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
 
-/// First slot, last slot, host and port of the master.
+/// A slot range and its master: the first slot, the last slot, and the master's host and port.
 pub type SlotOwner = (usize, usize, String, u16);
 
 pub struct Link {
@@ -18,8 +18,8 @@ impl Link {
     pub fn connect(endpoint: Endpoint, timeout: Duration) -> Result<Link, String> {
         let client = endpoint.connect(timeout)?;
         let mut link = Link { endpoint, client };
-        // Every user may send `HELLO`, unlike `CLIENT SETNAME`. Ignore an error reply: only quorate uses the name, to
-        // recognize its tools.
+        // Set the client name with `HELLO`, which unlike `CLIENT SETNAME` needs no ACL permission. Ignore an error
+        // reply: only a quorate server uses the name, to recognize its tools.
         link.call(&["HELLO", "2", "SETNAME", TOOL_NAME])?;
         Ok(link)
     }
@@ -37,8 +37,8 @@ impl Link {
         Ok(reply.text())
     }
 
-    /// Whether the server is a Redis Cluster node. `from_info` is `None` if the user may not run `INFO`. The fallback
-    /// is `HELLO` (Redis 6 and later), which every user may send.
+    /// Whether the server is a Redis Cluster node. `from_info` is the answer according to `INFO`, or `None` if the user
+    /// may not run `INFO`. The fallback is `HELLO` (Redis 6 and later), which every user may send.
     pub fn is_cluster_node(&mut self, from_info: Option<bool>) -> Result<bool, String> {
         if let Some(is_cluster) = from_info {
             return Ok(is_cluster);
@@ -52,7 +52,8 @@ impl Link {
         self.call_text(&["INFO", section]).map(Info)
     }
 
-    /// `CLUSTER SLOTS`, sorted by slot.
+    /// Fetches the slot ranges with `CLUSTER SLOTS`, sorted by slot. A master without a known address gets the host of
+    /// `seed`.
     pub fn slot_ranges(&mut self, seed: &Endpoint) -> Result<Vec<SlotOwner>, String> {
         let slots = self.call(&["CLUSTER", "SLOTS"])?.into_result();
         let slots =
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_masters_are_those_with_slots_of_another_shard() {
+    fn other_masters_excludes_the_own_shard_and_masters_without_slots() {
         let nodes = "a h:1@2 master - 0 0 1 connected 0-99\n\
                      b h:3@4,name master,fail - 0 0 2 disconnected 100-199 300\n\
                      c h:5@6 slave a 0 0 1 connected\n\

@@ -1,4 +1,5 @@
-//! Writes keys and function libraries to the target of an import, whatever their source.
+//! Writes keys and function libraries from any source to the target server of an import. Data that cannot be loaded is
+//! recorded as an *omission*, and reported at the end.
 //!
 //! A key replaces any key of the same name, so loading the same data twice changes nothing.
 
@@ -30,6 +31,7 @@ pub struct Loader {
     /// first one.
     is_key_admitted: bool,
     evicted_keys_at_start: Option<u64>,
+    /// A reused buffer for the payload of `RESTORE`.
     payload: Vec<u8>,
 }
 
@@ -53,8 +55,9 @@ impl Loader {
         &mut self.pipeline.omissions
     }
 
-    /// Whether a key is to be written. If so, its database is selected.
-    fn admit(&mut self, db: u64, key: &[u8], expires_at_ms: u64) -> Result<bool, String> {
+    /// Decides whether to import a key, and counts it. A key is imported if it matches the filter, has not expired, and
+    /// the target has its database, which is then selected.
+    fn admit_key(&mut self, db: u64, key: &[u8], expires_at_ms: u64) -> Result<bool, String> {
         if !self.filter.matches(db, key)? {
             self.filtered_keys += 1;
         } else if expires_at_ms != 0 && expires_at_ms <= clock::now_ms() {
@@ -75,7 +78,7 @@ impl Loader {
     /// If the value is corrupt, or the pipeline fails.
     pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
         if !entry.is_continuation {
-            self.is_key_admitted = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
+            self.is_key_admitted = self.admit_key(entry.db, entry.key, entry.expires_at_ms)?;
         }
         if !self.is_key_admitted {
             return Ok(());
@@ -91,22 +94,22 @@ impl Loader {
             value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))
         };
         if entry.is_continuation {
-            return self.append(entry.key, expires_at_ms, &value()?);
+            return self.send_append_commands(entry.key, expires_at_ms, &value()?);
         }
         // A short string needs no decoding: its first byte is its length.
         if let [RDB_TYPE_STRING, length @ ..64, text @ ..] = entry.content
             && usize::from(*length) == text.len()
         {
-            return self.set(entry.key, expires_at_ms, text);
+            return self.send_set(entry.key, expires_at_ms, text);
         }
         if entry.content.first() == Some(&RDB_TYPE_STRING)
             && let Value::String(text) = value()?
         {
-            return self.set(entry.key, expires_at_ms, &text.as_bytes());
+            return self.send_set(entry.key, expires_at_ms, &text.as_bytes());
         }
         self.payload.clear();
         self.payload.extend_from_slice(entry.content);
-        self.restore(entry.key, expires_at_ms, dialect)
+        self.send_restore(entry.key, expires_at_ms, dialect)
     }
 
     /// Loads a complete, decoded key.
@@ -120,11 +123,11 @@ impl Loader {
         expires_at_ms: u64,
         value: ValueRef<'_>,
     ) -> Result<(), String> {
-        if !self.admit(db, key, expires_at_ms)? {
+        if !self.admit_key(db, key, expires_at_ms)? {
             return Ok(());
         }
         if let ValueRef::String(string) = value {
-            return self.set(key, expires_at_ms, &string.as_bytes());
+            return self.send_set(key, expires_at_ms, &string.as_bytes());
         }
         self.payload.clear();
         write_value(value, RdbFormat::Redis72, &mut self.payload);
@@ -132,13 +135,13 @@ impl Loader {
         if is_divisible && self.payload.len() > RDB_PART_BYTES {
             self.payload = Vec::new();
             self.pipeline.push(&[b"UNLINK", key])?;
-            return self.append(key, expires_at_ms, &value.to_value());
+            return self.send_append_commands(key, expires_at_ms, &value.to_value());
         }
-        self.restore(key, expires_at_ms, Dialect::Redis)
+        self.send_restore(key, expires_at_ms, Dialect::Redis)
     }
 
     /// Sends a string with `SET`, which is cheaper than `RESTORE`. Most keys are strings.
-    fn set(&mut self, key: &[u8], expires_at_ms: u64, text: &[u8]) -> Result<(), String> {
+    fn send_set(&mut self, key: &[u8], expires_at_ms: u64, text: &[u8]) -> Result<(), String> {
         let mut digits = itoa::Buffer::new();
         match expires_at_ms {
             0 => self.pipeline.push(&[b"SET", key, text]),
@@ -152,8 +155,8 @@ impl Loader {
         }
     }
 
-    /// Sends the value that is in `self.payload`.
-    fn restore(&mut self, key: &[u8], expires_at_ms: u64, dialect: Dialect) -> Result<(), String> {
+    /// Sends the value in `self.payload` with `RESTORE`.
+    fn send_restore(&mut self, key: &[u8], expires_at_ms: u64, dialect: Dialect) -> Result<(), String> {
         let version = version_for_dialect(&self.payload, dialect);
         append_footer(&mut self.payload, version);
         let mut digits = itoa::Buffer::new();
@@ -169,7 +172,8 @@ impl Loader {
         self.pipeline.push(&command)
     }
 
-    fn append(&mut self, key: &[u8], expires_at_ms: u64, value: &Value) -> Result<(), String> {
+    /// Adds the elements of `value` to the key with commands such as `RPUSH`, then sets the key's expiry, if any.
+    fn send_append_commands(&mut self, key: &[u8], expires_at_ms: u64, value: &Value) -> Result<(), String> {
         emit_append_commands(key, value, &mut |args| self.pipeline.push(args))?;
         match expires_at_ms {
             0 => Ok(()),
@@ -207,7 +211,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Records an item that no target can load as an omission, unless the filter excludes it.
+    /// Records an omission for an item that the RDB reader skipped, unless the filter excludes it.
     ///
     /// # Errors
     /// If the filter's pattern is too expensive for the key.
@@ -217,25 +221,25 @@ impl Loader {
             key,
             description,
         } = *skipped;
-        if is_loss(skipped) && (key.is_empty() || self.filter.matches(db, key)?) {
+        if is_data_loss(skipped) && (key.is_empty() || self.filter.matches(db, key)?) {
             self.omissions()
-                .add(description, || format_skipped(skipped));
+                .add(description, || format_skipped_key(skipped));
         }
         Ok(())
     }
 
-    /// Deletes the keys of a database that the filter selects.
+    /// Deletes the target's keys in database `db` that match the filter.
     ///
     /// # Errors
-    /// If the target refuses, or the pipeline fails.
-    pub fn flush(&mut self, db: u64) -> Result<(), String> {
+    /// If the target rejects a command, or the pipeline fails.
+    pub fn flush_database(&mut self, db: u64) -> Result<(), String> {
         if !self.filter.matches_database(db) || !self.pipeline.select(db)? {
             return Ok(());
         }
         for group in 0..self.pipeline.group_count() {
             self.flush_group(group)?;
         }
-        self.pipeline.check_groups()
+        self.pipeline.check_group_slots()
     }
 
     fn flush_group(&mut self, group: usize) -> Result<(), String> {
@@ -289,18 +293,19 @@ impl Loader {
 
 /// The target's `evicted_keys`; `None` if the user may not run `INFO`.
 fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
-    let infos = pipeline.call_groups(&["INFO", "stats"])?;
+    let infos = pipeline.call_every_group(&["INFO", "stats"])?;
     let count = |info| Info::from_reply(info).number("evicted_keys").ok();
     Ok(infos.iter().map(count).sum())
 }
 
-/// Whether skipping the item loses data. Old files hold empty collections, which Redis skips too.
-pub fn is_loss(skipped: &SkippedEntry<'_>) -> bool {
+/// Whether skipping the item loses data. Skipping an empty collection does not: old RDB files may contain them, and
+/// Redis skips them too.
+pub fn is_data_loss(skipped: &SkippedEntry<'_>) -> bool {
     !skipped.description.ends_with(" without elements")
 }
 
-/// Formats the key of a skipped item. A module's global data has none.
-pub fn format_skipped(skipped: &SkippedEntry<'_>) -> String {
+/// Formats the key of a skipped item. Returns an empty string for a module's global data, which has no key.
+pub fn format_skipped_key(skipped: &SkippedEntry<'_>) -> String {
     match skipped.key {
         [] => String::new(),
         key => format_key(skipped.db, key),

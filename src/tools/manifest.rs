@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use crate::net::resp::{Args, Decoded, Decoder};
 use crate::storage::backup_store;
 
-/// Far above any real manifest, which has a few lines.
+/// The read limit. It is far above the size of any real manifest, which has only a few lines.
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
 fn is_manifest(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "manifest")
 }
 
-/// The manifest that a path names, or that a folder holds. `None` for any other file.
+/// Returns `path` if it is a manifest, or the manifest inside it if it is a folder. `None` for any other file.
 ///
 /// # Errors
 /// A folder has no manifest, or several.
@@ -59,7 +59,7 @@ pub fn listed_files(manifest: &Path) -> Result<Vec<PathBuf>, String> {
         }
     }
     listed.sort();
-    if let Some(name) = unlisted_increment(manifest, &listed) {
+    if let Some(name) = find_unlisted_incremental_file(manifest, &listed) {
         return Err(with_path(&format!(
             "truncated or outdated: it lacks {name}"
         )));
@@ -81,7 +81,7 @@ enum AofFileKind {
     /// Replaced by a rewrite, and about to be deleted.
     History,
     Base,
-    Increment,
+    Incremental,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -109,7 +109,7 @@ impl ManifestEntry {
             kind: match value("type")? {
                 "h" => AofFileKind::History,
                 "b" => AofFileKind::Base,
-                "i" => AofFileKind::Increment,
+                "i" => AofFileKind::Incremental,
                 _ => return None,
             },
             sequence: value("seq")?.parse().ok()?,
@@ -120,7 +120,7 @@ impl ManifestEntry {
 
 /// Finds a non-empty incremental AOF file in the manifest's folder that is newer than all listed ones. Such a file is
 /// the only sign of a manifest that was truncated between two lines.
-fn unlisted_increment(manifest: &Path, listed: &[ManifestEntry]) -> Option<String> {
+fn find_unlisted_incremental_file(manifest: &Path, listed: &[ManifestEntry]) -> Option<String> {
     let prefix = manifest.file_stem()?.to_str()?;
     let increments = listed
         .iter()

@@ -1,5 +1,5 @@
-//! `quorate help`, `quorate completions` and `quorate man`: all derived from the tools' definitions and the table of
-//! directives.
+//! `quorate help`, `quorate completions` and `quorate man`: all generated from the `clap` definitions of the tools
+//! (subcommands) and the table of configuration directives.
 
 use std::fs;
 use std::io;
@@ -53,7 +53,7 @@ fn tool_name_arg() -> Arg {
     Arg::new("TOOL").help("A tool").value_parser(names)
 }
 
-fn named_tool(arguments: &Arguments) -> Option<&'static Tool> {
+fn tool_from_arguments(arguments: &Arguments) -> Option<&'static Tool> {
     Tool::by_name(arguments.positional.first()?)
 }
 
@@ -70,12 +70,13 @@ pub fn tool_help(tool: &Tool) -> String {
 }
 
 fn print_help(arguments: &Arguments) -> Result<(), Failure> {
-    let text = named_tool(arguments).map_or_else(server_help, tool_help);
+    let text = tool_from_arguments(arguments).map_or_else(server_help, tool_help);
     write_stdout(text.as_bytes());
     Ok(())
 }
 
-/// Describes the server's command line for help and completion only: `config` parses it, by Redis' rules.
+/// Describes the server's command line for help and completion only. The `config` module does the actual parsing, by
+/// Redis' rules.
 fn server_command() -> Command {
     let flags = help::FLAGS.iter();
     let flags = flags.map(|(short, name, text)| flag(name, text).short(*short));
@@ -147,7 +148,7 @@ fn adapt_completions(shell: Shell, script: &str) -> String {
 
 fn print_man(arguments: &Arguments) -> Result<(), Failure> {
     let Some(directory) = arguments.value("--dir") else {
-        write_stdout(&render_man_page(named_tool(arguments)).map_err(|error| error.to_string())?);
+        write_stdout(&render_man_page(tool_from_arguments(arguments)).map_err(|error| error.to_string())?);
         return Ok(());
     };
     let write = |name: String, tool| {

@@ -13,6 +13,8 @@
 //! | `check-config` | checks a configuration without starting a node | `check_config/` |
 //! | `help`, `completions`, `man` | document the command line | `manual.rs` |
 //!
+//! The data flow between the modules, for files (first line) and for live servers (second line):
+//!
 //! ```text
 //! input.rs, manifest.rs -> records.rs (aof.rs, json_read.rs) -> prescan.rs, then replay.rs -> loader.rs -> pipeline.rs
 //! servers.rs, dump.rs -> scan.rs -> loader.rs, or -> compare.rs with difference.rs
@@ -22,7 +24,7 @@
 //! - A file is validated to its end before any of it is written to the target.
 //! - Data that cannot be transferred (an *omission*) is counted and reported, and the rest is still transferred. The
 //!   exit status is then not 0 (`outcome.rs`).
-//! - A tool covers every Raft group of a cluster that has several (`groups.rs`), or fails.
+//! - In a cluster with several Raft groups, a tool processes every group (`groups.rs`), or fails.
 //! - A tool's `clap` definition is the one source of its parser, help, completions and man page. The server's own
 //!   arguments follow Redis' rules, which `clap` cannot express; `base/config` parses them.
 //! - All messages go through `output.rs`, which survives a closed pipe and redacts passwords.
@@ -90,9 +92,11 @@ struct Tool {
     run: Run,
 }
 
+/// A tool's main function, by the kind of arguments that it takes.
 enum Run {
+    /// The tool takes the arguments that its `clap` definition has parsed.
     Parsed(fn(&Arguments) -> Result<(), Failure>),
-    /// The tool takes the server's arguments.
+    /// The tool takes the same command line as the server, unparsed.
     ServerArguments(fn(&[String]) -> Result<(), Failure>),
 }
 
@@ -111,9 +115,9 @@ const TOOLS: &[Tool] = &[
     manual::HELP,
 ];
 
-/// Tool names that are never taken as a configuration file. For any other tool, an existing file of the same name wins,
-/// so that adding a tool breaks no server command line.
-const RESERVED_NAMES: [&str; 7] = [
+/// As the first argument, these names always select the tool. Any other tool name is treated as the server's
+/// configuration file if such a file exists, so that adding a tool breaks no existing server command line.
+const RESERVED_TOOL_NAMES: [&str; 7] = [
     "import", "export", "compare", "cutover", "backup", "verify", "restore",
 ];
 
@@ -150,12 +154,12 @@ impl Tool {
 /// meant for the server.
 pub fn run(args: &[String]) -> Option<ExitCode> {
     let (word, rest) = args.split_first()?;
-    output::redact_passwords_of(args);
-    let is_file = !RESERVED_NAMES.contains(&word.as_str()) && is_config_file(word, rest);
+    output::set_arguments_to_redact(args);
+    let is_file = !RESERVED_TOOL_NAMES.contains(&word.as_str()) && is_config_file(word, rest);
     if let Some(tool) = Tool::by_name(word).filter(|_| !is_file) {
         return Some(exit_code(&format!("quorate {word}"), tool.run(rest)));
     }
-    let similar = if is_file { None } else { similar_tool(word) };
+    let similar = if is_file { None } else { suggest_tool_name(word) };
     if let Some(name) = &similar {
         errln!("quorate: no tool or configuration file '{word}'; did you mean '{name}'?");
     }
@@ -191,7 +195,7 @@ fn is_config_file(word: &str, rest: &[String]) -> bool {
 }
 
 /// The tool whose name `word` may be a misspelling of. `None` if `word` is a path or an existing file.
-fn similar_tool(word: &str) -> Option<String> {
+fn suggest_tool_name(word: &str) -> Option<String> {
     let is_file = fs::metadata(word).is_ok_and(|found| !found.is_dir());
     if is_file || word.starts_with('-') || word.contains(['/', '.', ':']) {
         return None;
@@ -202,7 +206,7 @@ fn similar_tool(word: &str) -> Option<String> {
         .subcommands(names)
         .try_get_matches_from(["quorate", word]);
     match parsed.err()?.get(ContextKind::SuggestedSubcommand)? {
-        // The most similar comes last.
+        // `clap` lists the most similar name last.
         ContextValue::Strings(names) => names.last().cloned(),
         _ => None,
     }

@@ -10,16 +10,16 @@ use super::outcome::ALLOW_PARTIAL;
 /// The prefix of the connection options for the source, in a tool that talks to two servers.
 pub const SOURCE_PREFIX: &str = "--source-";
 
-/// Environment variables for passwords. `redis-cli` reads the first too.
+/// Environment variables for passwords. `redis-cli` also reads `REDISCLI_AUTH`.
 pub const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 pub const SOURCE_PASSWORD_ENV: &str = "QUORATE_SOURCE_AUTH";
 
-pub const SERVER_NOTE: &str = "\
+pub const SERVER_ADDRESS_HELP: &str = "\
 A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).";
 
-pub const EXIT_NOTE: &str = "Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
+pub const EXIT_STATUS_HELP: &str = "Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
 
-/// Connection options that take a value: name, value and help.
+/// Connection options that take a value: the name, the placeholder for the value, and the help text.
 const CONNECTION_OPTIONS: [(&str, &str, &str); 7] = [
     ("user", "USER", "ACL user"),
     ("pass", "PASSWORD", "Password"),
@@ -54,18 +54,18 @@ pub fn option(name: &str, value: &str, help: &str) -> Arg {
     option.value_name(value.to_string()).value_hint(hint)
 }
 
-/// `--tls`, `--user` and so on.
+/// The connection options for one server: `--tls`, `--user` and so on.
 pub fn connection_args() -> Vec<Arg> {
     connection_options("--", PASSWORD_ENV, "Connection")
 }
 
-/// Adds the options and notes of a tool that moves data from or to one server.
+/// Adds the options and the help footer of a tool that moves data from or to one server.
 pub fn with_server(command: Command) -> Command {
-    let command = command.arg(allow_partial()).args(connection_args());
-    command.after_help(format!("{SERVER_NOTE}\n\n{EXIT_NOTE}"))
+    let command = command.arg(allow_partial_flag()).args(connection_args());
+    command.after_help(format!("{SERVER_ADDRESS_HELP}\n\n{EXIT_STATUS_HELP}"))
 }
 
-/// As [`with_server`], for a source and a target.
+/// Like [`with_server`], for a tool that connects to both a source and a target server.
 pub fn with_two_servers(command: Command) -> Command {
     let source = connection_options(
         SOURCE_PREFIX,
@@ -73,21 +73,21 @@ pub fn with_two_servers(command: Command) -> Command {
         "Connection to the source",
     );
     with_server(command).args(source).after_help(format!(
-        "{SERVER_NOTE}\nThe source uses the target's certificates unless it has its own.\n\n{EXIT_NOTE}"
+        "{SERVER_ADDRESS_HELP}\nThe source uses the target's certificates unless it has its own.\n\n{EXIT_STATUS_HELP}"
     ))
 }
 
 /// Like [`with_server`], for a tool that only reads files. Connection options are accepted but hidden, because scripts
 /// pass the same ones to every tool.
-pub fn without_server(command: Command) -> Command {
+pub fn with_file_only_options(command: Command) -> Command {
     let unused = connection_args()
         .into_iter()
         .map(|option| option.hide(true));
-    let command = command.arg(allow_partial()).args(unused);
-    command.after_help(EXIT_NOTE)
+    let command = command.arg(allow_partial_flag()).args(unused);
+    command.after_help(EXIT_STATUS_HELP)
 }
 
-fn allow_partial() -> Arg {
+fn allow_partial_flag() -> Arg {
     let help = "Accept omissions: name them, but exit with status 0";
     flag(ALLOW_PARTIAL, help)
 }

@@ -1,4 +1,5 @@
-//! The exit status of a tool: 0 only if nothing was omitted.
+//! The exit status of a tool, and its *omissions*: data that it could not transfer. The status is 0 only if nothing was
+//! omitted, or if `--allow-partial` was given.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -6,19 +7,19 @@ use std::process::ExitCode;
 use super::arguments::Arguments;
 use super::output::errln;
 
-/// The flag that accepts omissions.
+/// The flag that makes a tool exit with status 0 despite omissions.
 pub const ALLOW_PARTIAL: &str = "--allow-partial";
 
 /// The maximum number of examples printed for each reason for an omission.
 const EXAMPLES_MAX: usize = 10;
 
-/// Maximum number of distinct reasons. Error replies may quote a key, so there is no natural bound.
+/// Maximum number of distinct reasons. Error replies may quote a key, so the number would otherwise be unbounded.
 const REASONS_MAX: usize = 100;
 
 /// The length to which a key is truncated in messages.
-const KEY_BYTES_MAX: usize = 128;
+const PRINTED_KEY_BYTES_MAX: usize = 128;
 
-/// Why a tool's status is not 0.
+/// Why a tool's exit status is not 0.
 #[derive(Debug)]
 pub enum Failure {
     /// Status 1: the tool failed, or refused to start.
@@ -26,14 +27,14 @@ pub enum Failure {
     /// Status 3: the tool ran to the end, but left something out.
     Incomplete(String),
     /// Exit with this status. The tool has already printed the reason.
-    Reported(u8),
+    AlreadyReported(u8),
 }
 
 impl Failure {
     pub fn message(&self) -> Option<&str> {
         match self {
             Failure::Error(text) | Failure::Incomplete(text) => Some(text),
-            Failure::Reported(_) => None,
+            Failure::AlreadyReported(_) => None,
         }
     }
 
@@ -41,7 +42,7 @@ impl Failure {
         match self {
             Failure::Error(_) => ExitCode::FAILURE,
             Failure::Incomplete(_) => ExitCode::from(3),
-            Failure::Reported(status) => ExitCode::from(*status),
+            Failure::AlreadyReported(status) => ExitCode::from(*status),
         }
     }
 }
@@ -76,7 +77,7 @@ impl Omissions {
         }
     }
 
-    /// Records a condition once, however often it occurs.
+    /// Records an omission with a count of 1 and no example, unless this reason is already recorded.
     pub fn add_once(&mut self, reason: &str) {
         self.reasons.entry(reason.into()).or_insert((1, Vec::new()));
     }
@@ -103,7 +104,7 @@ impl Omissions {
     /// Prints the omissions, and returns the tool's outcome.
     ///
     /// # Errors
-    /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
+    /// [`Failure::Incomplete`] if there are any omissions, unless [`ALLOW_PARTIAL`] was given.
     pub fn finish(&self, arguments: &Arguments) -> Result<(), Failure> {
         self.print();
         let total: u64 = self.reasons.values().map(|(count, _)| count).sum();
@@ -119,7 +120,7 @@ impl Omissions {
 /// Formats a key for a message: truncated, with control characters and invalid UTF-8 escaped.
 pub fn format_key(db: u64, key: &[u8]) -> String {
     let mut text = String::new();
-    for chunk in key[..key.len().min(KEY_BYTES_MAX)].utf8_chunks() {
+    for chunk in key[..key.len().min(PRINTED_KEY_BYTES_MAX)].utf8_chunks() {
         for character in chunk.valid().chars() {
             match character.is_control() {
                 true => text.extend(character.escape_default()),
@@ -128,6 +129,6 @@ pub fn format_key(db: u64, key: &[u8]) -> String {
         }
         text.push_str(&chunk.invalid().escape_ascii().to_string());
     }
-    let more = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
+    let more = if key.len() > PRINTED_KEY_BYTES_MAX { "..." } else { "" };
     format!("database {db}: '{text}{more}'")
 }

@@ -1,7 +1,7 @@
 //! Standard output and standard error of the tools. Unlike `println!`, nothing here panics.
 //!
-//! A closed pipe ends the output, not the tool: `quorate cutover .. | head -1` must not stop halfway, and the closed
-//! pipe does not affect the exit status.
+//! If a pipe is closed (`EPIPE`), further output is discarded, but the tool keeps running:
+//! `quorate cutover .. | head -1` must not stop halfway. The closed pipe does not affect the exit status.
 
 use std::fmt;
 use std::io::{ErrorKind, Write, stderr, stdout};
@@ -12,7 +12,7 @@ use crate::base::config::redact_arguments;
 /// The command line, whose passwords are redacted from standard error.
 static ARGS: OnceLock<Vec<String>> = OnceLock::new();
 
-/// The first write to standard output that failed, other than on a closed pipe.
+/// The first error from writing to standard output, other than a closed pipe.
 static STDOUT_ERROR: OnceLock<String> = OnceLock::new();
 
 /// `println!` for the tools.
@@ -32,11 +32,11 @@ macro_rules! errln {
 pub(super) use {errln, outln};
 
 /// Remembers the command line for [`redacted`].
-pub fn redact_passwords_of(args: &[String]) {
+pub fn set_arguments_to_redact(args: &[String]) {
     ARGS.get_or_init(|| args.to_vec());
 }
 
-/// The text without the passwords of the command line.
+/// Returns `text` with the passwords given on the command line redacted.
 pub fn redacted(text: &str) -> String {
     redact_arguments(text, ARGS.get().map_or(&[], Vec::as_slice))
 }

@@ -1,5 +1,6 @@
 //! Sends commands to a server in pipelined batches, and collects their errors. In a cluster of several Raft groups,
-//! each command goes to the leader of its key's group.
+//! each command goes to the leader of its key's group. A key whose command is rejected is recorded as an *omission*,
+//! which the tool reports at the end.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -11,14 +12,14 @@ use crate::net::resp::encode_command;
 use crate::net::resp::{Args, Decoded, Decoder, parse_int};
 use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
 
-use super::groups::{Group, local_slots};
+use super::groups::{Group, own_group_slots};
 use super::link::Link;
 use super::outcome::Omissions;
 
 /// Maximum batches in flight: the server runs one while the next is built.
-const IN_FLIGHT_MAX: usize = 2;
+const BATCHES_IN_FLIGHT_MAX: usize = 2;
 
-/// Errors that all later commands would get too.
+/// Error codes that abort the import, because all later commands would fail in the same way.
 const FATAL_ERRORS: &[&str] = &[
     "CLUSTERDOWN",
     "LOADING",
@@ -44,7 +45,8 @@ struct Batch {
     group_batches: Vec<GroupBatch>,
     /// The database that is selected at the start of the batch.
     db: u64,
-    /// The input offset that is confirmed once all replies to the batch have arrived.
+    /// The offset in the input file that becomes `Pipeline::confirmed_offset` once all replies to the batch have
+    /// arrived.
     input_offset: u64,
 }
 
@@ -62,9 +64,9 @@ pub struct Pipeline {
     db: u64,
     batch_db: u64,
     /// For each database tried so far, whether the server has it.
-    databases: BTreeMap<u64, bool>,
-    /// The input offset up to which the server has acknowledged everything. It never passes an omission, so that a
-    /// resumed import reports it again.
+    database_exists: BTreeMap<u64, bool>,
+    /// The offset in the input file up to which the server has acknowledged every command. It stops advancing at the
+    /// first omission, so that a resumed import reports that omission again.
     pub confirmed_offset: u64,
     pub rejected_keys: u64,
     pub omissions: Omissions,
@@ -88,7 +90,7 @@ impl Pipeline {
         };
         let remotes = groups.iter().map(connect).collect::<Result<_, _>>()?;
         let mut pipeline = Pipeline::new(groups, remotes);
-        pipeline.check_groups()?;
+        pipeline.check_group_slots()?;
         Ok(pipeline)
     }
 
@@ -102,7 +104,7 @@ impl Pipeline {
             in_flight: VecDeque::new(),
             db: 0,
             batch_db: 0,
-            databases: BTreeMap::new(),
+            database_exists: BTreeMap::new(),
             confirmed_offset: 0,
             rejected_keys: 0,
             omissions: Omissions::default(),
@@ -113,21 +115,22 @@ impl Pipeline {
         self.groups.len()
     }
 
-    /// Checks that the groups still have their slots, so that a command sent to each has reached all keys.
+    /// Checks that no group's slots have changed since the groups were listed. Only then has a command that was sent to
+    /// every group, such as `FLUSHDB`, covered all keys.
     ///
     /// # Errors
     /// If a group was split, or as [`Pipeline::push`].
-    pub fn check_groups(&mut self) -> Result<(), String> {
-        let infos = self.call_groups(&["INFO", "cluster"])?;
+    pub fn check_group_slots(&mut self) -> Result<(), String> {
+        let infos = self.call_every_group(&["INFO", "cluster"])?;
         let mut groups = self.groups.iter().zip(infos);
         groups.try_for_each(|(group, info)| {
-            local_slots(&Info::from_reply(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
+            own_group_slots(&Info::from_reply(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
         })
     }
 
     /// The index of the group that serves a key.
     #[inline]
-    fn group_of(&self, key: &[u8]) -> usize {
+    fn group_index_for_key(&self, key: &[u8]) -> usize {
         if self.groups.len() == 1 {
             return 0;
         }
@@ -145,21 +148,22 @@ impl Pipeline {
             return Ok(true);
         }
         let select = ["SELECT", &db.to_string()];
-        match self.databases.get(&db) {
+        match self.database_exists.get(&db) {
             Some(false) => {}
             Some(true) => {
                 self.db = db;
                 (0..self.groups.len()).for_each(|group| self.append(group, &select));
             }
-            // Not pipelined: after a refusal, the next commands would run in another database.
+            // The first `SELECT` of a database is not pipelined: if it failed, the next commands would run in the wrong
+            // database.
             None => {
-                let replies = self.call_groups(&select)?.into_iter();
+                let replies = self.call_every_group(&select)?.into_iter();
                 let accepted = replies.filter_map(|reply| reply.into_result().ok()).count();
                 let exists = accepted == self.groups.len();
                 if accepted > 0 && !exists {
                     return Err(format!("SELECT {db} failed in some groups"));
                 }
-                self.databases.insert(db, exists);
+                self.database_exists.insert(db, exists);
                 if exists {
                     (self.db, self.batch_db) = (db, db);
                 }
@@ -188,19 +192,20 @@ impl Pipeline {
     ) -> Result<Reply, String> {
         self.flush()?;
         let reply = self.clients[group].call(args);
-        reply.map_err(|error| self.groups[group].add_context(connection_lost(error)))
+        reply.map_err(|error| self.groups[group].add_context(connection_lost_error(error)))
     }
 
     /// As [`Pipeline::call`], in every group.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
-    pub fn call_groups<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Vec<Reply>, String> {
+    pub fn call_every_group<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Vec<Reply>, String> {
         let groups = 0..self.groups.len();
         groups.map(|group| self.call_group(group, args)).collect()
     }
 
-    /// As [`Pipeline::call`], for several commands in one round trip. Each is a name and a key.
+    /// As [`Pipeline::call`], for several commands in one round trip. Each consists of a command name and a key, and
+    /// goes to that key's group.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
@@ -211,14 +216,14 @@ impl Pipeline {
         self.flush()?;
         let (mut requests, mut order) = (vec![Vec::new(); self.groups.len()], Vec::new());
         for words in commands {
-            let group = self.group_of(words[1]);
+            let group = self.group_index_for_key(words[1]);
             encode_command(&words, &mut requests[group]);
             order.push(group);
         }
         for (remote, requests) in self.clients.iter_mut().zip(requests) {
-            remote.send(&requests).map_err(connection_lost)?;
+            remote.send(&requests).map_err(connection_lost_error)?;
         }
-        let reply = |group: usize| self.clients[group].read_reply().map_err(connection_lost);
+        let reply = |group: usize| self.clients[group].read_reply().map_err(connection_lost_error);
         order.into_iter().map(reply).collect()
     }
 
@@ -229,7 +234,7 @@ impl Pipeline {
     /// If the connection fails, or the server replies with one of the `FATAL_ERRORS`.
     #[inline]
     pub fn push<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<(), String> {
-        self.append(self.group_of(args[1].as_ref()), args);
+        self.append(self.group_index_for_key(args[1].as_ref()), args);
         match self.batch_bytes < RDB_PART_BYTES {
             true => Ok(()),
             false => self.send(),
@@ -238,14 +243,14 @@ impl Pipeline {
 
     #[inline]
     fn append<A: AsRef<[u8]>>(&mut self, group: usize, args: &[A]) {
-        let part = &mut self.group_batches[group];
-        let before = part.bytes.len();
-        encode_command(args, &mut part.bytes);
-        part.command_count += 1;
-        self.batch_bytes += part.bytes.len() - before;
+        let group_batch = &mut self.group_batches[group];
+        let before = group_batch.bytes.len();
+        encode_command(args, &mut group_batch.bytes);
+        group_batch.command_count += 1;
+        self.batch_bytes += group_batch.bytes.len() - before;
     }
 
-    /// Records that all input up to this offset was pushed.
+    /// Records that the commands for all input up to this file offset have been queued.
     #[inline]
     pub fn set_input_offset(&mut self, position: u64) {
         self.input_offset = position;
@@ -272,12 +277,12 @@ impl Pipeline {
             db: std::mem::replace(&mut self.batch_db, self.db),
             input_offset: self.input_offset,
         };
-        for (group, part) in batch.group_batches.iter().enumerate() {
-            let sent = self.clients[group].send(&part.bytes);
-            sent.map_err(|error| self.groups[group].add_context(connection_lost(error)))?;
+        for (group, group_batch) in batch.group_batches.iter().enumerate() {
+            let sent = self.clients[group].send(&group_batch.bytes);
+            sent.map_err(|error| self.groups[group].add_context(connection_lost_error(error)))?;
         }
         self.in_flight.push_back(batch);
-        match self.in_flight.len() > IN_FLIGHT_MAX {
+        match self.in_flight.len() > BATCHES_IN_FLIGHT_MAX {
             true => self.read_replies(),
             false => Ok(()),
         }
@@ -287,10 +292,10 @@ impl Pipeline {
         let Some(batch) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        for (group, part) in batch.group_batches.iter().enumerate() {
-            let errors = self.read_errors(group, part.command_count);
+        for (group, group_batch) in batch.group_batches.iter().enumerate() {
+            let errors = self.read_errors(group, group_batch.command_count);
             let errors = errors.map_err(|reason| self.groups[group].add_context(reason))?;
-            self.record_errors(part, batch.db, &errors)?;
+            self.record_errors(group_batch, batch.db, &errors)?;
         }
         if self.omissions.is_empty() {
             self.confirmed_offset = batch.input_offset;
@@ -302,7 +307,7 @@ impl Pipeline {
     fn read_errors(&mut self, group: usize, count: usize) -> Result<Vec<(usize, String)>, String> {
         let mut errors = Vec::new();
         for index in 0..count {
-            let Some(error) = self.clients[group].skip_reply().map_err(connection_lost)? else {
+            let Some(error) = self.clients[group].skip_reply().map_err(connection_lost_error)? else {
                 continue;
             };
             if FATAL_ERRORS.iter().any(|code| error.starts_with(code)) {
@@ -313,14 +318,15 @@ impl Pipeline {
         Ok(errors)
     }
 
-    /// Records the keys of rejected commands as omissions. `errors` has indexes into `part`, which starts in `db`.
+    /// Records the keys of rejected commands as omissions. `errors` has the indexes of those commands in `group_batch`.
+    /// `db` is the database that is selected at the start of the batch.
     fn record_errors(
         &mut self,
-        part: &GroupBatch,
+        group_batch: &GroupBatch,
         mut db: u64,
         errors: &[(usize, String)],
     ) -> Result<(), String> {
-        let (mut decoder, mut rest) = (Decoder::default(), &part.bytes[..]);
+        let (mut decoder, mut rest) = (Decoder::default(), &group_batch.bytes[..]);
         let mut errors = errors.iter().peekable();
         for index in 0.. {
             let Some((_, next)) = errors.peek() else {
@@ -348,6 +354,6 @@ impl Pipeline {
     }
 }
 
-fn connection_lost(error: io::Error) -> String {
+fn connection_lost_error(error: io::Error) -> String {
     format!("connection lost: {error}")
 }

@@ -1,4 +1,5 @@
-//! The first pass of an import: validates the files completely, and finds the keys that their commands touch.
+//! The first pass of an import: validates the files completely, and finds the keys that their AOF commands touch. The
+//! *snapshot* is the RDB data that precedes those commands.
 
 use foldhash::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,13 +23,14 @@ use super::records::{InputRecord, each_record};
 #[derive(Default)]
 pub struct Prescan {
     pub total_bytes: u64,
-    /// The auxiliary fields of the file for which [`Prescan::is_catalog_source`] is true.
+    /// The RDB auxiliary fields of the file for which [`Prescan::is_metadata_source`] is true.
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The slot ranges to import from each file, in order. A single group's snapshot or a partial export covers only
-    /// some slots.
+    /// The slot ranges to import from each file, in order. A single Raft group's snapshot or a partial export covers
+    /// only some slots.
     pub slots: Vec<Vec<SlotRange>>,
+    /// Whether any file contains AOF commands.
     pub has_commands: bool,
-    /// Set if the last file is truncated.
+    /// The error message, if the last file is truncated.
     pub truncation: Option<String>,
     /// The databases that a `FLUSHDB` or `FLUSHALL` empties.
     pub flushed_databases: [bool; DATABASES],
@@ -36,9 +38,10 @@ pub struct Prescan {
     /// Hashes of the keys that commands name, in any database.
     touched_keys: HashSet<u64>,
     /// Whether some command determines its keys only at run time, as scripts and `SORT .. BY` do.
-    touches_any_key: bool,
-    /// For each database, which database of the snapshot it holds after all `SWAPDB`s. `None` after a flush.
-    origins: [Option<usize>; DATABASES],
+    may_touch_any_key: bool,
+    /// For each database, the snapshot database whose keys it holds after all `SWAPDB`s. `None` if they were flushed.
+    db_origins: [Option<usize>; DATABASES],
+    /// The database that the AOF has selected.
     db: u64,
 }
 
@@ -49,7 +52,7 @@ impl Prescan {
     /// If a file is corrupt.
     pub fn scan(inputs: &[Input]) -> Result<Prescan, String> {
         let mut prescan = Prescan {
-            origins: std::array::from_fn(Some),
+            db_origins: std::array::from_fn(Some),
             ..Prescan::default()
         };
         let (mut progress, mut records) = (Progress::start("checking", 0), 0);
@@ -61,7 +64,7 @@ impl Prescan {
             let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotRange::ALL);
             let mut missing = Vec::new();
             prescan.total_bytes += each_record(input, &mut |record, offset| {
-                records += u64::from(record.is_counted());
+                records += u64::from(record.counts_toward_progress());
                 progress.update(records, prescan.total_bytes + offset);
                 match record {
                     InputRecord::Item(..) if prescan.has_commands => {
@@ -78,7 +81,7 @@ impl Prescan {
                     }
                     InputRecord::Item(..) => prescan.has_snapshot = true,
                     InputRecord::NoChecksum => has_checksum = false,
-                    InputRecord::NoFormat => {}
+                    InputRecord::NoFormatVersion => {}
                     InputRecord::Command(args) => prescan.record_command(args),
                     InputRecord::Truncated(reason) => {
                         prescan.truncation =
@@ -89,7 +92,7 @@ impl Prescan {
             })?;
             let held = common_slots(slots, input.slots).map(|held| subtract_slots(held, &missing));
             prescan.slots.push(held.unwrap_or_default());
-            if !aux.is_empty() && prescan.is_catalog_source(prescan.slots.len() - 1) {
+            if !aux.is_empty() && prescan.is_metadata_source(prescan.slots.len() - 1) {
                 prescan.aux = aux;
             }
             if !has_checksum {
@@ -100,9 +103,9 @@ impl Prescan {
         Ok(prescan)
     }
 
-    /// Whether to import the functions, users and settings of the file with this index. With one file per group, only
-    /// the first group's are authoritative.
-    pub fn is_catalog_source(&self, file: usize) -> bool {
+    /// Whether to import the functions, users and settings of the file with this index. With one file per Raft group,
+    /// only the first group's are authoritative.
+    pub fn is_metadata_source(&self, file: usize) -> bool {
         let start = |held: &[SlotRange]| held.first().map_or(u16::MAX, |slots| slots.start);
         let first_slot = start(&self.slots[file]);
         self.slots.iter().all(|other| first_slot <= start(other))
@@ -118,23 +121,23 @@ impl Prescan {
         match spec.name {
             "select" => self.db = number(1),
             "flushall" => {
-                (self.flushed_databases, self.origins) = ([true; DATABASES], [None; DATABASES])
+                (self.flushed_databases, self.db_origins) = ([true; DATABASES], [None; DATABASES])
             }
             "flushdb" => {
                 if let Some(db) = known(self.db) {
-                    (self.flushed_databases[db], self.origins[db]) = (true, None);
+                    (self.flushed_databases[db], self.db_origins[db]) = (true, None);
                 }
             }
             "swapdb" => {
                 if let Some((one, other)) = known(number(1)).zip(known(number(2))) {
-                    self.origins.swap(one, other);
+                    self.db_origins.swap(one, other);
                 }
             }
-            _ if self.has_snapshot && !self.touches_any_key => {
+            _ if self.has_snapshot && !self.may_touch_any_key => {
                 let scope = spec.for_each_key(args, |at| {
                     self.touched_keys.insert(xxh3_64(args.get(at)));
                 });
-                self.touches_any_key = scope != KeyScope::Named || runs_script(spec);
+                self.may_touch_any_key = scope != KeyScope::Named || runs_script(spec);
             }
             _ => {}
         }
@@ -145,17 +148,17 @@ impl Prescan {
     pub fn is_touched_by_aof(&self, db: u64, key: &[u8]) -> bool {
         self.has_commands
             && db < DATABASES as u64
-            && (self.touches_any_key || self.touched_keys.contains(&xxh3_64(key)))
+            && (self.may_touch_any_key || self.touched_keys.contains(&xxh3_64(key)))
     }
 
     /// The database, after all `SWAPDB`s, of a snapshot key that no AOF command touches. `None` if it is flushed.
     #[inline]
-    pub fn destination(&self, db: u64) -> Option<u64> {
+    pub fn destination_db(&self, db: u64) -> Option<u64> {
         if !self.has_commands || db >= DATABASES as u64 {
             return Some(db);
         }
-        let mut origins = self.origins.iter();
-        origins
+        let mut db_origins = self.db_origins.iter();
+        db_origins
             .position(|origin| *origin == Some(db as usize))
             .map(|db| db as u64)
     }

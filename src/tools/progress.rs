@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::output::{self, errln};
 
-/// Update intervals for a terminal and for a file.
+/// How often progress is printed if standard error is a terminal, and if it is not.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ impl Progress {
         }
     }
 
-    /// Like [`Progress::update`], for a caller that works in batches.
+    /// Like [`Progress::update`], but checks the time on every call, for a caller that works in batches.
     pub fn update_batch(&mut self, keys: u64, bytes: u64) {
         let interval = if self.is_terminal {
             REDRAW_INTERVAL

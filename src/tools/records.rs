@@ -1,4 +1,4 @@
-//! Reads the records of an input file in any format: RDB, AOF, both in one, or JSON lines.
+//! Reads the records of an input file in any format: RDB, AOF, AOF with an RDB preamble, or JSON lines.
 
 use std::io::{Cursor, Read};
 
@@ -15,20 +15,20 @@ const EOF_MARK_BYTES: usize = 40;
 /// One element of an input file.
 pub enum InputRecord<'p> {
     Item(Item<'p>, Dialect),
-    /// A command, its name first. The commands of a transaction appear only if it is complete.
+    /// An AOF command, as its name and arguments. The commands of a transaction appear only if it is complete.
     Command(Args<'p>),
     /// The file ends too early, but the preceding records are usable. The text describes the truncation.
     Truncated(&'p str),
-    /// The RDB file that has just ended has no checksum.
+    /// Follows the last item of an RDB file that has no checksum.
     NoChecksum,
-    /// The JSON lines that have just ended do not state their format.
-    NoFormat,
+    /// Follows the last item of a JSON lines file that has no format version.
+    NoFormatVersion,
 }
 
 impl InputRecord<'_> {
     /// Whether the progress output counts this record: true for keys and commands.
     #[inline]
-    pub fn is_counted(&self) -> bool {
+    pub fn counts_toward_progress(&self) -> bool {
         match self {
             InputRecord::Item(Item::Entry(entry), _) => !entry.is_continuation,
             record => matches!(record, InputRecord::Command(_)),
@@ -42,7 +42,7 @@ pub type RecordVisitor<'e> = dyn FnMut(InputRecord<'_>, u64) -> Result<(), Strin
 /// Calls `visit` with every record of a file. Returns the file's length after decompression.
 ///
 /// # Errors
-/// If the file is corrupt (with the offset), or `visit` fails.
+/// If the file is corrupt (the message has the offset), or `visit` fails.
 pub fn each_record(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let mut is_visitor_error = false;
     let read = read_records(input, &mut |record, offset| {

@@ -21,11 +21,12 @@ const RELATIVE_TTL_COMMANDS: [&str; 9] = [
     "set", "expire", "pexpire", "setex", "psetex", "getex", "msetex", "increx", "restore",
 ];
 
-/// A private keyspace, and the database that the AOF has selected.
+/// The state of a replay: an in-memory keyspace, the catalog (function libraries and settings), and the database that
+/// the AOF has selected.
 pub struct Replay {
     keyspace: Keyspace,
     catalog: Arc<Catalog>,
-    sink: ChangeSink,
+    change_sink: ChangeSink,
     db: u64,
     now_ms: u64,
     key_version: u64,
@@ -40,14 +41,14 @@ impl Replay {
         Ok(Replay {
             keyspace: Keyspace::new(rand::random()),
             catalog: Arc::new(catalog),
-            sink: ChangeSink::default(),
+            change_sink: ChangeSink::default(),
             db: 0,
             now_ms: clock::now_ms(),
             key_version: 0,
         })
     }
 
-    /// Each file of an AOF begins in database 0.
+    /// Selects database 0, in which each file of a multi-part AOF begins.
     pub fn start_file(&mut self) {
         self.db = 0;
     }
@@ -61,7 +62,7 @@ impl Replay {
         let value = value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))?;
         if entry.is_continuation {
             return emit_append_commands(entry.key, &value, &mut |words| {
-                self.run_words(entry.db, words)
+                self.run_argv(entry.db, words)
             });
         }
         self.with_context(entry.db, 0, |context| {
@@ -72,13 +73,14 @@ impl Replay {
 
     /// Loads a function library of the snapshot.
     pub fn load_library(&mut self, code: &[u8], loader: &mut Loader) {
-        if let Err(error) = self.run_words(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
+        if let Err(error) = self.run_argv(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
             let reason = format!("function library that does not load: {error}");
             loader.omissions().add(&reason, String::new);
         }
     }
 
-    /// Replays a command. A failure is an omission, because Redis logs only commands that succeeded.
+    /// Replays a command. A failure is reported as omitted data, because Redis writes only successful commands to an
+    /// AOF.
     pub fn apply_command(&mut self, args: Args<'_>, loader: &mut Loader) {
         let is = |name| args.is(0, name);
         if is("select") {
@@ -86,7 +88,7 @@ impl Replay {
             self.db = db.map_or(u64::MAX, |db| db as u64);
             return;
         }
-        if is_ignored(args) {
+        if is_ignored_command(args) {
             return;
         }
         let is_global = ["flushall", "swapdb", "function", "script"]
@@ -101,17 +103,17 @@ impl Replay {
         }
     }
 
-    fn run_words<W: AsRef<[u8]>>(&mut self, db: u64, words: &[W]) -> Result<(), String> {
+    fn run_argv<W: AsRef<[u8]>>(&mut self, db: u64, words: &[W]) -> Result<(), String> {
         self.run(db, OwnedArgs::new(words).args())
     }
 
     fn run(&mut self, db: u64, args: Args<'_>) -> Result<(), String> {
-        let spec = resolve_logged(db, args)?;
+        let spec = resolve_aof_command(db, args)?;
         let has_options = spec.name != "set" || args.len() > 3;
         if has_options && RELATIVE_TTL_COMMANDS.contains(&spec.name) {
             let words: Vec<&[u8]> = args.iter_from(0).collect();
             if let Some(words) = with_absolute_expiry(&words, self.now_ms) {
-                return self.run_words(db, &words);
+                return self.run_argv(db, &words);
             }
         }
         let now_ms = if needs_clock(spec, args) {
@@ -139,7 +141,7 @@ impl Replay {
             catalog: &self.catalog,
             changed_catalog: &mut changed_catalog,
             user: None,
-            sink: &mut self.sink,
+            sink: &mut self.change_sink,
             db: db as usize,
             now_ms,
             expiry_cutoff_ms: 0,
@@ -178,16 +180,16 @@ impl Replay {
 }
 
 /// Whether the command is one that changes no data but occurs in a saved replication stream.
-pub fn is_ignored(args: Args<'_>) -> bool {
+pub fn is_ignored_command(args: Args<'_>) -> bool {
     let names = ["ping", "echo", "replconf", "publish", "spublish"];
     names.iter().any(|name| args.is(0, name))
 }
 
-/// Looks up a command of an AOF.
+/// Looks up an AOF command in the command table.
 ///
 /// # Errors
 /// If the command cannot be replayed.
-pub fn resolve_logged(db: u64, args: Args<'_>) -> Result<&'static Spec, String> {
+pub fn resolve_aof_command(db: u64, args: Args<'_>) -> Result<&'static Spec, String> {
     if db >= DATABASES as u64 {
         return Err(format!("command for database {db}; there are {DATABASES}"));
     }
@@ -203,7 +205,8 @@ pub fn resolve_logged(db: u64, args: Args<'_>) -> Result<&'static Spec, String> 
     })
 }
 
-/// Whether a command needs the current time. All others run at time 0, when nothing has expired.
+/// Whether a command needs the current time. All other commands run with the clock at 0, so that no key or field counts
+/// as expired.
 fn needs_clock(spec: &Spec, args: Args<'_>) -> bool {
     match spec.name {
         "hexpire" | "hpexpire" => true,

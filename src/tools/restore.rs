@@ -18,7 +18,7 @@ use crate::storage::log::directory::replace_file;
 
 use super::arguments::Arguments;
 use super::filter::Filter;
-use super::import::{AuxFields, Source, TIMEOUT, into_directory};
+use super::import::{AuxFields, Source, TIMEOUT, import_into_directory};
 use super::loader::Loader;
 use super::options::{option, positional, with_server};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
@@ -39,7 +39,7 @@ With --slots, only the keys of those slots are restored, each from the newest ba
     run: Run::Parsed(run),
 };
 
-/// Extensions that mark a path in a bucket as a file.
+/// Extensions by which an S3 path is recognized as a file rather than a folder.
 const FILE_EXTENSIONS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
 fn define(command: Command) -> Command {
@@ -71,17 +71,17 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         let files = if backups.len() == 1 {
             1
         } else {
-            source.slots().len()
+            source.slots_per_file().len()
         };
-        let held = source.slots()[..files].concat();
-        check_coverage(&held, wanted.unwrap_or_default(), arguments)?;
+        let held = source.slots_per_file()[..files].concat();
+        check_slot_coverage(&held, wanted.unwrap_or_default(), arguments)?;
         Ok((source, Filter::from_arguments(arguments)?))
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (None, Some(directory)) => {
             let recorded = wanted.filter(|_| !arguments.has(ALLOW_PARTIAL));
-            into_directory(arguments, &open, directory, &|target, aux, omissions| {
-                recorded.map_or(Ok(()), |slots| record_slots(directory, slots))?;
+            import_into_directory(arguments, &open, directory, &|target, aux, omissions| {
+                recorded.map_or(Ok(()), |slots| record_restored_slots(directory, slots))?;
                 apply_metadata(target, aux, omissions)
             })
         }
@@ -93,7 +93,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let loaded = source.load(arguments, Loader::new(pipeline, filter)?, None);
             let mut omissions =
                 loaded.map_err(|reason| format!("{reason}, after FLUSHALL in every group"))?;
-            apply_metadata(&target, source.aux(), &mut omissions)?;
+            apply_metadata(&target, source.aux_fields(), &mut omissions)?;
             omissions.finish(arguments)
         }
         _ => Err("exactly one of --dir and --to is required; see --help".into()),
@@ -101,8 +101,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Records the restored slots in the directory, so that `--cluster-recover --as-group` can check that they match the
-/// group's.
-fn record_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
+/// slots of the group being recovered.
+fn record_restored_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
     let text = slots.to_string();
     replace_file(Path::new(directory), RESTORED_SLOTS_FILE, text.as_bytes())
         .map_err(|error| format!("{directory}: {error}"))
@@ -124,7 +124,7 @@ fn requested_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
 }
 
 /// Checks that the backups' slot ranges (`held`) cover every `wanted` slot exactly once.
-fn check_coverage(
+fn check_slot_coverage(
     held: &[SlotRange],
     wanted: SlotRange,
     arguments: &Arguments,
@@ -154,7 +154,7 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
         if !pipeline.select(db)? {
             continue;
         }
-        for size in pipeline.call_groups(&["DBSIZE"])? {
+        for size in pipeline.call_every_group(&["DBSIZE"])? {
             if size.into_result()?.as_int() != Some(0) {
                 return Err(format!(
                     "database {db} is not empty; nothing was restored. `quorate import` adds to a cluster's keys"
@@ -162,7 +162,7 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
             }
         }
     }
-    pipeline.check_groups()
+    pipeline.check_group_slots()
 }
 
 /// Resolves an argument to the file it names, or to the newest backups in a folder, with the slots to load from each.
@@ -201,6 +201,7 @@ fn locate_backups(
     Ok(newest.files.into_iter().map(part).collect())
 }
 
+/// Applies the backup's cluster-wide settings and ACL users to the target.
 fn apply_metadata(
     target: &Endpoint,
     aux: &AuxFields,
@@ -217,10 +218,10 @@ fn apply_metadata(
         // Only cluster-wide settings are accepted: a backup must not be able to set a path, for example.
         let refused = match known.find(|(known, _)| known.as_bytes() == name) {
             None => Some("this build has no such cluster-wide setting".into()),
-            // Setting the default explicitly would override the limit derived from the members' memory.
+            // Skip the default value: setting it explicitly would override the limit derived from the members' memory.
             Some(("script-max-memory", default)) if default.as_bytes() == value => None,
-            Some((_, default)) if has_setting(node, name, value, &default)? => None,
-            Some(_) => call_for_error(node, &[b"CONFIG", b"SET", name, value])?,
+            Some((_, default)) if setting_has_value(node, name, value, &default)? => None,
+            Some(_) => call_and_get_error(node, &[b"CONFIG", b"SET", name, value])?,
         };
         if let Some(error) = refused {
             omissions.add("setting", || format!("{}: {error}", name.escape_ascii()));
@@ -233,10 +234,10 @@ fn apply_metadata(
         let reset = [&b"ACL"[..], b"SETUSER", name, b"reset"];
         let rules = rules.split(|byte| *byte == b' ');
         let command: Vec<&[u8]> = reset.into_iter().chain(rules).collect();
-        if let Some(error) = call_for_error(node, &command)? {
+        if let Some(error) = call_and_get_error(node, &command)? {
             // The rules were rejected, so disable the user. Otherwise the default user would keep a new node's
             // unrestricted access.
-            if let Some(error) = call_for_error(node, &reset)? {
+            if let Some(error) = call_and_get_error(node, &reset)? {
                 let name = name.escape_ascii();
                 return Err(format!(
                     "the keys are restored, but user {name} is not: {error}"
@@ -254,7 +255,7 @@ fn apply_metadata(
     Ok(())
 }
 
-fn has_setting(
+fn setting_has_value(
     node: &mut Pipeline,
     name: &[u8],
     value: &[u8],
@@ -262,12 +263,12 @@ fn has_setting(
 ) -> Result<bool, String> {
     Ok(match node.call(&[b"CONFIG", &b"GET"[..], name])? {
         Reply::Error(_) => false,
-        // A release that lacks the setting behaves as with its default.
+        // A server that does not know the setting behaves as if it had the default value.
         pair => pair.items().get(1).map_or(default.as_bytes(), Reply::bytes) == value,
     })
 }
 
 /// Runs a command, and returns its error reply if it has one.
-fn call_for_error(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
+fn call_and_get_error(node: &mut Pipeline, command: &[&[u8]]) -> Result<Option<String>, String> {
     Ok(node.call(command)?.into_result().err())
 }

@@ -20,7 +20,7 @@ const RDB_TYPE_MODULE: u8 = 7;
 ///
 /// # Errors
 /// If a connection or the loader fails.
-pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
+pub fn copy_live_server(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
     errln!(
         "copying {} with SCAN and DUMP. This is not a point-in-time copy: writes made meanwhile may be missed. \
          Stop the writers first, or check with `quorate compare` afterwards.",
@@ -77,7 +77,8 @@ fn load_dump(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<()
     let Some((kind, value)) = content.split_first().filter(is_special) else {
         return loader.load_entry(&entry, dialect);
     };
-    // Wrap the dump as a one-key RDB file: the file reader splits a large collection, and identifies a module.
+    // Wrap the dump as a one-key RDB file: the RDB reader splits a large collection into chunks, and names the module
+    // of a module value.
     let mut header = match dialect {
         Dialect::Redis => format!("REDIS{REDIS_VERSION_MAX:04}").into_bytes(),
         Dialect::Valkey => format!("VALKEY{VALKEY_VERSION_MAX:03}").into_bytes(),

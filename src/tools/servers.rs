@@ -1,5 +1,6 @@
 //! Reads the keys of a live server, or of all masters of a Redis Cluster or of a quorate cluster with several Raft
-//! groups, with ordinary commands.
+//! groups, with ordinary commands. Data that cannot be read is recorded as an *omission*, which the tool reports at the
+//! end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,13 +12,13 @@ use crate::net::resp::encode_command;
 use crate::net::resp_client::{Endpoint, Info, Reply};
 
 use super::dump::{Dump, FetchResult};
-use super::groups::local_slots;
+use super::groups::own_group_slots;
 use super::link::{Link, SlotOwner};
 use super::outcome::Omissions;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Keys per round trip, initially and at most, and the target size of their values.
+/// The initial and the maximum number of keys per round trip, and the target total size of their values.
 const BATCH_KEYS_INITIAL: usize = 8;
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES: usize = 4 << 20;
@@ -29,19 +30,20 @@ type Libraries = BTreeMap<String, Vec<u8>>;
 
 /// A standalone server, or the masters of a cluster.
 pub struct Servers {
+    /// The server named on the command line.
     seed: Endpoint,
     masters: Vec<Master>,
-    /// Empty for a standalone server.
-    ranges: Vec<SlotOwner>,
-    /// The index of each slot's master.
-    owners: Vec<Option<usize>>,
-    batch_keys: usize,
+    /// The cluster's slot ranges with their masters. Empty for a standalone server.
+    slot_ranges: Vec<SlotOwner>,
+    /// For each slot, the index of its master in `masters`.
+    slot_owners: Vec<Option<usize>>,
+    keys_per_batch: usize,
 }
 
 struct Master {
     link: Link,
     db: u64,
-    /// `PEXPIRETIME` requires Redis 7.0.
+    /// Whether the server supports `PEXPIRETIME`, which was added in Redis 7.0.
     has_pexpiretime: bool,
 }
 
@@ -72,18 +74,18 @@ impl Servers {
         let mut servers = Servers {
             seed: seed.clone(),
             masters: Vec::new(),
-            ranges: Vec::new(),
-            owners: vec![Some(0); SLOTS],
-            batch_keys: BATCH_KEYS_INITIAL,
+            slot_ranges: Vec::new(),
+            slot_owners: vec![Some(0); SLOTS],
+            keys_per_batch: BATCH_KEYS_INITIAL,
         };
         let info = Info::from_reply(&first.link.call(&["INFO", "cluster"])?);
         if !first.link.is_cluster_node(info.is_cluster())? {
             servers.masters.push(first);
             return Ok(servers);
         }
-        servers.ranges = first.link.slot_ranges(seed)?;
-        servers.owners.fill(None);
-        for (start, end, host, port) in &servers.ranges {
+        servers.slot_ranges = first.link.slot_ranges(seed)?;
+        servers.slot_owners.fill(None);
+        for (start, end, host, port) in &servers.slot_ranges {
             let mut known = servers.masters.iter();
             let index = known.position(|master| {
                 (&master.link.endpoint.host, master.link.endpoint.port) == (host, *port)
@@ -97,7 +99,7 @@ impl Servers {
                     ..seed.clone()
                 })?);
             }
-            servers.owners[*start..=*end].fill(Some(index));
+            servers.slot_owners[*start..=*end].fill(Some(index));
         }
         match servers.masters.is_empty() {
             true => Err(format!("{seed}: no slot of the cluster has a master")),
@@ -106,7 +108,7 @@ impl Servers {
     }
 
     pub fn describe(&self) -> String {
-        match self.ranges.is_empty() {
+        match self.slot_ranges.is_empty() {
             true => self.seed.to_string(),
             false => format!(
                 "the cluster of {} ({} masters)",
@@ -122,7 +124,7 @@ impl Servers {
     /// If a connection fails.
     pub fn check_coverage(&mut self, omissions: &mut Omissions) -> Result<(), String> {
         let (seed, mut problems) = (&self.seed, BTreeSet::new());
-        if self.ranges.is_empty() {
+        if self.slot_ranges.is_empty() {
             let link = &mut self.masters[0].link;
             let info = Info::from_reply(&link.call(&["INFO", "cluster"])?);
             if link.is_cluster_node(info.is_cluster())? {
@@ -130,16 +132,16 @@ impl Servers {
             }
             return Ok(());
         }
-        let unassigned = self.owners.iter().filter(|owner| owner.is_none()).count();
+        let unassigned = self.slot_owners.iter().filter(|owner| owner.is_none()).count();
         if unassigned > 0 {
             problems.insert(format!("{unassigned} slots have no master"));
         }
         for (index, master) in self.masters.iter_mut().enumerate() {
             // A quorate node knows of its own group's split before the other groups do.
-            let local = local_slots(&Info::from_reply(&master.link.call(&["INFO", "cluster"])?));
-            let mut owners = (0..).zip(&self.owners);
+            let local = own_group_slots(&Info::from_reply(&master.link.call(&["INFO", "cluster"])?));
+            let mut slot_owners = (0..).zip(&self.slot_owners);
             if local.is_some_and(|local| {
-                owners.any(|(slot, owner)| local.contains(slot) != (*owner == Some(index)))
+                slot_owners.any(|(slot, owner)| local.contains(slot) != (*owner == Some(index)))
             }) {
                 problems.insert("slots have changed their master".into());
             }
@@ -148,7 +150,7 @@ impl Servers {
                 problems.insert("slots are being migrated".into());
             }
         }
-        if self.masters[0].link.slot_ranges(seed)? != self.ranges {
+        if self.masters[0].link.slot_ranges(seed)? != self.slot_ranges {
             problems.insert("slots have changed their master".into());
         }
         for problem in problems {
@@ -183,7 +185,8 @@ impl Servers {
             let text = info.as_ref().map(Reply::text).unwrap_or_default();
             let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
             let listed: BTreeSet<u64> = text.lines().filter_map(number).collect();
-            // A follower's INFO may lag behind its reads, so the usual databases are always probed.
+            // A follower's INFO may lag behind its reads, so the first `DATABASES` databases are probed even if INFO
+            // does not list them.
             let probed = if info.is_some() {
                 DATABASES as u64
             } else {
@@ -260,12 +263,12 @@ impl Servers {
     /// If `SCAN` is refused, or a connection fails.
     pub fn next_keys(&mut self, scan: &mut Scan<'_>) -> Result<Option<Vec<Vec<u8>>>, String> {
         let Some(master) = self.masters.get_mut(scan.master_index) else {
-            self.batch_keys = BATCH_KEYS_INITIAL;
+            self.keys_per_batch = BATCH_KEYS_INITIAL;
             return Ok(None);
         };
         let (mut keys, mut cursor) = (Vec::new(), "0".to_string());
         if master.select(scan.db)? {
-            let count = self.batch_keys.to_string();
+            let count = self.keys_per_batch.to_string();
             let mut words = vec!["SCAN", &scan.cursor, "COUNT", &count];
             words.extend(scan.pattern.iter().flat_map(|pattern| ["MATCH", pattern]));
             let page = master.link.call(&words)?;
@@ -280,7 +283,7 @@ impl Servers {
             cursor = next.text();
         }
         // `fetch` shrinks the batch again if the values are large.
-        self.batch_keys = (self.batch_keys * 2).min(BATCH_KEYS_MAX);
+        self.keys_per_batch = (self.keys_per_batch * 2).min(BATCH_KEYS_MAX);
         (scan.scanned_keys, scan.cursor) = (scan.scanned_keys + keys.len() as u64, cursor);
         if scan.cursor == "0" || scan.scanned_keys >= scan.keys_max {
             (scan.master_index, scan.cursor, scan.scanned_keys) =
@@ -297,7 +300,7 @@ impl Servers {
         let mut found = vec![false; keys.len()];
         self.for_each_master(db, keys, |master, indexes| {
             let replies =
-                master.call_each(&["EXISTS"], indexes.iter().map(|index| &keys[*index]))?;
+                master.call_for_each_key(&["EXISTS"], indexes.iter().map(|index| &keys[*index]))?;
             for (index, reply) in indexes.iter().zip(replies) {
                 found[*index] = reply.as_int() == Some(1);
             }
@@ -320,7 +323,7 @@ impl Servers {
                 "PTTL"
             };
             let replies =
-                master.call_each(&["DUMP", expiry], indexes.iter().map(|index| &keys[*index]))?;
+                master.call_for_each_key(&["DUMP", expiry], indexes.iter().map(|index| &keys[*index]))?;
             let (mut replies, now_ms) = (replies.into_iter(), clock::now_ms());
             let ttl_base_ms = (!master.has_pexpiretime).then_some(now_ms);
             for &index in indexes {
@@ -346,7 +349,7 @@ impl Servers {
             Ok(())
         })?;
         if let Some(fitting) = (BATCH_BYTES * keys.len()).checked_div(bytes) {
-            self.batch_keys = fitting.clamp(1, self.batch_keys);
+            self.keys_per_batch = fitting.clamp(1, self.keys_per_batch);
         }
         Ok(found)
     }
@@ -360,7 +363,7 @@ impl Servers {
     ) -> Result<(), String> {
         let mut per_master = vec![Vec::new(); self.masters.len()];
         for (index, key) in keys.iter().enumerate() {
-            if let Some(owner) = self.owners[usize::from(slot_of(key))] {
+            if let Some(owner) = self.slot_owners[usize::from(slot_of(key))] {
                 per_master[owner].push(index);
             }
         }
@@ -400,14 +403,14 @@ impl Master {
                 master.link.endpoint
             ));
         }
-        // Only an error that names the command shows that it is missing: the key may just be forbidden, or on another
-        // node.
+        // The command is unavailable only if the error names it. Other errors may just mean that the key is forbidden,
+        // or on another node.
         master.has_pexpiretime = !probe.to_ascii_lowercase().contains("pexpiretime");
         Ok(master)
     }
 
     /// Pipelines each of the commands for each key.
-    fn call_each<'k>(
+    fn call_for_each_key<'k>(
         &mut self,
         commands: &[&str],
         keys: impl ExactSizeIterator<Item = &'k Vec<u8>>,
@@ -441,7 +444,7 @@ impl Master {
             if db != 0 {
                 return Ok(SelectOutcome::Rejected);
             }
-            // A new connection starts in database 0, without `SELECT`.
+            // `SELECT 0` was rejected, so reconnect: a new connection starts in database 0.
             self.link = Link::connect(self.link.endpoint.clone(), TIMEOUT)?;
         }
         self.db = db;

@@ -1,7 +1,7 @@
-//! Asks a server for a snapshot with `SYNC`, and finds out what the snapshot will lack.
+//! Asks a server for a snapshot with `SYNC`, and records the data that the snapshot will lack as *omissions*.
 //!
-//! A user needs only `+sync +replconf`, and `+cluster|slots` in a cluster of several Raft groups. Every other command
-//! here may be refused.
+//! The ACL user needs only `+sync +replconf`, and `+cluster|slots` in a cluster of several Raft groups. Every other
+//! command here may be refused.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::groups::{Group, unknown_owner_error};
 use super::link::{Link, other_masters};
 use super::outcome::{ALLOW_PARTIAL, Omissions};
 
-/// Read timeout. An older release sends nothing while it writes its checkpoint.
+/// Read timeout. It is long because an older quorate release sends nothing while it writes its checkpoint.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Read timeout for a group's node until its snapshot is requested. A node without a quorum replies after 5 s.
@@ -36,14 +36,14 @@ const HEADER_BYTES: usize = 9;
 /// longer.
 const SLOTS_HEADER_BYTES: usize = 48;
 
-/// The RDB type of a stream without counters and active times.
-const STREAM_LISTPACKS: u8 = 15;
+/// The RDB type of a stream without entry counters and consumers' active times.
+const RDB_TYPE_STREAM_LISTPACKS: u8 = 15;
 
 /// The kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Product {
     Quorate,
-    /// A release that writes every stream as [`STREAM_LISTPACKS`].
+    /// A release that writes every stream as [`RDB_TYPE_STREAM_LISTPACKS`].
     OlderQuorate,
     /// Redis or Valkey.
     Other,
@@ -54,7 +54,7 @@ impl Product {
     pub fn record_if_incomplete(self, item: &Item<'_>, omissions: &mut Omissions) {
         if self == Product::OlderQuorate
             && let Item::Entry(entry) = item
-            && entry.content.first() == Some(&STREAM_LISTPACKS)
+            && entry.content.first() == Some(&RDB_TYPE_STREAM_LISTPACKS)
         {
             let reason = "counters and consumers' active times of a stream (this older release does not send them)";
             omissions.add_key(reason, entry.db, entry.key);
@@ -80,7 +80,7 @@ pub fn omit_group(
             "the group of slots {slots}: {reason}; {ALLOW_PARTIAL} saves the other groups"
         ));
     }
-    // A separate reason per group, so that all are printed.
+    // Omissions are grouped by the first argument, so include the slots in it to get every group printed.
     omissions.add(&format!("the group of slots {slots}"), || reason);
     Ok(())
 }
@@ -116,7 +116,7 @@ impl SnapshotSource {
                 omissions,
             )?]);
         }
-        let (groups, missing) = Group::list_known(&mut link)?;
+        let (groups, missing) = Group::list_with_missing_slots(&mut link)?;
         for slots in missing {
             omit_group(
                 slots,
@@ -180,7 +180,7 @@ impl SnapshotSource {
             .ok()
             .as_ref()
             .map(Info::from_reply);
-        source.record_eventual_databases(&eventual, omissions);
+        source.record_eventually_consistent_databases(&eventual, omissions);
         if source.product == Product::Other {
             source.record_other_shards(omissions)?;
         }
@@ -201,7 +201,8 @@ impl SnapshotSource {
         Ok(())
     }
 
-    fn record_eventual_databases(&self, databases: &str, omissions: &mut Omissions) {
+    /// Records the non-empty eventually consistent databases as omissions: no snapshot contains their keys.
+    fn record_eventually_consistent_databases(&self, databases: &str, omissions: &mut Omissions) {
         for db in databases.split_whitespace() {
             let keys = match &self.info {
                 None => Some("keys=unknown"),
@@ -242,7 +243,7 @@ impl SnapshotSource {
         version.split('.').next()?.parse().ok()
     }
 
-    /// Whether a Valkey may have hashes with expiring fields, which it sends only in its own dialect.
+    /// Whether the server may be Valkey with hash field TTLs, which it sends only in the Valkey RDB format.
     pub fn may_need_valkey_dialect(&self) -> bool {
         self.info.as_ref().is_none_or(|info| {
             let mut counts = info.0.split(['\r', '\n', ',']);
@@ -256,9 +257,10 @@ impl SnapshotSource {
     /// Sends `SYNC` and returns the RDB version of the file that `link` then delivers.
     ///
     /// # Errors
-    /// The server refuses, sends no file that this build reads, or one with other slots than the group's.
-    pub fn sync(&mut self, accepts_valkey_dialect: bool) -> Result<u16, String> {
-        if accepts_valkey_dialect && self.product == Product::Other {
+    /// If the server rejects `SYNC`, the RDB header is missing or unsupported, or the snapshot's slot range differs
+    /// from the group's.
+    pub fn sync(&mut self, accepts_valkey_rdb_format: bool) -> Result<u16, String> {
+        if accepts_valkey_rdb_format && self.product == Product::Other {
             // Ignore the reply: Redis rejects this Valkey option.
             self.link.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
         }

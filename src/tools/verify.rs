@@ -1,4 +1,4 @@
-//! `quorate verify`: whether a file is intact, and holds only data that quorate supports.
+//! `quorate verify`: checks that a file is intact, and holds only data that quorate supports.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,12 +14,12 @@ use crate::storage::backup_store::SLOTS_FIELD;
 use super::arguments::Arguments;
 use super::groups::record_missing_slots;
 use super::input::open_all;
-use super::loader::{corrupt_value_error, format_skipped, is_loss};
-use super::options::{positional, without_server};
+use super::loader::{corrupt_value_error, format_skipped_key, is_data_loss};
+use super::options::{positional, with_file_only_options};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::records::{InputRecord, each_record};
-use super::replay::{is_ignored, resolve_logged};
+use super::replay::{is_ignored_command, resolve_aof_command};
 use super::{Run, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -33,7 +33,7 @@ types, commands and databases that quorate does not have. It runs no command and
 };
 
 fn define(command: Command) -> Command {
-    without_server(command.arg(positional("FILE", "The file; - for standard input")))
+    with_file_only_options(command.arg(positional("FILE", "The file; - for standard input")))
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -74,8 +74,8 @@ fn check_record(
             }
             Ok((!entry.is_continuation).then(|| value.type_name()))
         }
-        InputRecord::Item(Item::Skipped(skipped), _) if is_loss(&skipped) => {
-            omissions.add(skipped.description, || format_skipped(&skipped));
+        InputRecord::Item(Item::Skipped(skipped), _) if is_data_loss(&skipped) => {
+            omissions.add(skipped.description, || format_skipped_key(&skipped));
             Ok(None)
         }
         InputRecord::Item(Item::Aux(name, slots), _) if name == SLOTS_FIELD.as_bytes() => {
@@ -88,15 +88,15 @@ fn check_record(
             Ok(None)
         }
         InputRecord::Item(Item::Library(_), _) => Ok(Some("function library")),
-        InputRecord::Item(..) | InputRecord::NoChecksum | InputRecord::NoFormat => Ok(None),
+        InputRecord::Item(..) | InputRecord::NoChecksum | InputRecord::NoFormatVersion => Ok(None),
         InputRecord::Command(args) => {
             if args.is(0, "select") {
                 *db = args
                     .try_get(1)
                     .and_then(parse_int)
                     .map_or(u64::MAX, |db| db as u64);
-            } else if !is_ignored(args)
-                && let Err(why) = resolve_logged(*db, args)
+            } else if !is_ignored_command(args)
+                && let Err(why) = resolve_aof_command(*db, args)
             {
                 omissions.add_key(&why, *db, args.try_get(1).unwrap_or_default());
             }

@@ -1,8 +1,8 @@
 //! A bank ledger, replicated over three processes, that loses no money when they are killed.
 //!
 //! Each process is a cluster member. It moves money between accounts with a custom command, `TRANSFER`, which also
-//! updates a journal, a custom type. Meanwhile each process in turn is killed with a transfer in flight, and restarted.
-//! At the end, `porcupine` checks that the history is linearizable.
+//! updates a journal that is stored as a custom value type. Meanwhile each process in turn is killed with a transfer in
+//! flight, and restarted. At the end, `porcupine` checks that the history is linearizable.
 //!
 //! `cargo run --example ledger`
 
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 type AppResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-const ACCOUNTS: usize = 5;
+const ACCOUNT_COUNT: usize = 5;
 const OPENING_BALANCE: i64 = 100;
 
 fn main() -> AppResult<()> {
@@ -37,6 +37,7 @@ fn main() -> AppResult<()> {
 #[derive(Default, Clone, Serialize, Deserialize)]
 struct Journal {
     transfers: i64,
+    /// The sum of all transferred amounts.
     moved: i64,
 }
 
@@ -45,11 +46,11 @@ impl State for Journal {
 }
 
 /// Registers the custom type and commands. Every process must do this before its node starts.
-fn register() -> Result<(), quorate::Error> {
+fn register_type_and_commands() -> Result<(), quorate::Error> {
     Journal::register()?;
     quorate::Command::write("transfer", |replica, args| {
         let [_, from, to, journal, amount] = args else {
-            unreachable!("it has four arguments");
+            unreachable!("the command is registered with four arguments");
         };
         let balance = replica.execute([&b"DECRBY"[..], from, amount])?;
         if balance.as_int() < Some(0) {
@@ -85,12 +86,13 @@ fn register() -> Result<(), quorate::Error> {
 }
 
 fn account_keys() -> Vec<String> {
-    (0..ACCOUNTS).map(|n| format!("account:{n}")).collect()
+    (0..ACCOUNT_COUNT).map(|n| format!("account:{n}")).collect()
 }
 
-/// A member process: runs each line of stdin as a command, and prints the result.
+/// The main function of a member process. Runs each line of stdin as a command, and prints the outcome: `done` with the
+/// reply, `refused` by the command, `nothing` if it had no effect, or `unknown`.
 fn run_member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
-    register()?;
+    register_type_and_commands()?;
     let node = Node::builder()
         .dir(folder.join(number.to_string()))
         .address(&addresses[number])
@@ -183,6 +185,7 @@ enum LedgerOp {
 
 #[derive(Debug, Clone)]
 enum TransferResult {
+    /// The transfer succeeded. Holds the number of transfers so far, including this one.
     Done(i64),
     InsufficientFunds,
     Unknown,
@@ -193,14 +196,14 @@ enum TransferResult {
 struct Ledger;
 
 impl Model for Ledger {
-    /// In the format of [`LedgerOp::Read`].
+    /// The number of transfers, then all balances, as in [`LedgerOp::Read`].
     type State = Vec<i64>;
     type Op = LedgerOp;
     type Metadata = ();
 
     fn init() -> Vec<i64> {
         std::iter::once(0)
-            .chain([OPENING_BALANCE; ACCOUNTS])
+            .chain([OPENING_BALANCE; ACCOUNT_COUNT])
             .collect()
     }
 
@@ -226,11 +229,11 @@ impl Model for Ledger {
 }
 
 /// How often each process is killed, and how many operations it runs before each kill.
-const KILLS: usize = 2;
+const KILLS_PER_PROCESS: usize = 2;
 const OPS_PER_KILL: usize = 40;
 
-/// Drives one process, and kills it periodically. Returns the history and the running process, which the others still
-/// need for their quorum.
+/// Sends random operations to one member process, and periodically kills and restarts it. Returns the history and the
+/// running process, which the others still need for their quorum.
 fn drive_member(
     number: usize,
     start: &dyn Fn() -> AppResult<Member>,
@@ -246,14 +249,14 @@ fn drive_member(
             .wrapping_add(1);
         (random >> 33) as usize % bound
     };
-    for step in 1..=(KILLS + 1) * OPS_PER_KILL {
-        let (from, to, amount) = (below(ACCOUNTS), below(ACCOUNTS), below(60) as i64);
-        let is_read = below(4) == 0 || step == (KILLS + 1) * OPS_PER_KILL;
+    for step in 1..=(KILLS_PER_PROCESS + 1) * OPS_PER_KILL {
+        let (from, to, amount) = (below(ACCOUNT_COUNT), below(ACCOUNT_COUNT), below(60) as i64);
+        let is_read = below(4) == 0 || step == (KILLS_PER_PROCESS + 1) * OPS_PER_KILL;
         let transfer = format!("TRANSFER account:{from} account:{to} journal {amount}");
         let call_time = started.elapsed().as_nanos() as i64;
         member.send(if is_read { &read } else { &transfer })?;
         let result = match step % OPS_PER_KILL {
-            0 if step < KILLS * OPS_PER_KILL + 1 => {
+            0 if step < KILLS_PER_PROCESS * OPS_PER_KILL + 1 => {
                 let _guard = one_at_a_time
                     .lock()
                     .map_err(|_| "another thread panicked")?;
@@ -339,7 +342,7 @@ fn run_bank() -> AppResult<()> {
     for seen in &reads {
         assert_eq!(
             seen[1..].iter().sum::<i64>(),
-            OPENING_BALANCE * ACCOUNTS as i64
+            OPENING_BALANCE * ACCOUNT_COUNT as i64
         );
     }
     println!("{} reads saw the correct total", reads.len());

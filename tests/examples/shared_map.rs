@@ -1,5 +1,5 @@
-//! Counts words in several threads, with a node's map in place of a `Mutex<HashMap<String, u64>>`. The map survives
-//! restarts, and can be shared with other processes.
+//! Counts words in several threads, with a replicated map of an embedded node in place of a
+//! `Mutex<HashMap<String, u64>>`. The map survives restarts, and can be shared with other processes.
 //!
 //! `cargo run --example shared_map`
 

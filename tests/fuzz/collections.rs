@@ -12,7 +12,8 @@ use quorate::data::value::{
 /// The most members that one step adds or removes: enough to cross every encoding threshold.
 const MEMBERS_PER_STEP_MAX: usize = 400;
 
-/// Name-value pairs, in the order that insertions and `swap_remove` produce.
+/// The reference model of a hash, set or sorted set: name-value pairs, in the order that insertions and `swap_remove`
+/// produce.
 #[derive(Default)]
 struct Model {
     members: Vec<(Vec<u8>, Vec<u8>)>,
@@ -47,13 +48,13 @@ trait TestedCollection: ValueKind + Clone + Default + 'static {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool;
     fn remove(&mut self, name: &[u8]) -> bool;
     fn members(&self) -> Vec<(Vec<u8>, Vec<u8>)>;
-    fn has(&self, name: &[u8], value: &[u8]) -> bool;
+    fn contains_pair(&self, name: &[u8], value: &[u8]) -> bool;
     /// Checks the type's other accessors against the model.
-    fn check(&self, model: &Model);
+    fn check_against_model(&self, model: &Model);
 }
 
-/// Derives a score from a value.
-fn score(value: &[u8]) -> f64 {
+/// Derives a sorted set score from the bytes of a value.
+fn score_from_value(value: &[u8]) -> f64 {
     let number = value
         .iter()
         .fold(0u32, |sum, byte| sum * 31 % 9973 + *byte as u32);
@@ -76,11 +77,11 @@ impl TestedCollection for Hash {
             .collect()
     }
 
-    fn has(&self, name: &[u8], value: &[u8]) -> bool {
+    fn contains_pair(&self, name: &[u8], value: &[u8]) -> bool {
         self.get(name) == Some(value)
     }
 
-    fn check(&self, model: &Model) {
+    fn check_against_model(&self, model: &Model) {
         assert_eq!(self.len(), model.members.len());
         let last = model.members.last();
         let last = last.map(|(name, value)| (&name[..], &value[..]));
@@ -107,11 +108,11 @@ impl TestedCollection for Set {
             .collect()
     }
 
-    fn has(&self, name: &[u8], _: &[u8]) -> bool {
+    fn contains_pair(&self, name: &[u8], _: &[u8]) -> bool {
         self.contains(name)
     }
 
-    fn check(&self, model: &Model) {
+    fn check_against_model(&self, model: &Model) {
         assert_eq!(self.len(), model.members.len());
         for (index, (name, _)) in model.members.iter().enumerate().step_by(7) {
             let member = self.get_index(index).map(|member| member.to_bytes());
@@ -122,7 +123,7 @@ impl TestedCollection for Set {
 
 impl TestedCollection for SortedSet {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
-        self.insert(name, score(value), &EncodingLimits::default())
+        self.insert(name, score_from_value(value), &EncodingLimits::default())
             .is_none()
     }
 
@@ -137,14 +138,14 @@ impl TestedCollection for SortedSet {
             .collect()
     }
 
-    fn has(&self, name: &[u8], value: &[u8]) -> bool {
-        self.score(name) == Some(score(value))
+    fn contains_pair(&self, name: &[u8], value: &[u8]) -> bool {
+        self.score(name) == Some(score_from_value(value))
     }
 
-    fn check(&self, model: &Model) {
+    fn check_against_model(&self, model: &Model) {
         let members = model.members.iter();
         let mut ranked: Vec<_> = members
-            .map(|(name, value)| (&name[..], score(value)))
+            .map(|(name, value)| (&name[..], score_from_value(value)))
             .collect();
         ranked.sort_by(|a, b| a.1.total_cmp(&b.1).then_with(|| a.0.cmp(b.0)));
         assert!(self.range(0, usize::MAX).eq(ranked.iter().copied()));
@@ -174,9 +175,9 @@ pub fn check(data: &[u8]) {
         return;
     };
     match kind % 4 {
-        0 => check_members::<Hash>(*kind, steps),
-        1 => check_members::<Set>(*kind, steps),
-        2 => check_members::<SortedSet>(*kind, steps),
+        0 => check_member_collection::<Hash>(*kind, steps),
+        1 => check_member_collection::<Set>(*kind, steps),
+        2 => check_member_collection::<SortedSet>(*kind, steps),
         _ => check_list(steps),
     }
 }
@@ -197,7 +198,7 @@ fn round_trip<K: ValueKind + Clone + 'static>(collection: &K) -> K {
     decoded.downcast_ref::<K>().unwrap().clone()
 }
 
-fn check_members<S: TestedCollection>(kind: u8, steps: &[u8]) {
+fn check_member_collection<S: TestedCollection>(kind: u8, steps: &[u8]) {
     let (mut live, mut replica, mut model) = (S::default(), S::default(), Model::default());
     for [action, low, high, length] in steps.as_chunks::<4>().0 {
         let start = usize::from(*low) + usize::from(*high) % 8 * 256;
@@ -217,7 +218,7 @@ fn check_members<S: TestedCollection>(kind: u8, steps: &[u8]) {
                 let is_new = model.insert(&name, &value);
                 assert_eq!(live.put(&name, &value), is_new);
                 assert_eq!(replica.put(&name, &value), is_new);
-                assert!(live.has(&name, &value));
+                assert!(live.contains_pair(&name, &value));
             }
         }
         if action / 64 == 0 {
@@ -228,10 +229,10 @@ fn check_members<S: TestedCollection>(kind: u8, steps: &[u8]) {
     let names = found.iter().map(|(name, _)| name);
     assert!(names.eq(model.members.iter().map(|(name, _)| name)));
     let mut pairs = model.members.iter();
-    assert!(pairs.all(|(name, value)| live.has(name, value)));
+    assert!(pairs.all(|(name, value)| live.contains_pair(name, value)));
     assert_eq!(replica.members(), found);
-    live.check(&model);
-    replica.check(&model);
+    live.check_against_model(&model);
+    replica.check_against_model(&model);
 }
 
 fn check_list(steps: &[u8]) {

@@ -26,7 +26,8 @@ pub fn check(split: u8, bytes: &[u8]) {
     assert_eq!(again.error, None);
 }
 
-/// Decodes `bytes` as if they arrived `step` at a time. Drains consumed bytes from the buffer, as a connection does.
+/// Decodes `bytes` as if they arrived in chunks of `step` bytes. Drains consumed bytes from the buffer, as a connection
+/// does.
 fn decode(bytes: &[u8], step: usize) -> DecodedStream {
     let mut decoder = Decoder::default();
     let mut requests = Vec::new();

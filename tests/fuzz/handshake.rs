@@ -15,13 +15,13 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 /// Upper bound on the server's handshake output, given its small certificate.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 
-static CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(|| {
+static SERVER_AND_CLIENT_CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(|| {
     let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_string()]);
-    let generated = generated.expect("a certificate");
+    let generated = generated.expect("the certificate is generated");
     let name = format!("quorate-fuzz-{}", std::process::id());
     let files = ["pem", "key"].map(|kind| std::env::temp_dir().join(format!("{name}.{kind}")));
-    fs::write(&files[0], generated.cert.pem()).expect("a file");
-    fs::write(&files[1], generated.signing_key.serialize_pem()).expect("a file");
+    fs::write(&files[0], generated.cert.pem()).expect("the file is written");
+    fs::write(&files[1], generated.signing_key.serialize_pem()).expect("the file is written");
     let paths = files.each_ref().map(|path| path.display().to_string());
     let pairs = [
         ("tls-cert-file", &paths[0][..]),
@@ -29,32 +29,32 @@ static CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new
         ("tls-auth-clients", "no"),
     ];
     let pairs = pairs.map(|(name, value)| (name.to_string(), value.to_string()));
-    let config = Config::from_pairs(&pairs).expect("settings");
+    let config = Config::from_pairs(&pairs).expect("the TLS settings are valid");
     let server = Settings::from_config(&config)
         .load_server_config()
-        .expect("a server");
+        .expect("the server configuration loads");
     files.iter().for_each(|path| drop(fs::remove_file(path)));
     let mut roots = RootCertStore::empty();
     roots
         .add(generated.cert.der().clone())
-        .expect("an authority");
+        .expect("the certificate is a valid root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let client = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("versions")
+        .expect("the default TLS versions are supported")
         .with_root_certificates(roots)
         .with_no_client_auth();
     (server, client.into())
 });
 
-/// Feeds `bytes` to a server, then a real client's handshake mutated according to `bytes`. `split` selects the size of
-/// the reads.
+/// Feeds `bytes` to the server side of a handshake. Then runs a real client's handshake, mutated according to `bytes`.
+/// `split` selects the size of the reads.
 ///
 /// # Panics
 /// When one of the properties above does not hold.
 pub fn check(split: u8, bytes: &[u8]) {
     let step = usize::from(split % 61) + 1;
-    let mut handshake = Handshake::new(CONFIGS.0.clone()).expect("a handshake");
+    let mut handshake = Handshake::new(SERVER_AND_CLIENT_CONFIGS.0.clone()).expect("the handshake starts");
     for piece in bytes.chunks(step) {
         match handshake.receive(piece) {
             Ok(is_done) => assert!(!is_done, "arbitrary bytes completed a handshake"),
@@ -65,10 +65,10 @@ pub fn check(split: u8, bytes: &[u8]) {
         }
     }
     assert!(handshake.outgoing.len() <= OUTPUT_BYTES_MAX);
-    mutated_handshake(bytes, step);
+    run_mutated_handshake(bytes, step);
 }
 
-/// Inserts `bytes` into a record on an established session. They must never come out as plaintext.
+/// Inserts `bytes` into a TLS record on an established session. They must never come out as plaintext.
 fn inject_into_session(
     client: &mut ClientConnection,
     session: &mut Session,
@@ -78,11 +78,11 @@ fn inject_into_session(
     client
         .writer()
         .write_all(b"GET a\r\n")
-        .expect("buffer space");
+        .expect("the send buffer has space");
     let mut sent = Vec::new();
     client
         .write_tls(&mut sent)
-        .expect("it is written to memory");
+        .expect("writing to a Vec succeeds");
     let split = bytes.len() % (sent.len() + 1);
     for piece in [&sent[..split], bytes, &sent[split..]]
         .concat()
@@ -97,16 +97,16 @@ fn inject_into_session(
     assert!(session.close_notify().len() <= OUTPUT_BYTES_MAX);
 }
 
-/// Runs a real client's handshake and first request with mutations. Each takes three bytes of `changes`: two for the
-/// offset, one for the XOR mask.
-fn mutated_handshake(changes: &[u8], step: usize) {
-    let name = ServerName::try_from("localhost").expect("a name");
-    let mut client = ClientConnection::new(CONFIGS.1.clone(), name).expect("a client");
+/// Runs a real client's handshake and first request with mutations. Each mutation takes three bytes of `changes`: two
+/// for the offset, one for the XOR mask.
+fn run_mutated_handshake(changes: &[u8], step: usize) {
+    let name = ServerName::try_from("localhost").expect("the server name is valid");
+    let mut client = ClientConnection::new(SERVER_AND_CLIENT_CONFIGS.1.clone(), name).expect("the client connection is created");
     client
         .writer()
         .write_all(b"PING\r\n")
-        .expect("buffer space");
-    let mut handshake = Handshake::new(CONFIGS.0.clone()).expect("a handshake");
+        .expect("the send buffer has space");
+    let mut handshake = Handshake::new(SERVER_AND_CLIENT_CONFIGS.0.clone()).expect("the handshake starts");
     let (mut is_done, mut sent_before) = (false, 0);
     // Two round trips are enough for TLS 1.2.
     for _ in 0..4 {
@@ -114,7 +114,7 @@ fn mutated_handshake(changes: &[u8], step: usize) {
         while client.wants_write() {
             client
                 .write_tls(&mut sent)
-                .expect("it is written to memory");
+                .expect("writing to a Vec succeeds");
         }
         for change in changes.chunks_exact(3).take(8) {
             let offset = usize::from(u16::from_le_bytes([change[0], change[1]])) % 2048;

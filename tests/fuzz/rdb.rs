@@ -5,8 +5,8 @@ use std::io::Cursor;
 use quorate::data::rdb::{Dialect, FileReader, Item, RdbFormat, read_value, write_value};
 use quorate::data::value::{EncodingLimits, Value};
 
-/// Heap bytes that a value may use per input byte, besides a constant. LZF expands by a factor of up to 88, and each
-/// element needs a table slot.
+/// Heap bytes that a value may use per input byte, in addition to a fixed allowance. LZF expands by a factor of up to
+/// 88, and each element needs a table slot.
 const HEAP_BYTES_PER_INPUT_BYTE_MAX: usize = 400;
 
 fn serialize(value: &Value) -> Vec<u8> {

@@ -11,14 +11,14 @@ use std::path::Path;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-/// Rounds that take a few seconds in a debug build.
+/// The default number of mutated inputs, chosen to take a few seconds in a debug build.
 const ROUNDS: u64 = 60_000;
 
-/// Rounds for the `collections` target, which also take a few seconds.
+/// The default number of inputs for the `collections` target, also chosen to take a few seconds.
 const COLLECTION_ROUNDS: u64 = 600;
 
 /// Longest input for `collections`, at 4 bytes per operation.
-const COLLECTION_BYTES_MAX: usize = 400;
+const COLLECTION_INPUT_BYTES_MAX: usize = 400;
 
 /// Longest input made by mutation, in bytes.
 const INPUT_BYTES_MAX: usize = 2048;
@@ -77,7 +77,7 @@ fn run_target(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
         let (split, data) = (rng.random(), mutated_input(seeds, &mut rng));
         if let Err(cause) = std::panic::catch_unwind(|| check(split, &data)) {
             eprintln!(
-                "QUORATE_FUZZ_SEED={} fails on {:?}, cut by {split}",
+                "QUORATE_FUZZ_SEED={} fails on {:?}, with first argument {split}",
                 seed + round,
                 data.escape_ascii().to_string()
             );
@@ -91,7 +91,7 @@ fn collections_match_their_model() {
     let seed = env_number("QUORATE_FUZZ_SEED", 20_261_221);
     for round in 0..env_number("QUORATE_FUZZ_ROUNDS", COLLECTION_ROUNDS) {
         let mut rng = StdRng::seed_from_u64(seed.wrapping_add(round));
-        let mut data = vec![0; rng.random_range(1..COLLECTION_BYTES_MAX)];
+        let mut data = vec![0; rng.random_range(1..COLLECTION_INPUT_BYTES_MAX)];
         rng.fill_bytes(&mut data);
         if let Err(cause) = std::panic::catch_unwind(|| collections::check(&data)) {
             eprintln!("QUORATE_FUZZ_SEED={} fails", seed.wrapping_add(round));
@@ -101,7 +101,7 @@ fn collections_match_their_model() {
 }
 
 /// Protocol fragments that random bytes rarely produce.
-const TOKENS: &[&[u8]] = &[
+const RESP_TOKENS: &[&[u8]] = &[
     b"\r\n",
     b"\r",
     b"\n",
@@ -156,7 +156,7 @@ fn mutated_input(seeds: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
                 data.splice(offset..offset, copy);
             }
             _ => {
-                let word = TOKENS[rng.random_range(0..TOKENS.len())];
+                let word = RESP_TOKENS[rng.random_range(0..RESP_TOKENS.len())];
                 data.splice(offset..offset, word.iter().copied());
             }
         }

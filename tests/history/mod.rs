@@ -1,4 +1,5 @@
-//! Transaction histories for the `adya` checker, shared by the integration tests (`it`) and the simulation (`sim`).
+//! Transaction histories for the `adya` isolation checker, shared by the integration tests (`it`) and the simulation
+//! (`sim`).
 
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ pub enum MicroOp {
     Read(u64, Option<u64>),
 }
 
+/// The start or the outcome of a transaction, named as in Jepsen histories.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum EventKind {
     Invoke,
     Ok,
     Fail,
-    /// The outcome is unknown.
+    /// The outcome is unknown (Jepsen's `:info`).
     Info,
 }
 
@@ -58,7 +60,7 @@ pub fn check(events: &[Event], workload: Workload) -> Report {
     let history = History::from_json(&to_json_lines(events)).expect("the generated history parses");
     let options = Opts {
         timeout: Duration::from_secs(20),
-        // The single-key checks verify separately that every key is linearizable.
+        // The checker may assume that every key is linearizable, because separate single-key checks verify that.
         linearizable_keys: true,
         wfr_keys: false,
         ..Opts::default()

@@ -22,11 +22,12 @@ pub struct GroupStatus {
     pub report: Report,
 }
 
-/// The slots and catalog (users, functions, scripts and settings) that a group reports for itself. Unlike the entries
-/// of one node's slot map, the claims of different groups can conflict.
+/// The slots and catalog (users, functions, scripts and settings) that a group reports for itself. Each group reports
+/// independently, so two groups can claim the same slot, which one node's slot map would never show.
 pub struct GroupClaim {
-    /// `None` while the group waits for its slots.
+    /// `None` while a new group waits for a split to hand it its slots.
     slots: Option<SlotRange>,
+    /// A split of this group has been neither committed nor aborted yet.
     is_split_undecided: bool,
     catalog_digest: String,
 }
@@ -91,7 +92,8 @@ pub fn cluster_report(
     report
 }
 
-/// Gives the report the worst health of its groups, and the messages of all.
+/// Sets the report's health to the worst of its groups, collects their problems and notes, and adds the problems that
+/// span groups.
 fn summarize(report: &mut Report, is_forming: bool) {
     (report.health, report.problems, report.notes) = Default::default();
     for group in &report.groups {
@@ -118,8 +120,9 @@ fn summarize(report: &mut Report, is_forming: bool) {
 }
 
 impl GroupStatus {
-    /// The claim of the group's leader. Any other node may be stale.
-    fn claim(&self) -> Option<&GroupClaim> {
+    /// The slots and catalog that the group reports for itself. `None` if it has no leader, because the report may then
+    /// be stale.
+    fn claim_if_has_leader(&self) -> Option<&GroupClaim> {
         self.report.leader.as_ref().and(self.report.claim.as_ref())
     }
 
@@ -127,7 +130,7 @@ impl GroupStatus {
     fn served_slots(&self) -> Option<SlotRange> {
         let [first, last] = self.slots;
         let mapped = || parse_slots(format!("{first}-{last}").as_bytes()).ok();
-        self.claim().map_or_else(mapped, |claim| claim.slots)
+        self.claim_if_has_leader().map_or_else(mapped, |claim| claim.slots)
     }
 }
 
@@ -164,7 +167,7 @@ fn coverage_problems(groups: &[GroupStatus]) -> Vec<String> {
     }
     let undecided = groups
         .iter()
-        .find(|group| group.claim().is_some_and(|claim| claim.is_split_undecided));
+        .find(|group| group.claim_if_has_leader().is_some_and(|claim| claim.is_split_undecided));
     problems.extend(undecided.map(|group| {
         format!(
             "group {}: a split waits for the new group; RAFT SPLIT ABORT ends it",
@@ -179,10 +182,10 @@ fn catalog_problems(groups: &[GroupStatus]) -> Vec<String> {
     let first = groups
         .iter()
         .find(|group| group.slots[0] == 0)
-        .and_then(GroupStatus::claim);
+        .and_then(GroupStatus::claim_if_has_leader);
     let differs = |group: &&GroupStatus| {
         first
-            .zip(group.claim())
+            .zip(group.claim_if_has_leader())
             .is_some_and(|(first, claim)| claim.catalog_digest != first.catalog_digest)
     };
     let problem = |group: &GroupStatus| {
@@ -201,7 +204,7 @@ impl GroupProber<'_> {
             true => Report::from_probes(self.probes, self.lag_max),
             false => match self.probe(line) {
                 Ok(probes) => Report::from_probes(&probes, self.lag_max),
-                Err(errors) => report_from_seed(line, &errors),
+                Err(errors) => report_from_seed_view(line, &errors),
             },
         };
         GroupStatus {
@@ -253,7 +256,7 @@ impl GroupProber<'_> {
 }
 
 /// Builds the report on a group from the seed's view, when none of its members responded.
-fn report_from_seed(line: InfoRecord<'_>, errors: &[ProbeError]) -> Report {
+fn report_from_seed_view(line: InfoRecord<'_>, errors: &[ProbeError]) -> Report {
     let note = |error: &ProbeError| format!("cannot ask {}", error.message());
     let mut report = Report {
         notes: errors.iter().map(note).collect(),
@@ -274,7 +277,7 @@ mod tests {
     use super::*;
 
     /// A group with a leader that claims `slots`, whatever the seed's slot map says.
-    fn group(slots: &str, catalog_digest: &str) -> GroupStatus {
+    fn group_with_claim(slots: &str, catalog_digest: &str) -> GroupStatus {
         let slots = parse_slots(slots.as_bytes()).unwrap();
         let claim = GroupClaim {
             slots: Some(slots),
@@ -293,7 +296,7 @@ mod tests {
         }
     }
 
-    fn summary(groups: Vec<GroupStatus>) -> (Health, Vec<String>) {
+    fn summarize_groups(groups: Vec<GroupStatus>) -> (Health, Vec<String>) {
         let mut report = Report {
             groups,
             ..Report::default()
@@ -305,7 +308,7 @@ mod tests {
     #[test]
     fn slot_overlaps_and_gaps_are_reported() {
         let ranges = ["5-8191", "100-199", "4096-8999", "10000-16382"];
-        let (health, problems) = summary(ranges.map(|slots| group(slots, "")).into());
+        let (health, problems) = summarize_groups(ranges.map(|slots| group_with_claim(slots, "")).into());
         let expected = [
             "no group is known to serve slots 0-4",
             "groups 5 and 100 both serve slots 100-199",
@@ -321,7 +324,7 @@ mod tests {
 
     #[test]
     fn differing_catalog_digests_degrade_the_reported_health() {
-        let with = |digest| summary(vec![group("0-99", "a"), group("100-16383", digest)]);
+        let with = |digest| summarize_groups(vec![group_with_claim("0-99", "a"), group_with_claim("100-16383", digest)]);
         assert_eq!(with("a"), (Health::Healthy, Vec::new()));
         let (health, problems) = with("b");
         assert!(health == Health::Degraded && problems[0].starts_with("group 100: its users"));

@@ -12,7 +12,7 @@ mod report;
 use std::time::Duration;
 
 use super::arguments::Arguments;
-use super::options::{SERVER_NOTE, connection_args, flag, option, positional};
+use super::options::{SERVER_ADDRESS_HELP, connection_args, flag, option, positional};
 use super::outcome::Failure;
 use super::output::{errln, outln};
 use super::{Run, Tool};
@@ -35,12 +35,12 @@ members with the same credentials. The user needs +info +raft|peers, and in a pa
             .arg(option("--timeout", "SECONDS", timeout))
             .arg(option("--max-lag", "ENTRIES", lag))
             .args(connection_args())
-            .after_help(format!("{SERVER_NOTE}\n\n{EXIT_NOTE}"))
+            .after_help(format!("{SERVER_ADDRESS_HELP}\n\n{EXIT_STATUS_HELP}"))
     },
     run: Run::Parsed(run),
 };
 
-const EXIT_NOTE: &str = "\
+const EXIT_STATUS_HELP: &str = "\
 Exit status:
   0  healthy
   1  error: wrong arguments or credentials, or not a quorate server
@@ -51,12 +51,13 @@ Exit status:
 const TIMEOUT_DEFAULT_S: f64 = 3.0;
 const TIMEOUT_MAX_S: f64 = 3600.0;
 
-/// Under load a healthy follower lags by the few entries that are in flight.
-const LAG_DEFAULT_MAX: u64 = 10_000;
+/// The default of `--max-lag`, in log entries. Under load even a healthy follower lags by the few entries that are in
+/// flight.
+const DEFAULT_MAX_LAG_ENTRIES: u64 = 10_000;
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let timeout = parse_timeout(arguments)?;
-    let lag_max = arguments.number("--max-lag")?.unwrap_or(LAG_DEFAULT_MAX);
+    let lag_max = arguments.number("--max-lag")?.unwrap_or(DEFAULT_MAX_LAG_ENTRIES);
     let server = arguments.endpoint(&arguments.positional[0])?;
     let report = match probe::probe_cluster(&server, timeout) {
         Ok(probes) => groups::cluster_report(&server, &probes, timeout, lag_max),
@@ -71,7 +72,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     match report.health {
         Health::Healthy => Ok(()),
-        health => Err(Failure::Reported(health as u8)),
+        health => Err(Failure::AlreadyReported(health as u8)),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Asks the members of a cluster for their state, within a deadline.
+//! Asks the members of a cluster for their state, within a deadline. The *seed* is the node that is asked first, and
+//! that lists the other members.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,11 +11,11 @@ use crate::base::slot::{SLOTS, SlotRange};
 use crate::net::resp_client::{Endpoint, Info, Reply};
 use crate::tools::output::redacted;
 
-/// Above any real cluster size. Bounds the probe threads, however many members a server reports.
+/// Limits the number of probe threads, however many members a server reports. No real cluster is this large.
 const MEMBERS_MAX: usize = 64;
 
 /// The message names two possible causes, because a member that restarts without a quorum replies like a new node.
-pub const NOT_JOINED: &str =
+pub const NOT_JOINED_MESSAGE: &str =
     "the node has not joined a cluster, or has found no leader since it started";
 
 /// The status that one node reports.
@@ -33,31 +34,31 @@ pub enum ProbeError {
     /// No connection, or no reply in time.
     Unreachable(String),
     /// The node runs, but does not know its cluster yet.
-    Joining(String),
+    NotJoined(String),
     /// The server rejects the credentials, or is not quorate.
     Refused(String),
 }
 
 pub struct ProbeResults {
-    /// The id of the node that the user named.
+    /// The seed's node id.
     pub seed_id: String,
     /// Results by node id, including the seed's.
     pub nodes: BTreeMap<String, Result<ProbedNode, ProbeError>>,
 }
 
-/// A `raft_memberN` or `cluster_groupN` field of `INFO`.
+/// The value of a `raft_memberN` or `cluster_groupN` field of `INFO`: comma-separated `name=value` pairs.
 #[derive(Clone, Copy)]
 pub struct InfoRecord<'a>(&'a str);
 
 impl<'a> InfoRecord<'a> {
-    /// Empty if the field is missing.
+    /// The value of the pair with this name. Empty if there is none.
     pub fn get(self, name: &str) -> &'a str {
         let mut fields = self.0.split(',');
         let value = fields.find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
         value.unwrap_or_default()
     }
 
-    /// Where clients reach the member.
+    /// The member's client address, without the `@port` suffix for peers.
     pub fn address(self) -> &'a str {
         self.get("address").split('@').next().unwrap_or_default()
     }
@@ -106,7 +107,7 @@ impl ProbeError {
     pub fn message(&self) -> &str {
         match self {
             ProbeError::Unreachable(text)
-            | ProbeError::Joining(text)
+            | ProbeError::NotJoined(text)
             | ProbeError::Refused(text) => text,
         }
     }
@@ -151,8 +152,9 @@ pub fn probe_members(server: &Endpoint, first: ProbedNode, timeout: Duration) ->
     ProbeResults { seed_id, nodes }
 }
 
-/// Probes each endpoint on a thread, which is abandoned at the deadline: name resolution has no timeout, and a socket's
-/// timeout restarts with every byte.
+/// Probes each endpoint on its own thread, which is abandoned at the deadline. Socket timeouts would not be enough:
+/// name resolution has no timeout, and a socket's timeout restarts with every byte. `are_members` is false only for the
+/// node named on the command line.
 pub fn probe_all(
     endpoints: &[Endpoint],
     timeout: Duration,
@@ -184,7 +186,7 @@ fn probe(
     let with_endpoint = |reason: &dyn std::fmt::Display| redacted(&format!("{endpoint}: {reason}"));
     let broken = |error: io::Error| ProbeError::Unreachable(with_endpoint(&error));
     let refused = |what: &str, reason: String| match reason.starts_with("LOADING this node") {
-        true => ProbeError::Joining(with_endpoint(&NOT_JOINED)),
+        true => ProbeError::NotJoined(with_endpoint(&NOT_JOINED_MESSAGE)),
         false => ProbeError::Refused(with_endpoint(&format!("{what}: {reason}"))),
     };
     // The socket timeout exceeds the caller's deadline, so an unresponsive node always yields the same message.
@@ -203,8 +205,8 @@ fn probe(
             login.map_err(|reason| refused("authentication failed", reason))
         }
     };
-    // A failed login is fatal only for the seed. Another member may be a witness, which has its own users and may need
-    // no password.
+    // A failed login is fatal only for the node named on the command line. Another member may be a witness (a voter
+    // without data), which has its own users and may need no password.
     if !is_member && matches!(login, Err(ProbeError::Refused(_))) {
         login.clone()?;
     }

@@ -1,4 +1,5 @@
-//! A report as a table for people, or as JSON. `docs/command-line.md` specifies the JSON: add fields, never change one.
+//! Renders a status report as a human-readable table, or as JSON. `docs/command-line.md` specifies the JSON: add
+//! fields, never change one.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,7 @@ use crate::base::build_info;
 
 use super::report::{Backup, Health, Member, Report};
 
-const HEADINGS: [&str; 8] = [
+const COLUMN_HEADINGS: [&str; 8] = [
     "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "ZONE", "VERSION", "ID",
 ];
 
@@ -130,7 +131,7 @@ fn format_backup(backup: Option<&Backup>) -> String {
 }
 
 fn format_table(members: &[Member]) -> String {
-    let mut rows = vec![HEADINGS.map(String::from)];
+    let mut rows = vec![COLUMN_HEADINGS.map(String::from)];
     for member in members {
         let state = match member.reachable {
             Some(true) => "up",

@@ -1,4 +1,5 @@
-//! Evaluates the probe results. It uses the leader's view, or else that of a follower that has a leader.
+//! Builds the status report from the members' responses. It is based on one node's view of the cluster: the leader's if
+//! it responded, or else preferably that of a follower that has a leader.
 
 use crate::base::clock;
 use crate::base::error::WITHHELD_VOTE_MESSAGE;
@@ -6,7 +7,7 @@ use crate::base::limits::CLOCK_SKEW_WARN_MS;
 
 use super::groups::GroupClaim;
 use super::groups::GroupStatus;
-use super::probe::{InfoRecord, NOT_JOINED, ProbeError, ProbeResults, ProbedNode};
+use super::probe::{InfoRecord, NOT_JOINED_MESSAGE, ProbeError, ProbeResults, ProbedNode};
 
 /// The cluster's health. The discriminant is the exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -26,8 +27,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// Information that could not be obtained. It does not affect the health.
     pub notes: Vec<String>,
-    /// The group's slots and catalog digest, as reported by the node whose view is used. `None` if that node runs an
-    /// older release.
+    /// The group's slots and the digest of its users, functions, scripts and settings, as reported by the node whose
+    /// view is used. `None` if that node runs an older release.
     pub claim: Option<GroupClaim>,
     pub cluster_id: Option<String>,
     pub term: Option<u64>,
@@ -37,8 +38,8 @@ pub struct Report {
     pub members: Vec<Member>,
     /// `None` if no node that answered has `backup-dir`.
     pub backup: Option<Backup>,
-    /// Empty unless the cluster has several Raft groups. If it does, the health and the messages cover all groups, and
-    /// the other fields describe the group of the node named on the command line.
+    /// Empty unless the cluster has several Raft groups. If it does, `health`, `problems` and `notes` cover all groups,
+    /// and the other fields describe the group of the node named on the command line.
     pub groups: Vec<GroupStatus>,
 }
 
@@ -53,11 +54,13 @@ pub struct Member {
     pub lag_entries: Option<u64>,
     pub applied_index: Option<u64>,
     pub version: Option<String>,
+    /// The Git commit of the member's build.
     pub commit: Option<String>,
 }
 
 /// The newest scheduled backup. The optional fields are `None` until one has been made.
 pub struct Backup {
+    /// When the backup was made, in Unix seconds.
     pub time_s: Option<u64>,
     pub age_s: Option<u64>,
     pub bytes: Option<u64>,
@@ -69,7 +72,7 @@ impl Report {
         Report {
             health: match error {
                 ProbeError::Unreachable(_) => Health::Unreachable,
-                ProbeError::Joining(_) => Health::Unavailable,
+                ProbeError::NotJoined(_) => Health::Unavailable,
                 ProbeError::Refused(_) => Health::Error,
             },
             problems: vec![error.message().into()],
@@ -101,7 +104,7 @@ impl Report {
             ..Report::default()
         };
         if view.members().next().is_none() {
-            report.problems.push(NOT_JOINED.into());
+            report.problems.push(NOT_JOINED_MESSAGE.into());
         } else if report.leader.is_none() {
             let reason = "no leader with a quorum: writes are blocked";
             report.problems.push(reason.into());
@@ -165,7 +168,7 @@ impl Report {
         if let Some(error) = error {
             self.notes.push(format!("cannot ask {}", error.message()));
         }
-        let faults = status.map_or(Vec::new(), faults).into_iter();
+        let faults = status.map_or(Vec::new(), self_reported_problems).into_iter();
         self.problems
             .extend(faults.map(|fault| format!("{address}: {fault}")));
         // Without a leader, the view's roles are out of date.
@@ -191,8 +194,8 @@ fn non_empty(field: &str) -> Option<String> {
     (!field.is_empty()).then(|| field.into())
 }
 
-/// The faults that a node reports about itself.
-fn faults(status: &ProbedNode) -> Vec<String> {
+/// The problems that a node reports about itself in `INFO`.
+fn self_reported_problems(status: &ProbedNode) -> Vec<String> {
     let mut faults = Vec::new();
     for (what, field) in [
         ("log failure", "log_failure"),
@@ -241,8 +244,9 @@ mod tests {
     use super::*;
     use crate::net::resp_client::Info;
 
-    /// Node 1 leads at index 100, and node 2 has 90 entries. `overrides` comes first, so its fields win.
-    fn node(id: u64, overrides: &str) -> ProbedNode {
+    /// The `INFO` of node `id` in a cluster whose leader, node 1, has 100 log entries, of which node 2 has 90. Fields
+    /// in `overrides` replace these defaults.
+    fn probed_node(id: u64, overrides: &str) -> ProbedNode {
         let role = if id == 1 { "leader" } else { "follower" };
         let info = Info(format!(
             "{overrides}\nraft_node_id:{id}\nraft_role:{role}\nraft_term:3\nraft_has_quorum:1\n\
@@ -255,7 +259,7 @@ mod tests {
     }
 
     /// Builds the report for these responding nodes. The first is the one named on the command line.
-    fn report(nodes: Vec<ProbedNode>, lag_max: u64) -> Report {
+    fn build_report(nodes: Vec<ProbedNode>, lag_max: u64) -> Report {
         let seed_id = nodes[0].id().into();
         let silent = ["1", "2", "3"].map(|id| (id.into(), Err(ProbeError::Unreachable(id.into()))));
         let nodes = nodes
@@ -266,9 +270,9 @@ mod tests {
     }
 
     #[test]
-    fn members_show_their_commit_if_they_report_one() {
-        let new = node(1, "quorate_version:0.2.0\nquorate_commit:1a2b3c4d");
-        let report = report(vec![new, node(2, "quorate_version:0.1.0")], 10);
+    fn the_member_table_shows_the_git_commit_if_a_member_reports_one() {
+        let new = probed_node(1, "quorate_version:0.2.0\nquorate_commit:1a2b3c4d");
+        let report = build_report(vec![new, probed_node(2, "quorate_version:0.1.0")], 10);
         let text = crate::tools::status::render::to_text(&report);
         assert!(
             text.contains(" 0.2.0 (1a2b3c4d) ") && text.contains(" 0.1.0  "),
@@ -278,8 +282,8 @@ mod tests {
 
     #[test]
     fn lag_above_the_limit_degrades_the_reported_health() {
-        assert_eq!(report(vec![node(1, "")], 10).health, Health::Healthy);
-        let report = report(vec![node(2, ""), node(1, "")], 9);
+        assert_eq!(build_report(vec![probed_node(1, "")], 10).health, Health::Healthy);
+        let report = build_report(vec![probed_node(2, ""), probed_node(1, "")], 9);
         assert_eq!(report.health, Health::Degraded);
         assert_eq!(report.problems, ["b:1 lags by 10 entries"]);
     }
@@ -287,10 +291,10 @@ mod tests {
     #[test]
     fn a_followers_view_is_used_when_the_leader_is_unreachable() {
         let through = |down: Option<&[&str]>| {
-            let mut follower = node(2, "");
+            let mut follower = probed_node(2, "");
             follower.unreachable_ids =
                 down.map(|ids| ids.iter().map(ToString::to_string).collect());
-            report(vec![follower], 0)
+            build_report(vec![follower], 0)
         };
         let healthy = through(Some(&[]));
         assert_eq!((healthy.health, healthy.notes.len()), (Health::Healthy, 2));
@@ -301,13 +305,13 @@ mod tests {
 
     #[test]
     fn the_leader_with_the_highest_term_is_reported() {
-        let new = node(2, "raft_role:leader\nraft_term:4\nraft_leader_address:b:1");
-        let report = report(vec![node(1, ""), new], 10);
+        let new = probed_node(2, "raft_role:leader\nraft_term:4\nraft_leader_address:b:1");
+        let report = build_report(vec![probed_node(1, ""), new], 10);
         assert_eq!(report.leader.as_deref(), Some("b:1"));
     }
 
     #[test]
-    fn node_faults_lower_the_reported_health() {
+    fn self_reported_node_problems_lower_the_reported_health() {
         for (id, field, health) in [
             (1, "log_failure:disk full", Health::Unavailable),
             (2, "log_failure:disk full", Health::Degraded),
@@ -317,7 +321,7 @@ mod tests {
             (2, "raft_vote_withheld:1", Health::Degraded),
             (2, "raft_clock_skew_ms:-1000", Health::Degraded),
         ] {
-            let report = report(vec![node(id, field), node(3 - id, "")], 10);
+            let report = build_report(vec![probed_node(id, field), probed_node(3 - id, "")], 10);
             assert_eq!((report.health, report.problems.len()), (health, 1));
         }
     }
@@ -325,11 +329,11 @@ mod tests {
     #[test]
     fn the_newest_backup_of_any_node_is_reported() {
         let nodes = vec![
-            node(1, "backup_last_time:0"),
-            node(2, "backup_last_time:800\nbackup_last_bytes:7"),
-            node(3, ""),
+            probed_node(1, "backup_last_time:0"),
+            probed_node(2, "backup_last_time:800\nbackup_last_bytes:7"),
+            probed_node(3, ""),
         ];
-        let backup = report(nodes, 10).backup.unwrap();
+        let backup = build_report(nodes, 10).backup.unwrap();
         let found = (backup.time_s, backup.age_s, backup.bytes);
         assert_eq!(found, (Some(800), Some(100), Some(7)));
     }

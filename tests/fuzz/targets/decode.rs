@@ -7,8 +7,8 @@
 mod decode;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    // The read size is derived from a checksum, not a prefix byte, so that the whole input is a request, as in the
-    // seeds.
+    // Derive the chunk size from a checksum of the input, not from its first byte, so that the seed files can be plain
+    // RESP requests.
     let cut = data.iter().fold(0, |sum: u8, byte| sum.wrapping_add(*byte));
     decode::check(cut, data);
 });

@@ -1,4 +1,5 @@
-//! Custom types, custom commands and the change feed. The test process is the embedding application.
+//! Custom types, custom commands and the change feed (the stream of key changes) of an embedded node. The test process
+//! is the embedding application.
 
 use std::path::Path;
 
@@ -9,14 +10,14 @@ use crate::kit::{
     Server, TestClient, Value, bulk, eventually, free_port, integer, ok, run_to_exit,
 };
 
-fn start(folder: &Path, cores: usize, port: u16) -> Node {
+fn start_node(folder: &Path, cores: usize, port: u16) -> Node {
     let builder = Node::builder().dir(folder).cores(cores).port(port);
     let node = builder.setting("change-feed-size", "1mb").start().unwrap();
     node.ready().wait().unwrap();
     node
 }
 
-fn texts(reply: &Value) -> Vec<String> {
+fn element_texts(reply: &Value) -> Vec<String> {
     reply.elements().iter().map(Value::text).collect()
 }
 
@@ -26,7 +27,7 @@ fn custom_values_behave_like_built_in_types() {
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
-        let node = start(folder.path(), cores, port);
+        let node = start_node(folder.path(), cores, port);
         let mut client = TestClient::connect(port);
         assert_eq!(client.run("NOTE a one"), integer(1));
         assert_eq!(client.run("NOTE a two"), integer(2));
@@ -36,7 +37,7 @@ fn custom_values_behave_like_built_in_types() {
         let found = client.run("SCAN 0 TYPE notes COUNT 100");
         let others = client.run("SCAN 0 TYPE list COUNT 100");
         // With several shards, the key may only appear on a later page.
-        assert!(cores > 1 || texts(&found.elements()[1]) == ["a"]);
+        assert!(cores > 1 || element_texts(&found.elements()[1]) == ["a"]);
         assert!(others.elements()[1].elements().is_empty());
         assert!(client.run("GET a").is_error("WRONGTYPE"));
         client.run("SET s text");
@@ -56,7 +57,7 @@ fn custom_values_behave_like_built_in_types() {
             assert_eq!(client.run(&format!("EXISTS from{key}")), integer(0));
         }
         let all = ["0", "1", "2", "3", "4", "5", "6", "7"];
-        assert_eq!(texts(&client.run("NOTES all")), all);
+        assert_eq!(element_texts(&client.run("NOTES all")), all);
         assert_eq!(client.run("COPY a b"), integer(1));
         assert_eq!(client.run("RENAME b c"), ok());
         client.run("MULTI");
@@ -75,7 +76,7 @@ fn custom_values_behave_like_built_in_types() {
         assert!(ada.run("NOTE d five").is_error("NOPERM"));
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
         assert_eq!(ada.run("NOTEANY c"), integer(1));
-        // A selector's key pattern does not apply to other commands.
+        // An ACL selector's key pattern applies only to that selector's commands.
         client.run("ACL SETUSER ada (+get ~d)");
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
 
@@ -88,18 +89,18 @@ fn custom_values_behave_like_built_in_types() {
         let refused = restore(&mut Server::start(1, &[]).client());
         assert!(refused.is_error("ERR a value of the type 'notes' of an application"));
 
-        // Recovery from the log, from a checkpoint, and from both.
+        // The values survive recovery from the log, from a checkpoint, and from both.
         let digest = client.run("DEBUG DIGEST");
         let mut running = node;
         for save in [true, false, false] {
             running.stop().wait().unwrap();
-            running = start(folder.path(), cores, port);
+            running = start_node(folder.path(), cores, port);
             let mut client = TestClient::connect(port);
             assert_eq!(client.run("DEBUG DIGEST"), digest);
             assert_eq!(client.run("NOTE c lost"), integer(6));
             assert_eq!(restore(&mut client), ok());
             assert_eq!(
-                texts(&client.run("NOTES c")),
+                element_texts(&client.run("NOTES c")),
                 ["one", "two", "three", "four", "c"]
             );
             if save {
@@ -120,7 +121,7 @@ fn a_server_without_the_custom_type_or_command_fails_to_start() {
         ("SAVE", "a value of the type 'notes' of an application"),
     ] {
         let port = free_port();
-        let node = start(folder.path(), 1, port);
+        let node = start_node(folder.path(), 1, port);
         let mut client = TestClient::connect(port);
         client.run("NOTE a one");
         client.run(line);
@@ -145,7 +146,7 @@ fn format_changes(set: &ChangeSet) -> Vec<String> {
 }
 
 /// Reads change sets up to the first that contains `key`.
-fn read_until(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
+fn read_until_key(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
     let mut sets = Vec::new();
     let is_last = |set: &ChangeSet| {
         let mut keys = set.changes.iter().map(|one| one.key.as_deref());
@@ -155,8 +156,8 @@ fn read_until(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
         sets.push(
             changes
                 .next()
-                .expect("the node runs")
-                .expect("nothing is missing"),
+                .expect("the change feed is still open")
+                .expect("the change feed has no gap"),
         );
     }
     sets
@@ -168,7 +169,7 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
         let port = free_port();
-        let mut node = start(folder.path(), cores, port);
+        let mut node = start_node(folder.path(), cores, port);
         let mut changes = node.changes(0).unwrap();
         let mut client = TestClient::connect(port);
         let lines = [
@@ -203,7 +204,7 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
             assert!(!reply.is_error(""), "{line}: {reply:?}");
             expected.extend(events.iter().map(ToString::to_string));
         }
-        let sets = read_until(&mut changes, "last");
+        let sets = read_until_key(&mut changes, "last");
         let received: Vec<String> = sets.iter().flat_map(format_changes).collect();
         assert_eq!(received, expected);
         assert!(sets.is_sorted_by_key(|set| set.index));
@@ -215,15 +216,15 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
             }
             node.stop().wait().unwrap();
             assert_eq!(changes.next(), None);
-            node = start(folder.path(), cores, port);
+            node = start_node(folder.path(), cores, port);
             for from in [0, 3] {
                 let mut again = node.changes(sets[from].index).unwrap();
-                assert_eq!(read_until(&mut again, "last"), sets[from..]);
+                assert_eq!(read_until_key(&mut again, "last"), sets[from..]);
             }
             changes = node.changes(0).unwrap();
             assert_eq!(TestClient::connect(port).run("SET more 1"), ok());
             assert_eq!(
-                format_changes(&read_until(&mut changes, "more")[0]),
+                format_changes(&read_until_key(&mut changes, "more")[0]),
                 ["0 more set"]
             );
         }
@@ -256,7 +257,7 @@ fn every_node_has_the_same_change_feed() {
     let write = second.execute(["NOTE", "a", "two"]).wait();
     assert_eq!(write.unwrap().as_int(), Some(2));
     second.execute(["SET", "last", "1"]).wait().unwrap();
-    let events = [&first, &second].map(|node| read_until(&mut node.changes(from).unwrap(), "last"));
+    let events = [&first, &second].map(|node| read_until_key(&mut node.changes(from).unwrap(), "last"));
     assert_eq!(events[0], events[1]);
     let events: Vec<String> = events[0].iter().flat_map(format_changes).collect();
     assert_eq!(events, ["0 a note", "0 last set"]);
@@ -271,11 +272,11 @@ fn every_node_has_the_same_change_feed() {
 }
 
 #[test]
-fn connect_and_disconnect_emit_events() {
+fn a_watcher_receives_client_connect_and_disconnect_events() {
     register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
-    let node = start(folder.path(), 1, port);
+    let node = start_node(folder.path(), 1, port);
     let mut watch = node.watch().connections();
     let mut client = TestClient::connect(port);
     let id = client.run("CLIENT ID").int() as u64;
@@ -300,7 +301,7 @@ fn execute_all_returns_replies_in_order() {
     register_custom_commands();
     for cores in [1, 3] {
         let folder = tempfile::tempdir().unwrap();
-        let node = start(folder.path(), cores, free_port());
+        let node = start_node(folder.path(), cores, free_port());
         let keys: Vec<String> = (0..200).map(|number| format!("key:{number}")).collect();
         let mut all: Vec<Vec<&str>> = keys.iter().map(|key| vec!["APPEND", key, key]).collect();
         all[7] = vec!["GET"];
@@ -309,7 +310,7 @@ fn execute_all_returns_replies_in_order() {
         for (index, reply) in replies.iter().enumerate() {
             match index {
                 7 => assert!(reply.is_err()),
-                // This races with the APPEND that makes its key a string.
+                // The reply to `HGET key:1` is not checked: it races with the `APPEND` that makes that key a string.
                 8 => {}
                 _ => assert_eq!(reply, &Ok(Reply::Int(keys[index].len() as i64))),
             }

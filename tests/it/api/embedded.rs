@@ -1,5 +1,5 @@
-//! Embedded nodes that form a cluster with a server, or serve Redis clients on a port. The test process is the
-//! embedding application.
+//! Embedded nodes that form a cluster with a `quorate` server process, or serve Redis clients on a port. The test
+//! process is the embedding application.
 
 use std::process::Command;
 use std::sync::Once;
@@ -73,7 +73,7 @@ pub fn register_custom_commands() {
         register_notes();
         let take = quorate::Command::write("take", |replica, args| {
             let [_, from, to] = args else {
-                unreachable!("it has two arguments")
+                unreachable!("the command is registered with two arguments")
             };
             replica.execute([&b"DECR"[..], from])?;
             replica.execute([&b"INCR"[..], to])
@@ -188,12 +188,13 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
     let other = other.unwrap().id.to_string();
     let moved = node.execute(["RAFT", "TRANSFER", &other]).wait();
     assert!(moved.is_ok(), "{moved:?}");
-    eventually("the server leads", || !node.is_leader());
+    eventually("the server becomes the leader", || !node.is_leader());
     assert!(node.execute(["SET", "a", "3"]).wait().unwrap().is_ok());
     assert_eq!(client.run("GET a"), bulk("3"));
 }
 
-/// An embedded call has no session, but must still wait while the other cores count their subscribers.
+/// A command run through the embedding API has no client session, but must still wait while the other cores count their
+/// subscribers, so that `PUBLISH` returns the total.
 #[test]
 fn an_embedded_eval_publishes_to_subscribers_on_all_cores() {
     register_custom_commands();
@@ -243,7 +244,7 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         raw_client.run("SET k1 lost");
         assert!(raw_client.run("EXEC") != ok());
         assert_eq!(raw_client.run("GET k1"), bulk("other"));
-        // Sessions and connections have distinct client ids, and CLIENT KILL ends a session too.
+        // In-process sessions and network connections have distinct client ids, and CLIENT KILL ends a session too.
         let session = node.session();
         let session_id = session.execute(["CLIENT", "ID"]).wait().unwrap();
         let session_id = session_id.as_int().unwrap();
@@ -314,7 +315,7 @@ fn run_example(name: &str) -> String {
 
 /// The example kills its processes, and fails if any money is lost.
 #[test]
-fn the_ledger_example_balances() {
+fn the_ledger_example_loses_no_money() {
     run_example("ledger");
 }
 

@@ -1,4 +1,4 @@
-//! The embedding API and HTTP.
+//! Integration tests of the embedding API and the HTTP interface.
 
 mod application;
 pub mod embedded;

@@ -12,7 +12,7 @@ use redis::{ConnectionLike, RedisResult, ValueType};
 use crate::api::embedded::register_custom_commands;
 use crate::kit::free_port;
 
-/// Settings, a pipeline, a scan, a transaction and a script.
+/// Checks `CONFIG GET`, a pipeline, a scan, a transaction and a script.
 fn check_basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
@@ -53,7 +53,7 @@ fn check_basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-/// The crate's typed command API.
+/// Checks the crate's typed command API.
 fn check_typed_commands(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::TypedCommands;
 
@@ -68,7 +68,7 @@ fn check_typed_commands(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-/// Entries of several streams, read by a group.
+/// Checks that a consumer group can read and acknowledge entries of several streams.
 fn check_streams(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
@@ -134,7 +134,7 @@ fn check_acl_users(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-/// Concurrent async tasks, and a scan as a stream.
+/// Checks concurrent async tasks, and a scan through an async iterator.
 async fn check_async_tasks<C>(cons: Vec<C>) -> RedisResult<()>
 where
     C: redis::AsyncCommands + Send + 'static,
@@ -149,7 +149,7 @@ where
     }
     let mut last = None;
     for (number, one) in running.into_iter().enumerate() {
-        let (read, con) = one.await.expect("no panic")?;
+        let (read, con) = one.await.expect("the task does not panic")?;
         assert_eq!(read, number);
         last = Some(con);
     }
@@ -159,7 +159,7 @@ where
     Ok(())
 }
 
-fn run_all(con: &mut impl ConnectionLike) -> RedisResult<()> {
+fn run_all_checks(con: &mut impl ConnectionLike) -> RedisResult<()> {
     redis::cmd("FLUSHALL").exec(con)?;
     check_basics(con)?;
     check_typed_commands(con)?;
@@ -169,7 +169,7 @@ fn run_all(con: &mut impl ConnectionLike) -> RedisResult<()> {
 }
 
 #[test]
-fn programs_of_the_redis_crate_run_in_process() {
+fn code_using_the_redis_crate_works_over_tcp_and_in_process() {
     register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
@@ -180,9 +180,9 @@ fn programs_of_the_redis_crate_run_in_process() {
         .unwrap();
     node.ready().wait().unwrap();
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}/")).unwrap();
-    run_all(&mut client.get_connection().unwrap()).unwrap();
-    // Only the connection differs.
-    run_all(&mut node.session()).unwrap();
+    run_all_checks(&mut client.get_connection().unwrap()).unwrap();
+    // Run the same checks on an in-process session instead of a TCP connection.
+    run_all_checks(&mut node.session()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();

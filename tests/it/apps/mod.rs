@@ -1,7 +1,7 @@
 //! Runs real applications, unmodified from PyPI and npm, against the server. Each script in this folder exercises one
-//! application's typical use.
+//! application's typical use. The scripts run in these setups:
 //!
-//! - On one node, with one shard and with three.
+//! - On one node, once with one shard (a core that holds keys) and once with three.
 //! - On three nodes, with a worker on each, while the leader is killed. If the application acknowledges jobs, every job
 //!   must complete. Otherwise, only jobs that were being popped during the crash may be lost.
 //!
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::clients::{python, run_program, timed_command};
 use crate::kit::{ChildProgram, Cluster, Server, TcpProxy};
 
-/// Core counts that give one shard and three.
+/// The core counts at which a node has one shard and three shards.
 const CORE_COUNTS: [usize; 2] = [1, 4];
 
 fn nodejs() -> PathBuf {
@@ -43,7 +43,7 @@ fn check_single_node(interpreter: &Path, script: &str) {
     });
 }
 
-/// Runs a script on three nodes, through a follower.
+/// Runs a script against a follower of a three-node cluster.
 fn check_through_follower(interpreter: &Path, script: &str) {
     let cluster = Cluster::start_three(&[]);
     let mut command = timed_command(interpreter);
@@ -64,7 +64,7 @@ enum Failover {
     Proxied,
 }
 
-/// Runs workers at three nodes, and kills the leader when half of the jobs are submitted.
+/// Runs one worker against each node of a three-node cluster, and kills the leader when half of the jobs are submitted.
 fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
     let mut cluster = Cluster::start_three(&[]);
     let forwarders: Vec<TcpProxy> = match failover {
@@ -88,42 +88,42 @@ fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
 }
 
 #[test]
-fn celery() {
+fn celery_works_on_a_single_node() {
     check_single_node(&python(), "celery_jobs.py");
 }
 
 #[test]
-fn rq() {
+fn rq_works_on_a_single_node() {
     check_single_node(&python(), "rq_jobs.py");
 }
 
 #[test]
-fn bullmq() {
+fn bullmq_works_on_a_single_node() {
     check_single_node(&nodejs(), "bullmq_jobs.js");
 }
 
 #[test]
-fn huey() {
+fn huey_works_on_a_single_node() {
     check_single_node(&python(), "huey_jobs.py");
 }
 
 #[test]
-fn dramatiq() {
+fn dramatiq_works_on_a_single_node() {
     check_single_node(&python(), "dramatiq_jobs.py");
 }
 
 #[test]
-fn django() {
+fn django_works_on_a_single_node() {
     check_single_node(&python(), "django_site.py");
 }
 
 #[test]
-fn walrus() {
+fn walrus_works_on_a_single_node() {
     check_single_node(&python(), "walrus_locks.py");
 }
 
 #[test]
-fn ioredis_with_node_redis() {
+fn ioredis_and_node_redis_work_together_on_a_single_node() {
     check_single_node(&nodejs(), "two_clients.js");
 }
 
@@ -134,22 +134,22 @@ fn check_single_node_and_follower(interpreter: &Path, script: &str) {
 }
 
 #[test]
-fn bull() {
+fn bull_works_on_a_single_node_and_through_a_follower() {
     check_single_node_and_follower(&nodejs(), "bull_jobs.js");
 }
 
 #[test]
-fn bottleneck() {
+fn bottleneck_works_on_a_single_node_and_through_a_follower() {
     check_single_node_and_follower(&nodejs(), "bottleneck_limits.js");
 }
 
 #[test]
-fn bee_queue() {
+fn bee_queue_works_on_a_single_node_and_through_a_follower() {
     check_single_node_and_follower(&nodejs(), "bee_queue_jobs.js");
 }
 
 #[test]
-fn pydocket() {
+fn pydocket_works_on_a_single_node_and_through_a_follower() {
     check_single_node_and_follower(&python(), "docket_tasks.py");
 }
 

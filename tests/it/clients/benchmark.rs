@@ -7,7 +7,7 @@ use crate::kit::{Server, for_each_core_count};
 use super::run_program;
 
 /// Tests of the default suite, by the names that `-q` prints.
-const SUITE: &[&str] = &[
+const DEFAULT_SUITE_TESTS: &[&str] = &[
     "PING_INLINE",
     "PING_MBULK",
     "SET",
@@ -29,12 +29,12 @@ const SUITE: &[&str] = &[
     "MSET",
 ];
 
-fn benchmark(server: &Server, args: &[&str]) {
+fn run_default_suite(server: &Server, args: &[&str]) {
     let port = server.port().to_string();
     let mut all: Vec<String> = ["-p", &port, "-q"].map(String::from).into();
     all.extend(args.iter().map(ToString::to_string));
     let output = run_program(Path::new("redis-benchmark"), &all, None);
-    for name in SUITE {
+    for name in DEFAULT_SUITE_TESTS {
         let line = output
             .split(['\r', '\n'])
             .rev()
@@ -46,14 +46,14 @@ fn benchmark(server: &Server, args: &[&str]) {
 }
 
 #[test]
-fn redis_benchmark_without_pipelining() {
-    for_each_core_count(|server| benchmark(&server, &["-n", "2000", "-c", "50", "-P", "1"]));
+fn redis_benchmark_succeeds_without_pipelining() {
+    for_each_core_count(|server| run_default_suite(&server, &["-n", "2000", "-c", "50", "-P", "1"]));
 }
 
 #[test]
-fn redis_benchmark_in_pipelines_of_16() {
+fn redis_benchmark_succeeds_with_pipeline_depth_16() {
     for_each_core_count(|server| {
-        benchmark(
+        run_default_suite(
             &server,
             &["-n", "4000", "-c", "50", "-P", "16", "-r", "1000"],
         )
@@ -61,9 +61,9 @@ fn redis_benchmark_in_pipelines_of_16() {
 }
 
 #[test]
-fn redis_benchmark_in_pipelines_of_64() {
+fn redis_benchmark_succeeds_with_pipeline_depth_64() {
     for_each_core_count(|server| {
-        benchmark(
+        run_default_suite(
             &server,
             &["-n", "8000", "-c", "20", "-P", "64", "-r", "1000"],
         )
@@ -71,6 +71,6 @@ fn redis_benchmark_in_pipelines_of_64() {
 }
 
 #[test]
-fn redis_benchmark_with_a_thousand_clients() {
-    for_each_core_count(|server| benchmark(&server, &["-n", "3000", "-c", "1000", "-P", "1"]));
+fn redis_benchmark_succeeds_with_a_thousand_clients() {
+    for_each_core_count(|server| run_default_suite(&server, &["-n", "3000", "-c", "1000", "-P", "1"]));
 }

@@ -1,4 +1,4 @@
-//! Cluster clients against a single node, which reports itself as a cluster that has all slots.
+//! Runs Redis Cluster clients against a single node, which reports itself as a cluster that has all slots.
 
 use std::path::Path;
 
@@ -7,17 +7,17 @@ use crate::kit::{Server, for_each_core_count};
 use super::{python, run_program, run_script, timed_command};
 
 #[test]
-fn redis_py_cluster() {
+fn redis_py_cluster_client_works_with_a_single_node() {
     for_each_core_count(|server| run_script(&python(), "redis_py_cluster.py", &server));
 }
 
 #[test]
-fn ioredis_cluster() {
+fn ioredis_cluster_client_works_with_a_single_node() {
     for_each_core_count(|server| run_script(Path::new("node"), "ioredis_cluster.js", &server));
 }
 
 #[test]
-fn node_redis_cluster() {
+fn node_redis_cluster_client_works_with_a_single_node() {
     for_each_core_count(|server| run_script(Path::new("node"), "node_redis_cluster.js", &server));
 }
 
@@ -50,7 +50,7 @@ fn redis_cli_cluster_commands_work() {
 /// Up to Redis 8, redis-benchmark refuses any cluster with one master (redis/redis#13129). Those versions must at least
 /// parse the topology.
 #[test]
-fn redis_benchmark_reads_the_cluster() {
+fn redis_benchmark_parses_the_cluster_topology() {
     let server = Server::start(1, &[]);
     let port = server.port().to_string();
     let output = timed_command(Path::new("redis-benchmark"))

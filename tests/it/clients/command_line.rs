@@ -7,7 +7,7 @@ use crate::kit::{Server, command, for_each_core_count, integer};
 
 use super::run_program;
 
-fn cli(server: &Server, args: &[&str], input: Option<PathBuf>) -> String {
+fn run_redis_cli(server: &Server, args: &[&str], input: Option<PathBuf>) -> String {
     let mut all = vec!["-p".to_string(), server.port().to_string()];
     all.extend(args.iter().map(ToString::to_string));
     run_program(Path::new("redis-cli"), &all, input)
@@ -16,32 +16,32 @@ fn cli(server: &Server, args: &[&str], input: Option<PathBuf>) -> String {
 #[test]
 fn redis_cli_runs_common_commands() {
     for_each_core_count(|server| {
-        assert_eq!(cli(&server, &["PING"], None), "PONG\n");
-        assert_eq!(cli(&server, &["-3", "PING"], None), "PONG\n");
-        assert_eq!(cli(&server, &["SET", "a", "with blanks"], None), "OK\n");
-        assert_eq!(cli(&server, &["GET", "a"], None), "with blanks\n");
-        assert_eq!(cli(&server, &["-n", "3", "GET", "a"], None), "\n");
-        assert!(cli(&server, &["INFO"], None).contains("redis_version"));
-        assert!(cli(&server, &["COMMAND", "DOCS", "get"], None).contains("summary"));
-        assert!(cli(&server, &["-3", "COMMAND", "DOCS"], None).len() > 10_000);
+        assert_eq!(run_redis_cli(&server, &["PING"], None), "PONG\n");
+        assert_eq!(run_redis_cli(&server, &["-3", "PING"], None), "PONG\n");
+        assert_eq!(run_redis_cli(&server, &["SET", "a", "with blanks"], None), "OK\n");
+        assert_eq!(run_redis_cli(&server, &["GET", "a"], None), "with blanks\n");
+        assert_eq!(run_redis_cli(&server, &["-n", "3", "GET", "a"], None), "\n");
+        assert!(run_redis_cli(&server, &["INFO"], None).contains("redis_version"));
+        assert!(run_redis_cli(&server, &["COMMAND", "DOCS", "get"], None).contains("summary"));
+        assert!(run_redis_cli(&server, &["-3", "COMMAND", "DOCS"], None).len() > 10_000);
         assert!(
-            cli(&server, &["COMMAND", "COUNT"], None)
+            run_redis_cli(&server, &["COMMAND", "COUNT"], None)
                 .trim()
                 .parse::<u32>()
                 .unwrap()
                 > 100
         );
-        let keys = cli(&server, &["COMMAND", "GETKEYS", "SET", "k", "v"], None);
+        let keys = run_redis_cli(&server, &["COMMAND", "GETKEYS", "SET", "k", "v"], None);
         assert_eq!(keys, "k\n");
-        assert_eq!(cli(&server, &["--scan"], None), "a\n");
+        assert_eq!(run_redis_cli(&server, &["--scan"], None), "a\n");
         assert_eq!(
-            cli(&server, &["-r", "100", "INCR", "n"], None)
+            run_redis_cli(&server, &["-r", "100", "INCR", "n"], None)
                 .lines()
                 .count(),
             100
         );
-        assert_eq!(cli(&server, &["GET", "n"], None), "100\n");
-        let big = cli(&server, &["--bigkeys", "-i", "0"], None);
+        assert_eq!(run_redis_cli(&server, &["GET", "n"], None), "100\n");
+        let big = run_redis_cli(&server, &["--bigkeys", "-i", "0"], None);
         assert!(
             big.contains("Biggest string") || big.contains("string"),
             "{big}"
@@ -50,13 +50,13 @@ fn redis_cli_runs_common_commands() {
 }
 
 #[test]
-fn redis_cli_pipes_commands_in() {
-    const COUNT: usize = 100_000;
+fn redis_cli_mass_insertion_with_pipe_stores_every_key() {
+    const COMMAND_COUNT: usize = 100_000;
     for_each_core_count(|server| {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("commands");
         let mut file = std::io::BufWriter::new(std::fs::File::create(&path).unwrap());
-        for number in 0..COUNT {
+        for number in 0..COMMAND_COUNT {
             if number % 100 == 0 {
                 writeln!(file, "SET inline:{number} \"in line\"\r").unwrap();
             } else {
@@ -65,13 +65,13 @@ fn redis_cli_pipes_commands_in() {
             }
         }
         drop(file);
-        let output = cli(&server, &["--pipe"], Some(path));
+        let output = run_redis_cli(&server, &["--pipe"], Some(path));
         assert!(
-            output.contains(&format!("errors: 0, replies: {COUNT}")),
+            output.contains(&format!("errors: 0, replies: {COMMAND_COUNT}")),
             "{output}"
         );
         let mut client = server.client();
-        assert_eq!(client.run("DBSIZE"), integer(COUNT as i64));
+        assert_eq!(client.run("DBSIZE"), integer(COMMAND_COUNT as i64));
         assert_eq!(client.run("GET mass:99999").text(), "99999");
         assert_eq!(client.run("GET inline:99900").text(), "in line");
     });
@@ -86,8 +86,8 @@ fn redis_cli_sends_a_large_value() {
             .map(|at| b'a' + (at % 23) as u8)
             .collect();
         std::fs::write(&path, &value).unwrap();
-        assert_eq!(cli(&server, &["-x", "SET", "large"], Some(path)), "OK\n");
-        let read = cli(&server, &["GET", "large"], None);
+        assert_eq!(run_redis_cli(&server, &["-x", "SET", "large"], Some(path)), "OK\n");
+        let read = run_redis_cli(&server, &["GET", "large"], None);
         assert!(read.trim_end().as_bytes() == value);
     });
 }

@@ -20,7 +20,8 @@ fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// A command for a program with a five-minute limit, so that it exits even if its test is killed.
+/// Builds a command that runs `program` under `timeout` with a five-minute limit, so that the program exits even if its
+/// test is killed.
 pub fn timed_command(program: &Path) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", "300"]).arg(program);
@@ -30,7 +31,7 @@ pub fn timed_command(program: &Path) -> Command {
 /// Runs a program, and returns its standard output.
 ///
 /// # Panics
-/// If the program fails, with its output.
+/// If the program fails. The message includes the program's output.
 pub fn run_program(program: &Path, args: &[String], input: Option<PathBuf>) -> String {
     let stdin = match input {
         Some(path) => Stdio::from(std::fs::File::open(path).unwrap()),
@@ -65,17 +66,17 @@ fn run_script(interpreter: &Path, script: &str, server: &Server) {
 }
 
 #[test]
-fn redis_py() {
+fn redis_py_runs_common_commands() {
     for_each_core_count(|server| run_script(&python(), "redis_py.py", &server));
 }
 
 #[test]
-fn redis_py_client_side_caching() {
+fn redis_py_client_side_caching_works() {
     for_each_core_count(|server| run_script(&python(), "redis_py_cache.py", &server));
 }
 
 #[test]
-fn redis_py_client_side_caching_through_a_follower() {
+fn redis_py_client_side_caching_works_through_a_follower() {
     let mut cluster = Cluster::on_loopback(3, 2, &[]);
     cluster.bootstrap(3);
     let ports = [cluster.follower(), cluster.leader()].map(|node| {
@@ -91,11 +92,11 @@ fn redis_py_client_side_caching_through_a_follower() {
 }
 
 #[test]
-fn ioredis() {
+fn ioredis_runs_common_commands() {
     for_each_core_count(|server| run_script(Path::new("node"), "ioredis.js", &server));
 }
 
 #[test]
-fn node_redis() {
+fn node_redis_runs_common_commands() {
     for_each_core_count(|server| run_script(Path::new("node"), "node_redis.js", &server));
 }

@@ -10,7 +10,7 @@ use redis::streams::{
 use crate::kit::for_each_core_count;
 
 #[test]
-fn redis_rs() {
+fn redis_rs_runs_common_commands_pipelines_and_scans() {
     for_each_core_count(|server| {
         let mut r = server.redis_rs_connection();
         let _: () = r.set("a", 1).unwrap();
@@ -52,7 +52,7 @@ fn redis_rs() {
 
 /// A consumer group worker, as in the crate's documentation.
 #[test]
-fn redis_rs_streams() {
+fn redis_rs_reads_claims_and_acknowledges_stream_entries() {
     for_each_core_count(|server| {
         let mut r = server.redis_rs_connection();
         let _: () = r.xgroup_create_mkstream("jobs", "workers", "0").unwrap();
@@ -84,7 +84,7 @@ fn redis_rs_streams() {
 }
 
 #[test]
-fn redis_rs_optimistic_transactions() {
+fn redis_rs_watch_transactions_lose_no_concurrent_increments() {
     for_each_core_count(|server| {
         std::thread::scope(|scope| {
             for _ in 0..4 {

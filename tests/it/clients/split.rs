@@ -8,11 +8,11 @@ use crate::kit::{ChildProgram, Cluster, ok};
 
 use super::{python, repository_root, timed_command};
 
-/// BullMQ's prefix. Its slot, 12182, goes to the new group.
-const PREFIX: &str = "{foo}";
+/// BullMQ's key prefix, a hash tag. Its slot, 12182, goes to the new group.
+const BULLMQ_KEY_PREFIX: &str = "{foo}";
 
 /// How long the clients keep writing after the split.
-const RUN_AFTER_SPLIT: Duration = Duration::from_secs(2);
+const WRITE_DURATION_AFTER_SPLIT: Duration = Duration::from_secs(2);
 
 /// Starts the nodes with index `first` and above as learners of node 0's group.
 pub fn join_learners(cluster: &mut Cluster, first: usize) {
@@ -24,12 +24,12 @@ pub fn join_learners(cluster: &mut Cluster, first: usize) {
 
 /// Moves the upper half of the slots to a new group, formed by the learners with index `first` and above. Waits until
 /// every node knows both groups.
-pub fn split(cluster: &Cluster, first: usize) {
+pub fn split_group(cluster: &Cluster, first: usize) {
     let learners: Vec<String> = (first..cluster.node_count())
         .map(|node| cluster.address(node))
         .collect();
     let command = format!("RAFT SPLIT {} SLOT 8192 FORCE", learners.join(" "));
-    cluster.await_some("the split", |cluster| {
+    cluster.await_some("the split succeeds", |cluster| {
         let reply = cluster.try_run(cluster.leader(), &command);
         if reply != Some(ok()) {
             eprintln!("{command}: {reply:?}");
@@ -41,11 +41,11 @@ pub fn split(cluster: &Cluster, first: usize) {
     await_groups(cluster, 2);
 }
 
-/// Waits until every node knows `count` groups that serve all slots.
+/// Waits until every node knows `count` groups, which together serve all slots.
 pub fn await_groups(cluster: &Cluster, count: usize) {
     let size = format!("cluster_size:{count}\r");
     for node in 0..cluster.node_count() {
-        cluster.await_some("all groups serve", |cluster| {
+        cluster.await_some("the node knows all groups and every slot is served", |cluster| {
             let info = cluster.try_run(node, "CLUSTER INFO")?;
             let info = (!info.is_error("")).then(|| info.text())?;
             (serves_all_slots(&info) && info.contains(&size)).then_some(())
@@ -54,7 +54,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
 }
 
 #[test]
-fn cluster_clients_and_bullmq_run_through_a_split() {
+fn cluster_clients_and_bullmq_keep_working_during_a_group_split() {
     let mut cluster = Cluster::on_loopback(6, 1, &["--follower-mode", "redirect"]);
     cluster.bootstrap(3);
     join_learners(&mut cluster, 3);
@@ -62,7 +62,7 @@ fn cluster_clients_and_bullmq_run_through_a_split() {
     let start = |(interpreter, script): (&Path, &str)| {
         let mut command = timed_command(interpreter);
         command.arg(repository_root().join("tests/it").join(script));
-        cluster.set_namespace(0, command.args([&address, PREFIX]));
+        cluster.set_namespace(0, command.args([&address, BULLMQ_KEY_PREFIX]));
         ChildProgram::start(command)
     };
     let mut scripts = [
@@ -74,8 +74,8 @@ fn cluster_clients_and_bullmq_run_through_a_split() {
     for script in &mut scripts {
         assert_eq!(script.read_line(), "running");
     }
-    split(&cluster, 3);
-    std::thread::sleep(RUN_AFTER_SPLIT);
+    split_group(&cluster, 3);
+    std::thread::sleep(WRITE_DURATION_AFTER_SPLIT);
     for script in &mut scripts {
         script.send_line("stop");
     }

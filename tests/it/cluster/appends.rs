@@ -8,16 +8,17 @@ use crate::kit::{Cluster, NodeEndpoint, Value};
 
 /// The record of one client's appends.
 pub struct AppendHistory {
-    name: String,
+    /// The key of the client's list.
+    list_key: String,
     /// The numbers whose append was acknowledged, in ascending order.
-    acknowledged: Vec<u64>,
+    acknowledged_numbers: Vec<u64>,
     /// The numbers whose append has an unknown outcome.
-    unknown: BTreeSet<u64>,
+    unknown_outcome_numbers: BTreeSet<u64>,
     pub ack_times_us: Vec<i64>,
 }
 
-/// Runs one client until the run ends. Each append also writes a value of `filler_bytes` bytes to grow the Raft log, so
-/// that a node that was down needs a checkpoint to catch up.
+/// Runs one client until the workload is stopped. Each append also writes a value of `filler_bytes` bytes to grow the
+/// Raft log, so that a node that was down needs a checkpoint to catch up.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: usize,
@@ -27,9 +28,9 @@ pub fn run_client(
 ) -> AppendHistory {
     let mut client = WorkloadClient::new(endpoint, run);
     let mut history = AppendHistory {
-        name: format!("ledger:{number}"),
-        acknowledged: Vec::new(),
-        unknown: BTreeSet::new(),
+        list_key: format!("ledger:{number}"),
+        acknowledged_numbers: Vec::new(),
+        unknown_outcome_numbers: BTreeSet::new(),
         ack_times_us: Vec::new(),
     };
     let filler = "x".repeat(filler_bytes);
@@ -39,16 +40,16 @@ pub fn run_client(
         next += 1;
         let append = [
             "MULTI".to_string(),
-            format!("RPUSH {} {next}", history.name),
+            format!("RPUSH {} {next}", history.list_key),
             format!("SET filler:{number}:{} {filler}", next % 64),
             "EXEC".to_string(),
         ];
         match client.execute(&append) {
             Outcome::Done(_) => {
                 client.record_ack();
-                history.acknowledged.push(next);
+                history.acknowledged_numbers.push(next);
             }
-            Outcome::Unknown => drop(history.unknown.insert(next)),
+            Outcome::Unknown => drop(history.unknown_outcome_numbers.insert(next)),
             Outcome::Refused => {}
         }
     }
@@ -62,25 +63,25 @@ impl AppendHistory {
     pub fn missing_count(&self, cluster: &Cluster, node: usize) -> usize {
         let found = cluster
             .connect(node)
-            .run(&format!("LRANGE {} 0 -1", self.name));
+            .run(&format!("LRANGE {} 0 -1", self.list_key));
         let found: Vec<u64> = found.elements().iter().map(parse_number).collect();
         let ascending = found.windows(2).all(|pair| pair[0] < pair[1]);
-        assert!(ascending, "{} is out of order on node {node}", self.name);
+        assert!(ascending, "{} is out of order on node {node}", self.list_key);
         let found: BTreeSet<u64> = found.into_iter().collect();
-        let acknowledged: BTreeSet<u64> = self.acknowledged.iter().copied().collect();
+        let acknowledged: BTreeSet<u64> = self.acknowledged_numbers.iter().copied().collect();
         for value in found.difference(&acknowledged) {
-            let is_unknown = self.unknown.contains(value);
+            let is_unknown = self.unknown_outcome_numbers.contains(value);
             assert!(
                 is_unknown,
                 "{}: {value} was rejected, but is in the list",
-                self.name
+                self.list_key
             );
         }
         acknowledged.difference(&found).count()
     }
 
     pub fn acknowledged_count(&self) -> usize {
-        self.acknowledged.len()
+        self.acknowledged_numbers.len()
     }
 }
 

@@ -1,11 +1,12 @@
-//! Nodes that run scripts must share one CPU architecture.
+//! All nodes that run Lua scripts must have the same CPU architecture. A witness, which votes but holds no data, may
+//! have another.
 
 use crate::kit::{Cluster, eventually, ok};
 
 const OTHER_ARCHITECTURE_ENV: (&str, &str) = ("QUORATE_ARCHITECTURE", "vax");
 
 #[test]
-fn a_node_of_another_architecture_is_refused_and_a_witness_is_not() {
+fn a_node_of_another_cpu_architecture_can_join_only_as_a_witness() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];

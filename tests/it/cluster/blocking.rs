@@ -17,10 +17,10 @@ fn await_blocked(cluster: &Cluster, node: usize, count: u64) {
 }
 
 /// Sends `request` on a new connection, and waits until `count` clients of the node are blocked.
-fn blocked_client(cluster: &Cluster, node: usize, request: &str, count: u64) -> Connection {
+fn start_blocked_client(cluster: &Cluster, node: usize, request: &str, count: u64) -> Connection {
     let mut connection = cluster.connect(node);
     let sent = connection.send(format!("{request}\r\n").as_bytes());
-    sent.expect("the node reads");
+    sent.expect("the request is sent");
     await_blocked(cluster, node, count);
     connection
 }
@@ -36,7 +36,7 @@ fn a_push_through_any_node_unblocks_waiters_on_every_node() {
         cluster.bootstrap(3);
         for push_at in 0..3 {
             let mut waiters: Vec<Connection> = (0..3)
-                .map(|node| blocked_client(&cluster, node, "BLPOP q other 0", 1))
+                .map(|node| start_blocked_client(&cluster, node, "BLPOP q other 0", 1))
                 .collect();
             let mut pusher = cluster.connect(push_at);
             pusher.run("RPUSH q 1 2 3 4");
@@ -51,7 +51,7 @@ fn a_push_through_any_node_unblocks_waiters_on_every_node() {
             let mut movers: Vec<Connection> = (0..5)
                 .map(|n| {
                     let request = format!("BLMOVE link:{n} link:{} LEFT LEFT 0", n + 1);
-                    blocked_client(&cluster, node, &request, n + 1)
+                    start_blocked_client(&cluster, node, &request, n + 1)
                 })
                 .collect();
             let mut pusher = cluster.connect(node);
@@ -113,7 +113,8 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
     assert!(popped > 100, "{popped}");
 }
 
-/// A node that installs a checkpoint rechecks its waiters' keys, although it applied no push.
+/// A node that installs a checkpoint rechecks its waiters' keys, because the checkpoint may contain pushes that the
+/// node never applied from the log.
 #[test]
 fn installing_a_checkpoint_unblocks_waiters() {
     for cores in [1, 3] {
@@ -122,8 +123,8 @@ fn installing_a_checkpoint_unblocks_waiters() {
         };
         cluster.bootstrap(3);
         let (leader, lagging) = (cluster.leader(), cluster.follower());
-        let mut waiter = blocked_client(&cluster, lagging, "BLPOP none q 0", 1);
-        let mut other = blocked_client(&cluster, lagging, "BLPOP none 0", 2);
+        let mut waiter = start_blocked_client(&cluster, lagging, "BLPOP none q 0", 1);
+        let mut other = start_blocked_client(&cluster, lagging, "BLPOP none 0", 2);
         cluster.network().isolate(lagging);
         let mut pusher = cluster.connect(leader);
         assert_eq!(pusher.run("RPUSH q x"), integer(1));
@@ -149,14 +150,14 @@ fn installing_a_checkpoint_unblocks_waiters() {
 }
 
 #[test]
-fn a_redirecting_follower_redirects_blocking_commands() {
+fn a_follower_in_redirect_mode_replies_moved_to_blocking_commands() {
     let cluster = Cluster::start_three(&["--follower-mode", "redirect"]);
     let mut connection = cluster.connect(cluster.follower());
     assert!(connection.run("BLPOP q 0").is_error("MOVED "));
     assert!(connection.run("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
 }
 
-/// The pop that serves a waiter is logged at the waiter's durability level, not the pusher's.
+/// The pop that serves a waiter is written to the Raft log at the waiter's durability level, not the pusher's.
 #[test]
 fn a_waiter_with_durability_all_waits_for_every_voter() {
     let mut cluster = Cluster::start_three(&[]);

@@ -20,8 +20,8 @@ fn a_short_stall_causes_no_election_and_a_long_one_replaces_the_leader() {
     let cluster = Cluster::start_three(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let term = cluster.raft_number(leader, "raft_term");
-    // This also gives the leader time to open the extra connections on which a thread sends its heartbeats while its
-    // core is stalled.
+    // A stalled follower causes no election. The delay also lets the leader open the extra connections on which a
+    // background thread sends heartbeats while the leader's core is stalled.
     stall(&cluster, follower, "2");
     expect_term(&cluster, term);
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! A client for fault tests, which classifies each request as done, refused or unknown.
+//! A client for fault injection tests, which classifies each request as done, refused or unknown.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -24,6 +24,7 @@ pub enum Outcome {
 pub struct WorkloadRun {
     pub started: Instant,
     pub stopping: AtomicBool,
+    /// The number of requests with each [`Outcome`]: `done`, `refused` and `unknown`.
     pub done: AtomicU64,
     pub refused: AtomicU64,
     pub unknown: AtomicU64,
@@ -40,7 +41,7 @@ impl WorkloadRun {
         }
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn should_stop(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
     }
 
@@ -90,10 +91,10 @@ impl<'run> WorkloadClient<'run> {
         }
     }
 
-    /// Connects if needed. Returns false once the run is over.
+    /// Connects if needed. Returns false once the workload has been told to stop.
     pub fn connect(&mut self) -> bool {
         while self.connection.is_none() {
-            if self.run.is_over() {
+            if self.run.should_stop() {
                 return false;
             }
             match self.endpoint.open(REPLY_TIMEOUT) {
@@ -101,7 +102,7 @@ impl<'run> WorkloadClient<'run> {
                 Err(_) => std::thread::sleep(RETRY_DELAY),
             }
         }
-        !self.run.is_over()
+        !self.run.should_stop()
     }
 
     /// Drops the connection, and with it the session state.
@@ -112,7 +113,7 @@ impl<'run> WorkloadClient<'run> {
     /// Pipelines requests and waits for all replies. The last reply (in a transaction, that of `EXEC`) decides the
     /// outcome.
     pub fn execute(&mut self, lines: &[String]) -> Outcome {
-        let outcome = self.exchange(lines);
+        let outcome = self.send_and_classify(lines);
         let counter = match outcome {
             Outcome::Done(_) => &self.run.done,
             Outcome::Refused => &self.run.refused,
@@ -130,7 +131,7 @@ impl<'run> WorkloadClient<'run> {
         self.ack_times_us.push(self.run.now_us());
     }
 
-    fn exchange(&mut self, lines: &[String]) -> Outcome {
+    fn send_and_classify(&mut self, lines: &[String]) -> Outcome {
         let Some(connection) = &mut self.connection else {
             return Outcome::Refused;
         };

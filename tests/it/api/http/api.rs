@@ -85,7 +85,7 @@ fn keys_support_get_head_put_and_delete() {
 }
 
 #[test]
-fn a_failed_precondition_changes_nothing() {
+fn a_request_with_a_failed_etag_precondition_changes_nothing() {
     let (server, client) = start_http_server(&[]);
     let absent = client.with_header("If-None-Match", "*");
     assert_eq!(absent.request_with_body("PUT /v1/keys/a", b"1").status, 201);

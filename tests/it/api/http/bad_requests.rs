@@ -10,7 +10,7 @@ use crate::kit::{SeededRng, eventually, ok, seed_from_env};
 
 /// Randomly mutated requests never get a 5xx status, and the node keeps serving.
 #[test]
-fn mutated_requests_cause_no_server_error() {
+fn mutated_http_requests_cause_no_5xx_response() {
     let (server, client) = start_http_server(&[]);
     let seed = seed_from_env("QUORATE_HTTP_SEED");
     println!("QUORATE_HTTP_SEED={seed}");
@@ -116,7 +116,7 @@ fn unread_responses_use_bounded_memory() {
         .collect();
     let heads = streams.into_iter().map(|mut stream| {
         let status = HttpResponse::read_headers(&mut stream)
-            .expect("an answer")
+            .expect("the response has headers")
             .status;
         (status, stream)
     });

@@ -1,4 +1,4 @@
-//! The change feed over HTTP.
+//! The change feed (the stream of key changes) over HTTP.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -38,7 +38,7 @@ impl EventStream {
     }
 
     /// Reads changes, each with its log index, up to and including a change of the key `last`.
-    fn read_until(&mut self, last: &str) -> Vec<(u64, Value)> {
+    fn read_until_key(&mut self, last: &str) -> Vec<(u64, Value)> {
         let mut changes = Vec::new();
         loop {
             let (name, id, data) = self.next();
@@ -54,7 +54,7 @@ impl EventStream {
 }
 
 #[test]
-fn the_feed_streams_changes_and_resumes_after_a_kill() {
+fn the_change_feed_streams_changes_and_resumes_after_a_server_crash() {
     let (mut server, client) = start_http_server(&["--change-feed-size", "1mb"]);
     let mut resp_client = server.client();
     let mut events = EventStream::open(&client, "/v1/changes");
@@ -63,7 +63,7 @@ fn the_feed_streams_changes_and_resumes_after_a_kill() {
     resp_client.call(&[&b"HSET"[..], b"\xff", b"f", b"v"]);
     assert_eq!(resp_client.run("FLUSHDB"), ok());
     assert_eq!(resp_client.run("SET last 1"), ok());
-    let received = events.read_until("last");
+    let received = events.read_until_key("last");
     let changes: Vec<&Value> = received.iter().map(|(_, change)| change).collect();
     let expected = [
         json!({ "db": 0, "key": "a", "event": "set" }),
@@ -81,17 +81,17 @@ fn the_feed_streams_changes_and_resumes_after_a_kill() {
         &client.with_header("Last-Event-ID", &seen),
         "/v1/changes?from=1",
     );
-    assert_eq!(events.read_until("last"), received[2..]);
+    assert_eq!(events.read_until_key("last"), received[2..]);
     let from = format!("/v1/changes?from={}", received[0].0);
     assert_eq!(
-        EventStream::open(&client, &from).read_until("last"),
+        EventStream::open(&client, &from).read_until_key("last"),
         received
     );
 }
 
 /// The feed requires `SCAN` permission, shows only keys that the user may access, and ends when the user is disabled.
 #[test]
-fn the_feed_enforces_acls() {
+fn the_change_feed_enforces_acls() {
     let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);
     let mut resp_client = server.client();
     resp_client.run("ACL SETUSER ada on >x ~own:* +scan");
@@ -111,7 +111,7 @@ fn the_feed_enforces_acls() {
     resp_client.run("SET secret 1");
     resp_client.run("MSET own:a 1 other 2");
     resp_client.run("SET own:b 1");
-    let received = events.read_until("own:b");
+    let received = events.read_until_key("own:b");
     let keys: Vec<&Value> = received.iter().map(|(_, change)| &change["key"]).collect();
     assert_eq!(keys, ["own:a", "own:b"]);
     resp_client.run("ACL SETUSER ada off");
@@ -124,7 +124,7 @@ fn the_feed_enforces_acls() {
 }
 
 #[test]
-fn a_trimmed_position_returns_410_and_a_disabled_feed_400() {
+fn the_change_feed_returns_410_for_a_trimmed_index_and_400_if_disabled() {
     let (server, client) = start_http_server(&["--change-feed-size", "1"]);
     let mut resp_client = server.client();
     let key = "k".repeat(30_000);
@@ -139,7 +139,7 @@ fn a_trimmed_position_returns_410_and_a_disabled_feed_400() {
     let first = gone.unwrap().header("quorate-first").to_string();
     let mut events = EventStream::open(&client, &format!("/v1/changes?from={first}"));
     assert_eq!(resp_client.run("SET last 1"), ok());
-    assert!(events.read_until("last")[0].0 >= first.parse().unwrap());
+    assert!(events.read_until_key("last")[0].0 >= first.parse().unwrap());
     let (_server, client) = start_http_server(&[]);
     let none = client.request("GET /v1/changes");
     assert_eq!(none.status, 400);

@@ -8,7 +8,7 @@ use crate::kit::ok;
 
 #[test]
 #[ignore = "for --long: it needs a browser"]
-fn every_view_opens_in_chromium() {
+fn every_console_view_opens_in_chromium() {
     let (server, client) = start_http_server(&[]);
     let mut resp_client = server.client();
     for line in [
@@ -36,7 +36,7 @@ fn every_view_opens_in_chromium() {
 }
 
 #[test]
-fn the_page_loads_no_external_resources() {
+fn the_console_page_loads_no_external_resources() {
     let (_server, client) = start_http_server(&[]);
     let response = client.request("GET /");
     let page = response.text();

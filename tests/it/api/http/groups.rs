@@ -1,15 +1,16 @@
-//! HTTP in a cluster that is sharded over two Raft groups. After the split, node 0 owns the lower half of the slots,
-//! with the key `bar`, and node 1 the upper half, with `foo`.
+//! HTTP in a cluster that is sharded over two Raft groups. Each test starts with one group. After that group is split,
+//! node 0 owns the lower half of the slots, with the key `bar`, and node 1 the upper half, with `foo`.
 
 use serde_json::{Value, json};
 
 use super::changes::EventStream;
 use super::{HttpClient, HttpResponse};
-use crate::clients::split::{await_groups, split};
+use crate::clients::split::{await_groups, split_group};
 use crate::kit::{Cluster, command, eventually, free_port, ok};
 
-/// The offset that the new group's change feed adds to log indexes, so that its event ids differ from the old group's.
-const NEW_GROUP_OFFSET: u64 = 8192 * 10u64.pow(15);
+/// The offset that the new group's change feed (`/v1/changes`) adds to log indexes, so that its event ids differ from
+/// the old group's.
+const NEW_GROUP_EVENT_ID_OFFSET: u64 = 8192 * 10u64.pow(15);
 
 /// A cluster of one voter (node 0) and one learner (node 1), with an HTTP client for each.
 struct NodePair {
@@ -36,14 +37,14 @@ impl NodePair {
         };
         let args = [&role[..], &["--http-port", &port]].concat();
         self.cluster.start(node, &args);
-        self.cluster.await_some("the node serves", |cluster| {
+        self.cluster.await_some("the node answers reads", |cluster| {
             cluster
                 .try_run(node, "DBSIZE")
                 .filter(|reply| !reply.is_error(""))
         });
     }
 
-    fn set(&self, key: &str) {
+    fn set_key(&self, key: &str) {
         assert_eq!(self.cluster.try_run(0, &format!("SET {key} 1")), Some(ok()));
     }
 
@@ -60,7 +61,7 @@ impl NodePair {
 /// Checks that the next event is this change, and returns its id.
 fn expect_change(events: &mut EventStream, event: &str, key: Option<&str>) -> u64 {
     let (_, id, data) = events.next();
-    let index: Value = match id > NEW_GROUP_OFFSET {
+    let index: Value = match id > NEW_GROUP_EVENT_ID_OFFSET {
         true => id.to_string().into(),
         false => id.into(),
     };
@@ -69,8 +70,10 @@ fn expect_change(events: &mut EventStream, event: &str, key: Option<&str>) -> u6
     id
 }
 
+/// `cluster_pergroup_commands` in `INFO` lists the commands in use that would cover only one group's keys after a
+/// split.
 #[test]
-fn key_listing_and_the_feed_count_as_per_group_commands_but_the_console_does_not() {
+fn key_listing_and_the_change_feed_are_reported_as_per_group_commands_except_from_the_console() {
     let pair = NodePair::new([2, 1]);
     let counted = || {
         pair.cluster
@@ -86,12 +89,12 @@ fn key_listing_and_the_feed_count_as_per_group_commands_but_the_console_does_not
 }
 
 #[test]
-fn keys_are_forwarded_and_metrics_cover_all_groups() {
+fn key_requests_are_forwarded_to_the_owning_group_and_metrics_cover_all_groups() {
     let mut pair = NodePair::new([1, 1]);
     let [old, new] = pair.clients.clone();
     let created = old.request_with_body("PUT /v1/keys/foo", b"one");
     let first = created.header("etag");
-    split(&pair.cluster, 1);
+    split_group(&pair.cluster, 1);
     for client in [&old, &new] {
         let read = client.request("GET /v1/keys/foo");
         assert_eq!((&read.text()[..], read.header("etag")), ("one", first));
@@ -184,19 +187,19 @@ fn keys_are_forwarded_and_metrics_cover_all_groups() {
 fn each_group_has_a_change_feed_that_shows_the_split() {
     let mut pair = NodePair::new([1, 4]);
     let [mut old, mut new] = [0, 1].map(|node| pair.open_feed(node, 0));
-    pair.set("foo");
-    split(&pair.cluster, 1);
+    pair.set_key("foo");
+    split_group(&pair.cluster, 1);
     let [split_id, same] = [&mut old, &mut new].map(|events| {
         expect_change(events, "set", Some("foo"));
         expect_change(events, "split:8192", None)
     });
     assert_eq!(split_id, same);
     let forked = expect_change(&mut new, "group:8192", None);
-    assert!(forked > NEW_GROUP_OFFSET + split_id);
+    assert!(forked > NEW_GROUP_EVENT_ID_OFFSET + split_id);
     let (mut in_old, mut in_new) = (0, 0);
-    while in_old <= forked - NEW_GROUP_OFFSET {
-        pair.set("bar");
-        pair.set("foo");
+    while in_old <= forked - NEW_GROUP_EVENT_ID_OFFSET {
+        pair.set_key("bar");
+        pair.set_key("foo");
         in_old = expect_change(&mut old, "set", Some("bar"));
         in_new = expect_change(&mut new, "set", Some("foo"));
     }
@@ -228,27 +231,27 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
             pair.resume_feed(0, in_new).status == 400
         });
         let mut events = pair.open_feed(1, 0);
-        pair.set("foo");
+        pair.set_key("foo");
         assert!(expect_change(&mut events, "set", Some("foo")) > in_new);
     }
 }
 
 #[test]
-fn the_feed_shows_a_split_while_clients_are_blocked() {
+fn the_change_feed_shows_a_split_while_clients_are_blocked() {
     let pair = NodePair::new([1, 1]);
     let _blocked = [(0, "{bar}list"), (1, "{foo}list")].map(|(node, key)| {
         let mut client = pair.cluster.connect(node);
         client.send(&command(&["BLPOP", key, "0"])).unwrap();
-        eventually("a blocked client", || {
+        eventually("the client is blocked", || {
             pair.cluster.info_field(node, "clients", "blocked_clients") == "1"
         });
         client
     });
     let [mut old, mut new] = [0, 1].map(|node| pair.open_feed(node, 0));
-    split(&pair.cluster, 1);
-    pair.set("bar");
-    pair.set("foo");
+    split_group(&pair.cluster, 1);
+    pair.set_key("bar");
+    pair.set_key("foo");
     let split_id = expect_change(&mut old, "split:8192", None);
     assert_eq!(expect_change(&mut new, "split:8192", None), split_id);
-    assert!(expect_change(&mut new, "group:8192", None) > NEW_GROUP_OFFSET + split_id);
+    assert!(expect_change(&mut new, "group:8192", None) > NEW_GROUP_EVENT_ID_OFFSET + split_id);
 }

@@ -53,7 +53,7 @@ fn probes_report_leadership_and_quorum_loss() {
     eventually("the leader probe succeeds", || {
         client(leader).request("GET /readyz?leader").status == 200
     });
-    // The probes read a view of the cluster that is published once per tick.
+    // Retry, because the probes read a copy of the cluster state that is refreshed only periodically.
     eventually("the follower is ready", || {
         client(follower).request("GET /readyz").status == 200
     });
@@ -95,13 +95,13 @@ fn probes_report_leadership_and_quorum_loss() {
 }
 
 #[test]
-fn a_restarted_node_is_ready_only_once_its_eventual_databases_are_loaded() {
+fn a_restarted_node_is_ready_only_once_its_eventually_consistent_databases_are_loaded() {
     let mut cluster = Cluster::start_three(&[]);
     let (mut writer, follower) = (cluster.connect(cluster.leader()), cluster.follower());
     assert_eq!(writer.run("CONFIG SET eventual-databases 15"), ok());
     assert_eq!(writer.run("SELECT 15"), ok());
-    eventually("the database serves", || writer.run("SET k v") == ok());
-    // Enough keys that the initial sync takes longer than catching up with the log.
+    eventually("the eventually consistent database accepts writes", || writer.run("SET k v") == ok());
+    // Write enough keys that the initial sync of this database takes longer than catching up with the Raft log.
     let fill = (0..5000).map(|key| format!("SET {key} {key:0200}"));
     writer.pipeline(&fill.collect::<Vec<_>>()).unwrap();
     cluster.kill(follower);

@@ -55,6 +55,7 @@ impl HttpClient {
         }
     }
 
+    /// A client that connects to `port` on loopback, inside the network namespace of the given node.
     pub fn in_namespace_of(endpoint: &NodeEndpoint, port: u16) -> HttpClient {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         HttpClient {
@@ -75,7 +76,7 @@ impl HttpClient {
             Some(endpoint) => endpoint.stream(),
             None => TcpStream::connect(("127.0.0.1", self.port)),
         };
-        let stream = stream.expect("the node speaks HTTP");
+        let stream = stream.expect("the HTTP port accepts the connection");
         stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         stream
     }
@@ -95,7 +96,7 @@ impl HttpClient {
         }
         stream
             .write_all((head + "\r\n").as_bytes())
-            .expect("the node reads");
+            .expect("the request headers are sent");
         // The server may have responded and closed without reading the body.
         let _ = stream.write_all(body);
         BufReader::new(stream)
@@ -110,11 +111,11 @@ impl HttpClient {
         let mut responses = (0..30).map(|_| self.request(&format!("GET {path}")));
         let response =
             responses.find(|response| !response.text().contains("the probe read timed out"));
-        response.expect("a probe within its timeout")
+        response.expect("at least one probe does not time out")
     }
 
     pub fn request_with_body(&self, line: &str, body: &[u8]) -> HttpResponse {
-        HttpResponse::read(&mut self.send(line, body)).expect("an answer")
+        HttpResponse::read(&mut self.send(line, body)).expect("a complete HTTP response")
     }
 
     /// Posts `body` to `/v1/command`. `query` is empty or starts with `?`.
@@ -162,6 +163,6 @@ impl HttpResponse {
     }
 
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("no JSON: {}", self.text()))
+        serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("the body is not JSON: {}", self.text()))
     }
 }

@@ -55,7 +55,7 @@ fn numeric_replies_keep_full_precision() {
 }
 
 #[test]
-fn times_and_indexes_are_exact_or_refused() {
+fn ttls_keep_millisecond_precision_and_overflowing_change_feed_indexes_are_rejected() {
     let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);
     let mut resp_client = server.client();
     let mut monitor = server.client();

@@ -10,7 +10,7 @@ use crate::clients::run_program;
 fn the_api_conforms_to_its_openapi_document() {
     let (server, client) = start_http_server(&[]);
     let mut resp_client = server.client();
-    // Data for the generated reads.
+    // Create some keys for the generated requests to read.
     for line in ["SET a 1", "HSET h f v", "RPUSH l 1"] {
         resp_client.run(line);
     }
