@@ -1,7 +1,8 @@
 //! Opens fjall databases: creation is atomic, and corruption is returned as an error.
 //!
-//! fjall 3.1.13 creates its files one by one, including the version marker. After a kill in between, it mistakes the
-//! directory for another release's. It also panics on some corrupt lengths. This module works around both problems.
+//! fjall 3.1.13 creates its files one by one, including the version marker. If the process is killed during creation,
+//! fjall later mistakes the directory for a database of another release. It also panics on some corrupt length fields.
+//! This module works around both problems.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -19,8 +20,8 @@ use crate::base::error::{Fatal, find_os_error};
 
 /// Opens or creates the database in `path`. Blocks.
 ///
-/// A new database is built in a temporary sibling directory and then renamed; after a kill, the next call deletes the
-/// leftover. An existing database is read from the disk, not from the page cache.
+/// A new database is built in a temporary sibling directory and then renamed; if the process is killed before that, the
+/// next call deletes the temporary directory. An existing database is read from the disk, not from the page cache.
 ///
 /// # Errors
 /// `Fatal::Setup` if it is locked or was written by another release, `Fatal::Corrupt` if it is corrupt.
@@ -34,14 +35,14 @@ pub fn open(
             .map_err(|error| to_fatal(path, error))
     };
     catch_corruption_panic(path, || {
-        if is_missing(path).map_err(|error| Fatal::io("reading", path, error))? {
+        if is_missing_or_empty(path).map_err(|error| Fatal::io("reading", path, error))? {
             let temp = temp_path(path);
             remove_dir_if_exists(&temp).map_err(|error| Fatal::io("removing", &temp, error))?;
             drop(open(&temp)?);
-            publish(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
+            sync_and_rename(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
         } else {
-            // Lost writes need no handling: a failed write was never acknowledged, and fjall truncates what is left of
-            // it.
+            // Ignore any failed writeback that this detects: such a write was never acknowledged, and fjall truncates
+            // what is left of it.
             disk::drop_cache(path, &mut || Ok(()))
                 .map_err(|error| Fatal::io("syncing", path, error))?;
         }
@@ -184,7 +185,7 @@ fn record_panic(guarded: &mut PanicContext, panic: &PanicHookInfo<'_>) {
 }
 
 /// Whether `path` is missing or an empty directory.
-fn is_missing(path: &Path) -> io::Result<bool> {
+fn is_missing_or_empty(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(entries.next().transpose()?.is_none()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
@@ -206,7 +207,7 @@ fn remove_dir_if_exists(temp: &Path) -> io::Result<()> {
     }
 }
 
-/// Syncs a directory, and all that is in it.
+/// Syncs a directory, and all files and directories below it.
 fn sync_recursively(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -219,7 +220,7 @@ fn sync_recursively(directory: &Path) -> io::Result<()> {
 }
 
 /// Durably renames a complete database to its final path.
-fn publish(temp: &Path, path: &Path) -> io::Result<()> {
+fn sync_and_rename(temp: &Path, path: &Path) -> io::Result<()> {
     // fjall does not sync everything when it closes.
     sync_recursively(temp)?;
     // The target is missing or an empty directory.
@@ -237,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interrupted_creation_is_restarted() {
+    fn open_recreates_a_database_whose_creation_was_interrupted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rows");
         // Recreate the state that fjall leaves if it is killed before it writes its version marker.

@@ -1,4 +1,5 @@
-//! Reads the commands of an AOF. The commands of a transaction are passed on only if its `EXEC` is in the file.
+//! Reads the commands of an AOF. The commands of a transaction are passed to the caller only if the file contains the
+//! transaction's `EXEC`.
 
 use std::io::Read;
 
@@ -9,11 +10,11 @@ use super::records::{InputRecord, RecordVisitor};
 /// The size of one read from the file.
 const READ_BYTES: usize = 1 << 20;
 
-/// Calls `visit` with each command, except `MULTI` and `EXEC`. `file_offset` is the offset at which `file` starts.
-/// Returns the end offset.
+/// Calls `visit` with each command, except `MULTI` and `EXEC`. `file_offset` is the reader's current offset in the AOF,
+/// which is nonzero after an RDB preamble. Returns the offset after the last complete command or transaction.
 ///
 /// # Errors
-/// If the file is corrupt (with the offset), or `visit` fails.
+/// If `visit` fails, or if the file is corrupt. The message for a corrupt file includes the offset.
 pub fn each_command(
     file: impl Read,
     file_offset: u64,
@@ -82,19 +83,22 @@ impl<R: Read> AofReader<R> {
                 },
                 Some(_) => return Err(corrupt("expected a command")),
             };
-            if length.is_some() || !self.fill()? {
+            if length.is_some() || !self.fill_buffer()? {
                 return Ok(length);
             }
         }
     }
 
-    /// The arguments just decoded at `ahead`, if they are a command.
+    /// The arguments of the command that `decode(ahead)` has just decoded. `None` for an annotation or an empty
+    /// command.
     fn args(&self, ahead: usize) -> Option<Args<'_>> {
         let (rest, spans) = (&self.buffer[self.start + ahead..], self.decoder.spans());
         (rest[0] == b'*' && !spans.is_empty()).then(|| Args::new(rest, spans))
     }
 
-    /// Finds the end of the open transaction. Returns its offset, and whether it ends with `EXEC` instead of `DISCARD`.
+    /// Scans for the end of the open transaction, beginning `ahead` bytes after `self.start`. Returns the end's offset
+    /// from `self.start`, and whether the transaction ends with `EXEC` rather than `DISCARD`. `None` if the file ends
+    /// first.
     fn find_transaction_end(&mut self, mut ahead: usize) -> Result<Option<(usize, bool)>, String> {
         while let Some(length) = self.decode(ahead)? {
             let is = |name| self.args(ahead).is_some_and(|args| args.is(0, name));
@@ -113,7 +117,7 @@ impl<R: Read> AofReader<R> {
     }
 
     /// Reads more input. Returns false at the end of the file.
-    fn fill(&mut self) -> Result<bool, String> {
+    fn fill_buffer(&mut self) -> Result<bool, String> {
         self.buffer.drain(..self.start);
         self.start = 0;
         let mut next = self.file.by_ref().take(READ_BYTES as u64);

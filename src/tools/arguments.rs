@@ -1,4 +1,5 @@
-//! A tool's command line, parsed by `clap`, and the servers that it names.
+//! Parses a tool's command line with `clap`, and builds server endpoints from its address, authentication and TLS
+//! options.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::net::tls::{self, ClientIdentity};
 
 use super::options::{PASSWORD_ENV, SOURCE_PASSWORD_ENV, SOURCE_PREFIX};
 
-/// Positional arguments and options, in order.
+/// A tool's parsed command line: its positional arguments, and its options as name-value pairs.
 pub struct Arguments {
     pub positional: Vec<String>,
     options: Vec<(String, String)>,
@@ -21,9 +22,9 @@ impl Arguments {
     /// Parses a tool's arguments. Returns `None` if they ask for help.
     ///
     /// # Errors
-    /// A message with the usage, if the arguments are invalid.
+    /// An error message that includes the usage text, if the arguments are invalid.
     pub fn parse(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
-        let (options, positional) = split_options(&command, args);
+        let (options, positional) = separate_options_from_positionals(&command, args);
         let line = options.iter().map(String::as_str).chain(["--"]);
         let line = [command.get_name().to_string()].into_iter().chain(
             line.chain(positional.iter().map(String::as_str))
@@ -115,8 +116,9 @@ impl Arguments {
         if !wants_tls && option("tls").is_none() {
             return Ok(endpoint);
         }
-        // The CA options, and likewise the client certificate options, are read as a set: the prefixed ones
-        // (`--source-cert`) if any is given, otherwise the unprefixed ones (`--cert`).
+        // Prefixed options (`--source-cert`) and unprefixed ones (`--cert`) are not mixed. If any prefixed CA option is
+        // given, only the prefixed CA options are used, otherwise the unprefixed ones. The same rule applies separately
+        // to the client certificate options.
         let group = |names: &[&str]| match names.iter().any(|name| option(name).is_some()) {
             true => prefix,
             false => "--",
@@ -143,7 +145,7 @@ impl Arguments {
 /// Separates options from positional arguments, and joins each option with its value as `--name=value`. Otherwise
 /// `clap` would parse a file name such as `-old.rdb` as short options, and `--` after `--pass` as the end of the
 /// options.
-fn split_options(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
+fn separate_options_from_positionals(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
     let (mut options, mut positional) = (Vec::new(), Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -167,7 +169,7 @@ fn split_options(command: &Command, args: &[String]) -> (Vec<String>, Vec<String
 /// Formats a `clap` error, hiding any argument that may be a misplaced password.
 fn format_clap_error(mut error: clap::Error, positional: &[String]) -> String {
     let hidden = |text: &str| ContextValue::String(text.into());
-    // Remove the tip, which would repeat the argument.
+    // Remove clap's suggestion, which would repeat the argument.
     error.remove(ContextKind::Suggested);
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(arg)))
@@ -205,7 +207,7 @@ mod tests {
     use crate::base::config::words::split;
     use crate::tools::{TOOLS, Tool};
 
-    fn read(line: &str) -> Result<Option<Arguments>, String> {
+    fn parse_command_line(line: &str) -> Result<Option<Arguments>, String> {
         let args = split(line).unwrap();
         Arguments::parse(Tool::by_name(&args[0]).unwrap().command(), &args[1..])
     }
@@ -221,7 +223,7 @@ mod tests {
             "-x", "-", "--", "--help", "-h", "--tls", "", "=a=b", "a,b c",
         ] {
             for option in [format!("--pass '{value}'"), format!("'--pass={value}'")] {
-                let arguments = read(&format!("import {option} f")).unwrap().unwrap();
+                let arguments = parse_command_line(&format!("import {option} f")).unwrap().unwrap();
                 assert_eq!(arguments.value("--pass"), Some(value));
                 assert!(arguments.positional == ["f"] && !arguments.has("--tls"));
             }
@@ -231,19 +233,19 @@ mod tests {
     #[test]
     fn options_may_repeat_and_appear_anywhere() {
         let line = "import --db 1 --to a --flush -old.rdb --to b --db 2 --flush";
-        let arguments = read(line).unwrap().unwrap();
+        let arguments = parse_command_line(line).unwrap().unwrap();
         assert_eq!(arguments.positional, ["-old.rdb"]);
         assert_eq!(arguments.value("--to"), Some("b"));
         assert_eq!(arguments.values("--db").collect::<Vec<_>>(), ["1", "2"]);
         assert!(arguments.has("--flush") && !arguments.has("--restart"));
-        let arguments = read("compare - --tls -- --b").unwrap().unwrap();
+        let arguments = parse_command_line("compare - --tls -- --b").unwrap().unwrap();
         assert_eq!(arguments.positional, ["-", "--b"]);
         let line = "export f --from a --format other --format rdb";
-        assert_eq!(read(line).unwrap().unwrap().value("--format"), Some("rdb"));
+        assert_eq!(parse_command_line(line).unwrap().unwrap().value("--format"), Some("rdb"));
     }
 
     #[test]
-    fn every_released_option_is_accepted() {
+    fn every_option_of_earlier_releases_is_still_accepted() {
         let connection = |prefix: &str| {
             let names = [
                 "user",
@@ -270,22 +272,22 @@ mod tests {
             ("cutover a b --hold 1", true),
         ] {
             let line = format!("{line} --allow-partial {}", connection(""));
-            assert!(read(&line).unwrap().is_some(), "{line}");
+            assert!(parse_command_line(&line).unwrap().is_some(), "{line}");
             let line = format!("{line} {}", connection("source-"));
-            assert_eq!(read(&line).is_ok(), has_source, "{line}");
+            assert_eq!(parse_command_line(&line).is_ok(), has_source, "{line}");
         }
     }
 
     #[test]
-    fn help_wins_over_everything_but_an_earlier_unknown_option() {
+    fn help_flag_takes_precedence_unless_an_unknown_option_precedes_it() {
         for line in [
             "backup -h",
             "verify a b c --help",
             "verify --help --no --user",
         ] {
-            assert!(read(line).unwrap().is_none(), "{line}");
+            assert!(parse_command_line(line).unwrap().is_none(), "{line}");
         }
-        assert!(read("verify --no --help").is_err());
-        assert!(read("verify f --user").is_err());
+        assert!(parse_command_line("verify --no --help").is_err());
+        assert!(parse_command_line("verify f --user").is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups.
+//! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups. A
+//! partitioned cluster gets one file per Raft group. Anything that a backup lacks is reported as an *omission*.
 
 use clap::Command;
 
@@ -81,13 +82,14 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The side on which a backup failed, and why. `--allow-partial` tolerates only failures of the source.
+/// Whether a backup failed while reading from the server (`Source`) or while writing the file (`Target`), with the
+/// error message. `--allow-partial` tolerates only failures of the source.
 enum BackupError {
     Source(String),
     Target(String),
 }
 
-/// Writes the backup of one group, and returns its name.
+/// Writes the backup of one Raft group, and returns its file name.
 fn write_group_backup(
     source: &mut SnapshotSource,
     location: &Location,
@@ -132,8 +134,9 @@ fn fetch_metadata(
     }
     match source.link.call(&["CONFIG", "GET", "*"])?.into_result() {
         Ok(pairs) => {
-            // Save only the settings of the current cluster version. After a downgrade, the older release would report
-            // newer ones as omissions when it restores this backup.
+            // Save only the settings that exist at the current cluster version (the feature level that all nodes
+            // support). Otherwise, after a downgrade, the older release would report the newer settings as omissions
+            // when it restores this backup.
             let info = Info::from_reply(&source.link.call(&["INFO", "raft"])?);
             let version = info
                 .text("raft_cluster_version")

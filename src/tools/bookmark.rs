@@ -18,14 +18,17 @@ use super::records::{InputRecord, each_record};
 /// The number of keys that are checked against the target in one round trip.
 const CHECK_BATCH_KEYS: usize = 100;
 
+/// The `FILE.importing` file, which stores the byte offset up to which `FILE` has been imported.
 pub struct Bookmark {
     path: PathBuf,
-    /// Identifies the file, the target and the filter.
+    /// Identifies the input file, the target server and the key filter. A saved offset is used only if all three are
+    /// unchanged.
     identity: String,
 }
 
 impl Bookmark {
-    /// Returns `None` for a pipe or a bucket, whose import cannot be resumed.
+    /// The bookmark for importing `input` into `target`. `None` for a pipe or an S3 object, whose import cannot be
+    /// resumed.
     pub fn for_input(input: &Input, target: &str, arguments: &Arguments) -> Option<Bookmark> {
         let (file, metadata) = input.regular_file()?;
         let mut name = file.file_name()?.to_os_string();
@@ -43,11 +46,12 @@ impl Bookmark {
         })
     }
 
-    /// The offset at which to resume: 0 unless the target still has every key before the bookmark, unchanged. Large
-    /// keys that are read in several chunks are not checked: they are sent again.
+    /// The file offset at which to resume the import. That is the saved offset if the target server still has every key
+    /// before it, unchanged, and otherwise 0. Large keys that are read in several chunks are not checked: they are sent
+    /// again.
     ///
     /// # Errors
-    /// If the file or the connection fails.
+    /// If the input file cannot be read, or the connection to the target fails.
     pub fn resume_offset(&self, input: &Input, loader: &mut Loader) -> Result<u64, String> {
         let text = fs::read_to_string(&self.path).unwrap_or_default();
         let position = text
@@ -69,10 +73,10 @@ impl Bookmark {
                     return Ok(());
                 }
                 if entry.db != db || keys.len() == CHECK_BATCH_KEYS {
-                    is_intact = target_has_all(loader, db, std::mem::take(&mut keys))?;
+                    is_intact = target_has_identical_keys(loader, db, std::mem::take(&mut keys))?;
                 }
-                // In JSON lines, the first chunk of a large key does not say that more follow, so resuming would skip
-                // that chunk. Start over instead.
+                // In the JSON Lines format, the first chunk of a large key does not say that more follow, so resuming
+                // would skip that chunk. Start over instead.
                 is_intact &= !entry.is_continuation;
                 db = entry.db;
                 let dump = Dump {
@@ -85,7 +89,7 @@ impl Bookmark {
             }
             Ok(())
         })?;
-        if is_intact && target_has_all(loader, db, keys)? {
+        if is_intact && target_has_identical_keys(loader, db, keys)? {
             errln!(
                 "an earlier import was interrupted: resuming at byte {position} (--restart starts over)"
             );
@@ -97,7 +101,8 @@ impl Bookmark {
         Ok(0)
     }
 
-    /// Saves the position. In a read-only folder that fails, and an interrupted import starts over.
+    /// Saves the resume offset. Errors, such as a read-only folder, are ignored: an interrupted import then starts
+    /// over.
     pub fn write(&self, position: u64) {
         let _ = fs::write(&self.path, format!("{}\n{position}\n", self.identity));
     }
@@ -107,7 +112,7 @@ impl Bookmark {
     }
 }
 
-fn target_has_all(
+fn target_has_identical_keys(
     loader: &mut Loader,
     db: u64,
     keys: Vec<(Vec<u8>, FetchResult)>,

@@ -1,4 +1,4 @@
-//! `quorate compare`: whether two servers or clusters hold the same keys and functions.
+//! `quorate compare`: checks whether two servers or clusters hold the same keys and functions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,8 +26,8 @@ of a Redis Cluster stands for all its masters. A difference gives status 1.",
 
 /// A key that differs may be changing, so it is reread up to this many times. After the first confirmed difference the
 /// exit status is decided, and other keys are reread only once.
-const RETRIES: usize = 20;
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const REREADS_MAX: usize = 20;
+const REREAD_DELAY: Duration = Duration::from_millis(100);
 
 /// The maximum number of differences to print. Further ones are only counted.
 const PRINTED_DIFFERENCES_MAX: u64 = 20;
@@ -35,7 +35,7 @@ const PRINTED_DIFFERENCES_MAX: u64 = 20;
 struct Comparison {
     first: Servers,
     second: Servers,
-    tolerance_ms: Option<u64>,
+    expiry_tolerance_ms: Option<u64>,
     key_count: u64,
     difference_count: u64,
     omissions: Omissions,
@@ -58,7 +58,7 @@ fn define(command: Command) -> Command {
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let sample = arguments.number("--sample")?.unwrap_or(u64::MAX);
     let mut comparison = Comparison {
-        tolerance_ms: arguments.number("--ttl-tolerance")?,
+        expiry_tolerance_ms: arguments.number("--ttl-tolerance")?,
         first: Servers::connect(&arguments.source_endpoint(&arguments.positional[0])?)?,
         second: Servers::connect(&arguments.endpoint(&arguments.positional[1])?)?,
         key_count: 0,
@@ -151,14 +151,14 @@ impl Comparison {
     fn compare_keys(&mut self, db: u64, mut keys: Vec<Vec<u8>>) -> Result<(), String> {
         self.key_count += keys.len() as u64;
         let has_difference = self.difference_count > 0;
-        let mut retries = if has_difference { 1 } else { RETRIES };
+        let mut retries = if has_difference { 1 } else { REREADS_MAX };
         while !keys.is_empty() {
             let pairs = self.first.fetch(db, &keys)?.into_iter();
             let pairs = pairs.zip(self.second.fetch(db, &keys)?);
             for (key, (one, other)) in std::mem::take(&mut keys).into_iter().zip(pairs) {
-                match compare_dumps(&one, &other, self.tolerance_ms) {
+                match compare_dumps(&one, &other, self.expiry_tolerance_ms) {
                     Verdict::Same => {}
-                    Verdict::Unknown(reason) => {
+                    Verdict::Incomparable(reason) => {
                         self.key_count -= 1;
                         self.omissions
                             .add_key(&format!("not compared: {reason}"), db, &key);
@@ -170,7 +170,7 @@ impl Comparison {
                 }
             }
             if !keys.is_empty() && !has_difference {
-                std::thread::sleep(RETRY_DELAY);
+                std::thread::sleep(REREAD_DELAY);
             }
             retries = retries.saturating_sub(1);
         }

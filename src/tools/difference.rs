@@ -1,7 +1,7 @@
-//! Compares two copies of a key, as far as a client could tell them apart.
+//! Compares two copies of a key, for differences that a client could observe.
 //!
-//! Not compared: encodings, the order of unordered collections, a HyperLogLog's cached count, and statistics of
-//! access (idle times of keys, consumers and pending entries).
+//! Not compared: encodings, the order of unordered collections, a HyperLogLog's cached count, and access statistics
+//! (idle times of keys, consumers and pending entries).
 
 use crate::base::clock;
 use crate::command::hll_registers;
@@ -10,44 +10,45 @@ use crate::data::value::{ConsumerGroup, Hash, IdempotencyWindow, Stream, StreamI
 use super::dump::{Dump, FetchResult};
 
 /// The tolerance for an expiry that was computed from a TTL, because clocks differ and replies take time.
-const ESTIMATE_TOLERANCE_MS: u64 = 2000;
+const ESTIMATED_EXPIRY_TOLERANCE_MS: u64 = 2000;
 
 pub enum Verdict {
     Same,
-    /// The aspect that differs.
+    /// The keys differ. The text names the property that differs, such as "type" or "expiry".
     Differs(&'static str),
     /// The keys cannot be compared, for this reason.
-    Unknown(String),
+    Incomparable(String),
 }
 
 /// `Err` names the first difference.
-type Check = Result<(), &'static str>;
+type ComparisonResult = Result<(), &'static str>;
 
-fn require(is_same: bool, aspect: &'static str) -> Check {
+fn require_same(is_same: bool, aspect: &'static str) -> ComparisonResult {
     is_same.then_some(()).ok_or(aspect)
 }
 
 struct Comparator {
     now_ms: u64,
-    tolerance_ms: u64,
+    expiry_tolerance_ms: u64,
+    /// Whether both dumps include the stream counters `entries-added`, `max-deleted-entry-id` and `entries-read`.
     has_stream_counters: bool,
 }
 
 pub fn compare_dumps(
     left: &FetchResult,
     right: &FetchResult,
-    tolerance_ms: Option<u64>,
+    expiry_tolerance_ms: Option<u64>,
 ) -> Verdict {
     let now_ms = clock::now_ms();
     let (left, right) = match (left, right) {
         (FetchResult::Unreadable(reason), _) | (_, FetchResult::Unreadable(reason)) => {
-            return Verdict::Unknown(reason.clone());
+            return Verdict::Incomparable(reason.clone());
         }
         (FetchResult::Key(left), FetchResult::Key(right)) => (left, right),
-        (FetchResult::Key(left), _) if !is_fully_expired(left, now_ms) => {
+        (FetchResult::Key(left), _) if !is_fully_expired_hash(left, now_ms) => {
             return Verdict::Differs("only on the first server");
         }
-        (_, FetchResult::Key(right)) if !is_fully_expired(right, now_ms) => {
+        (_, FetchResult::Key(right)) if !is_fully_expired_hash(right, now_ms) => {
             return Verdict::Differs("only on the second server");
         }
         _ => return Verdict::Same,
@@ -55,8 +56,8 @@ pub fn compare_dumps(
     let is_estimated = left.is_expiry_estimated || right.is_expiry_estimated;
     let rules = Comparator {
         now_ms,
-        tolerance_ms: tolerance_ms.unwrap_or(if is_estimated {
-            ESTIMATE_TOLERANCE_MS
+        expiry_tolerance_ms: expiry_tolerance_ms.unwrap_or(if is_estimated {
+            ESTIMATED_EXPIRY_TOLERANCE_MS
         } else {
             0
         }),
@@ -73,13 +74,13 @@ pub fn compare_dumps(
             Ok(()) => Verdict::Same,
             Err(aspect) => Verdict::Differs(aspect),
         },
-        (None, None) => Verdict::Unknown("a type that quorate does not have".into()),
+        (None, None) => Verdict::Incomparable("a type that quorate does not have".into()),
         _ => Verdict::Differs("type"),
     }
 }
 
 /// Whether the key is a hash whose fields have all expired, but which the server has not removed yet.
-fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
+fn is_fully_expired_hash(dump: &Dump, now_ms: u64) -> bool {
     dump.value().is_some_and(
         |value| matches!(value.view(), ValueRef::Hash(hash) if hash.fields_at(now_ms).is_empty()),
     )
@@ -88,10 +89,10 @@ fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
 impl Comparator {
     /// Whether two expiry times are equal within the tolerance. 0 means no expiry.
     fn is_same_expiry(&self, left_ms: u64, right_ms: u64) -> bool {
-        (left_ms == 0) == (right_ms == 0) && left_ms.abs_diff(right_ms) <= self.tolerance_ms
+        (left_ms == 0) == (right_ms == 0) && left_ms.abs_diff(right_ms) <= self.expiry_tolerance_ms
     }
 
-    fn compare_values(&self, left: ValueRef<'_>, right: ValueRef<'_>) -> Check {
+    fn compare_values(&self, left: ValueRef<'_>, right: ValueRef<'_>) -> ComparisonResult {
         let is_same = match (left, right) {
             (ValueRef::String(left), ValueRef::String(right)) => {
                 let (left, right) = (left.as_bytes(), right.as_bytes());
@@ -113,58 +114,59 @@ impl Comparator {
             (ValueRef::Stream(left), ValueRef::Stream(right)) => {
                 return self.compare_streams(left, right);
             }
-            // Equal custom values have equal dumps, which were already compared.
+            // Equal values of an application-defined type have equal dumps. The dumps were already found to differ, so
+            // these values differ too.
             (ValueRef::Custom(left), ValueRef::Custom(right)) if left.name() == right.name() => {
                 false
             }
             _ => return Err("type"),
         };
-        require(is_same, "value")
+        require_same(is_same, "value")
     }
 
-    fn compare_hashes(&self, left: &Hash, right: &Hash) -> Check {
+    fn compare_hashes(&self, left: &Hash, right: &Hash) -> ComparisonResult {
         let (fields, others) = (left.fields_at(self.now_ms), right.fields_at(self.now_ms));
-        require(fields.len() == others.len(), "value")?;
+        require_same(fields.len() == others.len(), "value")?;
         fields.iter().try_for_each(|(field, value)| {
-            require(others.get(field) == Some(value), "value")?;
+            require_same(others.get(field) == Some(value), "value")?;
             let [left_ms, right_ms] = [left, right].map(|hash| hash.expiry_ms(field).unwrap_or(0));
-            require(self.is_same_expiry(left_ms, right_ms), "expiry of a field")
+            require_same(self.is_same_expiry(left_ms, right_ms), "expiry of a field")
         })
     }
 
-    fn compare_streams(&self, left: &Stream, right: &Stream) -> Check {
+    fn compare_streams(&self, left: &Stream, right: &Stream) -> ComparisonResult {
         let [entries, others] =
             [left, right].map(|stream| stream.range(StreamId::MIN, StreamId::MAX));
         let mut pairs = entries.zip(others);
         let is_same =
             pairs.all(|(left, right)| left.id == right.id && left.fields().eq(right.fields()));
-        require(is_same && left.len() == right.len(), "entries")?;
-        require(left.last_id() == right.last_id(), "last-generated-id")?;
+        require_same(is_same && left.len() == right.len(), "entries")?;
+        require_same(left.last_id() == right.last_id(), "last-generated-id")?;
         if self.has_stream_counters {
-            require(
+            require_same(
                 left.entries_added() == right.entries_added(),
                 "entries-added",
             )?;
-            require(
+            require_same(
                 left.max_deleted_id() == right.max_deleted_id(),
                 "max-deleted-entry-id",
             )?;
         }
-        require(
+        require_same(
             left.groups().len() == right.groups().len(),
             "consumer groups",
         )?;
         for (name, group) in left.groups() {
-            self.compare_groups(group, right.group(name).ok_or("consumer groups")?)?;
+            self.compare_consumer_groups(group, right.group(name).ok_or("consumer groups")?)?;
         }
-        require(
+        require_same(
             self.idempotency_state(left) == self.idempotency_state(right),
             "idempotent producers",
         )
     }
 
-    fn compare_groups(&self, left: &ConsumerGroup, right: &ConsumerGroup) -> Check {
-        require(
+    fn compare_consumer_groups(&self, left: &ConsumerGroup, right: &ConsumerGroup) -> ComparisonResult {
+        require_same(
             left.last_id == right.last_id,
             "last-delivered-id of a group",
         )?;
@@ -179,12 +181,12 @@ impl Comparator {
                 )
             })
         });
-        require(pending.eq(others), "pending entries of a group")?;
+        require_same(pending.eq(others), "pending entries of a group")?;
         let [names, others] =
             [left, right].map(|group| group.consumers().map(|consumer| &consumer.name));
-        require(names.eq(others), "consumers of a group")?;
+        require_same(names.eq(others), "consumers of a group")?;
         let is_same = !self.has_stream_counters || left.entries_read == right.entries_read;
-        require(is_same, "entries-read of a group")
+        require_same(is_same, "entries-read of a group")
     }
 
     /// A stream's idempotency window, and the messages that would still be recognized as duplicates.

@@ -1,4 +1,4 @@
-//! One key of a live server, read with `DUMP`, `PEXPIRETIME` or `PTTL`, and `XINFO`.
+//! A key's value and expiry, as read from a running server with `DUMP`, `PEXPIRETIME` or `PTTL`, and `XINFO`.
 
 use crate::data::rdb::{Dialect, RdbFormat, read_value, strip_footer, write_value};
 use crate::data::value::{EncodingLimits, StreamId, Value};
@@ -7,7 +7,7 @@ use crate::net::resp_client::Reply;
 use super::json_read::parse_id;
 
 /// RDB type of a stream without `entries-added`, `max-deleted-entry-id` and `entries-read`.
-const STREAM_LISTPACKS: u8 = 15;
+const RDB_TYPE_STREAM_LISTPACKS: u8 = 15;
 
 /// The result of fetching a key.
 pub enum FetchResult {
@@ -20,8 +20,9 @@ pub enum FetchResult {
 pub struct Dump {
     /// The value's RDB type and content.
     pub content: Vec<u8>,
+    /// Whether `content` is in the Redis or the Valkey RDB format.
     pub dialect: Dialect,
-    /// Unix time; 0 for never.
+    /// The expiry as a Unix time in milliseconds, or 0 if the key does not expire.
     pub expires_at_ms: u64,
     /// Whether the expiry was computed from a time to live and this machine's clock.
     pub is_expiry_estimated: bool,
@@ -71,13 +72,13 @@ impl Dump {
     /// Whether this is a stream dumped without its counters, such as `entries-added`. Redis before 7.0 has none.
     /// quorate has them, but its `DUMP` uses the old format, which every Redis reads.
     pub fn lacks_stream_counters(&self) -> bool {
-        self.content.first() == Some(&STREAM_LISTPACKS)
+        self.content.first() == Some(&RDB_TYPE_STREAM_LISTPACKS)
     }
 
     /// Fills in a stream's counters from the replies to `XINFO STREAM` and `XINFO GROUPS`.
     ///
     /// # Errors
-    /// `XINFO` is forbidden.
+    /// If the user lacks the ACL permission for `XINFO`.
     pub fn add_stream_counters(&mut self, info: Reply, groups: Reply) -> Result<(), String> {
         if let Reply::Error(reason) = &info
             && reason.starts_with("NOPERM")

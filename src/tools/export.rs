@@ -1,7 +1,8 @@
-//! `quorate export`: a snapshot of a running node, a Redis or a Valkey, as an RDB file or as JSON lines.
+//! `quorate export`: writes a snapshot of a running quorate, Redis or Valkey server as an RDB file or as JSON lines.
 //!
-//! The server is always asked for a lossless file. For `--target` it is converted here, so that any server can be
-//! exported for any target. In a cluster of several Raft groups, the groups' snapshots are joined into one file.
+//! The tool always requests a complete RDB file from the server. With `--target`, the tool itself converts that file
+//! for the named Redis or Valkey version, so that any source works with any target. In a cluster of several Raft
+//! groups, the groups' snapshots are joined into one file.
 
 use std::io::Write;
 
@@ -38,7 +39,7 @@ group that is down is left out, and the file records its slots as missing.",
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
-    /// An RDB file: converted for the given server, or as the source sends it.
+    /// An RDB file: converted for the given server version, or, if `None`, in the format that the source sends.
     Rdb(Option<TargetServer>),
     Jsonl,
 }
@@ -70,7 +71,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             omissions.print();
             return Err(NO_GROUP_ERROR.into());
         };
-        // Unless the tool announces Valkey support, a Valkey writes the dialect that Redis loads too.
+        // Unless the tool announces support for the Valkey RDB format, a Valkey server sends an RDB file that Redis can
+        // load too.
         match source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect()) {
             Ok(version) => break version,
             Err(reason) => omit_group(
@@ -83,7 +85,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let source = &mut sources[0];
     let is_partitioned = source.group.slots != SlotRange::ALL;
-    // The RDB version in quorate's header does not limit the types in the file.
+    // A file from quorate may contain types that are newer than the RDB version in its header. So only a file from
+    // Redis or Valkey can skip the conversion based on that version.
     let loads_unchanged = |receiver: TargetServer| {
         source.product == Product::Other && receiver.reads_version(version)
     };
@@ -197,8 +200,8 @@ fn write_jsonl(
 }
 
 /// Concatenates the snapshots, passes each item and a final [`Item::End`] to `encode`, and writes its output to
-/// `target`. The first snapshot must already be requested. Values that the reader cannot decode, such as those of
-/// modules, are omissions. Slots that no snapshot covers are recorded in the file.
+/// `target`. The caller must already have sent `SYNC` to the first source. Values that the reader cannot decode, such
+/// as those of modules, are skipped and added to `omissions`. Slots that no snapshot covers are recorded in the file.
 fn transcode_snapshots(
     sources: &mut [SnapshotSource],
     mut target: Box<dyn BackupWriter>,
@@ -232,7 +235,8 @@ fn transcode_snapshots(
                     omissions.add_key(skipped.description, skipped.db, skipped.key)
                 }
                 Item::Aux(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
-                // The other groups have copies of the first group's functions.
+                // Every Raft group has the same function libraries, so take them, and the aux fields, from the first
+                // group only.
                 Item::Aux(..) | Item::Library(_) if index > 0 => continue,
                 Item::End => break,
                 _ => {}

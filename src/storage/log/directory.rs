@@ -28,7 +28,8 @@ impl DirectoryLock {
     /// Creates `directory` if needed, and locks it.
     ///
     /// # Errors
-    /// `Fatal::Setup` if another process holds the lock (with its id), or the directory is not writable.
+    /// `Fatal::Setup` if the directory is not writable, or if another process holds the lock. The message then includes
+    /// that process's id.
     pub fn acquire(directory: &Path) -> Result<Self, Fatal> {
         create(directory)?;
         let path = directory.join(LOCK_FILE);
@@ -38,8 +39,8 @@ impl DirectoryLock {
             .create(true)
             .truncate(false)
             .open(&path)
-            .map_err(|error| unusable_error(directory, error))?;
-        // SAFETY: no memory is passed; `file` is open.
+            .map_err(|error| unusable_directory_error(directory, error))?;
+        // SAFETY: the call takes no pointers, and `file` is open.
         if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
             let error = io::Error::last_os_error();
             if error.kind() != io::ErrorKind::WouldBlock {
@@ -60,7 +61,7 @@ impl DirectoryLock {
         file.set_len(0)
             .and_then(|()| file.rewind())
             .and_then(|()| writeln!(file, "{}", std::process::id()))
-            .map_err(|error| unusable_error(directory, error))?;
+            .map_err(|error| unusable_directory_error(directory, error))?;
         Ok(DirectoryLock { file })
     }
 }
@@ -68,12 +69,12 @@ impl DirectoryLock {
 /// Creates `directory` and any missing parents.
 ///
 /// # Errors
-/// `Fatal::Setup` with the system's reason.
+/// `Fatal::Setup` with the OS error if the directory cannot be created. `Fatal::Io` if its parent cannot be synced.
 pub fn create(directory: &Path) -> Result<(), Fatal> {
     if directory.is_dir() {
         return Ok(());
     }
-    fs::create_dir_all(directory).map_err(|error| unusable_error(directory, error))?;
+    fs::create_dir_all(directory).map_err(|error| unusable_directory_error(directory, error))?;
     if let Some(parent) = directory.parent().filter(|p| !p.as_os_str().is_empty()) {
         sync(parent).map_err(|error| Fatal::io("syncing", parent, error))?;
     }
@@ -85,7 +86,7 @@ pub fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-pub(crate) fn unusable_error(directory: &Path, error: io::Error) -> Fatal {
+pub(crate) fn unusable_directory_error(directory: &Path, error: io::Error) -> Fatal {
     let hint = os_error_hint(&error);
     Fatal::Setup(format!(
         "cannot use the directory {} ({error}){hint}",

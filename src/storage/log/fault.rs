@@ -1,4 +1,4 @@
-//! Disk fault injection for tests, and the poisoned state of a failed log.
+//! Disk fault injection for tests, and log poisoning: after a failed write or sync, every later write fails too.
 
 use std::io;
 use std::path::Path;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use super::failure_marker;
 
-/// One access to the disk that is about to happen.
+/// The type of disk access that the log is about to make, as passed to a [`FaultHook`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskAccess {
-    /// A write that the operating system may keep in memory.
+    /// A buffered write, which may stay in the page cache.
     Write,
     /// A write that must be on disk before it is acknowledged. In the segment log, a [`DiskAccess::Sync`] follows.
     WriteDurable,
-    /// A sync of what was written before.
+    /// An fsync of earlier writes.
     Sync,
     /// The preallocation of a new segment.
     Preallocate,
@@ -23,7 +23,7 @@ pub enum DiskAccess {
 pub type FaultHook = Arc<dyn Fn(DiskAccess) -> io::Result<()> + Send + Sync>;
 
 /// Runs the fault hook, if there is one.
-pub(crate) fn check(faults: &Option<FaultHook>, access: DiskAccess) -> io::Result<()> {
+pub(crate) fn run_hook(faults: &Option<FaultHook>, access: DiskAccess) -> io::Result<()> {
     faults.as_ref().map_or(Ok(()), |decide| decide(access))
 }
 
@@ -35,8 +35,8 @@ pub(crate) struct Poison {
 }
 
 impl Poison {
-    /// Logs the failure, and sets the failure marker in `directory` for the next recovery unless the error is an
-    /// [`AbandonedWrite`].
+    /// Logs the failure. Unless the error is an [`AbandonedWrite`], also creates the failure marker file in
+    /// `directory`, which tells the next recovery that unsynced data may be lost.
     pub(crate) fn new(directory: &Path, action: &str, error: &io::Error) -> Self {
         let message = format!("{action} failed: {error}");
         tracing::error!("log failure, no further writes are acknowledged: {message}");
@@ -57,8 +57,8 @@ impl Poison {
     }
 }
 
-/// A write that was still waiting for space or a descriptor when the log was closed. It never reached the disk, so
-/// nothing is lost.
+/// The error for a write that was still waiting for disk space or a file descriptor when the log was closed. The write
+/// was never started or acknowledged, so it does not count as data loss.
 #[derive(Debug)]
 pub(super) struct AbandonedWrite(String);
 

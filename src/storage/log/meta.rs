@@ -1,13 +1,13 @@
-//! The meta store: a few small keys that must be durable before they are used (vote, committed position, manifest, node
-//! id).
+//! The meta store: a small key-value store for node metadata that must be durable before it is used, such as the Raft
+//! vote and the node id.
 //!
 //! The store is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads
 //! come from a copy in memory. To detect lost writes, the write count is stored both in the database and in a
-//! `WriteCounter` file, `DIRECTORY.count`. On a full disk the store uses preallocated space (`Reserve`), and waits once
-//! that is exhausted. If a shortage of space or descriptors poisons fjall anyway, the database is reopened and the
-//! write repeated.
+//! `WriteCounter` file, `DIRECTORY.count`. On a full disk the store uses preallocated space (`SpaceReserve`); once that
+//! is exhausted, writes wait. If fjall still runs out of disk space or file descriptors, it rejects all further writes
+//! (it is *poisoned*), so the database is reopened and the write is repeated.
 //!
-//! It is not meant for large values or frequent writes.
+//! The store is not meant for large values or frequent writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +28,7 @@ use crate::rt;
 use crate::storage::lsm;
 
 use super::directory;
-use super::reserve::Reserve;
+use super::reserve::SpaceReserve;
 use super::write_counter::WriteCounter;
 
 type Rows = BTreeMap<String, Vec<u8>>;
@@ -36,16 +36,16 @@ type Rows = BTreeMap<String, Vec<u8>>;
 /// Key of the row that counts writes.
 const WRITE_COUNT_KEY: &str = "count";
 
-struct Request {
+struct PutRequest {
     key: String,
     value: Vec<u8>,
     reply: oneshot::Sender<io::Result<()>>,
 }
 
-/// Handle to the store; usable from any executor. Dropping it waits for the thread.
+/// Handle to the store; usable from any executor. Dropping it joins the writer thread.
 pub struct Meta {
     rows: Arc<Mutex<Rows>>,
-    requests: Option<Sender<Request>>,
+    requests: Option<Sender<PutRequest>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -69,7 +69,7 @@ impl Meta {
         })?;
         let write_count = rows
             .remove(WRITE_COUNT_KEY)
-            .map_or(0, |row| decode_count(&row));
+            .map_or(0, |row| decode_write_count(&row));
         let counter_path = directory.with_extension("count");
         let (write_counter, expected) = WriteCounter::open(&counter_path)
             .map_err(|error| Fatal::io("opening", &counter_path, error))?;
@@ -86,7 +86,7 @@ impl Meta {
             database: Some((database, keyspace)),
             write_count,
             write_counter,
-            reserve: Reserve::open(directory)
+            reserve: SpaceReserve::open(directory)
                 .map_err(|error| Fatal::io("opening the reserve of", directory, error))?,
         };
         let rows = Arc::new(Mutex::new(rows));
@@ -110,14 +110,14 @@ impl Meta {
         self.rows.lock().get(key).cloned()
     }
 
-    /// Writes and syncs. Puts take effect in call order, even if the future is dropped.
+    /// Durably stores `value` under `key`. Puts take effect in call order, even if the future is dropped.
     ///
     /// # Errors
     /// An I/O error, after which every write fails; or `WouldBlock` if the queue is full and this write was not
     /// accepted.
     pub fn put(&self, key: &str, value: Vec<u8>) -> impl Future<Output = io::Result<()>> + use<> {
         let (reply, receiver) = oneshot::channel();
-        let request = Request {
+        let request = PutRequest {
             key: key.to_owned(),
             value,
             reply,
@@ -160,12 +160,12 @@ fn open_database(directory: &Path) -> Result<(Database, Keyspace), Fatal> {
     Ok((database, keyspace))
 }
 
-/// Decodes the count row. A wrong length, which is never written, reads as 0.
-fn decode_count(row: &[u8]) -> u64 {
+/// Decodes the row that holds the write count. Returns 0 if the row has the wrong length, which should never happen.
+fn decode_write_count(row: &[u8]) -> u64 {
     row.try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// The state of the store's thread.
+/// The state of the store's writer thread.
 struct Writer {
     directory: PathBuf,
     /// `None` after a failure, until the database is reopened.
@@ -173,13 +173,13 @@ struct Writer {
     /// The number of writes so far.
     write_count: u64,
     write_counter: WriteCounter,
-    reserve: Reserve,
+    reserve: SpaceReserve,
 }
 
 impl Writer {
     /// Writes and syncs `requests`. After an error for which [`disk::is_shortage`] holds, it may be called again.
-    fn write(&mut self, requests: &[Request]) -> io::Result<()> {
-        if !self.reserve.release() {
+    fn write(&mut self, requests: &[PutRequest]) -> io::Result<()> {
+        if !self.reserve.release_for_write() {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
         // If a background flush has poisoned the database, reopen it. Nothing is lost, since every write is synced.
@@ -197,7 +197,7 @@ impl Writer {
         batch.insert(&keyspace, WRITE_COUNT_KEY, count.to_le_bytes());
         batch.commit().map_err(lsm::to_io_error)?;
         (self.database, self.write_count) = (Some((database, keyspace)), count);
-        if let Err(error) = self.write_counter.record(count) {
+        if let Err(error) = self.write_counter.store(count) {
             // Not fatal: the data itself is on disk.
             tracing::warn!("cannot write the meta store's write counter: {error}");
         }
@@ -209,18 +209,18 @@ impl Writer {
     fn reopen(&self) -> io::Result<(Database, Keyspace)> {
         let (database, keyspace) = open_database(&self.directory).map_err(lsm::reopen_error)?;
         let row = keyspace.get(WRITE_COUNT_KEY).map_err(lsm::to_io_error)?;
-        match row.map_or(0, |row| decode_count(&row)) >= self.write_count {
+        match row.map_or(0, |row| decode_write_count(&row)) >= self.write_count {
             true => Ok((database, keyspace)),
             false => Err(io::Error::other("synced writes are missing from the disk")),
         }
     }
 
-    /// Like [`Writer::write`], but retries while disk space or descriptors are short, and collects new requests
-    /// meanwhile. `None` if the store was dropped.
+    /// Like [`Writer::write`], but retries as long as there is a shortage of disk space or file descriptors, and adds
+    /// new requests to `requests` meanwhile. Returns `None` if the store was dropped.
     fn write_or_wait(
         &mut self,
-        inbox: &Receiver<Request>,
-        requests: &mut Vec<Request>,
+        inbox: &Receiver<PutRequest>,
+        requests: &mut Vec<PutRequest>,
     ) -> Option<io::Result<()>> {
         let mut is_logged = false;
         loop {
@@ -248,9 +248,9 @@ impl Writer {
     }
 }
 
-fn writer_loop(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
+fn writer_loop(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<PutRequest>) {
     let mut poison: Option<String> = None;
-    // A directory from an older release has no reserve yet. A failure is retried before the next write.
+    // A directory from an older release has no space reserve yet. A failed refill is retried before the next write.
     let _ = writer.reserve.refill();
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
@@ -313,9 +313,9 @@ mod tests {
     }
 
     /// Flips a bit in each byte of the last write's journal entry. If that hits the entry's framing, fjall silently
-    /// returns the older value.
+    /// returns the older value, which only the write counter can detect.
     #[test]
-    fn a_lost_write_fails_the_open() {
+    fn open_fails_if_corruption_dropped_a_synced_write() {
         run_test(async {
             let scratch = ScratchDir::new("meta-lost");
             let directory = scratch.join("meta");

@@ -1,8 +1,8 @@
-//! The replicated log on disk: opaque records, durable in order.
+//! The Raft log on disk. Each Raft entry is stored as an opaque *record*, and records become durable in append order.
 //!
 //! Two backends implement one trait: [`segment`] (native segment files, the default) and [`rows`] (one fjall row per
-//! record). Payloads are opaque. [`meta`] stores a few small keys that are always synced (vote, committed position,
-//! manifest, node id).
+//! record). Payloads are opaque. [`meta`] is a separate key-value store for node metadata, such as the Raft vote and
+//! the node id, and syncs every write.
 //!
 //! Invariants:
 //! - `done` callbacks run in append order, on the executor that appended, and while no `RefCell` of the log is
@@ -11,13 +11,13 @@
 //!   what the disk really holds.
 //! - Recovery returns a prefix of what was appended. It truncates only data that was never acknowledged as durable: a
 //!   torn last write or, after a machine crash, unsynced records. Any other missing or corrupt data makes `open` fail
-//!   with the file, offset and record.
-//! - When disk space or file descriptors run out, writes wait instead of failing, and a purge runs ahead of the waiting
-//!   appends.
+//!   with an error that names the file, offset and record.
+//! - When disk space or file descriptors run out, writes wait instead of failing, and a purge, which frees space, is
+//!   written before the waiting appends.
 //! - Only one process uses the directory ([`directory::DirectoryLock`]).
 //!
-//! The layers above decide what to purge (after a checkpoint) and bound the write queue: the Raft core keeps few
-//! entries in flight, and openraft limits the entries in flight to a follower.
+//! The callers decide what to purge (after a checkpoint). They also keep the write queue bounded: the leader keeps few
+//! proposed entries in flight, and openraft limits the entries in flight to a follower.
 
 mod cache;
 pub mod directory;
@@ -58,7 +58,7 @@ pub struct Position {
     pub index: u64,
 }
 
-/// One record.
+/// One Raft log entry, as the log stores it.
 #[derive(Debug, Clone)]
 pub struct Record {
     pub position: Position,
@@ -71,16 +71,17 @@ pub struct Record {
     pub payload: Bytes,
 }
 
-/// The state of a log's disk.
+/// The free space on a log's disk, and whether appends are blocked by a lack of space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// `u64::MAX` if the file system reports no size.
     pub free_bytes: u64,
-    /// Whether appends are waiting for disk space, or for the next [`Log::limit_growth`].
+    /// Whether appends are waiting for disk space, or for [`Log::limit_growth`] to allow more growth.
     pub is_waiting: bool,
 }
 
-/// Called once, on the executor that appended, when a batch has reached its requested durability.
+/// Called once, on the executor that appended, when the appended records have reached their requested durability, or
+/// the append has failed.
 pub type AppendCallback = Box<dyn FnOnce(io::Result<()>)>;
 
 /// A durable log. Lives on one executor; nothing here is `Send`.
@@ -88,25 +89,26 @@ pub type AppendCallback = Box<dyn FnOnce(io::Result<()>)>;
 /// After a failed write or sync the log is poisoned: every later write fails with the same error. A full disk that is
 /// detected before the write is not a failure; see [`Log::disk_full_reason`].
 pub trait Log {
-    /// Appends consecutive records after the last one. `done` is called in append order; immediately if no record needs
-    /// a sync, nothing is queued, and the shutdown marker already flags unsynced records. The records are readable as
-    /// soon as this returns.
+    /// Appends consecutive records after the last one. `done` callbacks run in append order. `done` may run before this
+    /// returns if no record needs a sync, nothing is queued, and the shutdown marker file already says that the log may
+    /// hold unsynced records. The records are readable as soon as this returns.
     ///
     /// # Panics
     /// If an index does not follow the previous one. An empty log accepts any first index.
     fn append(&self, records: Vec<Record>, done: AppendCallback);
 
-    /// Removes every record after `last` (`None`: all). The call itself updates memory and fixes the order relative to
-    /// appends. The change is durable when the future resolves.
+    /// Removes every record after `last` (all records if `last` is `None`). The removal is visible to reads, and
+    /// ordered relative to appends, as soon as this returns, even if the future is not polled. It is durable when the
+    /// future resolves.
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// Removes every record up to and including `through`, which may be past the last one. The call itself updates
-    /// memory and fixes the order relative to appends. The change is durable, and the disk space freed, when the future
-    /// resolves.
+    /// Removes every record up to and including `through`, which may be past the last record. The removal is visible to
+    /// reads, and ordered relative to appends, as soon as this returns, even if the future is not polled. It is
+    /// durable, and the disk space freed, when the future resolves.
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>>;
 
     /// The records with indexes in `range`, oldest first. Stops before the payloads exceed `bytes_max`, but returns at
-    /// least one. Recent records come from memory. Indexes that are purged or past the end are omitted.
+    /// least one record. Recent records come from memory. Indexes that are purged or past the end are omitted.
     fn read(
         &self,
         range: Range<u64>,
@@ -125,22 +127,25 @@ pub trait Log {
     /// Makes everything appended so far durable. Called once a second for durability `medium`.
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// Lets the log check whether all its records are synced. Must be called once a second. After several consecutive
-    /// calls find them synced, with no unsynced append in between, recovery after a machine crash no longer reports a
-    /// possible loss.
+    /// A timer tick, which must be called once a second. If all records are synced on several consecutive ticks, with
+    /// no unsynced append in between, the log notes that on disk. Recovery after a machine crash then does not report a
+    /// possible loss of acknowledged records.
     fn report_synced(&self) {}
 
-    /// The error message while appends wait for disk space. They complete once space is available.
+    /// The reason why the disk counts as full, or `None` if it does not. While it is full, appends wait; they complete
+    /// once space is available.
     fn disk_full_reason(&self) -> Option<String> {
         None
     }
 
-    /// The state of the log's disk. `None` for a log that is not backed by a disk.
-    fn space(&self) -> Option<Space> {
+    /// The free space on the log's disk, and whether appends wait for more. `None` for a log that is not backed by a
+    /// disk.
+    fn space(&self) -> Option<DiskSpace> {
         None
     }
 
-    /// Lets the log grow by about `bytes` from now on. After that, appends wait for the next call.
+    /// Lets the log grow by about `bytes` from now on. Once that allowance is used up, appends wait until this is
+    /// called again.
     fn limit_growth(&self, _bytes: u64) {}
 
     /// Syncs, and records a clean shutdown. Must be the last call on a log.
@@ -155,13 +160,14 @@ pub trait Log {
     /// On an I/O error. The next open then reports the loss again.
     fn acknowledge_loss(&self) -> io::Result<()>;
 
-    /// The log's size on disk, excluding spare segments.
+    /// The log's size on disk, excluding segment files that are kept for reuse.
     fn bytes(&self) -> u64;
 
     /// The size of the records cached in memory.
     fn recent_bytes(&self) -> usize;
 
-    /// Sets the cache limit, from the next append on. Unwritten records stay in memory regardless.
+    /// Sets the cache limit, from the next append on. Records that are not yet written stay in memory even above the
+    /// limit.
     fn set_cache_limit(&self, bytes_max: usize);
 }
 
@@ -196,7 +202,7 @@ macro_rules! forward_to_log {
             self.log.disk_full_reason()
         }
 
-        fn space(&self) -> Option<$crate::storage::log::Space> {
+        fn space(&self) -> Option<$crate::storage::log::DiskSpace> {
             self.log.space()
         }
 
@@ -260,7 +266,7 @@ impl Default for Options {
     }
 }
 
-/// The progress of recovery, for reporting.
+/// How much of the log recovery has scanned so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryProgress {
     pub bytes_done: u64,
@@ -280,7 +286,7 @@ pub struct TruncatedTail {
     pub machine_crash: bool,
 }
 
-/// The result of recovery in `open`.
+/// What [`open`] found while it recovered the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// The number of records in the recovered log.

@@ -1,8 +1,8 @@
-//! Disk space set aside for the meta store.
+//! Disk space set aside for the meta store, the fjall database that holds the Raft vote and other node metadata.
 //!
-//! `ENOSPC` poisons fjall permanently, and a full disk tends to trigger an election, which must save a vote. So the
-//! store keeps a file of preallocated blocks, frees some before each write, and reallocates what the write did not use.
-//! The file has no content, and is recreated at startup.
+//! After `ENOSPC`, an open fjall database rejects all writes, and a full disk tends to trigger an election, which must
+//! save a vote. So the store keeps a file of preallocated blocks, frees some before each write, and reallocates what
+//! the write did not use. The file has no content, and is recreated at startup.
 
 use std::fs::File;
 use std::io;
@@ -14,21 +14,22 @@ use crate::base::limits::{META_RESERVE_BYTES, META_WRITE_BYTES};
 use crate::rt::file::BLOCK_BYTES;
 
 /// A file of preallocated blocks. It stays open, so that using it needs no new descriptor.
-pub(super) struct Reserve(File);
+pub(super) struct SpaceReserve(File);
 
-impl Reserve {
-    /// The reserve of the store in `directory`.
-    pub(super) fn open(directory: &Path) -> io::Result<Reserve> {
+impl SpaceReserve {
+    /// Opens or creates the reserve file of the meta store in `directory`.
+    pub(super) fn open(directory: &Path) -> io::Result<SpaceReserve> {
         let path = directory.with_extension("reserve");
         File::options()
             .create(true)
             .append(true)
             .open(path)
-            .map(Reserve)
+            .map(SpaceReserve)
     }
 
-    /// Frees space for one write. `false` if the disk is full and the reserve is used up.
-    pub(super) fn release(&self) -> bool {
+    /// Shrinks the reserve to free disk space for one write. Returns `false` if the disk is full and the reserve is
+    /// used up.
+    pub(super) fn release_for_write(&self) -> bool {
         let refilled = self.refill();
         let released = self.0.metadata().and_then(|metadata| {
             let rest = metadata.len().checked_sub(META_WRITE_BYTES);
@@ -41,7 +42,7 @@ impl Reserve {
     /// Grows the reserve towards its full size, block by block.
     ///
     /// # Errors
-    /// As fallocate(2). What was allocated until then stays.
+    /// The error from fallocate(2). Blocks that were allocated before the error are kept.
     pub(super) fn refill(&self) -> io::Result<()> {
         let file = &self.0;
         for offset in (file.metadata()?.len()..META_RESERVE_BYTES).step_by(BLOCK_BYTES) {

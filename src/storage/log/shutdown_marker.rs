@@ -1,21 +1,22 @@
-//! The shutdown marker, a file in the log's directory. It records the machine boot in which the log was last open,
-//! whether the log was closed cleanly, and whether it held records that were acknowledged before fsync (the `relaxed`
-//! flag).
+//! The shutdown marker, a file in the log's directory. It records the kernel's boot id at the time when the log was
+//! last open, whether the log was closed cleanly, and whether it held records that were acknowledged before fsync (the
+//! `relaxed` flag).
 //!
 //! The marker is a text file, replaced by rename and synced. Only the `relaxed` flag is overwritten in place, which
-//! needs neither a descriptor nor disk space. The core's helper thread performs those writes in order, since the disk
-//! may stall.
+//! needs neither a new file descriptor nor disk space. Those writes may stall, so they run in order on the executor's
+//! helper thread for blocking I/O.
 //! ```text
 //! version 2
 //! boot 6f1c0f3e-...        the kernel's boot id
-//! relaxed 0|1              set to 1 before a record is acknowledged without fsync; cleared after a quiet period
+//! relaxed 0|1              set to 1 before a record is acknowledged without fsync; cleared once the log has
+//!                          had no unsynced records for a while (the quiet period)
 //! clean 0|<n>              nonzero after a clean shutdown: the log's end, as the next frame number (segment log)
 //!                          or the next log index (fjall log)
 //! lost 0|1                 1 if a crash may have lost acknowledged records, and the node has not yet
 //!                          persisted that fact elsewhere
 //! ```
 //!
-//! Version 1 lacks the last line.
+//! Version 1 has no `lost` line.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -34,18 +35,21 @@ const FILE_NAME: &str = "mark";
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct MarkerContent {
     boot_id: String,
-    relaxed: bool,
-    clean_end: u64,
-    lost: bool,
+    /// The file's `relaxed` flag.
+    has_unsynced_acks: bool,
+    clean_shutdown_end: u64,
+    /// The file's `lost` flag.
+    has_unreported_loss: bool,
 }
 
-/// The marker's content when the log was opened.
+/// How the previous process left the log, according to the marker that was found on opening it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreviousShutdown {
+    /// Whether the page cache may have lost data: the machine has rebooted, or (set by the caller) a write has failed.
     pub(crate) boot_changed: bool,
     pub(crate) had_unsynced_acks: bool,
-    /// The end of the log, if it was closed cleanly.
-    pub(crate) clean_end: Option<u64>,
+    /// The log's next frame number (segment log) or next log index (fjall log), if it was closed cleanly.
+    pub(crate) clean_shutdown_end: Option<u64>,
     /// An earlier open detected a possible loss of acknowledged records, which is not yet persisted elsewhere.
     has_unreported_loss: bool,
 }
@@ -55,7 +59,7 @@ pub(crate) struct ShutdownMarker {
     directory: PathBuf,
     content: MarkerContent,
     /// The open file and the offset of its `relaxed` flag, once the file has been written.
-    flag_location: Option<(Arc<File>, u64)>,
+    relaxed_flag_location: Option<(Arc<File>, u64)>,
     quiet_period: QuietPeriod,
 }
 
@@ -68,7 +72,7 @@ struct QuietPeriod {
 }
 
 impl QuietPeriod {
-    const NEW: QuietPeriod = QuietPeriod {
+    const INITIAL: QuietPeriod = QuietPeriod {
         elapsed_s: MARKER_QUIET_S_MAX,
         required_s: MARKER_QUIET_S_MIN,
     };
@@ -92,7 +96,7 @@ impl QuietPeriod {
 
 impl ShutdownMarker {
     /// Reads the previous process's marker. A missing or unparsable marker (the log is new, or the file was deleted) is
-    /// treated as the worst case.
+    /// treated as a machine crash with unsynced records.
     pub(crate) fn read(
         directory: &Path,
         boot_id: Option<&str>,
@@ -106,77 +110,78 @@ impl ShutdownMarker {
             Ok(text) => match parse(&text) {
                 Some(last) => PreviousShutdown {
                     boot_changed: last.boot_id != boot,
-                    had_unsynced_acks: last.relaxed,
-                    clean_end: (last.clean_end > 0).then_some(last.clean_end),
-                    has_unreported_loss: last.lost,
+                    had_unsynced_acks: last.has_unsynced_acks,
+                    clean_shutdown_end: (last.clean_shutdown_end > 0).then_some(last.clean_shutdown_end),
+                    has_unreported_loss: last.has_unreported_loss,
                 },
                 None => {
                     tracing::warn!(file = %path.display(), "unreadable shutdown marker: assuming an unclean shutdown");
-                    PreviousShutdown::WORST_CASE
+                    PreviousShutdown::ASSUMED_MACHINE_CRASH
                 }
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::WORST_CASE,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::ASSUMED_MACHINE_CRASH,
             Err(error) => return Err(Fatal::io("reading", path, error)),
         };
         let content = MarkerContent {
             boot_id: boot,
-            // `open` is called only after all recovered records are synced.
-            relaxed: false,
-            clean_end: 0,
-            lost: false,
+            // The marker is first written only after all recovered records are synced.
+            has_unsynced_acks: false,
+            clean_shutdown_end: 0,
+            has_unreported_loss: false,
         };
         let marker = ShutdownMarker {
             directory: directory.to_owned(),
             content,
-            flag_location: None,
-            quiet_period: QuietPeriod::NEW,
+            relaxed_flag_location: None,
+            quiet_period: QuietPeriod::INITIAL,
         };
         Ok((marker, previous))
     }
 
     /// Marks the log as open in this boot. Call after the recovered records are synced and before the first write. This
-    /// erases the evidence of a crash, so `lost` is stored until [`ShutdownMarker::clear_lost`].
-    pub(crate) fn open(&mut self, lost: bool) -> io::Result<()> {
-        self.content.lost = lost;
+    /// overwrites the evidence of a crash, so `lost`, which says whether that crash may have lost acknowledged records,
+    /// stays in the file until [`ShutdownMarker::clear_loss_flag`] is called.
+    pub(crate) fn mark_open(&mut self, lost: bool) -> io::Result<()> {
+        self.content.has_unreported_loss = lost;
         self.store()
     }
 
-    /// Clears `lost` once the caller has persisted the possible loss elsewhere.
-    pub(crate) fn clear_lost(&mut self) -> io::Result<()> {
-        if !self.content.lost {
+    /// Clears the `lost` flag. Call this once the possible loss of acknowledged records is persisted elsewhere.
+    pub(crate) fn clear_loss_flag(&mut self) -> io::Result<()> {
+        if !self.content.has_unreported_loss {
             return Ok(());
         }
-        self.content.lost = false;
+        self.content.has_unreported_loss = false;
         self.store()
     }
 
     /// Whether a record may be acknowledged without fsync. If so, the quiet period restarts.
     #[inline]
-    pub(crate) fn admits_unsynced(&mut self) -> bool {
-        if self.content.relaxed {
+    pub(crate) fn can_ack_unsynced(&mut self) -> bool {
+        if self.content.has_unsynced_acks {
             self.quiet_period.restart();
         }
-        self.content.relaxed
+        self.content.has_unsynced_acks
     }
 
     /// Sets the `relaxed` flag, so that records may be acknowledged before fsync. Returns `None` if it was set already.
     /// Otherwise the log must not write until the returned future resolves.
-    pub(crate) fn set_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+    pub(crate) fn allow_unsynced_acks(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
         self.quiet_period.restart();
-        let write = (!self.content.relaxed).then(|| self.prepare_flag_write(true))?;
+        let write = (!self.content.has_unsynced_acks).then(|| self.prepare_flag_write(true))?;
         Some(rt::file::blocking(move || write()?.sync_data()))
     }
 
-    /// See [`Log::report_synced`](super::Log::report_synced). Clears `relaxed` once the quiet period is over. Best
-    /// effort: it is safe for the flag to stay set.
-    pub(crate) fn report_synced(&mut self) {
-        if self.quiet_period.tick() && self.content.relaxed {
+    /// Counts one second in which all records were synced; see [`Log::report_synced`](super::Log::report_synced).
+    /// Clears `relaxed` once the quiet period is over. Best effort: it is safe for the flag to stay set.
+    pub(crate) fn tick_quiet_period(&mut self) {
+        if self.quiet_period.tick() && self.content.has_unsynced_acks {
             let (write, path) = (
                 self.prepare_flag_write(false),
                 self.directory.join(FILE_NAME),
             );
-            // Use a separate descriptor, so that this sync cannot consume a writeback error that a later `set_relaxed`
-            // must see.
+            // Use a separate descriptor, so that this sync cannot consume a writeback error that a later
+            // `allow_unsynced_acks` must see.
             rt::file::in_background(move || {
                 drop(write().and_then(|_| File::open(path)?.sync_data()))
             });
@@ -188,17 +193,18 @@ impl ShutdownMarker {
         &mut self,
         relaxed: bool,
     ) -> impl FnOnce() -> io::Result<Arc<File>> + use<> {
-        let (file, offset) = self.flag_location.clone().expect("the marker is open");
-        self.content.relaxed = relaxed;
+        let (file, offset) = self.relaxed_flag_location.clone().expect("the marker is open");
+        self.content.has_unsynced_acks = relaxed;
         move || {
             file.write_all_at(&[b'0' + u8::from(relaxed)], offset)?;
             Ok(file)
         }
     }
 
-    /// Records a clean shutdown at `end`, which is nonzero.
-    pub(crate) fn close(&mut self, end: u64) -> io::Result<()> {
-        self.content.clean_end = end.max(1);
+    /// Records a clean shutdown. `end` is the log's next frame number or log index. It is stored as at least 1, because
+    /// 0 means an unclean shutdown.
+    pub(crate) fn mark_clean_shutdown(&mut self, end: u64) -> io::Result<()> {
+        self.content.clean_shutdown_end = end.max(1);
         self.store()
     }
 
@@ -212,18 +218,18 @@ impl ShutdownMarker {
             .open(&partial)?;
         let MarkerContent {
             boot_id,
-            relaxed,
-            clean_end,
-            lost,
+            has_unsynced_acks: relaxed,
+            clean_shutdown_end,
+            has_unreported_loss: lost,
         } = &self.content;
         let (relaxed, lost) = (u8::from(*relaxed), u8::from(*lost));
         let head = format!("version 2\nboot {boot_id}\nrelaxed ");
-        let text = format!("{head}{relaxed}\nclean {clean_end}\nlost {lost}\n");
+        let text = format!("{head}{relaxed}\nclean {clean_shutdown_end}\nlost {lost}\n");
         file.write_all(text.as_bytes())?;
         file.set_len(text.len() as u64)?;
         file.sync_all()?;
         fs::rename(&partial, self.directory.join(FILE_NAME))?;
-        self.flag_location = Some((Arc::new(file), head.len() as u64));
+        self.relaxed_flag_location = Some((Arc::new(file), head.len() as u64));
         directory::sync(&self.directory)?;
         // Reserve a block for the next update, which may happen on a full disk. Best effort.
         let _ = fs::write(partial, "\n");
@@ -232,17 +238,17 @@ impl ShutdownMarker {
 }
 
 impl PreviousShutdown {
-    const WORST_CASE: PreviousShutdown = PreviousShutdown {
+    const ASSUMED_MACHINE_CRASH: PreviousShutdown = PreviousShutdown {
         boot_changed: true,
         had_unsynced_acks: true,
-        clean_end: None,
+        clean_shutdown_end: None,
         has_unreported_loss: false,
     };
 
-    /// Whether records acknowledged before fsync may be lost: the machine crashed during the last run, or during an
-    /// earlier one whose loss was never persisted. Always false for a new log.
+    /// Whether records acknowledged before fsync may be lost: the machine crashed while the log was last open, or an
+    /// earlier open detected a possible loss that the node has not yet persisted elsewhere. Always false for a new log.
     pub(crate) fn acknowledged_may_be_lost(&self, is_new: bool) -> bool {
-        let crashed = self.boot_changed && self.had_unsynced_acks && self.clean_end.is_none();
+        let crashed = self.boot_changed && self.had_unsynced_acks && self.clean_shutdown_end.is_none();
         !is_new && (crashed || self.has_unreported_loss)
     }
 }
@@ -259,9 +265,9 @@ fn parse(text: &str) -> Option<MarkerContent> {
     }
     Some(MarkerContent {
         boot_id: field("boot")?,
-        relaxed: field("relaxed")? == "1",
-        clean_end: field("clean")?.parse().ok()?,
-        lost: version > 1 && field("lost")? == "1",
+        has_unsynced_acks: field("relaxed")? == "1",
+        clean_shutdown_end: field("clean")?.parse().ok()?,
+        has_unreported_loss: version > 1 && field("lost")? == "1",
     })
 }
 
@@ -279,7 +285,7 @@ mod tests {
 
     #[test]
     fn quiet_period_doubles_when_unsynced_writes_resume() {
-        let mut quiet = QuietPeriod::NEW;
+        let mut quiet = QuietPeriod::INITIAL;
         let mut seconds_after_write = |idle_s: u32| {
             for _ in 0..idle_s {
                 quiet.tick();
@@ -295,27 +301,27 @@ mod tests {
     }
 
     #[test]
-    fn helper_thread_writes_the_relaxed_flag_in_order() {
+    fn unsynced_acks_flag_writes_stay_in_order_while_the_helper_thread_is_blocked() {
         let directory = tempfile::tempdir().unwrap();
         let read = || ShutdownMarker::read(directory.path(), Some("boot")).unwrap();
         let (mut marker, _) = read();
-        marker.open(false).unwrap();
+        marker.mark_open(false).unwrap();
         rt::file::run_test(async {
-            assert!(!marker.admits_unsynced());
-            marker.set_relaxed().unwrap().await.unwrap();
-            assert!(marker.admits_unsynced() && marker.set_relaxed().is_none());
+            assert!(!marker.can_ack_unsynced());
+            marker.allow_unsynced_acks().unwrap().await.unwrap();
+            assert!(marker.can_ack_unsynced() && marker.allow_unsynced_acks().is_none());
 
             let (resume, resumed) = crossbeam::channel::bounded::<()>(1);
             rt::file::in_background(move || resumed.recv().unwrap());
-            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
-            assert!(!marker.admits_unsynced());
+            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.tick_quiet_period());
+            assert!(!marker.can_ack_unsynced());
             assert!(read().1.had_unsynced_acks, "the helper thread is blocked");
-            let set = marker.set_relaxed().unwrap();
+            let set = marker.allow_unsynced_acks().unwrap();
             resume.send(()).unwrap();
             set.await.unwrap();
             assert!(read().1.had_unsynced_acks);
 
-            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
+            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.tick_quiet_period());
             rt::file::blocking(|| ()).await;
             assert!(!read().1.had_unsynced_acks);
         });
@@ -326,14 +332,14 @@ mod tests {
         let first = "version 1\nboot abc\nrelaxed 1\nclean 7\n";
         let content = MarkerContent {
             boot_id: "abc".to_owned(),
-            relaxed: true,
-            clean_end: 7,
-            lost: false,
+            has_unsynced_acks: true,
+            clean_shutdown_end: 7,
+            has_unreported_loss: false,
         };
         assert_eq!(parse(first), Some(content.clone()));
         let second = first.replace("version 1", "version 2") + "lost 1\n";
-        let lost = true;
-        assert_eq!(parse(&second), Some(MarkerContent { lost, ..content }));
+        let has_unreported_loss = true;
+        assert_eq!(parse(&second), Some(MarkerContent { has_unreported_loss, ..content }));
         for invalid in [
             "version 2\nboot abc\nrelaxed 1\nclean 7\n",
             "version 3\n",

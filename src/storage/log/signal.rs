@@ -1,16 +1,16 @@
-//! A flag that one task waits for and other tasks on the same executor raise.
+//! A single-threaded wake-up notification: one task waits for a flag, which other tasks on the same executor set.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
 #[derive(Default)]
-pub(crate) struct Signal {
+pub(crate) struct WakeSignal {
     raised: Cell<bool>,
     waiter: RefCell<Option<Waker>>,
 }
 
-impl Signal {
+impl WakeSignal {
     /// Wakes the waiting task, or makes the next `wait` return immediately.
     pub(crate) fn raise(&self) {
         self.raised.set(true);
@@ -20,7 +20,7 @@ impl Signal {
         }
     }
 
-    /// Resolves once raised, and lowers the flag. One waiter at a time.
+    /// Waits until the flag is set, then clears it. Only one task may wait at a time.
     pub(crate) async fn wait(&self) {
         poll_fn(|context| {
             if self.raised.replace(false) {

@@ -1,4 +1,5 @@
-//! The meta store in a simulation: rows in memory, with a disk's delays.
+//! The simulator's replacement for the meta store, which holds the Raft vote and other node metadata. Rows are kept in
+//! memory, and writes have a simulated disk latency.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,14 +13,15 @@ use crate::rt::sim;
 
 type Rows = BTreeMap<String, Vec<u8>>;
 
-/// The disk of a node's meta store, which outlives its processes.
+/// The simulated disk of a node's meta store. It survives restarts of the node.
 #[derive(Default)]
 pub struct MetaDisk {
     rows: RefCell<Rows>,
     /// The rows that survive a crash.
     durable_rows: RefCell<Rows>,
-    /// Fault injection: votes are acknowledged without fsync. The first vote is synced, and each later one only when
-    /// the next is written. A crash thus leaves an older vote; a missing vote would be detected at startup.
+    /// Fault injection: votes are acknowledged without fsync. Each vote becomes durable only when the next one is
+    /// written, so a crash restores the previous vote. The very first vote is durable at once, because startup would
+    /// detect a missing vote.
     pub skips_vote_sync: Cell<bool>,
 }
 
@@ -59,7 +61,7 @@ impl Meta {
     /// Returns an empty store, for callers outside a simulation.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn open(_directory: &Path) -> Result<Meta, Fatal> {
         Ok(Meta::with_disk(Rc::default()))
     }
@@ -74,10 +76,11 @@ impl Meta {
         self.0.rows.borrow().get(key).cloned()
     }
 
-    /// Writes and syncs. A crash can occur before the write, or between the write and its acknowledgement.
+    /// Durably stores `value` under `key`. A crash can occur before the write, or between the write and its
+    /// acknowledgement.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn put(&self, key: &str, value: Vec<u8>) -> impl Future<Output = io::Result<()>> + use<> {
         let (disk, key) = (self.0.clone(), key.to_owned());
         async move {

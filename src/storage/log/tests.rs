@@ -1,4 +1,4 @@
-//! Tests of both log backends against a model, and helpers for the backend-specific tests.
+//! Tests of both log backends against an in-memory reference model, and helpers for the backend-specific tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,8 +46,8 @@ impl Random {
     }
 }
 
-/// Options with the minimum segment size, so that tests rotate often.
-pub(crate) fn small_options() -> Options {
+/// Options with small segments and a small cache, so that the log often rotates to a new segment.
+pub(crate) fn small_log_options() -> Options {
     Options {
         segment_bytes: 64 << 10,
         recent_bytes_max: 4 << 10,
@@ -96,7 +96,7 @@ pub(crate) async fn read_all(log: &dyn Log) -> Vec<(Position, u8, Bytes)> {
     }
 }
 
-pub(crate) fn open_quietly(
+pub(crate) fn open_log(
     directory: &Path,
     backend: Backend,
     options: Options,
@@ -113,7 +113,7 @@ pub(crate) async fn kill(log: Rc<dyn Log>) {
 }
 
 #[test]
-fn a_reboot_after_the_quiet_period_reports_no_loss() {
+fn a_reboot_reports_no_loss_only_if_the_log_stayed_synced_for_several_seconds() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
             for (is_synced, writes_again, is_lost) in [
@@ -125,9 +125,9 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
                 let open = |boot: &str| {
                     let options = Options {
                         boot_id: Some(boot.to_owned()),
-                        ..small_options()
+                        ..small_log_options()
                     };
-                    open_quietly(&directory, backend, options).expect("opens")
+                    open_log(&directory, backend, options).expect("opens")
                 };
                 let (log, _) = open("first");
                 append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
@@ -135,7 +135,7 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
                     log.sync().await.expect("a sync");
                 }
                 (0..limits::MARKER_QUIET_S_MIN).for_each(|_| log.report_synced());
-                // Wait for the helper thread, which clears the marker's `relaxed` flag.
+                // Wait for the helper thread, which clears the shutdown marker's flag for unsynced records.
                 crate::rt::file::blocking(|| ()).await;
                 if writes_again {
                     append_and_wait(&*log, vec![record(1, 2, b"low", false)]).await;
@@ -150,16 +150,16 @@ fn a_reboot_after_the_quiet_period_reports_no_loss() {
 }
 
 #[test]
-fn a_possible_loss_is_reported_on_every_open_until_persisted() {
+fn a_possible_loss_is_reported_on_every_open_until_acknowledge_loss_is_called() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
             let directory = ScratchDir::new("told");
             let open = |boot: &str| {
                 let options = Options {
                     boot_id: Some(boot.to_owned()),
-                    ..small_options()
+                    ..small_log_options()
                 };
-                open_quietly(&directory, backend, options).expect("opens")
+                open_log(&directory, backend, options).expect("opens")
             };
             let (log, recovery) = open("first");
             assert!(
@@ -171,7 +171,8 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost);
             kill(log).await;
-            // The loss was not persisted before the kill, so it is reported again, even after a clean shutdown.
+            // `acknowledge_loss` was not called before the kill, so the loss is reported again, even after a clean
+            // shutdown.
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost && !recovery.boot_changed);
             log.close().await.expect("a clean shutdown");
@@ -187,6 +188,7 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
     });
 }
 
+/// The expected content of the log.
 #[derive(Default)]
 struct Model {
     purged: Option<Position>,
@@ -198,16 +200,16 @@ impl Model {
         self.records.last().map(|r| r.position).or(self.purged)
     }
 
-    async fn check(&self, log: &dyn Log, when: &str) {
-        assert_eq!(log.last(), self.last(), "last, {when}");
-        assert_eq!(log.purged(), self.purged, "purged, {when}");
+    async fn assert_matches_log(&self, log: &dyn Log, when: &str) {
+        assert_eq!(log.last(), self.last(), "last position, {when}");
+        assert_eq!(log.purged(), self.purged, "last purged position, {when}");
         let expected: Vec<_> = self
             .records
             .iter()
             .map(|r| (r.position, r.kind, r.payload.clone()))
             .collect();
         let found = read_all(log).await;
-        assert_eq!(found.len(), expected.len(), "records, {when}");
+        assert_eq!(found.len(), expected.len(), "record count, {when}");
         for (found, expected) in found.iter().zip(&expected) {
             assert_eq!(found.0, expected.0, "position, {when}");
             assert!(found == expected, "record {:?}, {when}", found.0);
@@ -215,12 +217,12 @@ impl Model {
     }
 }
 
-async fn random_walk(backend: Backend, seed: u64, steps: u64) {
+async fn check_random_operations_against_model(backend: Backend, seed: u64, steps: u64) {
     let directory = ScratchDir::new("walk");
     let mut random = Random::new(seed);
     let mut model = Model::default();
     let mut term = 1;
-    let (mut log, _) = open_quietly(&directory, backend, small_options()).expect("open");
+    let (mut log, _) = open_log(&directory, backend, small_log_options()).expect("open");
     for step in 0..steps {
         let when = format!("{backend:?} seed {seed} step {step}");
         match random.below(100) {
@@ -273,7 +275,7 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
                 log.purge(through).await.expect("purge");
             }
             86..90 => log.sync().await.expect("sync"),
-            90..95 => model.check(&*log, &when).await,
+            90..95 => model.assert_matches_log(&*log, &when).await,
             _ => {
                 // Flush the queue first: a kill may legitimately lose queued writes.
                 log.sync().await.expect("sync");
@@ -283,38 +285,38 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
                 }
                 kill(log).await;
                 let (again, recovery) =
-                    open_quietly(&directory, backend, small_options()).expect("open again");
+                    open_log(&directory, backend, small_log_options()).expect("open again");
                 log = again;
                 assert_eq!(recovery.was_clean_shutdown, clean, "{when}");
                 assert_eq!(recovery.truncated_tail, None, "{when}");
                 assert_eq!(recovery.record_count, model.records.len() as u64, "{when}");
-                model.check(&*log, &when).await;
+                model.assert_matches_log(&*log, &when).await;
             }
         }
     }
-    model.check(&*log, "at the end").await;
+    model.assert_matches_log(&*log, "at the end").await;
 }
 
 #[test]
 fn segment_log_matches_the_model() {
     for seed in 1..=12 {
-        run_test(random_walk(Backend::Segment, seed, 250));
+        run_test(check_random_operations_against_model(Backend::Segment, seed, 250));
     }
 }
 
 #[test]
 fn fjall_log_matches_the_model() {
     for seed in 1..=4 {
-        run_test(random_walk(Backend::Fjall, seed, 150));
+        run_test(check_random_operations_against_model(Backend::Fjall, seed, 150));
     }
 }
 
 #[test]
 fn a_failed_write_or_sync_poisons_the_fjall_log() {
     run_test(async {
-        assert_poisons(Backend::Fjall, DiskAccess::WriteDurable, 3, libc::EIO, true).await;
-        assert_poisons(Backend::Fjall, DiskAccess::Write, 3, libc::ENOSPC, false).await;
-        assert_poisons(Backend::Fjall, DiskAccess::Sync, 3, libc::EIO, false).await;
+        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::WriteDurable, 3, libc::EIO, true).await;
+        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::Write, 3, libc::ENOSPC, false).await;
+        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::Sync, 3, libc::EIO, false).await;
     });
 }
 
@@ -322,7 +324,7 @@ fn a_failed_write_or_sync_poisons_the_fjall_log() {
 fn append_callbacks_run_in_order_and_inline_if_the_queue_is_empty() {
     run_test(async {
         let directory = ScratchDir::new("order");
-        let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
+        let (log, _) = open_log(&directory, Backend::Segment, small_log_options()).expect("open");
         let order = Rc::new(std::cell::RefCell::new(Vec::new()));
         let push = |index: u64, sync: bool| {
             let order = order.clone();
@@ -372,11 +374,11 @@ fn failing_options(access: DiskAccess, allowed: usize, code: i32) -> Options {
             }
             Ok(())
         })),
-        ..small_options()
+        ..small_log_options()
     }
 }
 
-async fn assert_poisons(
+async fn assert_io_error_poisons_log(
     backend: Backend,
     access: DiskAccess,
     allowed: usize,
@@ -385,7 +387,7 @@ async fn assert_poisons(
 ) {
     let directory = ScratchDir::new("poison");
     let options = failing_options(access, allowed, code);
-    let (log, _) = open_quietly(&directory, backend, options).expect("open");
+    let (log, _) = open_log(&directory, backend, options).expect("open");
     let mut acknowledged = 0;
     let mut index = 1;
     let error = loop {
@@ -412,7 +414,7 @@ async fn assert_poisons(
     log.truncate_after(None).await.expect_err("poisoned");
     log.close().await.expect_err("poisoned");
     kill(log).await;
-    let (_log, recovery) = open_quietly(&directory, backend, small_options()).expect("open again");
+    let (_log, recovery) = open_log(&directory, backend, small_log_options()).expect("open again");
     assert!(
         recovery.record_count >= acknowledged,
         "acknowledged records must be recovered"
@@ -422,7 +424,7 @@ async fn assert_poisons(
 #[test]
 fn a_failed_write_or_sync_poisons_the_segment_log() {
     run_test(async {
-        assert_poisons(
+        assert_io_error_poisons_log(
             Backend::Segment,
             DiskAccess::WriteDurable,
             3,
@@ -430,10 +432,10 @@ fn a_failed_write_or_sync_poisons_the_segment_log() {
             true,
         )
         .await;
-        assert_poisons(Backend::Segment, DiskAccess::Write, 3, libc::ENOSPC, false).await;
-        assert_poisons(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, false).await;
-        assert_poisons(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, true).await;
-        assert_poisons(
+        assert_io_error_poisons_log(Backend::Segment, DiskAccess::Write, 3, libc::ENOSPC, false).await;
+        assert_io_error_poisons_log(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, false).await;
+        assert_io_error_poisons_log(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, true).await;
+        assert_io_error_poisons_log(
             Backend::Segment,
             DiskAccess::Preallocate,
             2,
@@ -441,7 +443,7 @@ fn a_failed_write_or_sync_poisons_the_segment_log() {
             true,
         )
         .await;
-        assert_poisons(
+        assert_io_error_poisons_log(
             Backend::Segment,
             DiskAccess::Preallocate,
             2,
@@ -466,9 +468,9 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
                         false => Ok(()),
                     }
                 })),
-                ..small_options()
+                ..small_log_options()
             };
-            let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
+            let (log, _) = open_log(&directory, Backend::Segment, options).expect("open");
             is_full.store(true, Ordering::Relaxed);
             let mut completions = Vec::new();
             while log.disk_full_reason().is_none() {
@@ -511,9 +513,9 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
             };
         let options = Options {
             faults: Some(Arc::new(faults)),
-            ..small_options()
+            ..small_log_options()
         };
-        let (log, _) = open_quietly(&directory, Backend::Segment, options).expect("open");
+        let (log, _) = open_log(&directory, Backend::Segment, options).expect("open");
         is_full.store(true, Ordering::Relaxed);
         let mut completions = Vec::new();
         while log.disk_full_reason().is_none() {
@@ -523,13 +525,13 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
             crate::rt::sleep(Duration::from_millis(1)).await;
         }
         log.close().await.expect("close");
-        // The directory is released without yielding to the executor.
+        // After `close`, dropping the log must unlock its directory without a yield to the executor.
         drop(log);
         let last = completions.pop().unwrap().try_recv().unwrap();
         last.expect("done is called")
             .expect_err("the waiting append is abandoned");
         let (log, recovery) =
-            open_quietly(&directory, Backend::Segment, small_options()).expect("open");
+            open_log(&directory, Backend::Segment, small_log_options()).expect("open");
         assert!(!recovery.acknowledged_may_be_lost);
         kill(log).await;
     });
@@ -544,7 +546,7 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
             .flat_map(|backend| [30, 42, 44].map(|through| (backend, through)))
         {
             let directory = ScratchDir::new("overtake");
-            let (log, _) = open_quietly(&directory, backend, small_options()).expect("open");
+            let (log, _) = open_log(&directory, backend, small_log_options()).expect("open");
             let single_record = |index| vec![record(1, index, &[7; 3000], true)];
             append_and_wait(&*log, (1..=40).flat_map(single_record).collect()).await;
             log.limit_growth(0);
@@ -565,7 +567,7 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
             append_and_wait(&*log, single_record(45)).await;
             assert!(log.space().is_some_and(|space| !space.is_waiting));
             kill(log).await;
-            let (log, _) = open_quietly(&directory, backend, small_options()).expect("open again");
+            let (log, _) = open_log(&directory, backend, small_log_options()).expect("open again");
             let found = read_all(&*log).await;
             let indexes = found.iter().map(|(position, ..)| position.index);
             assert!(indexes.eq(through + 1..=45), "{backend:?} {through}");
@@ -576,7 +578,7 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
 
 /// After a failed writeback, unsynced records may be missing without a reboot.
 #[test]
-fn a_failed_sync_counts_as_a_machine_crash_once() {
+fn only_the_first_open_after_a_failed_sync_reports_a_possible_loss() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {
             let directory = ScratchDir::new("failed-sync");
@@ -586,15 +588,15 @@ fn a_failed_sync_counts_as_a_machine_crash_once() {
             };
             let options = Options {
                 faults: Some(Arc::new(fail_syncs)),
-                ..small_options()
+                ..small_log_options()
             };
-            let (log, _) = open_quietly(&directory, backend, options).expect("open");
+            let (log, _) = open_log(&directory, backend, options).expect("open");
             append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
             log.sync().await.expect_err("the sync fails");
             kill(log).await;
             for is_lost in [true, false] {
                 let (log, recovery) =
-                    open_quietly(&directory, backend, small_options()).expect("open");
+                    open_log(&directory, backend, small_log_options()).expect("open");
                 assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
                 log.acknowledge_loss().expect("the marker is written");
                 kill(log).await;
@@ -607,8 +609,8 @@ fn a_failed_sync_counts_as_a_machine_crash_once() {
 fn second_open_of_a_directory_is_refused() {
     run_test(async {
         let directory = ScratchDir::new("twice");
-        let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
-        let error = open_quietly(&directory, Backend::Segment, small_options())
+        let (log, _) = open_log(&directory, Backend::Segment, small_log_options()).expect("open");
+        let error = open_log(&directory, Backend::Segment, small_log_options())
             .err()
             .expect("refused");
         assert!(matches!(error, Fatal::Setup(_)), "{error}");
@@ -620,7 +622,7 @@ fn second_open_of_a_directory_is_refused() {
 fn a_record_larger_than_a_segment_extends_the_file() {
     run_test(async {
         let directory = ScratchDir::new("large");
-        let (log, _) = open_quietly(&directory, Backend::Segment, small_options()).expect("open");
+        let (log, _) = open_log(&directory, Backend::Segment, small_log_options()).expect("open");
         let sizes = [10, 1 << 20, 100, 20 << 20, 5];
         for (index, size) in sizes.iter().enumerate() {
             let sync = index % 2 == 1;
@@ -628,7 +630,7 @@ fn a_record_larger_than_a_segment_extends_the_file() {
         }
         kill(log).await;
         let (log, _) =
-            open_quietly(&directory, Backend::Segment, small_options()).expect("open again");
+            open_log(&directory, Backend::Segment, small_log_options()).expect("open again");
         let read = read_all(&*log).await;
         let found: Vec<_> = read.iter().map(|(_, _, payload)| payload.len()).collect();
         assert_eq!(found, sizes);

@@ -1,8 +1,9 @@
-//! A count of the meta store's writes, kept in a separate file to detect that the store has lost its latest writes.
+//! A count of the meta store's writes, kept in a separate file to detect that the store has lost its latest writes. The
+//! meta store is the fjall database that holds the Raft vote and other node metadata.
 //!
 //! fjall treats a corrupt journal row as a torn tail and drops everything from there on, even rows synced long ago,
-//! which would bring back an older vote. The counter is overwritten in place after each write to the store, without
-//! fsync: after a crash it may lag the store, but is never ahead. A corrupt or missing counter is ignored.
+//! which could silently restore an older Raft vote. The counter is overwritten in place after each write to the store,
+//! without fsync: after a crash it may lag the store, but is never ahead. A corrupt or missing counter is ignored.
 //!
 //! File format: the count (8 bytes, little-endian), then its CRC-32 (4 bytes).
 
@@ -31,7 +32,7 @@ impl WriteCounter {
     }
 
     /// Records that the store has made `count` writes durable.
-    pub(super) fn record(&self, count: u64) -> io::Result<()> {
+    pub(super) fn store(&self, count: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(count), 0)
     }
 }

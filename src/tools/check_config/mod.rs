@@ -1,8 +1,8 @@
 //! `quorate check-config`: reports the errors that start-up would report, without starting a node.
 //!
-//! Nothing is bound, locked, created or changed, so it can run beside the node. The checks call start-up's own
-//! functions where those have no side effects. `machine.rs` predicts the other failures, and the tests compare its
-//! messages with those of a real start.
+//! Nothing is bound, locked, created or changed, so the tool can be used while the node is running. The checks call
+//! start-up's own functions where those have no side effects. `machine.rs` predicts the other failures, and the tests
+//! compare its messages with those of a real start.
 //!
 //! Not checked: whether a port or the directory is in use (both are while the node runs); the contents of the log and
 //! the checkpoints; whether a peer, a bucket or a discovery source answers.
@@ -62,8 +62,8 @@ const CHECKS: [Check; 12] = [
     check_unix_socket,
     |config| advertised_address(config).map(drop).map_err(error_text),
     |config| ConfiguredUsers::read(config).map(drop),
-    check_witness,
-    check_peers,
+    check_witness_has_cluster_to_join,
+    check_peer_listener,
     check_discovery,
     check_backup_location,
 ];
@@ -76,7 +76,7 @@ fn run(args: &[String]) -> Result<(), Failure> {
             return Ok(());
         }
     };
-    for warning in warnings(&config) {
+    for warning in startup_warnings(&config) {
         errln!("warning: {warning}");
     }
     let mut errors = Vec::new();
@@ -104,7 +104,7 @@ fn error_text(error: Fatal) -> String {
 }
 
 /// The warnings that a node would log at start-up.
-fn warnings(config: &Config) -> Vec<String> {
+fn startup_warnings(config: &Config) -> Vec<String> {
     let mut warnings = config.notices().to_vec();
     if let Some(path) = config.pid_file()
         && let Err(error) = machine::can_write_file(path, Some(config.dir()))
@@ -192,7 +192,7 @@ fn check_http(config: &Config) -> Result<(), String> {
 
 fn check_directory(config: &Config) -> Result<(), String> {
     let directory = config.dir();
-    let unusable = |error| error_text(log::directory::unusable_error(directory, error));
+    let unusable = |error| error_text(log::directory::unusable_directory_error(directory, error));
     machine::can_use_directory(directory).map_err(unusable)?;
     let lock = directory.join(log::directory::LOCK_FILE);
     machine::can_write_file(&lock, Some(directory)).map_err(unusable)?;
@@ -218,7 +218,7 @@ fn check_unix_socket(config: &Config) -> Result<(), String> {
         .map_err(|error| format!("cannot listen on unixsocket {path}: {error}"))
 }
 
-fn check_witness(config: &Config) -> Result<(), String> {
+fn check_witness_has_cluster_to_join(config: &Config) -> Result<(), String> {
     let is_new = !config.dir().join("log").exists();
     match config.is_witness()
         && is_new
@@ -229,7 +229,7 @@ fn check_witness(config: &Config) -> Result<(), String> {
     }
 }
 
-fn check_peers(config: &Config) -> Result<(), String> {
+fn check_peer_listener(config: &Config) -> Result<(), String> {
     let Some(port) = config.peer_port() else {
         return Ok(());
     };
@@ -251,7 +251,8 @@ fn check_peers(config: &Config) -> Result<(), String> {
     let first = config.bind().first();
     let host = first.map_or("127.0.0.1", |host| host.trim_start_matches('-'));
     let listened = machine::resolve(host, port).and_then(|mut address| {
-        // A standalone node that admits no remote peers listens on loopback until it gets a secret.
+        // A standalone node that admits no remote peers listens for peers only on loopback, until `cluster-secret` is
+        // set.
         if !admits_remote_peers && BootstrapMode::from_config(config) == BootstrapMode::Standalone {
             address.set_ip(IpAddr::from([127, 0, 0, 1]));
         }
@@ -268,7 +269,7 @@ fn check_discovery(config: &Config) -> Result<(), String> {
     discovery::build_sources(config.discover(), &address).map(drop)
 }
 
-/// A node starts with an invalid bucket URL, but every backup then fails.
+/// Stricter than start-up: a node would start despite an invalid bucket URL, but every backup would then fail.
 fn check_backup_location(config: &Config) -> Result<(), String> {
     let Some(plan) = config.backup_plan() else {
         return Ok(());

@@ -1,11 +1,12 @@
-//! The preconditions of a cutover, checked against the `INFO` of both servers.
+//! The preconditions of a cutover, which switches writes from a Redis master (the *source*) to the quorate cluster that
+//! replicates it (the *target*). They are checked against the `INFO` of both servers.
 
 use std::time::Duration;
 
 use crate::net::resp_client::Info;
 
-/// The encoded length of the `PING` that a master sends to its replicas, at most once a second, also while it is
-/// paused.
+/// The encoded length of the `PING` that a master sends to its replicas, at most once a second, even while its writes
+/// are paused.
 const PING_BYTES: u64 = 14;
 
 /// Why a cutover is refused.
@@ -17,18 +18,19 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    pub fn message(self) -> String {
+    pub fn into_message(self) -> String {
         match self {
             Refusal::Transient(text) | Refusal::Permanent(text) => text,
         }
     }
 }
 
-/// Checks that the source is a master, and that the target replicates its current history.
+/// Checks that the source is a master, and that the target has finished its full sync and has the source's current
+/// replication id.
 ///
 /// # Errors
 /// The first condition that does not hold.
-pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
+pub fn check_replication_source(source: &Info, target: &Info) -> Result<(), Refusal> {
     let permanent = |text: String| Err(Refusal::Permanent(text));
     let master = target.text("quorate_source");
     match target.text("quorate_source_phase") {
@@ -58,7 +60,8 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     if target_id.is_empty() {
         return permanent("the target does not report a replication id: upgrade it".into());
     }
-    // The histories have a common prefix, but the same offset may mean different data in each.
+    // The target has the source's previous replication id. The two replication streams have a common prefix, but after
+    // it the same offset may mean different data in each.
     if target_id != source_id && target_id == source.text("master_replid2") {
         return Err(Refusal::Transient(format!(
             "the source was promoted or restarted, and the target, a replica of {master}, still has its \
@@ -79,7 +82,7 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// If the link is down at either end.
-pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
+pub fn check_replication_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
     let reason = match leader {
         Some(leader) if leader.text("quorate_source_link") != "up" => {
             match (
@@ -100,7 +103,7 @@ pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
 }
 
 /// Describes the replicated writes that the target could not apply, with one line per reason.
-pub fn dropped_writes(target: &Info) -> Vec<String> {
+pub fn describe_dropped_writes(target: &Info) -> Vec<String> {
     if target.number("quorate_source_left_out").is_err() {
         return vec!["an unknown number of writes: the target counts them from its first full sync at cluster \
                      version 2 on, which starts once every node is upgraded"
@@ -114,9 +117,9 @@ pub fn dropped_writes(target: &Info) -> Vec<String> {
     lines.collect()
 }
 
-/// Describes the excess if the target is over its `maxmemory`. That can happen because a cluster neither evicts nor
-/// rejects writes while it replicates a source.
-pub fn over_memory_limit(memory: &Info) -> Option<String> {
+/// Returns a message if the target's memory usage exceeds its `maxmemory`. That can happen because a cluster neither
+/// evicts nor rejects writes while it replicates a source.
+pub fn describe_maxmemory_excess(memory: &Info) -> Option<String> {
     let limits = ["maxmemory", "maxmemory_smallest"].map(|name| memory.number(name).unwrap_or(0));
     let limit = limits.into_iter().filter(|limit| *limit > 0).min()?;
     let used = memory

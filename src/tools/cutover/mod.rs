@@ -1,10 +1,11 @@
-//! `quorate cutover`: switches from a Redis master to the cluster that replicates it, without losing a write.
+//! `quorate cutover`: switches from a Redis master (the *source*) to the quorate cluster that replicates it (the
+//! *target*), without losing a write.
 //!
 //! 1. Check both servers (`checks.rs`). Nothing has changed yet.
 //! 2. Pause the source's writes, and wait until the target has reached the source's offset.
 //! 3. Repeat the checks, and verify that the source is still paused. If a check fails, lift the pause.
-//! 4. `REPLICAOF NO ONE` at the target.
-//! 5. Verify that the source took no writes, and the target began no new sync, between the last check and the switch.
+//! 4. Promote the target by sending it `REPLICAOF NO ONE`.
+//! 5. Verify that the source accepted no writes, and the target began no new sync, between steps 3 and 4.
 //!
 //! The source cannot be a quorate cluster: its `CLIENT PAUSE` applies to one node only, and the offsets in its `INFO`
 //! are log indexes.
@@ -26,7 +27,7 @@ use super::output::{errln, outln};
 use super::{Run, Tool};
 
 use checks::{
-    Refusal, check_history, check_link, dropped_writes, over_memory_limit, sent_only_pings,
+    Refusal, check_replication_source, check_replication_link, describe_dropped_writes, describe_maxmemory_excess, sent_only_pings,
 };
 
 pub const TOOL: Tool = Tool {
@@ -43,32 +44,33 @@ maxmemory, or if SOURCE is one of several masters of a Redis Cluster.",
     run: Run::Parsed(run),
 };
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the target may take to reconnect, and to receive the last writes. Each timeout is capped at half of the
-/// pause.
+/// pause duration (`--hold`).
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Error codes that guarantee that the command was not executed.
-const REJECTION_CODES: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
+const NOT_EXECUTED_ERROR_CODES: [&str; 4] = ["ERR", "NOPERM", "NOAUTH", "MOVED"];
 
 struct Cutover {
     source: Link,
     target: Link,
     /// Cleared if the target's leader cannot be reached from here. A follower knows the replication id and the offset,
-    /// which prove that the target has caught up, but not the state of the link.
-    uses_leader: bool,
+    /// which prove that the target has caught up, but not the state of the replication link.
+    can_reach_leader: bool,
     pause_duration: Duration,
     allows_partial: bool,
 }
 
-/// The state of both servers at the time of a check.
+/// The source's replication position when the preconditions were checked, and what the target lacks.
 struct CheckResult {
     replication_id: String,
     source_offset: u64,
+    /// Descriptions of the data that the target lacks or may evict. `--allow-partial` accepts these.
     omissions: Vec<String>,
 }
 
@@ -89,13 +91,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let source = arguments.source_endpoint(&arguments.positional[0])?;
     let target = arguments.endpoint(&arguments.positional[1])?;
     let mut cutover = Cutover {
-        source: Link::connect(source.clone(), TIMEOUT)?,
-        target: Link::connect(target.clone(), TIMEOUT)?,
-        uses_leader: true,
+        source: Link::connect(source.clone(), REQUEST_TIMEOUT)?,
+        target: Link::connect(target.clone(), REQUEST_TIMEOUT)?,
+        can_reach_leader: true,
         pause_duration,
         allows_partial: arguments.has(ALLOW_PARTIAL),
     };
-    let prepared = cutover.prepare();
+    let prepared = cutover.check_before_pause();
     prepared.map_err(|reason| format!("{reason}\nNothing was changed."))?;
 
     let paused_at = Instant::now();
@@ -106,13 +108,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         "WRITE",
     ];
     let reply = cutover.source.call(&pause);
-    if let Reply::Error(error) = reply.map_err(|reason| cutover.abort(&reason))? {
+    if let Reply::Error(error) = reply.map_err(|reason| cutover.abort_and_unpause(&reason))? {
         return Err(format!("{source}: CLIENT PAUSE: {error}\nNothing was changed.").into());
     }
-    let checked = cutover.catch_up(paused_at);
-    let checked = checked.map_err(|reason| cutover.abort(&reason))?;
-    cutover.switch(paused_at)?;
-    cutover.verify(&checked, paused_at).map_err(|reason| {
+    let checked = cutover.wait_for_catch_up(paused_at);
+    let checked = checked.map_err(|reason| cutover.abort_and_unpause(&reason))?;
+    cutover.promote_target(paused_at)?;
+    cutover.verify_no_writes_lost(&checked, paused_at).map_err(|reason| {
         format!("{target} takes writes now, but may lack some of {source}: {reason}\nKeep {source} and compare the two.")
     })?;
 
@@ -131,7 +133,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 impl Cutover {
     /// Runs the checks before the pause, and retries them while the target reconnects.
-    fn prepare(&mut self) -> Result<(), String> {
+    fn check_before_pause(&mut self) -> Result<(), String> {
         if !self
             .source
             .info("server")?
@@ -150,22 +152,22 @@ impl Cutover {
         let started = Instant::now();
         loop {
             self.connect_to_leader()?;
-            match self.check() {
+            match self.check_preconditions() {
                 Err(Refusal::Transient(_))
                     if started.elapsed() < RECONNECT_TIMEOUT.min(self.pause_duration / 2) =>
                 {
                     std::thread::sleep(10 * POLL_INTERVAL);
                 }
-                checked => return checked.map(drop).map_err(Refusal::message),
+                checked => return checked.map(drop).map_err(Refusal::into_message),
             }
         }
     }
 
-    /// Moves the connection from a Raft follower to its leader.
+    /// If the target node is a Raft follower, reconnects to its leader.
     fn connect_to_leader(&mut self) -> Result<(), String> {
         let raft = self.target.info("raft")?;
         let address = raft.text("raft_leader_address");
-        if !self.uses_leader || address.is_empty() || raft.text("raft_role") == "leader" {
+        if !self.can_reach_leader || address.is_empty() || raft.text("raft_role") == "leader" {
             return Ok(());
         }
         let leader = Endpoint::parse(address).and_then(|Endpoint { host, port, .. }| {
@@ -176,9 +178,9 @@ impl Cutover {
                     port,
                     ..endpoint
                 },
-                TIMEOUT,
+                REQUEST_TIMEOUT,
             )?;
-            // Behind address translation, another server may have that address.
+            // Behind NAT, the leader's advertised address may belong to an unrelated server.
             match leader.info("raft")?.text("raft_cluster_id") == raft.text("raft_cluster_id") {
                 true => Ok(leader),
                 false => Err(format!("{address} is not in the same cluster")),
@@ -190,13 +192,13 @@ impl Cutover {
                 errln!(
                     "cannot reach the target's leader ({reason}); continuing through the follower"
                 );
-                self.uses_leader = false;
+                self.can_reach_leader = false;
             }
         }
         Ok(())
     }
 
-    fn check(&mut self) -> Result<CheckResult, Refusal> {
+    fn check_preconditions(&mut self) -> Result<CheckResult, Refusal> {
         let target = self
             .target
             .info("replication")
@@ -205,12 +207,12 @@ impl Cutover {
             .source
             .info("replication")
             .map_err(Refusal::Permanent)?;
-        check_history(&source, &target)?;
-        check_link(&source, self.uses_leader.then_some(&target))?;
-        let mut omissions = dropped_writes(&target);
-        omissions.extend(self.describe_other_shards().map_err(Refusal::Permanent)?);
+        check_replication_source(&source, &target)?;
+        check_replication_link(&source, self.can_reach_leader.then_some(&target))?;
+        let mut omissions = describe_dropped_writes(&target);
+        omissions.extend(self.describe_other_masters().map_err(Refusal::Permanent)?);
         let memory = self.target.info("memory").map_err(Refusal::Permanent)?;
-        omissions.extend(over_memory_limit(&memory));
+        omissions.extend(describe_maxmemory_excess(&memory));
         if !omissions.is_empty() && !self.allows_partial {
             return Err(Refusal::Permanent(format!(
                 "the target lacks data:\n  {}\n{ALLOW_PARTIAL} accepts that",
@@ -227,7 +229,7 @@ impl Cutover {
     }
 
     /// Describes the keys that the source lacks if it is one of several masters of a Redis Cluster.
-    fn describe_other_shards(&mut self) -> Result<Option<String>, String> {
+    fn describe_other_masters(&mut self) -> Result<Option<String>, String> {
         if self.source.info("cluster")?.is_cluster() != Some(true) {
             return Ok(None);
         }
@@ -240,13 +242,13 @@ impl Cutover {
         Ok((!others.is_empty()).then_some(text))
     }
 
-    /// Waits for the last writes of the paused source, and checks again.
-    fn catch_up(&mut self, paused_at: Instant) -> Result<CheckResult, String> {
+    /// Waits until the target has received the last writes of the paused source, then checks the preconditions again.
+    fn wait_for_catch_up(&mut self, paused_at: Instant) -> Result<CheckResult, String> {
         let source = self.source.info("replication")?;
         let end = source.number("master_repl_offset")?;
         loop {
             let target = self.target.info("replication")?;
-            check_history(&source, &target).map_err(Refusal::message)?;
+            check_replication_source(&source, &target).map_err(Refusal::into_message)?;
             let offset = target.number("quorate_source_offset")?;
             if offset >= end {
                 break;
@@ -258,7 +260,7 @@ impl Cutover {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        let checked = self.check().map_err(Refusal::message)?;
+        let checked = self.check_preconditions().map_err(Refusal::into_message)?;
         // The last quarter of the pause is reserved for the switch.
         if paused_at.elapsed() > self.pause_duration - self.pause_duration / 4 {
             return Err("the pause ends before the switch: give a longer --hold".into());
@@ -274,11 +276,12 @@ impl Cutover {
         })
     }
 
-    /// Lifts the pause. Returns `reason`, extended with whether that worked.
-    fn abort(&self, reason: &str) -> String {
+    /// Aborts the cutover by sending `CLIENT UNPAUSE` to the source. Returns the error message: `reason`, followed by
+    /// whether the source is unpaused.
+    fn abort_and_unpause(&self, reason: &str) -> String {
         let source = &self.source.endpoint;
         // Use a new connection, because the first one may be broken or have a reply outstanding.
-        let connected = Link::connect(source.clone(), TIMEOUT);
+        let connected = Link::connect(source.clone(), REQUEST_TIMEOUT);
         match connected.and_then(|mut server| server.call_text(&["CLIENT", "UNPAUSE"])) {
             Ok(_) => format!("{reason}\nNothing was switched: {source} takes writes as before."),
             Err(error) => format!(
@@ -288,18 +291,18 @@ impl Cutover {
         }
     }
 
-    fn switch(&mut self, paused_at: Instant) -> Result<(), String> {
+    fn promote_target(&mut self, paused_at: Instant) -> Result<(), String> {
         let remaining = self.pause_duration.saturating_sub(paused_at.elapsed());
         let timeout = self
             .target
             .client
             .set_timeout(Some(remaining.max(POLL_INTERVAL)));
-        timeout.map_err(|error| self.abort(&error.to_string()))?;
+        timeout.map_err(|error| self.abort_and_unpause(&error.to_string()))?;
         let reason = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
             Ok(Reply::Error(error))
-                if REJECTION_CODES.iter().any(|code| error.starts_with(code)) =>
+                if NOT_EXECUTED_ERROR_CODES.iter().any(|code| error.starts_with(code)) =>
             {
-                return Err(self.abort(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
+                return Err(self.abort_and_unpause(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
             }
             Ok(Reply::Error(reason)) | Err(reason) => reason,
             Ok(_) => return Ok(()),
@@ -314,7 +317,7 @@ impl Cutover {
         ))
     }
 
-    fn verify(&mut self, checked: &CheckResult, paused_at: Instant) -> Result<(), String> {
+    fn verify_no_writes_lost(&mut self, checked: &CheckResult, paused_at: Instant) -> Result<(), String> {
         let source = self.source.info("replication")?;
         let offset = source.number("master_repl_offset")?;
         if source.text("master_replid") != checked.replication_id
@@ -329,7 +332,7 @@ impl Cutover {
         // The core that answers INFO may apply the switch a moment later.
         let target = loop {
             let target = self.target.info("replication")?;
-            if target.text("quorate_source_phase") == "left" || started.elapsed() > TIMEOUT {
+            if target.text("quorate_source_phase") == "left" || started.elapsed() > REQUEST_TIMEOUT {
                 break target;
             }
             std::thread::sleep(POLL_INTERVAL);

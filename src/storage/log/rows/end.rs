@@ -1,4 +1,5 @@
-//! The file `end`, which records the end indexes of the committed and of the synced rows. See the parent module.
+//! The `end` file of the fjall log backend. It stores how far the log has been committed to fjall (not by Raft), and
+//! how far it has been synced, so that recovery can detect lost rows. The parent module documents the format.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -8,7 +9,7 @@ use std::path::Path;
 const FILE_NAME: &str = "end";
 const FILE_BYTES: usize = 20;
 
-/// The exclusive end indexes of the committed records and of the synced records.
+/// The exclusive end indexes of the records committed to fjall, and of those synced to disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EndIndexes {
     pub(super) committed: u64,
@@ -38,7 +39,7 @@ impl EndFile {
         Ok((EndFile { file, end }, end))
     }
 
-    pub(super) fn set(&mut self, end: EndIndexes) -> io::Result<()> {
+    pub(super) fn write_indexes(&mut self, end: EndIndexes) -> io::Result<()> {
         let mut bytes = [0; FILE_BYTES];
         bytes[..8].copy_from_slice(&end.committed.to_le_bytes());
         bytes[8..16].copy_from_slice(&end.synced.to_le_bytes());
@@ -49,27 +50,28 @@ impl EndFile {
         Ok(())
     }
 
-    /// Lowers both indexes to `end`, before later rows are removed. Synced, so that a machine crash cannot restore the
-    /// higher values.
-    pub(super) fn lower_to(&mut self, end: u64) -> io::Result<()> {
-        self.set(EndIndexes {
+    /// Lowers both indexes to at most `end`. Call this before removing the rows from `end` on. The file is synced, so
+    /// that a machine crash cannot restore the higher values.
+    pub(super) fn lower_indexes(&mut self, end: u64) -> io::Result<()> {
+        self.write_indexes(EndIndexes {
             committed: self.end.committed.min(end),
             synced: self.end.synced.min(end),
         })?;
         self.file.sync_data()
     }
 
-    /// One past the last index that the database must have.
-    pub(super) fn committed(&self) -> u64 {
+    /// One past the last log index committed to fjall. The database must contain the log up to there.
+    pub(super) fn committed_end(&self) -> u64 {
         self.end.committed
     }
 
-    pub(super) fn record_commit(&mut self, committed: u64, synced: bool) -> io::Result<()> {
+    /// Stores the end index after a fjall commit. `synced` says whether that commit was synced to disk.
+    pub(super) fn update_after_commit(&mut self, committed: u64, synced: bool) -> io::Result<()> {
         let synced = match synced {
             true => committed,
             false => self.end.synced.min(committed),
         };
-        self.set(EndIndexes { committed, synced })
+        self.write_indexes(EndIndexes { committed, synced })
     }
 }
 

@@ -1,8 +1,8 @@
 //! The log's fjall database, and how its disk space is reclaimed.
 //!
 //! A removed row keeps its space in the journal and the tables, and fjall needs more space to flush and compact it
-//! away. If that fails in the background, the database is poisoned. So on a nearly full disk it is opened *paused*,
-//! without background threads, until a purge has made most rows obsolete.
+//! away. If that fails in the background, the database is *poisoned*: it rejects all further writes. So on a nearly
+//! full disk it is opened *paused*, that is, without background threads, until a purge has made most rows obsolete.
 
 use std::fs;
 use std::io;
@@ -22,26 +22,30 @@ use super::recovery::PURGED_KEY;
 /// The number of fjall's background threads for flushes and compactions.
 const WORKER_THREADS: usize = 2;
 
-/// fjall stalls commits at this many unflushed memtables, and at about this many runs in level 0.
+/// fjall stalls commits at this many unflushed memtables, and at about this many sorted runs in level 0 of the LSM
+/// tree.
 const SEALED_MEMTABLES_MAX: usize = 4;
 const LEVEL_0_RUNS_MAX: usize = 20;
 
-pub(super) struct Engine {
+/// The open fjall database and its two keyspaces.
+pub(super) struct FjallEngine {
     pub(super) database: Database,
+    /// One row per log record.
     pub(super) rows: Keyspace,
+    /// Holds a single row: the position of the last purged record.
     pub(super) state: Keyspace,
     /// While paused: the free space at which the background threads may run again.
     resume_free_bytes: Option<u64>,
 }
 
-impl Engine {
-    /// Opens the database, paused if its background work might not fit on the disk. Blocks.
-    pub(super) fn open(path: &Path) -> Result<Engine, Fatal> {
+impl FjallEngine {
+    /// Opens the database. It is paused if the disk may lack the space for background flushes and compactions. Blocks.
+    pub(super) fn open(path: &Path) -> Result<FjallEngine, Fatal> {
         let needed_bytes = allocated_bytes(path)
             .unwrap_or(0)
             .min(FJALL_LOG_PAUSE_FREE_BYTES);
         if disk::free_bytes(path) < needed_bytes {
-            let engine = Engine::open_with(path, Some(2 * needed_bytes))?;
+            let engine = FjallEngine::open_database(path, Some(2 * needed_bytes))?;
             let blocks = |keyspace: &Keyspace| {
                 keyspace.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
                     || keyspace.tree.l0_run_count() >= LEVEL_0_RUNS_MAX
@@ -50,22 +54,22 @@ impl Engine {
                 return Ok(engine);
             }
         }
-        Engine::open_running(path)
+        FjallEngine::open_unpaused(path)
     }
 
     /// Opens the database with its background threads. Blocks.
-    pub(super) fn open_running(path: &Path) -> Result<Engine, Fatal> {
-        Engine::open_with(path, None)
+    pub(super) fn open_unpaused(path: &Path) -> Result<FjallEngine, Fatal> {
+        FjallEngine::open_database(path, None)
     }
 
-    fn open_with(path: &Path, resume_free_bytes: Option<u64>) -> Result<Engine, Fatal> {
+    fn open_database(path: &Path, resume_free_bytes: Option<u64>) -> Result<FjallEngine, Fatal> {
         let threads = resume_free_bytes.map_or(WORKER_THREADS, |_| 0);
         let database = lsm::open(path, |builder| builder.worker_threads_unchecked(threads))?;
         let keyspace = |name| {
             let keyspace = database.keyspace(name, KeyspaceCreateOptions::default);
             keyspace.map_err(|error| to_fatal(path, error))
         };
-        Ok(Engine {
+        Ok(FjallEngine {
             rows: keyspace("log")?,
             state: keyspace("state")?,
             database,
@@ -78,7 +82,7 @@ impl Engine {
     ///
     /// # Errors
     /// `Poisoned` if the flush fails.
-    pub(super) fn await_capacity(&self) -> fjall::Result<()> {
+    pub(super) fn wait_for_memtable_capacity(&self) -> fjall::Result<()> {
         while !self.is_paused() && self.rows.sealed_memtable_count() >= SEALED_MEMTABLES_MAX {
             self.database.persist(PersistMode::Buffer)?;
             std::thread::sleep(Duration::from_millis(2));
@@ -109,8 +113,8 @@ impl Engine {
         self.database.disk_space().unwrap_or(0)
     }
 
-    /// Flushes all memtables of a paused database in one pass, which writes none of the removed rows.
-    pub(super) fn flush_paused(&self) -> fjall::Result<()> {
+    /// Flushes all memtables of a paused database in a single pass, so that removed rows are never written to a table.
+    pub(super) fn flush_while_paused(&self) -> fjall::Result<()> {
         let tree = &self.rows.tree;
         tree.rotate_memtable();
         tree.flush(&tree.get_flush_lock(), self.database.seqno())?;
@@ -122,14 +126,15 @@ impl Engine {
     pub(super) fn compact(&self) -> fjall::Result<()> {
         self.collect_garbage()?;
         lsm::flush(&self.database, &self.rows)?;
-        // Collect before compacting: fjall deletes a journal only while the tables contain its newest sequence number.
+        // Collect garbage before compacting: fjall deletes a journal only while the tables contain the journal's newest
+        // sequence number, and the compaction may drop the row that has it.
         self.collect_garbage()?;
         self.rows.major_compact()?;
         self.collect_garbage()
     }
 
-    /// Forces a memtable rotation by rewriting one row. Only then does fjall release old versions of rows, replaced
-    /// tables and flushed journals.
+    /// Makes fjall release old row versions, replaced tables and flushed journals. It does so only on a memtable
+    /// rotation, so this rewrites one row and flushes it.
     fn collect_garbage(&self) -> fjall::Result<()> {
         let Some(purged) = self.state.get(PURGED_KEY)? else {
             return Ok(());

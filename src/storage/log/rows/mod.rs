@@ -1,22 +1,24 @@
 //! A log backend on fjall, slower than the segment log but built on an established engine.
 //!
-//! Each record, already a batch of commands, is one row. fjall blocks, so a dedicated thread (`committer`) commits.
-//! Records appended while a commit is in flight are grouped into the next one.
+//! Each record, already a batch of commands, is one row. fjall calls block, so a dedicated thread (`committer`) writes
+//! the rows. "Commit" in this module means a fjall commit, not a Raft commit. Records appended while a commit is in
+//! flight are grouped into the next one.
 //!
 //! # Rows
 //! - Keyspace `log`: the key is the log index (8 bytes, big-endian). The value is the term (8 bytes), the leader (8),
-//!   the kind (1), a CRC-32 of the key and the rest of the value (4), and the payload. Its numbers are little-endian.
+//!   the payload kind (1), a CRC-32 of the key and the rest of the value (4), and the payload. Numbers in the value are
+//!   little-endian.
 //! - Keyspace `state`: the key `purged` holds the term, leader and index of the last purged record.
 //!
 //! # The `end` file
 //! fjall treats a corrupt journal as a torn one, and silently drops everything after the damage. To detect that, the
 //! file `end` next to the database records the last committed and the last synced index. It is written after each
 //! commit, without an fsync: killing the process cannot lose it, and a machine crash can only revert it to lower
-//! indexes. Recovery rejects a log that ends before the synced index or, within the same boot, before the committed
-//! one.
+//! indexes. Recovery rejects a log that ends before the synced index or, if the machine has not rebooted, before the
+//! committed index.
 //!
-//! Format version 1 of `end`: one past the last committed index (8), one past the last synced
-//! index (8), crc32 of both (4).
+//! Format version 1 of `end`: one past the last committed index (8 bytes), one past the last synced index (8 bytes),
+//! and a CRC-32 of both (4 bytes).
 //!
 //! fjall's own files are not inspected. A database that fjall cannot open counts as corrupt.
 
@@ -39,7 +41,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use self::committer::{CommitError, CommitGroup, Committer, RowExtent};
+use self::committer::{CommitError, CommitGroup, Committer, RowSummary};
 use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits;
@@ -49,11 +51,11 @@ use super::cache::LogCache;
 use super::directory::DirectoryLock;
 use super::failure_marker;
 use super::fault::Poison;
-use super::queue::{self, Batch, Operation};
+use super::queue::{self, QueuedOperation, Operation};
 use super::shutdown_marker::ShutdownMarker;
-use super::signal::Signal;
+use super::signal::WakeSignal;
 use super::space::{Priority, Shortage, Throttle};
-use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, Space};
+use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, DiskSpace};
 
 pub(super) use self::recovery::exists_in;
 
@@ -62,23 +64,24 @@ pub struct RowLog {
     shared: Rc<Shared>,
 }
 
+/// The state shared by the log's handle and its writer task.
 struct Shared {
     state: RefCell<State>,
-    signal: Rc<Signal>,
+    signal: Rc<WakeSignal>,
     committer: Committer,
     _lock: DirectoryLock,
 }
 
 struct State {
     cache: LogCache,
-    queue: VecDeque<Batch>,
-    /// The number of queued truncations. Until they commit, the database may hold removed rows.
+    queue: VecDeque<QueuedOperation>,
+    /// The number of queued truncations. Until they are committed, the database may still hold the truncated rows.
     truncations_queued: usize,
     poison: Option<Poison>,
     /// The end index and size of the committed rows.
-    extent: RowExtent,
+    row_summary: RowSummary,
     synced_index: u64,
-    marker: ShutdownMarker,
+    shutdown_marker: ShutdownMarker,
     throttle: Throttle,
 }
 
@@ -90,14 +93,14 @@ impl RowLog {
         progress: &mut dyn FnMut(RecoveryProgress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
-        let has_failed = failure_marker::drop_cache(directory)?;
-        let (mut marker, mut last_shutdown) =
+        let has_failed = failure_marker::drop_cache_and_detect_failure(directory)?;
+        let (mut shutdown_marker, mut last_shutdown) =
             ShutdownMarker::read(directory, options.boot_id.as_deref())?;
         last_shutdown.boot_changed |= has_failed;
         let recovered = recovery::recover(directory, last_shutdown, progress)?;
-        let recovery = recovered.to_report(last_shutdown);
-        marker
-            .open(recovery.acknowledged_may_be_lost)
+        let recovery = recovered.to_recovery_report(last_shutdown);
+        shutdown_marker
+            .mark_open(recovery.acknowledged_may_be_lost)
             .and_then(|()| failure_marker::clear(directory))
             .map_err(|error| Fatal::io("writing to", directory, error))?;
         let cache = LogCache::new(
@@ -106,7 +109,7 @@ impl RowLog {
             recovered.first_index,
             options.recent_bytes_max,
         );
-        let signal = Rc::new(Signal::default());
+        let signal = Rc::new(WakeSignal::default());
         let shared = Rc::new(Shared {
             state: RefCell::new(State {
                 synced_index: cache.last().map_or(0, |last| last.index),
@@ -114,8 +117,8 @@ impl RowLog {
                 queue: VecDeque::new(),
                 truncations_queued: 0,
                 poison: None,
-                extent: recovered.extent,
-                marker,
+                row_summary: recovered.row_summary,
+                shutdown_marker,
                 throttle: Throttle::new(directory),
             }),
             signal: signal.clone(),
@@ -128,7 +131,7 @@ impl RowLog {
     }
 
     fn enqueue(&self, operation: Operation, sync: bool, done: AppendCallback) {
-        let refused = self.shared.state.borrow_mut().enqueue(Batch {
+        let refused = self.shared.state.borrow_mut().enqueue(QueuedOperation {
             operation,
             sync,
             done,
@@ -139,9 +142,9 @@ impl RowLog {
         }
     }
 
-    /// Reads records from the database. Waits while the database is being reopened, or has no file descriptor to open a
-    /// table.
-    async fn read_committed(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+    /// Reads records from the database. Waits while the database is being reopened, or while no file descriptor is
+    /// available to open a table file.
+    async fn read_from_database(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
         loop {
             let (rows, range) = (self.shared.committer.rows.clone(), range.clone());
             let read = move || Some(recovery::read(rows.lock().as_ref()?, range, bytes_max));
@@ -159,7 +162,7 @@ impl RowLog {
         }
     }
 
-    fn enqueue_synced(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<()>> {
+    fn enqueue_durable(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         // The change applies even if the caller has dropped its future.
         let done: AppendCallback = Box::new(move |result| drop(sender.send(result)));
@@ -180,11 +183,11 @@ impl Drop for RowLog {
 }
 
 impl State {
-    fn enqueue(&mut self, batch: Batch) -> Option<(AppendCallback, io::Error)> {
+    fn enqueue(&mut self, queued: QueuedOperation) -> Option<(AppendCallback, io::Error)> {
         if let Some(poison) = &self.poison {
-            return Some((batch.done, poison.error()));
+            return Some((queued.done, poison.error()));
         }
-        match &batch.operation {
+        match &queued.operation {
             Operation::Append(records) => self.cache.append(records),
             Operation::Truncate(last) => {
                 self.cache.truncate_after(*last);
@@ -192,54 +195,54 @@ impl State {
             }
             Operation::Purge(through) => self.cache.purge(*through),
         }
-        self.queue.push_back(batch);
+        self.queue.push_back(queued);
         None
     }
 
-    /// Records a commit that included this many `truncations`.
-    fn record_commit(&mut self, extent: RowExtent, synced: bool, truncations: usize) {
-        self.extent = extent;
+    /// Updates the state after a successful commit. `truncations` is the number of truncations in that commit.
+    fn on_committed(&mut self, row_summary: RowSummary, synced: bool, truncations: usize) {
+        self.row_summary = row_summary;
         self.truncations_queued -= truncations;
-        let last = extent.end_index.saturating_sub(1);
+        let last = row_summary.end_index.saturating_sub(1);
         self.synced_index = self.synced_index.min(last);
         if synced {
             self.synced_index = last;
         }
-        if self.truncations_queued == 0 && extent.end_index > 0 {
+        if self.truncations_queued == 0 && row_summary.end_index > 0 {
             self.cache.evict(last);
         }
     }
 }
 
-/// The writer task: commits queued batches until the log is dropped.
-async fn writer_task(signal: Rc<Signal>, log: Weak<Shared>) {
+/// The writer task: commits queued operations until the log is dropped.
+async fn writer_task(signal: Rc<WakeSignal>, log: Weak<Shared>) {
     loop {
         {
             let Some(shared) = log.upgrade() else { return };
-            while shared.commit_next().await {}
+            while shared.commit_next_group().await {}
         }
         signal.wait().await;
     }
 }
 
 impl Shared {
-    /// Commits the next group of batches. Returns false if the queue is empty.
-    async fn commit_next(&self) -> bool {
+    /// Writes the next queued operations in one commit. Returns false if the queue is empty.
+    async fn commit_next_group(&self) -> bool {
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64;
-        let (batches, bytes) =
-            queue::take_group(&mut self.state.borrow_mut().queue, payload_bytes, bytes_max);
-        if batches.is_empty() {
+        let (operations, bytes) =
+            queue::dequeue_for_next_write(&mut self.state.borrow_mut().queue, payload_bytes, bytes_max);
+        if operations.is_empty() {
             return false;
         }
-        let result = match self.commit(&batches, bytes).await {
+        let result = match self.commit(&operations, bytes).await {
             Ok(Some(shortage)) => {
-                self.wait(batches, shortage).await;
+                self.requeue_and_wait(operations, shortage).await;
                 return true;
             }
             result => result.map(drop),
         };
-        for batch in batches {
-            (batch.done)(match &result {
+        for queued in operations {
+            (queued.done)(match &result {
                 Ok(()) => Ok(()),
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             });
@@ -247,27 +250,27 @@ impl Shared {
         true
     }
 
-    /// Commits `batches`, or returns the shortage that prevents it.
-    async fn commit(&self, batches: &[Batch], bytes: u64) -> io::Result<Option<Shortage>> {
-        let sync = batches.iter().any(|batch| batch.sync);
-        let priority = queue::lowest_priority(batches);
-        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().marker.set_relaxed())
+    /// Commits `operations`, or returns the lack of disk space or file descriptors that prevents it.
+    async fn commit(&self, operations: &[QueuedOperation], bytes: u64) -> io::Result<Option<Shortage>> {
+        let sync = operations.iter().any(|queued| queued.sync);
+        let priority = queue::lowest_priority(operations);
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().shutdown_marker.allow_unsynced_acks())
             && let Err(error) = marking.await
         {
-            return Err(poison(&mut self.state.borrow_mut(), &error));
+            return Err(set_poison(&mut self.state.borrow_mut(), &error));
         }
         let receiver = {
             let state = self.state.borrow_mut();
             if let Some(poison) = &state.poison {
                 return Err(poison.error());
             }
-            if !state.throttle.admits(priority) {
+            if !state.throttle.allows_write(priority) {
                 return Ok(Some(Shortage::GrowthLimit));
             }
             self.committer.send(CommitGroup {
-                operations: batches
+                operations: operations
                     .iter()
-                    .map(|batch| batch.operation.clone())
+                    .map(|queued| queued.operation.clone())
                     .collect(),
                 bytes,
                 priority,
@@ -279,35 +282,35 @@ impl Shared {
         let result = rt::file::receive_from_thread(receiver).await;
         let mut state = self.state.borrow_mut();
         match result.unwrap_or_else(|| Err(thread_exited())) {
-            Ok(extent) => {
-                // A row takes space in the journal and in a table.
-                state.throttle.consume(2 * bytes);
+            Ok(row_summary) => {
+                // Count the bytes twice: a row takes space both in fjall's journal and in a table.
+                state.throttle.consume_allowance(2 * bytes);
                 if priority == Priority::Data || state.queue.is_empty() {
-                    state.throttle.resume();
+                    state.throttle.clear_shortage();
                 }
-                state.record_commit(extent, sync, queue::count_truncations(batches));
+                state.on_committed(row_summary, sync, queue::count_truncations(operations));
                 Ok(None)
             }
-            Err(CommitError::Shortage(error)) => Ok(Some(Shortage::System(error))),
-            Err(CommitError::Failure(error)) => Err(poison(&mut state, &error)),
+            Err(CommitError::Shortage(error)) => Ok(Some(Shortage::OsError(error))),
+            Err(CommitError::Failure(error)) => Err(set_poison(&mut state, &error)),
         }
     }
 
-    /// Puts `batches` back into the queue, and waits until the next attempt is due. A failure poisons the log.
-    async fn wait(&self, batches: Vec<Batch>, shortage: Shortage) {
+    /// Puts `operations` back into the queue, and waits until the next attempt is due. A failure poisons the log.
+    async fn requeue_and_wait(&self, operations: Vec<QueuedOperation>, shortage: Shortage) {
         let (delay, is_synced) = {
             let mut state = self.state.borrow_mut();
-            let is_overtaken = queue::requeue(&mut state.queue, batches);
-            match state.throttle.record_shortage(shortage) {
+            let is_overtaken = queue::requeue(&mut state.queue, operations);
+            match state.throttle.on_shortage(shortage) {
                 Ok(_) if is_overtaken => return,
-                Ok(delay) => (delay, state.synced_index + 1 >= state.extent.end_index),
-                Err(error) => return drop(poison(&mut state, &error)),
+                Ok(delay) => (delay, state.synced_index + 1 >= state.row_summary.end_index),
+                Err(error) => return drop(set_poison(&mut state, &error)),
             }
         };
         if !is_synced {
             // Sync earlier writes now, so that the wait does not delay their durability. The next commit reports any
             // failure.
-            let sync = Batch {
+            let sync = QueuedOperation {
                 operation: Operation::Append(Vec::new()),
                 sync: true,
                 done: Box::new(drop),
@@ -328,7 +331,7 @@ fn payload_bytes(operation: &Operation) -> u64 {
     }
 }
 
-fn poison(state: &mut State, error: &io::Error) -> io::Error {
+fn set_poison(state: &mut State, error: &io::Error) -> io::Error {
     let directory = state.throttle.directory();
     state
         .poison
@@ -346,11 +349,11 @@ impl Log for RowLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.enqueue_synced(Operation::Truncate(last))
+        self.enqueue_durable(Operation::Truncate(last))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.enqueue_synced(Operation::Purge(through))
+        self.enqueue_durable(Operation::Purge(through))
     }
 
     fn read(
@@ -372,7 +375,7 @@ impl Log for RowLog {
                 return Ok(records);
             }
             // Records that are not cached are in the database.
-            self.read_committed(range.start..range.end.min(recent), bytes_max)
+            self.read_from_database(range.start..range.end.min(recent), bytes_max)
                 .await
         })
     }
@@ -390,14 +393,14 @@ impl Log for RowLog {
     }
 
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.enqueue_synced(Operation::Append(Vec::new()))
+        self.enqueue_durable(Operation::Append(Vec::new()))
     }
 
     fn disk_full_reason(&self) -> Option<String> {
         self.shared.state.borrow().throttle.disk_full_reason()
     }
 
-    fn space(&self) -> Option<Space> {
+    fn space(&self) -> Option<DiskSpace> {
         Some(self.shared.state.borrow().throttle.space())
     }
 
@@ -409,28 +412,28 @@ impl Log for RowLog {
         let mut state = self.shared.state.borrow_mut();
         let last = state.cache.last().map_or(0, |last| last.index);
         if state.poison.is_none() && state.truncations_queued == 0 && state.synced_index >= last {
-            state.marker.report_synced();
+            state.shutdown_marker.tick_quiet_period();
         }
     }
 
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            if self.shared.state.borrow_mut().throttle.close() {
+            if self.shared.state.borrow_mut().throttle.start_closing() {
                 return Ok(());
             }
             self.sync().await?;
             let mut state = self.shared.state.borrow_mut();
-            let end = state.extent.end_index;
-            state.marker.close(end)
+            let end = state.row_summary.end_index;
+            state.shutdown_marker.mark_clean_shutdown(end)
         })
     }
 
     fn acknowledge_loss(&self) -> io::Result<()> {
-        self.shared.state.borrow_mut().marker.clear_lost()
+        self.shared.state.borrow_mut().shutdown_marker.clear_loss_flag()
     }
 
     fn bytes(&self) -> u64 {
-        self.shared.state.borrow().extent.bytes
+        self.shared.state.borrow().row_summary.bytes
     }
 
     fn recent_bytes(&self) -> usize {

@@ -1,4 +1,4 @@
-//! The encoding of records as rows, and the recovery scan when the log opens.
+//! The encoding of log records as fjall rows, and the recovery scan when the log opens.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,9 +14,9 @@ use crate::storage::lsm::{self, to_fatal, to_io_error};
 
 use super::super::cache::MaxByIndex;
 use super::super::{Position, Record, Recovery, RecoveryProgress, TruncatedTail};
-use super::committer::RowExtent;
+use super::committer::RowSummary;
 use super::end::{EndFile, EndIndexes};
-use super::engine::Engine;
+use super::engine::FjallEngine;
 
 /// Folder of the database inside the log's directory.
 pub(super) const DATABASE_DIR: &str = "rows";
@@ -29,29 +29,31 @@ pub(super) const PURGED_KEY: &str = "purged";
 const POSITION_BYTES: usize = 24;
 const ROW_HEADER_BYTES: usize = 21;
 /// The number of rows between two calls of the `progress` callback.
-const PROGRESS_ROWS: u64 = 4096;
+const PROGRESS_INTERVAL_ROWS: u64 = 4096;
 
 /// The state recovered from the directory.
 pub(super) struct RecoveredRows {
-    pub(super) engine: Engine,
+    pub(super) engine: FjallEngine,
     pub(super) end_file: EndFile,
     pub(super) row_sizes: VecDeque<u64>,
-    pub(super) extent: RowExtent,
+    pub(super) row_summary: RowSummary,
+    /// The position of the last purged record.
     pub(super) purged: Option<Position>,
+    /// The position of the last record, or of the last purged one if there are no rows.
     pub(super) last: Option<Position>,
-    /// Index of the first row.
+    /// The log index of the first row.
     pub(super) first_index: Option<u64>,
-    truncated: Option<TruncatedTail>,
+    truncated_tail: Option<TruncatedTail>,
     is_new: bool,
 }
 
 impl RecoveredRows {
-    pub(super) fn to_report(&self, last_shutdown: PreviousShutdown) -> Recovery {
+    pub(super) fn to_recovery_report(&self, last_shutdown: PreviousShutdown) -> Recovery {
         Recovery {
             record_count: self.row_sizes.len() as u64,
-            was_clean_shutdown: last_shutdown.clean_end.is_some(),
+            was_clean_shutdown: last_shutdown.clean_shutdown_end.is_some(),
             boot_changed: last_shutdown.boot_changed,
-            truncated_tail: self.truncated.clone(),
+            truncated_tail: self.truncated_tail.clone(),
             acknowledged_may_be_lost: last_shutdown.acknowledged_may_be_lost(self.is_new),
         }
     }
@@ -65,7 +67,7 @@ pub(super) fn recover(
     let path = directory.join(DATABASE_DIR);
     let is_new = !path.exists();
     let failed = |error| to_fatal(&path, error);
-    let engine = Engine::open(&path)?;
+    let engine = FjallEngine::open(&path)?;
     let purged = match engine.state.get(PURGED_KEY).map_err(failed)? {
         Some(bytes) => Some(decode_position(&bytes).ok_or_else(|| Fatal::Corrupt {
             what: format!(
@@ -82,11 +84,11 @@ pub(super) fn recover(
         engine,
         end_file,
         row_sizes: VecDeque::new(),
-        extent: RowExtent::default(),
+        row_summary: RowSummary::default(),
         purged,
         last: None,
         first_index: None,
-        truncated: None,
+        truncated_tail: None,
         is_new,
     };
     lsm::catch_corruption_panic(&path, || recovered.scan(&path, progress))?;
@@ -99,13 +101,13 @@ pub(super) fn recover(
     synced?;
     recovered
         .end_file
-        .record_commit(recovered.extent.end_index, true)
+        .update_after_commit(recovered.row_summary.end_index, true)
         .map_err(|error| Fatal::io("writing to", directory, error))?;
     Ok(recovered)
 }
 
 impl RecoveredRows {
-    /// Reads every row, in order, and checks it.
+    /// Reads every row in order, and verifies its checksum and that the indexes have no gap.
     fn scan(
         &mut self,
         path: &Path,
@@ -141,16 +143,16 @@ impl RecoveredRows {
             self.first_index.get_or_insert(index);
             self.last = Some(record.position);
             self.row_sizes.push_back(value.len() as u64);
-            self.extent.bytes += value.len() as u64;
-            if (self.row_sizes.len() as u64).is_multiple_of(PROGRESS_ROWS) {
+            self.row_summary.bytes += value.len() as u64;
+            if (self.row_sizes.len() as u64).is_multiple_of(PROGRESS_INTERVAL_ROWS) {
                 progress(RecoveryProgress {
-                    bytes_done: self.extent.bytes.min(bytes_total),
+                    bytes_done: self.row_summary.bytes.min(bytes_total),
                     bytes_total,
                 });
             }
         }
         self.last = self.last.max_by_index(self.purged);
-        self.extent.end_index = self.last.map_or(0, |last| last.index + 1);
+        self.row_summary.end_index = self.last.map_or(0, |last| last.index + 1);
         progress(RecoveryProgress {
             bytes_done: bytes_total,
             bytes_total,
@@ -158,15 +160,16 @@ impl RecoveredRows {
         Ok(())
     }
 
-    /// Checks the end of the rows against the `end` file and the shutdown marker.
+    /// Fails if rows are missing at the end of the log, compared with the indexes stored in the `end` file and in the
+    /// shutdown marker. Unsynced rows lost in a machine crash are reported as a truncated tail instead.
     fn check_end(
         &mut self,
         path: &Path,
         expected: EndIndexes,
         last_shutdown: PreviousShutdown,
     ) -> Result<(), Fatal> {
-        let end = self.extent.end_index;
-        let closed = last_shutdown.clean_end.filter(|&closed| closed > 1);
+        let end = self.row_summary.end_index;
+        let closed = last_shutdown.clean_shutdown_end.filter(|&closed| closed > 1);
         let lost = match () {
             () if end < expected.synced => Some((expected.synced, "synced")),
             () if end < expected.committed && !last_shutdown.boot_changed => {
@@ -187,7 +190,7 @@ impl RecoveredRows {
             });
         }
         if end < expected.committed {
-            self.truncated = Some(TruncatedTail {
+            self.truncated_tail = Some(TruncatedTail {
                 file: PathBuf::from(path),
                 offset: 0,
                 bytes: 0,
@@ -198,7 +201,7 @@ impl RecoveredRows {
     }
 }
 
-/// Reads committed records, oldest first; see [`crate::storage::log::Log::read`]. Blocks.
+/// Reads records from the database, oldest first; see [`crate::storage::log::Log::read`]. Blocks.
 pub(super) fn read(
     rows: &Keyspace,
     range: Range<u64>,

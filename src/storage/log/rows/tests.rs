@@ -4,14 +4,14 @@ use std::fs;
 use std::path::Path;
 
 use super::super::tests::{
-    ScratchDir, append_and_wait, kill, open_quietly, read_all, record, small_options,
+    ScratchDir, append_and_wait, kill, open_log, read_all, record, small_log_options,
 };
 use super::super::{Backend, Options};
 use crate::base::error::Fatal;
 use crate::rt::file::run_test;
 
 async fn write_and_kill(directory: &Path, count: u64, sync: bool) {
-    let (log, _) = open_quietly(directory, Backend::Fjall, small_options()).expect("open");
+    let (log, _) = open_log(directory, Backend::Fjall, small_log_options()).expect("open");
     for index in 1..=count {
         append_and_wait(&*log, vec![record(1, index, &[index as u8; 700], sync)]).await;
     }
@@ -27,7 +27,7 @@ fn journal_path(directory: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn corruption_that_looks_like_a_torn_tail_fails_the_open() {
+fn open_fails_on_journal_corruption_that_looks_like_a_torn_tail() {
     run_test(async {
         for sync in [true, false] {
             for tenths in [3, 5, 8] {
@@ -41,7 +41,7 @@ fn corruption_that_looks_like_a_torn_tail_fails_the_open() {
                     .iter_mut()
                     .for_each(|byte| *byte ^= 0x55);
                 fs::write(&path, bytes).expect("a write");
-                let result = open_quietly(&directory, Backend::Fjall, small_options());
+                let result = open_log(&directory, Backend::Fjall, small_log_options());
                 assert!(
                     matches!(result, Err(Fatal::Corrupt { .. })),
                     "sync {sync}, byte {offset}: {:?}",
@@ -64,13 +64,13 @@ fn a_missing_unsynced_tail_is_accepted_only_after_a_reboot() {
             .expect("open");
         file.set_len(20 * 700).expect("truncate the journal");
         drop(file);
-        let refused = open_quietly(&directory, Backend::Fjall, small_options());
+        let refused = open_log(&directory, Backend::Fjall, small_log_options());
         assert!(matches!(refused, Err(Fatal::Corrupt { .. })));
         let options = Options {
             boot_id: Some("another boot".to_owned()),
-            ..small_options()
+            ..small_log_options()
         };
-        let (log, recovery) = open_quietly(&directory, Backend::Fjall, options).expect("open");
+        let (log, recovery) = open_log(&directory, Backend::Fjall, options).expect("open");
         assert!(recovery.record_count > 10 && recovery.record_count < 21);
         assert!(recovery.acknowledged_may_be_lost);
         assert!(

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::format::{ChecksumSeed, SEGMENT_HEADER_BYTES, SegmentHeader, Splice};
+use super::format::{ChecksumSeed, SEGMENT_HEADER_BYTES, SegmentHeader, ZeroCopyPayload};
 use crate::base::disk;
 use crate::rt::file::AlignedBuffer;
 
@@ -21,8 +21,8 @@ pub(super) fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SEGMENT_SUFFIX}"))
 }
 
-/// The path of a spare file: one that is being prepared to become segment `sequence`, or was that segment until a
-/// purge.
+/// The path of a spare file. That is either a new file that is being preallocated as segment `sequence`, or the purged
+/// segment `sequence`, kept for reuse.
 pub(super) fn spare_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SPARE_SUFFIX}"))
 }
@@ -65,14 +65,14 @@ pub(super) struct SegmentFile {
     pub(super) header: SegmentHeader,
     pub(super) checksum_seed: ChecksumSeed,
     buffered_file: File,
-    /// The same file with `O_DIRECT`; missing where the file system has no direct I/O.
+    /// The same file opened with `O_DIRECT`. `None` if the file system does not support direct I/O.
     direct_file: Option<File>,
     has_write_through: bool,
     size_bytes: AtomicU64,
 }
 
 impl SegmentFile {
-    /// Opens `path`, whose header has been read or written.
+    /// Opens the segment at `path`. `header` is its header, which the caller has already read or written.
     pub(super) fn open(path: PathBuf, header: SegmentHeader) -> io::Result<Self> {
         let buffered_file = OpenOptions::new().read(true).write(true).open(&path)?;
         let direct_file = OpenOptions::new()
@@ -103,7 +103,7 @@ impl SegmentFile {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// The space for frames: the file's size without the segment header.
+    /// The bytes available for log data: the file's size minus the segment header.
     pub(super) fn capacity(&self) -> u64 {
         self.size_bytes().saturating_sub(SEGMENT_HEADER_BYTES)
     }
@@ -125,23 +125,24 @@ impl SegmentFile {
     /// Writes through the page cache, extending the file if needed.
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.buffered_file.write_all_at(bytes, offset)?;
-        self.record_end(offset + bytes.len() as u64);
+        self.update_cached_size(offset + bytes.len() as u64);
         Ok(())
     }
 
-    /// Like [`SegmentFile::write_at`], but inserts each of `splices` into `frame` without copying, usually in one
-    /// vectored write. Returns the bytes written.
-    pub(super) fn write_spliced_at(
+    /// Like [`SegmentFile::write_at`], but writes the bytes of `frame` with each of `zero_copy_payloads` inserted at
+    /// its offset. Uses `pwritev`, usually a single call, so that the payloads are not copied. Returns the bytes
+    /// written.
+    pub(super) fn write_vectored_at(
         &self,
         frame: &[u8],
-        splices: &[Splice<'_>],
+        zero_copy_payloads: &[ZeroCopyPayload<'_>],
         offset: u64,
     ) -> io::Result<u64> {
-        if splices.is_empty() {
+        if zero_copy_payloads.is_empty() {
             return self.write_at(frame, offset).map(|()| frame.len() as u64);
         }
-        let (mut slices, mut start) = (Vec::with_capacity(2 * splices.len() + 1), 0);
-        for (at, bytes) in splices {
+        let (mut slices, mut start) = (Vec::with_capacity(2 * zero_copy_payloads.len() + 1), 0);
+        for (at, bytes) in zero_copy_payloads {
             slices.extend([&frame[start..*at], bytes].map(IoSlice::new));
             start = *at;
         }
@@ -168,16 +169,16 @@ impl SegmentFile {
                 Err(error) => return Err(error),
             }
         }
-        self.record_end(end);
+        self.update_cached_size(end);
         Ok(end - offset)
     }
 
-    /// Allocates blocks for a write that makes the file longer, so that it cannot run out of space.
+    /// Allocates blocks for a write that makes the file longer, so that the write cannot run out of space.
     ///
     /// # Errors
-    /// `ENOSPC` unless `reserve_bytes` stay free.
-    pub(super) fn allocate(&self, offset: u64, bytes: u64, reserve_bytes: u64) -> io::Result<()> {
-        disk::require_free(&self.path, bytes + reserve_bytes)?;
+    /// `ENOSPC` if less than `min_free_bytes` would remain free on the disk.
+    pub(super) fn allocate(&self, offset: u64, bytes: u64, min_free_bytes: u64) -> io::Result<()> {
+        disk::require_free(&self.path, bytes + min_free_bytes)?;
         let (fd, mode) = (self.buffered_fd(), libc::FALLOC_FL_KEEP_SIZE);
         // SAFETY: the call takes no pointers, and `self` keeps the descriptor open.
         if unsafe { libc::fallocate(fd, mode, offset as libc::off_t, bytes as libc::off_t) } == 0 {
@@ -191,8 +192,8 @@ impl SegmentFile {
         }
     }
 
-    /// Records that the file is now at least `end` bytes long.
-    pub(super) fn record_end(&self, end: u64) {
+    /// Raises the cached file size to at least `end`, after a write that ended there.
+    pub(super) fn update_cached_size(&self, end: u64) {
         self.size_bytes.fetch_max(end, Ordering::Relaxed);
     }
 
@@ -207,7 +208,7 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// As [`SegmentFile::read_at`], replacing the content of `bytes` and reusing it if it is long enough.
+    /// As [`SegmentFile::read_at`], replacing the content of `bytes` and reusing its allocation if it is long enough.
     pub(super) fn read_into(
         &self,
         bytes: &mut Vec<u8>,
@@ -235,13 +236,14 @@ impl SegmentFile {
     }
 
     /// Overwrites everything from `offset` on with zeros and syncs.
-    pub(super) fn zero_from(&self, offset: u64) -> io::Result<()> {
+    pub(super) fn zero_tail(&self, offset: u64) -> io::Result<()> {
         fill_zeros(&self.buffered_file, offset, self.size_bytes(), &mut || true)?;
         self.buffered_file.sync_data()
     }
 }
 
-/// How a new segment gets its blocks. Either way they read as zeros, and a write to them cannot run out of space.
+/// How a new segment gets its blocks. In both modes the blocks read as zeros, and a write to them cannot run out of
+/// space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Preallocation {
     /// The blocks are written with zeros, so that a durable write changes no file metadata.
@@ -250,13 +252,13 @@ pub(super) enum Preallocation {
     Fallocate,
 }
 
-/// Turns the file at `path` into the segment `sequence` of at least `bytes`: writes the header, extends the file with
-/// zeros, and syncs. Fails with `ErrorKind::Interrupted` if `should_continue`, which is polled, returns false.
+/// Turns the file at `path` into segment number `sequence`, at least `bytes` long: writes the header, extends the file
+/// with zeros, and syncs. Fails with `ErrorKind::Interrupted` if `should_continue`, which is polled, returns false.
 pub(super) fn initialise(
     path: &Path,
     sequence: u64,
     bytes: u64,
-    fill: Preallocation,
+    mode: Preallocation,
     should_continue: &mut dyn FnMut() -> bool,
 ) -> io::Result<SegmentHeader> {
     let file = OpenOptions::new()
@@ -277,7 +279,7 @@ pub(super) fn initialise(
     // SAFETY: the call takes no pointers, and `file` is open.
     let reserve = || unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0;
     // If fallocate fails for lack of space, so will writing the zeros.
-    if fill == Preallocation::WriteZeros || !reserve() {
+    if mode == Preallocation::WriteZeros || !reserve() {
         let (start, end) = (
             existing_bytes.max(SEGMENT_HEADER_BYTES),
             bytes.max(SEGMENT_HEADER_BYTES),

@@ -1,11 +1,12 @@
-//! Encodes and decodes segment headers, frames and records. The parent module documents the layout.
+//! Encodes and decodes segment headers, frames and records. A *frame* is a header followed by the records of one write.
+//! The parent module documents the layout.
 
 use crc32fast::Hasher;
 
 use super::super::{Position, Record};
 use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
 
-/// Bytes of a segment's header: one block, so that the first frame begins on the second.
+/// Bytes of a segment's header: one block, so that the first frame begins at the second block.
 pub(super) const SEGMENT_HEADER_BYTES: u64 = BLOCK_BYTES as u64;
 pub(super) const FRAME_HEADER_BYTES: usize = 48;
 pub(super) const RECORD_HEADER_BYTES: usize = 40;
@@ -17,7 +18,7 @@ pub(super) const FRAME_MAGIC: [u8; 4] = *b"qFrm";
 const VERSION: u8 = 1;
 
 /// The size of a purge record's payload.
-pub(super) const PURGE_BYTES: usize = 32;
+pub(super) const PURGE_PAYLOAD_BYTES: usize = 32;
 
 const TAG_RECORD: u8 = 0;
 const TAG_TRUNCATE: u8 = 1;
@@ -25,8 +26,8 @@ const TAG_TRUNCATE_ALL: u8 = 2;
 const TAG_PURGE: u8 = 3;
 
 /// The initial value of a segment's checksums: a hash of its sequence number and of a salt that is new for each use of
-/// the file. So stale frames in a recycled file fail their checksums, and so do the frames of a segment that a client
-/// has stored as a value.
+/// the file. So stale frames in a recycled file fail their checksums, and so does anything in a payload that looks like
+/// a frame, such as a segment file that a client stored as a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChecksumSeed(u32);
 
@@ -49,8 +50,8 @@ pub(super) struct SegmentHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SegmentHeaderError {
     Corrupt,
-    /// Written by a version that this one does not know.
-    Version(u8),
+    /// The header has this format version, which this release does not support.
+    UnsupportedVersion(u8),
 }
 
 impl SegmentHeader {
@@ -81,7 +82,7 @@ impl SegmentHeader {
             return Err(SegmentHeaderError::Corrupt);
         }
         if header[8] != VERSION {
-            return Err(SegmentHeaderError::Version(header[8]));
+            return Err(SegmentHeaderError::UnsupportedVersion(header[8]));
         }
         Ok(SegmentHeader {
             sequence: u64_at(header, 12),
@@ -91,7 +92,7 @@ impl SegmentHeader {
     }
 }
 
-/// One operation on the log, as stored in a frame.
+/// An append of one record, a truncation or a purge, as stored in a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogChange<'a> {
     Record {
@@ -103,21 +104,22 @@ pub(super) enum LogChange<'a> {
         last: Option<Position>,
     },
     Purge {
+        /// The last record that is purged.
         through: Position,
         /// Sequence number of the oldest segment that is still needed.
         oldest_segment: u64,
-        /// The log's last record at the time of the purge (or `through`). Recovery needs it to check the next record's
-        /// index after the segment that held it is deleted.
+        /// The log's last record at the time of the purge, or `through` if that is later. Recovery uses it to validate
+        /// the next record's index once the segment that held the last record is deleted.
         last: Position,
     },
 }
 
-/// Bytes that a record takes inside a frame.
+/// The encoded size of a record with `payload` bytes of payload, including its header and padding.
 pub(super) fn record_bytes(payload: usize) -> usize {
     (RECORD_HEADER_BYTES + payload).next_multiple_of(ALIGNMENT_BYTES)
 }
 
-/// Writes one frame into a buffer: records first, then `finish`.
+/// Encodes one frame into a buffer. Call `push` for each record, then `finish`.
 pub(super) struct FrameEncoder<'b, 'a> {
     buffer: &'b mut AlignedBuffer,
     seed: ChecksumSeed,
@@ -125,16 +127,16 @@ pub(super) struct FrameEncoder<'b, 'a> {
     record_count: u32,
     record_headers_crc: Hasher,
     /// Payloads of at least this length are written from their own buffers instead of being copied.
-    spliced_bytes_min: usize,
-    splices: Vec<Splice<'a>>,
-    spliced_bytes: usize,
+    zero_copy_bytes_min: usize,
+    zero_copy_payloads: Vec<ZeroCopyPayload<'a>>,
+    zero_copy_bytes: usize,
 }
 
 /// Payload bytes that were not copied into the frame's buffer, and the buffer offset at which they belong.
-pub(super) type Splice<'a> = (usize, &'a [u8]);
+pub(super) type ZeroCopyPayload<'a> = (usize, &'a [u8]);
 
 impl<'b, 'a> FrameEncoder<'b, 'a> {
-    /// Starts a frame for `offset` in its segment. Clears `buffer`.
+    /// Starts a frame that will be written at `offset` in its segment. Clears `buffer`.
     pub(super) fn new(buffer: &'b mut AlignedBuffer, seed: ChecksumSeed, offset: u64) -> Self {
         buffer.clear();
         buffer.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
@@ -144,21 +146,21 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
             offset,
             record_count: 0,
             record_headers_crc: seed.hasher(),
-            spliced_bytes_min: usize::MAX,
-            splices: Vec::new(),
-            spliced_bytes: 0,
+            zero_copy_bytes_min: usize::MAX,
+            zero_copy_payloads: Vec::new(),
+            zero_copy_bytes: 0,
         }
     }
 
-    /// Avoids copying payloads of at least `bytes`: they are returned as splices, for a vectored write.
-    pub(super) fn with_splice_threshold(self, bytes: usize) -> Self {
+    /// Avoids copying payloads of at least `bytes`: `finish` returns references to them instead, for a vectored write.
+    pub(super) fn with_zero_copy_threshold(self, bytes: usize) -> Self {
         FrameEncoder {
-            spliced_bytes_min: bytes,
+            zero_copy_bytes_min: bytes,
             ..self
         }
     }
 
-    /// Adds a change, and returns its offset in the segment.
+    /// Encodes `change` as the frame's next record, and returns that record's offset in the segment.
     pub(super) fn push(&mut self, change: LogChange<'a>) -> u64 {
         let purge_payload;
         let (tag, kind, position, payload): (u8, u8, Position, &[u8]) = match change {
@@ -174,7 +176,7 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
                 oldest_segment,
                 last,
             } => {
-                purge_payload = encode_purge(oldest_segment, last);
+                purge_payload = encode_purge_payload(oldest_segment, last);
                 (TAG_PURGE, 0, through, &purge_payload)
             }
         };
@@ -186,22 +188,23 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         header[24..32].copy_from_slice(&position.index.to_le_bytes());
         header[32] = tag;
         header[33] = kind;
-        let offset = self.offset + (start + self.spliced_bytes) as u64;
+        let offset = self.offset + (start + self.zero_copy_bytes) as u64;
         self.buffer.extend_from_slice(&header);
-        // Splice a multiple of the alignment, so that the buffer needs the same padding as the complete frame.
-        let spliced = match change {
-            LogChange::Record { payload, .. } if payload.len() >= self.spliced_bytes_min => {
-                let spliced = &payload[..payload.len() - payload.len() % ALIGNMENT_BYTES];
-                self.splices.push((self.buffer.len(), spliced));
-                self.spliced_bytes += spliced.len();
-                spliced
+        // The length of the uncopied bytes must be a multiple of the alignment, so that padding the buffer also aligns
+        // the complete frame. The rest of the payload is copied.
+        let uncopied = match change {
+            LogChange::Record { payload, .. } if payload.len() >= self.zero_copy_bytes_min => {
+                let uncopied = &payload[..payload.len() - payload.len() % ALIGNMENT_BYTES];
+                self.zero_copy_payloads.push((self.buffer.len(), uncopied));
+                self.zero_copy_bytes += uncopied.len();
+                uncopied
             }
             _ => &[],
         };
-        self.buffer.extend_from_slice(&payload[spliced.len()..]);
+        self.buffer.extend_from_slice(&payload[uncopied.len()..]);
         self.buffer.pad_to(ALIGNMENT_BYTES);
         let record = &mut self.buffer.as_mut_slice()[start..];
-        let checksum = spliced_checksum(self.seed, record, spliced);
+        let checksum = vectored_record_checksum(self.seed, record, uncopied);
         record[36..40].copy_from_slice(&checksum.to_le_bytes());
         self.record_headers_crc
             .update(&record[..RECORD_HEADER_BYTES]);
@@ -209,22 +212,22 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         offset
     }
 
-    /// Fills in the frame's header. `watermark` is the last frame known to be synced. The buffer then holds the frame,
-    /// except for the returned splices.
-    pub(super) fn finish(self, sequence: u64, watermark: u64) -> Vec<Splice<'a>> {
-        let payload = (self.buffer.len() + self.spliced_bytes - FRAME_HEADER_BYTES) as u64;
+    /// Fills in the frame's header. `sync_watermark` is the sequence number of the last frame known to be synced. The
+    /// buffer then holds the whole frame, except for the returned zero-copy payloads.
+    pub(super) fn finish(self, sequence: u64, sync_watermark: u64) -> Vec<ZeroCopyPayload<'a>> {
+        let payload = (self.buffer.len() + self.zero_copy_bytes - FRAME_HEADER_BYTES) as u64;
         let records = self.record_headers_crc.finalize();
         let header = &mut self.buffer.as_mut_slice()[..FRAME_HEADER_BYTES];
         header[..4].copy_from_slice(&FRAME_MAGIC);
         header[4] = VERSION;
         header[8..16].copy_from_slice(&payload.to_le_bytes());
         header[16..24].copy_from_slice(&sequence.to_le_bytes());
-        header[24..32].copy_from_slice(&watermark.to_le_bytes());
+        header[24..32].copy_from_slice(&sync_watermark.to_le_bytes());
         header[32..36].copy_from_slice(&self.record_count.to_le_bytes());
         header[36..40].copy_from_slice(&records.to_le_bytes());
         let checksum = header_checksum(self.seed, self.offset, header);
         header[40..44].copy_from_slice(&checksum.to_le_bytes());
-        self.splices
+        self.zero_copy_payloads
     }
 }
 
@@ -234,13 +237,14 @@ pub(super) struct FrameHeader {
     pub(super) version: u8,
     pub(super) payload_bytes: u64,
     pub(super) sequence: u64,
-    pub(super) watermark: u64,
+    /// The sequence number of the last frame known to be synced when this one was written.
+    pub(super) sync_watermark: u64,
     record_count: u32,
     record_headers_crc: u32,
 }
 
 impl FrameHeader {
-    /// The frame header at `offset` in `segment`, if it is valid under `seed`.
+    /// The frame header at `offset` in `segment`, if its magic number and its checksum (seeded with `seed`) are valid.
     pub(super) fn decode_at(segment: &[u8], offset: u64, seed: ChecksumSeed) -> Option<Self> {
         let start = usize::try_from(offset).ok()?;
         let header = segment.get(start..start.checked_add(FRAME_HEADER_BYTES)?)?;
@@ -254,7 +258,7 @@ impl FrameHeader {
             version: header[4],
             payload_bytes: u64_at(header, 8),
             sequence: u64_at(header, 16),
-            watermark: u64_at(header, 24),
+            sync_watermark: u64_at(header, 24),
             record_count: u32_at(header, 32),
             record_headers_crc: u32_at(header, 36),
         })
@@ -265,10 +269,10 @@ impl FrameHeader {
         (FRAME_HEADER_BYTES as u64).saturating_add(self.payload_bytes)
     }
 
-    /// The changes of the frame at `offset`, each with its own offset in the segment.
+    /// Decodes the records of the frame at `offset`. Returns each with its offset in the segment.
     ///
     /// # Errors
-    /// The number of the first record, from 0, that is damaged or missing.
+    /// The zero-based position in the frame of the first damaged or missing record.
     pub(super) fn decode_changes<'a>(
         &self,
         segment: &'a [u8],
@@ -298,7 +302,7 @@ impl FrameHeader {
 }
 
 /// The size of the record at the start of `bytes`, according to its unverified header.
-pub(super) fn record_bytes_at(bytes: &[u8]) -> Option<usize> {
+pub(super) fn peek_record_bytes(bytes: &[u8]) -> Option<usize> {
     let header = bytes.get(..RECORD_HEADER_BYTES)?;
     let payload = usize::try_from(u64_at(header, 0)).ok()?;
     payload
@@ -306,9 +310,10 @@ pub(super) fn record_bytes_at(bytes: &[u8]) -> Option<usize> {
         .checked_next_multiple_of(ALIGNMENT_BYTES)
 }
 
-/// The change at the start of `bytes`, and its size; `None` if it is corrupt or truncated.
+/// Decodes the record at the start of `bytes`, and returns it with its encoded size; `None` if it is corrupt or
+/// truncated.
 pub(super) fn decode_change(bytes: &[u8], seed: ChecksumSeed) -> Option<(LogChange<'_>, usize)> {
-    let taken = record_bytes_at(bytes)?;
+    let taken = peek_record_bytes(bytes)?;
     let record = bytes.get(..taken)?;
     if record_checksum(seed, record) != u32_at(record, 36) {
         return None;
@@ -326,7 +331,7 @@ pub(super) fn decode_change(bytes: &[u8], seed: ChecksumSeed) -> Option<(LogChan
             last: Some(position),
         },
         TAG_TRUNCATE_ALL => LogChange::Truncate { last: None },
-        TAG_PURGE if payload.len() == PURGE_BYTES => LogChange::Purge {
+        TAG_PURGE if payload.len() == PURGE_PAYLOAD_BYTES => LogChange::Purge {
             through: position,
             oldest_segment: u64_at(payload, 0),
             last: position_at(payload, 8),
@@ -338,14 +343,15 @@ pub(super) fn decode_change(bytes: &[u8], seed: ChecksumSeed) -> Option<(LogChan
 
 /// The checksum of a record, excluding the checksum field.
 fn record_checksum(seed: ChecksumSeed, record: &[u8]) -> u32 {
-    spliced_checksum(seed, record, &[])
+    vectored_record_checksum(seed, record, &[])
 }
 
-/// The checksum of a record whose payload starts with `spliced`, which `record` does not contain.
-fn spliced_checksum(seed: ChecksumSeed, record: &[u8], spliced: &[u8]) -> u32 {
+/// The checksum of a record that is held in two slices: `uncopied` is the start of the payload, and `record` is the
+/// header followed by the rest of the payload.
+fn vectored_record_checksum(seed: ChecksumSeed, record: &[u8], uncopied: &[u8]) -> u32 {
     let mut hasher = seed.hasher();
     hasher.update(&record[..36]);
-    hasher.update(spliced);
+    hasher.update(uncopied);
     hasher.update(&record[40..]);
     hasher.finalize()
 }
@@ -373,8 +379,8 @@ fn position_at(bytes: &[u8], offset: usize) -> Position {
     }
 }
 
-fn encode_purge(oldest_segment: u64, last: Position) -> [u8; PURGE_BYTES] {
-    let mut payload = [0; PURGE_BYTES];
+fn encode_purge_payload(oldest_segment: u64, last: Position) -> [u8; PURGE_PAYLOAD_BYTES] {
+    let mut payload = [0; PURGE_PAYLOAD_BYTES];
     let numbers = [oldest_segment, last.term, last.leader, last.index];
     for (slot, number) in payload.chunks_exact_mut(8).zip(numbers) {
         slot.copy_from_slice(&number.to_le_bytes());

@@ -1,4 +1,5 @@
-//! Maps each live record to its segment and offset, according to the frames written so far.
+//! The in-memory index of the segment log: maps each record that is written, and not purged or truncated, to its
+//! segment and offset.
 
 use std::collections::VecDeque;
 
@@ -6,13 +7,14 @@ use super::super::Position;
 use super::super::cache::MaxByIndex;
 use super::format::{ALIGNMENT_BYTES, LogChange};
 
-/// The highest offset in a segment, 32 GiB. Offsets are stored in units of the alignment, so that a location fits in 8
-/// bytes.
+/// The highest offset in a segment, 32 GiB. Offsets are stored divided by `ALIGNMENT_BYTES`, so that a location fits in
+/// 8 bytes.
 pub(super) const OFFSET_MAX: u64 = u32::MAX as u64 * ALIGNMENT_BYTES as u64;
 
 #[derive(Debug, Clone, Copy)]
 struct Location {
     segment: u32,
+    /// The byte offset in the segment, divided by `ALIGNMENT_BYTES`.
     offset_units: u32,
 }
 
@@ -38,12 +40,12 @@ impl RecordIndex {
         self.locations.len() as u64
     }
 
-    /// Index of the first live record.
+    /// The log index of the oldest record, or `None` if there are no records.
     pub(super) fn first_index(&self) -> Option<u64> {
         (!self.locations.is_empty()).then_some(self.first_index)
     }
 
-    /// Applies the change stored at `offset` of the segment `sequence`.
+    /// Applies the append, truncation or purge that is stored at `offset` in segment number `sequence`.
     ///
     /// # Errors
     /// The expected index, if a record is out of sequence. Nothing changes in that case.
@@ -114,7 +116,7 @@ impl RecordIndex {
         Some((u64::from(location.segment), offset))
     }
 
-    /// The segment of the oldest live record.
+    /// The sequence number of the segment that holds the oldest record.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
         self.locations
             .front()

@@ -21,9 +21,9 @@
 //!
 //! The crc32 of (sequence number, salt) seeds every other checksum of the segment.
 //!
-//! Frame: the data of one write. It starts where the previous one ended, or at the next multiple of 4096. A durable
-//! write always starts at such a multiple, and its blocks are never rewritten once acknowledged. The padding is not
-//! part of the log.
+//! Frame header. A frame holds the data of one write. It starts where the previous frame ended, or at the next multiple
+//! of 4096. A durable direct write always starts at such a multiple, and its blocks are never rewritten once
+//! acknowledged. The padding is not part of the log.
 //!
 //! | offset | bytes | meaning |
 //! |---|---|---|
@@ -32,20 +32,20 @@
 //! | 5 | 3 | zero |
 //! | 8 | 8 | total length of the records that follow the header |
 //! | 16 | 8 | sequence number of the frame, from 1, consecutive across all segments |
-//! | 24 | 8 | watermark: the last frame known to be on disk when this one was written |
+//! | 24 | 8 | sync watermark: sequence number of the last frame known to be synced when this one was written |
 //! | 32 | 4 | count of records |
 //! | 36 | 4 | crc32 of the concatenated record headers |
 //! | 40 | 4 | crc32 of the frame's offset in the file (8 bytes) and of bytes 0..40 |
 //! | 44 | 4 | zero |
 //!
-//! Record, at a multiple of 8:
+//! Record, which starts at an offset that is a multiple of 8:
 //!
 //! | offset | bytes | meaning |
 //! |---|---|---|
 //! | 0 | 8 | length of the payload |
-//! | 8 | 8 | term |
-//! | 16 | 8 | leader |
-//! | 24 | 8 | index |
+//! | 8 | 8 | Raft term |
+//! | 16 | 8 | id of the leader that proposed the record |
+//! | 24 | 8 | log index |
 //! | 32 | 1 | operation: 0 append, 1 truncate after this position, 2 truncate all, 3 purge through this position |
 //! | 33 | 1 | payload kind, defined by the Raft layer |
 //! | 34 | 2 | zero |
@@ -58,8 +58,8 @@
 //! # Invariants
 //! - At most one durable write or sync is in flight. Appends that queue meanwhile are grouped into the next one,
 //!   without a timer.
-//! - A durable frame makes all earlier frames durable too: if any are unsynced, it is written through the page cache,
-//!   and all are synced together.
+//! - Making a frame durable makes all earlier frames durable too: if any of them are unsynced, the new frame is written
+//!   through the page cache instead of with direct I/O, and all are synced together.
 //! - Segments are removed oldest first, and only once the purge that covers them is on disk. So replaying the remaining
 //!   segments yields the same log.
 //!
@@ -100,21 +100,21 @@ use super::directory::DirectoryLock;
 use super::failure_marker;
 use super::queue::Operation;
 use super::shutdown_marker::ShutdownMarker;
-use super::signal::Signal;
-use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, Space};
+use super::signal::WakeSignal;
+use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, DiskSpace};
 
 /// The segment log. See the module documentation.
 pub struct SegmentLog {
     shared: Rc<Shared>,
     segment_bytes: u64,
-    /// Whether the last [`Log::limit_growth`] allowed at most one segment.
+    /// Whether the last [`Log::limit_growth`] allowed the log to grow by at most one segment.
     is_low_on_space: Cell<bool>,
 }
 
 /// The state shared by the log's handle and its writer task.
 struct Shared {
     state: RefCell<State>,
-    signal: Rc<Signal>,
+    signal: Rc<WakeSignal>,
     preallocator: Preallocator,
     _lock: DirectoryLock,
 }
@@ -127,7 +127,7 @@ impl SegmentLog {
         progress: &mut dyn FnMut(RecoveryProgress),
     ) -> Result<(Self, Recovery), Fatal> {
         let lock = DirectoryLock::acquire(directory)?;
-        let has_failed = failure_marker::drop_cache(directory)?;
+        let has_failed = failure_marker::drop_cache_and_detect_failure(directory)?;
         let (mut marker, mut last_shutdown) =
             ShutdownMarker::read(directory, options.boot_id.as_deref())?;
         last_shutdown.boot_changed |= has_failed;
@@ -157,17 +157,17 @@ impl SegmentLog {
             segment.sync().map_err(write_error)?;
         }
         let acknowledged_may_be_lost = last_shutdown.acknowledged_may_be_lost(is_new);
-        marker.open(acknowledged_may_be_lost).map_err(write_error)?;
+        marker.mark_open(acknowledged_may_be_lost).map_err(write_error)?;
         failure_marker::clear(directory).map_err(write_error)?;
 
         let recovery = Recovery {
             record_count: recovered.index.len(),
-            was_clean_shutdown: last_shutdown.clean_end.is_some(),
+            was_clean_shutdown: last_shutdown.clean_shutdown_end.is_some(),
             boot_changed: last_shutdown.boot_changed,
-            truncated_tail: recovered.truncated.take(),
+            truncated_tail: recovered.truncated_tail.take(),
             acknowledged_may_be_lost,
         };
-        let signal = Rc::new(Signal::default());
+        let signal = Rc::new(WakeSignal::default());
         let shared = Rc::new(Shared {
             state: RefCell::new(State::new(directory, recovered, marker, &options)),
             signal: signal.clone(),
@@ -184,7 +184,7 @@ impl SegmentLog {
     }
 
     /// Queues a truncation or purge. The receiver resolves when it is durable.
-    fn enqueue_synced(&self, operation: Operation) -> oneshot::Receiver<io::Result<()>> {
+    fn enqueue_durable(&self, operation: Operation) -> oneshot::Receiver<io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let done: AppendCallback = Box::new(move |result| {
             // The change applies even if the caller has dropped its future.
@@ -210,7 +210,8 @@ impl Drop for SegmentLog {
     }
 }
 
-/// Zeroes a truncated tail and retires unused segments, before anything new is written.
+/// Overwrites a truncated tail with zeros, and recycles or deletes unused segments. Must run before anything new is
+/// written.
 fn finish_recovery(
     recovered: &mut recovery::RecoveredSegments,
     pool: &mut SegmentPool,
@@ -221,12 +222,12 @@ fn finish_recovery(
             .map(|segment| (segment.path.clone(), segment.sequence, segment.size_bytes()))
             .collect()
     };
-    // Newest first, so that a crash half-way leaves no hole.
-    for segment in recovered.surplus_segments.drain(..).rev() {
+    // Newest first, so that a crash half-way leaves no gap in the segment numbers.
+    for segment in recovered.segments_past_end.drain(..).rev() {
         pool.retire(&files(&[segment]))?;
     }
-    if let (Some(_), Some(last)) = (&recovered.truncated, recovered.segments.back()) {
-        last.zero_from(recovered.truncate_offset)?;
+    if let (Some(_), Some(last)) = (&recovered.truncated_tail, recovered.segments.back()) {
+        last.zero_tail(recovered.truncate_offset)?;
     }
     pool.retire(&files(&std::mem::take(&mut recovered.purged_segments)))
 }
@@ -265,14 +266,14 @@ impl Log for SegmentLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        Box::pin(await_result(self.enqueue_synced(Operation::Truncate(last))))
+        Box::pin(await_result(self.enqueue_durable(Operation::Truncate(last))))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        let receiver = self.enqueue_synced(Operation::Purge(through));
+        let receiver = self.enqueue_durable(Operation::Purge(through));
         Box::pin(async move {
             await_result(receiver).await?;
-            let dropped = self.shared.state.borrow_mut().detach_purged();
+            let dropped = self.shared.state.borrow_mut().detach_purged_segments();
             match dropped.is_empty() {
                 true => Ok(()),
                 false => self.shared.preallocator.retire(dropped).await,
@@ -307,14 +308,14 @@ impl Log for SegmentLog {
     }
 
     fn report_synced(&self) {
-        self.shared.state.borrow_mut().mark_synced();
+        self.shared.state.borrow_mut().tick_quiet_period_if_synced();
     }
 
     fn disk_full_reason(&self) -> Option<String> {
         self.shared.state.borrow().throttle.disk_full_reason()
     }
 
-    fn space(&self) -> Option<Space> {
+    fn space(&self) -> Option<DiskSpace> {
         Some(self.shared.state.borrow().throttle.space())
     }
 
@@ -326,23 +327,24 @@ impl Log for SegmentLog {
         }
     }
 
-    /// Appends that wait for space were never acknowledged, and are abandoned. The next start then recovers as after a
-    /// kill.
+    /// Appends that wait for space were never acknowledged, and are abandoned. No clean shutdown is recorded then, so
+    /// the next start recovers as if the process had been killed.
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            if self.shared.state.borrow_mut().throttle.close() {
-                // The writer task holds the directory lock until its next retry, so wait for that.
+            if self.shared.state.borrow_mut().throttle.start_closing() {
+                // The writer task holds the directory lock until it next retries the waiting write, so wait for that
+                // retry.
                 let timeout = Duration::from_millis(4 * LOG_FREE_SPACE_POLL_MS);
                 rt::net::with_timeout(timeout, self.sync()).await;
                 return Ok(());
             }
             self.sync().await?;
-            self.shared.state.borrow_mut().mark_closed()
+            self.shared.state.borrow_mut().mark_clean_shutdown()
         })
     }
 
     fn acknowledge_loss(&self) -> io::Result<()> {
-        self.shared.state.borrow_mut().mark_loss_persisted()
+        self.shared.state.borrow_mut().clear_loss_flag()
     }
 
     fn bytes(&self) -> u64 {

@@ -1,5 +1,5 @@
-//! The thread that preallocates segments and recycles purged ones, so that no executor ever
-//! zero-fills a file.
+//! The thread that preallocates segments and recycles purged ones, so that async executors never block on filling a
+//! file with zeros. A purged segment file that is kept for reuse is called a *spare*.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -20,13 +20,14 @@ use crate::storage::log::fault::{self, DiskAccess, FaultHook};
 
 use super::file::{self, Preallocation, SegmentFile};
 
-/// The job queue's capacity. Normally it holds one preallocation and a few purges, each of which is awaited.
+/// The job queue's capacity. Callers await their jobs, so it normally holds at most one preallocation and a few jobs
+/// for purged segments.
 const JOBS_MAX: usize = 64;
 
 enum Job {
     Prepare {
         sequence: u64,
-        fill: Preallocation,
+        mode: Preallocation,
         reply: oneshot::Sender<io::Result<Arc<SegmentFile>>>,
     },
     Retire {
@@ -39,7 +40,7 @@ enum Job {
 /// Creates and recycles segment files. Owned by the preallocator thread, and used directly while the log opens.
 pub(super) struct SegmentPool {
     pub(super) directory: PathBuf,
-    /// The directory, kept open so that a purge needs no descriptor.
+    /// The directory, kept open so that syncing it after a purge needs no new file descriptor.
     pub(super) directory_file: File,
     pub(super) segment_bytes: u64,
     pub(super) spares: VecDeque<PathBuf>,
@@ -47,15 +48,15 @@ pub(super) struct SegmentPool {
 }
 
 impl SegmentPool {
-    /// Creates the segment `sequence`, reusing a spare file if there is one. The file gets its final name only once its
-    /// header and zeros are on disk.
+    /// Creates segment number `sequence`, reusing a spare file if there is one. The file gets its final name only once
+    /// its header and zeros are on disk.
     pub(super) fn prepare(
         &mut self,
         sequence: u64,
-        fill: Preallocation,
+        mode: Preallocation,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> io::Result<Arc<SegmentFile>> {
-        fault::check(&self.faults, DiskAccess::Preallocate)?;
+        fault::run_hook(&self.faults, DiskAccess::Preallocate)?;
         let bytes = match self.spares.is_empty() {
             true => self.new_segment_bytes(),
             false => self.segment_bytes,
@@ -65,7 +66,7 @@ impl SegmentPool {
         }
         let new_path = file::spare_path(&self.directory, sequence);
         let spare = self.spares.pop_front().unwrap_or_else(|| new_path.clone());
-        let header = match file::initialise(&spare, sequence, bytes, fill, should_continue) {
+        let header = match file::initialise(&spare, sequence, bytes, mode, should_continue) {
             Ok(header) => header,
             Err(error) => {
                 // Delete a new, partly written file, which would keep the disk full. Keep a recycled spare for the
@@ -81,7 +82,7 @@ impl SegmentPool {
         let path = file::segment_path(&self.directory, sequence);
         fs::rename(&spare, &path)?;
         self.directory_file.sync_all()?;
-        // If `open` fails, the empty segment stays, and a retry renames over it.
+        // If `open` fails, the empty segment stays, and a retry replaces it by renaming another file to its name.
         Ok(Arc::new(SegmentFile::open(path, header)?))
     }
 
@@ -98,8 +99,9 @@ impl SegmentPool {
         }
     }
 
-    /// Removes the files of dropped segments from the log, oldest first, so that a crash midway leaves no gap. Keeps a
-    /// few as spares, unless disk space is low. Each segment is given as its path, sequence number and size.
+    /// Removes the files of segments that the log no longer needs, oldest first, so that a crash midway leaves no gap.
+    /// Renames a few to spares instead of deleting them, unless disk space is low. Each segment is given as its path,
+    /// sequence number and size.
     pub(super) fn retire(&mut self, segments: &[(PathBuf, u64, u64)]) -> io::Result<()> {
         let is_low_on_space = self.new_segment_bytes() < self.segment_bytes;
         if is_low_on_space {
@@ -119,26 +121,26 @@ impl SegmentPool {
     }
 }
 
-/// Handle to the thread. Dropping it ends the thread, abandoning a segment that is being filled.
+/// Handle to the preallocator thread. Dropping it ends the thread, abandoning a segment that is being filled.
 pub(super) struct Preallocator {
     jobs: Option<Sender<Job>>,
-    stopping: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Preallocator {
     pub(super) fn start(pool: SegmentPool) -> io::Result<Self> {
         let (jobs, inbox) = bounded(JOBS_MAX);
-        let stopping = Arc::new(AtomicBool::new(false));
+        let is_stopping = Arc::new(AtomicBool::new(false));
         let thread = std::thread::Builder::new()
             .name("log-segments".to_owned())
             .spawn({
-                let stopping = stopping.clone();
-                move || run_jobs(pool, &inbox, &stopping)
+                let is_stopping = is_stopping.clone();
+                move || run_jobs(pool, &inbox, &is_stopping)
             })?;
         Ok(Preallocator {
             jobs: Some(jobs),
-            stopping,
+            is_stopping,
             thread: Some(thread),
         })
     }
@@ -151,22 +153,22 @@ impl Preallocator {
         }
     }
 
-    /// Requests the segment `sequence`.
+    /// Asks the thread to create segment number `sequence`.
     pub(super) fn prepare(
         &self,
         sequence: u64,
-        fill: Preallocation,
+        mode: Preallocation,
     ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
         let (reply, receiver) = oneshot::channel();
         self.send(Job::Prepare {
             sequence,
-            fill,
+            mode,
             reply,
         });
         receiver
     }
 
-    /// Frees the disk space of the spare files.
+    /// Asks the thread to delete all spare files, to free their disk space.
     pub(super) fn delete_spares(&self) {
         self.send(Job::DeleteSpares);
     }
@@ -188,7 +190,7 @@ pub(super) fn thread_exited_error() -> io::Error {
 
 impl Drop for Preallocator {
     fn drop(&mut self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.is_stopping.store(true, Ordering::Relaxed);
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
             // A panic in the thread has already failed the pending jobs.
@@ -197,17 +199,17 @@ impl Drop for Preallocator {
     }
 }
 
-fn run_jobs(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
+fn run_jobs(mut pool: SegmentPool, inbox: &Receiver<Job>, is_stopping: &AtomicBool) {
     while let Ok(job) = inbox.recv() {
         // A send fails only while the log is being dropped, which is harmless.
         match job {
             Job::Prepare {
                 sequence,
-                fill,
+                mode,
                 reply,
             } => {
                 let result =
-                    pool.prepare(sequence, fill, &mut || !stopping.load(Ordering::Relaxed));
+                    pool.prepare(sequence, mode, &mut || !is_stopping.load(Ordering::Relaxed));
                 let _ = reply.send(result);
             }
             Job::Retire { segments, reply } => {

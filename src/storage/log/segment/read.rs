@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::super::Record;
 use super::file::SegmentFile;
-use super::format::{LogChange, decode_change, record_bytes_at};
+use super::format::{LogChange, decode_change, peek_record_bytes};
 use super::state::State;
 use crate::base::limits;
 use crate::rt::file;
@@ -88,7 +88,7 @@ struct ReadWindow {
 }
 
 impl ReadWindow {
-    fn bytes_from(&self, sequence: u64, offset: u64) -> Option<&[u8]> {
+    fn bytes_from_offset(&self, sequence: u64, offset: u64) -> Option<&[u8]> {
         let start = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
         (self.segment_sequence == sequence).then(|| self.bytes.get(start..))?
     }
@@ -105,9 +105,9 @@ async fn read_record(
     loop {
         if let Some(bytes) = window
             .as_ref()
-            .and_then(|w| w.bytes_from(segment.sequence, offset))
+            .and_then(|w| w.bytes_from_offset(segment.sequence, offset))
         {
-            let needed = record_bytes_at(bytes);
+            let needed = peek_record_bytes(bytes);
             if needed.is_some_and(|needed| needed <= bytes.len()) {
                 let record = decode_change(bytes, segment.checksum_seed)
                     .and_then(|(change, _)| to_record(change));

@@ -1,12 +1,13 @@
 //! Segment log recovery: finds the longest valid prefix of frames, and decides whether the rest is a torn tail or
-//! corruption.
+//! corruption. A *frame* holds the records of one write; frames are numbered consecutively.
 //!
 //! An invalid frame with nothing after it is a torn write, and is truncated. If a valid frame follows, the invalid one
 //! counts as corruption when it is known to have been completely written, which is the case if:
-//! - a later frame's watermark (the last frame synced when it was written) covers it, or
-//! - the machine has not rebooted since (a kill loses nothing in the page cache).
+//! - a later frame's header says that the invalid frame had already been synced, or
+//! - the machine has not rebooted since (killing the process loses nothing from the page cache).
 //!
-//! Otherwise a machine crash lost unsynced pages but kept a later one, and the log is truncated there too.
+//! Otherwise a machine crash lost some unsynced pages but kept a later page. In that case, too, the log is truncated at
+//! the invalid frame.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -29,7 +30,7 @@ use super::index::RecordIndex;
 /// The state recovered from the directory.
 pub(super) struct RecoveredSegments {
     pub(super) index: RecordIndex,
-    /// Every segment in use, oldest first; the last one takes the next frame.
+    /// Every segment in use, oldest first; the next frame is written to the last one.
     pub(super) segments: VecDeque<Arc<SegmentFile>>,
     /// Where the next frame goes in the last segment.
     pub(super) write_offset: u64,
@@ -37,19 +38,20 @@ pub(super) struct RecoveredSegments {
     pub(super) next_segment: Option<Arc<SegmentFile>>,
     /// Sequence number of the next frame.
     pub(super) next_frame: u64,
-    pub(super) truncated: Option<TruncatedTail>,
+    pub(super) truncated_tail: Option<TruncatedTail>,
     /// After a truncation, the offset from which the last segment must be zeroed.
     pub(super) truncate_offset: u64,
     /// Segments made obsolete by a completed purge, oldest first.
     pub(super) purged_segments: Vec<Arc<SegmentFile>>,
     /// Segments after the log's end.
-    pub(super) surplus_segments: Vec<Arc<SegmentFile>>,
+    pub(super) segments_past_end: Vec<Arc<SegmentFile>>,
+    /// Files kept for reuse as segments, each with the sequence number in its name.
     pub(super) spares: Vec<(u64, PathBuf)>,
 }
 
 /// The end of the valid frames.
-struct ValidEnd {
-    /// The index into the list of segments.
+struct ValidPrefixEnd {
+    /// An index into `RecoveryScan::segments`.
     segment_index: usize,
     offset: u64,
     /// For a frame with a valid header but invalid records: (its offset, the index of its first invalid record).
@@ -61,7 +63,7 @@ struct ValidEnd {
 /// A frame found after the end of the valid prefix.
 #[derive(Clone, Copy)]
 struct LaterFrame {
-    /// The index into the list of segments.
+    /// An index into `RecoveryScan::segments`.
     segment_index: usize,
     offset: u64,
     sequence: u64,
@@ -70,7 +72,7 @@ struct LaterFrame {
 /// A summary of the frames after the valid prefix.
 struct TrailingFrames {
     first: LaterFrame,
-    /// The last frame that any of their headers reports as synced.
+    /// The highest frame sequence number that any of these frames' headers reports as synced.
     last_synced_frame: u64,
 }
 
@@ -79,7 +81,7 @@ struct RecoveryScan<'a> {
     index: RecordIndex,
     /// The sequence number that the next frame must have. In a purged log it is unknown until the first frame is read.
     expected_frame: Option<u64>,
-    /// The oldest segment that the last purge still needed.
+    /// The oldest segment that is still needed, according to the last purge record.
     oldest_needed_segment: u64,
     on_progress: &'a mut dyn FnMut(RecoveryProgress),
     scan_progress: RecoveryProgress,
@@ -110,15 +112,15 @@ pub(super) fn recover(
         segment_content: Vec::new(),
         loaded_segment: None,
     };
-    let end = scan.run()?;
+    let end = scan.replay_segments()?;
     let trailing = scan.find_trailing_frames(&end)?;
-    let truncated = scan.check_end(&end, &trailing, last_shutdown)?;
+    let truncated_tail = scan.check_end(&end, &trailing, last_shutdown)?;
     scan.check_start()?;
-    scan.finish(end, truncated, spares)
+    scan.classify_segments(end, truncated_tail, spares)
 }
 
-/// A directory's segments, oldest first, and its spare files with their numbers.
-type Listing = (Vec<Arc<SegmentFile>>, Vec<(u64, PathBuf)>);
+/// A directory's segments, oldest first, and its spare files (kept for reuse) with their sequence numbers.
+type DirectoryListing = (Vec<Arc<SegmentFile>>, Vec<(u64, PathBuf)>);
 
 /// Whether `directory` contains a segment log.
 pub(in crate::storage::log) fn exists_in(directory: &Path) -> bool {
@@ -132,7 +134,7 @@ pub(in crate::storage::log) fn exists_in(directory: &Path) -> bool {
         .is_ok_and(|mut entries| entries.any(|entry| entry.is_ok_and(is_segment)))
 }
 
-fn list_segments(directory: &Path) -> Result<Listing, Fatal> {
+fn list_segments(directory: &Path) -> Result<DirectoryListing, Fatal> {
     let read_error = |error| Fatal::io("reading the directory", directory, error);
     let mut sequences = Vec::new();
     let mut spares = Vec::new();
@@ -182,7 +184,7 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
                 header.sequence
             ),
         }),
-        Err(SegmentHeaderError::Version(version)) => Err(Fatal::Setup(format!(
+        Err(SegmentHeaderError::UnsupportedVersion(version)) => Err(Fatal::Setup(format!(
             "{} was written by a later release (format version {version}): start that release",
             path.display()
         ))),
@@ -197,7 +199,7 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
 
 impl RecoveryScan<'_> {
     /// Reads a segment into `segment_content`, unless it is already loaded.
-    fn load(&mut self, segment_index: usize) -> Result<(), Fatal> {
+    fn load_segment(&mut self, segment_index: usize) -> Result<(), Fatal> {
         if self.loaded_segment == Some(segment_index) {
             return Ok(());
         }
@@ -211,18 +213,18 @@ impl RecoveryScan<'_> {
     }
 
     /// Replays the valid frames of all segments, in order.
-    fn run(&mut self) -> Result<ValidEnd, Fatal> {
-        let mut end = ValidEnd {
+    fn replay_segments(&mut self) -> Result<ValidPrefixEnd, Fatal> {
+        let mut end = ValidPrefixEnd {
             segment_index: 0,
             offset: SEGMENT_HEADER_BYTES,
             torn_frame: None,
             has_trailing_bytes: false,
         };
         for segment_index in 0..self.segments.len() {
-            self.load(segment_index)?;
+            self.load_segment(segment_index)?;
             let found = self.replay_segment(segment_index)?;
-            // Only a segment with frames moves the end. A later one without frames was preallocated, or skipped by a
-            // rotation.
+            // Only a segment with frames advances the end of the log. A later segment without frames was only
+            // preallocated, or the writer rotated past it without using it.
             let has_frames = found.offset > SEGMENT_HEADER_BYTES;
             if segment_index == 0
                 || has_frames
@@ -237,7 +239,7 @@ impl RecoveryScan<'_> {
     }
 
     /// Replays the frames of one segment, and returns where and how they end.
-    fn replay_segment(&mut self, segment_index: usize) -> Result<ValidEnd, Fatal> {
+    fn replay_segment(&mut self, segment_index: usize) -> Result<ValidPrefixEnd, Fatal> {
         let segment = self.segments[segment_index].clone();
         let mut offset = SEGMENT_HEADER_BYTES;
         loop {
@@ -251,7 +253,7 @@ impl RecoveryScan<'_> {
                 match header.decode_changes(&self.segment_content, candidate, segment.checksum_seed)
                 {
                     Ok(changes) => {
-                        apply(
+                        apply_changes(
                             &mut self.index,
                             &mut self.oldest_needed_segment,
                             &segment,
@@ -269,7 +271,7 @@ impl RecoveryScan<'_> {
                 None => {
                     let has_trailing_bytes = !segment.header.recycled
                         && [offset, aligned].iter().any(|&o| self.is_nonzero_at(o));
-                    return Ok(ValidEnd {
+                    return Ok(ValidPrefixEnd {
                         segment_index,
                         offset,
                         torn_frame,
@@ -307,12 +309,12 @@ impl RecoveryScan<'_> {
     }
 
     /// Searches for valid frame headers after `end`.
-    fn find_trailing_frames(&mut self, end: &ValidEnd) -> Result<Option<TrailingFrames>, Fatal> {
+    fn find_trailing_frames(&mut self, end: &ValidPrefixEnd) -> Result<Option<TrailingFrames>, Fatal> {
         let finder = Finder::new(&FRAME_MAGIC);
         let after = self.expected_frame.map_or(0, |next| next.saturating_sub(1));
         let mut trailing: Option<TrailingFrames> = None;
         for segment_index in end.segment_index..self.segments.len() {
-            self.load(segment_index)?;
+            self.load_segment(segment_index)?;
             let segment = &self.segments[segment_index];
             let mut from = match segment_index == end.segment_index {
                 true => end.offset as usize,
@@ -345,7 +347,7 @@ impl RecoveryScan<'_> {
                     first: later,
                     last_synced_frame: 0,
                 });
-                trailing.last_synced_frame = trailing.last_synced_frame.max(header.watermark);
+                trailing.last_synced_frame = trailing.last_synced_frame.max(header.sync_watermark);
                 if sequence < trailing.first.sequence {
                     trailing.first = later;
                 }
@@ -357,12 +359,12 @@ impl RecoveryScan<'_> {
     /// Classifies `end` as the clean end of the log, a tail to truncate, or corruption.
     fn check_end(
         &self,
-        end: &ValidEnd,
+        end: &ValidPrefixEnd,
         trailing: &Option<TrailingFrames>,
         last_shutdown: PreviousShutdown,
     ) -> Result<Option<TruncatedTail>, Fatal> {
         let Some(segment) = self.segments.get(end.segment_index) else {
-            return match last_shutdown.clean_end {
+            return match last_shutdown.clean_shutdown_end {
                 Some(frames) if frames > 1 => Err(Fatal::Corrupt {
                     what: format!(
                         "the log was closed cleanly after frame {}, but all its segments are missing",
@@ -381,20 +383,20 @@ impl RecoveryScan<'_> {
                 return Err(Fatal::Corrupt {
                     what: format!(
                         "{}, but the later frame {} in {} at byte {} is intact",
-                        self.describe(end, frame, Some(first)),
+                        self.describe_unreadable_frame(end, frame, Some(first)),
                         first.sequence,
                         self.segments[first.segment_index].path.display(),
                         first.offset
                     ),
                 });
             }
-        } else if let Some(frames) = last_shutdown.clean_end
+        } else if let Some(frames) = last_shutdown.clean_shutdown_end
             && self.expected_frame.is_none_or(|next| next < frames)
         {
             return Err(Fatal::Corrupt {
                 what: format!(
                     "{}, but the log was closed cleanly after frame {}",
-                    self.describe(end, self.expected_frame.unwrap_or(0), None),
+                    self.describe_unreadable_frame(end, self.expected_frame.unwrap_or(0), None),
                     frames - 1
                 ),
             });
@@ -411,10 +413,10 @@ impl RecoveryScan<'_> {
     }
 
     /// Describes the location of an unreadable frame, for an error message.
-    fn describe(&self, end: &ValidEnd, frame: u64, later: Option<LaterFrame>) -> String {
+    fn describe_unreadable_frame(&self, end: &ValidPrefixEnd, frame: u64, later: Option<LaterFrame>) -> String {
         let (segment_index, offset, ordinal) = match (end.torn_frame, later) {
             (Some((offset, ordinal)), _) => (end.segment_index, offset, ordinal),
-            // A later segment has frames, but not at its start: the lost frame was its first.
+            // A later segment has frames, but none at its start, so the unreadable frame is that segment's first frame.
             (None, Some(later))
                 if later.segment_index > end.segment_index
                     && later.offset > SEGMENT_HEADER_BYTES =>
@@ -433,9 +435,9 @@ impl RecoveryScan<'_> {
         )
     }
 
-    /// The number of bytes after `end` in its segment, up to the last nonzero one. 0 for a recycled file, where old
-    /// contents cannot be told from a torn write.
-    fn truncated_bytes(&self, end: &ValidEnd) -> u64 {
+    /// The number of bytes after `end` in its segment, up to the last nonzero one. 0 for a recycled file, whose old
+    /// contents cannot be distinguished from a torn write.
+    fn truncated_bytes(&self, end: &ValidPrefixEnd) -> u64 {
         let segment = &self.segments[end.segment_index];
         if segment.header.recycled {
             return 0;
@@ -469,11 +471,11 @@ impl RecoveryScan<'_> {
         Ok(())
     }
 
-    /// Classifies the segments as live, preallocated, purged or surplus (after the end of the log).
-    fn finish(
+    /// Classifies the segments as in use, preallocated, purged, or past the end of the log.
+    fn classify_segments(
         self,
-        end: ValidEnd,
-        truncated: Option<TruncatedTail>,
+        end: ValidPrefixEnd,
+        truncated_tail: Option<TruncatedTail>,
         spares: Vec<(u64, PathBuf)>,
     ) -> Result<RecoveredSegments, Fatal> {
         let mut segments: VecDeque<_> = self.segments.into();
@@ -482,7 +484,7 @@ impl RecoveryScan<'_> {
             false => segments.drain(end.segment_index + 1..).collect(),
         };
         let mut next_segment = None;
-        if truncated.is_none() && !trailing.is_empty() {
+        if truncated_tail.is_none() && !trailing.is_empty() {
             next_segment = Some(trailing.remove(0));
         }
         let mut purged_segments = Vec::new();
@@ -501,16 +503,16 @@ impl RecoveryScan<'_> {
             write_offset: end.offset.next_multiple_of(BLOCK_BYTES as u64),
             next_segment,
             next_frame: self.expected_frame.unwrap_or(1),
-            truncated,
+            truncated_tail,
             truncate_offset: end.offset,
             purged_segments,
-            surplus_segments: trailing,
+            segments_past_end: trailing,
             spares,
         })
     }
 }
 
-fn apply(
+fn apply_changes(
     index: &mut RecordIndex,
     oldest_needed: &mut u64,
     segment: &SegmentFile,

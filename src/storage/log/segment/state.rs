@@ -1,4 +1,5 @@
-//! The state of an open segment log, and its synchronous operations.
+//! The state of an open segment log, and its non-async operations. A *frame* holds the records of one write. The *tail*
+//! is the last segment, to which frames are appended.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,7 +10,7 @@ use futures::channel::oneshot;
 
 use crate::base::limits;
 use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
-use crate::storage::log::queue::{self, Batch, Operation};
+use crate::storage::log::queue::{self, QueuedOperation, Operation};
 use crate::storage::log::shutdown_marker::ShutdownMarker;
 use crate::storage::log::space::{Priority, Throttle};
 
@@ -18,22 +19,22 @@ use super::super::fault::{self, DiskAccess, FaultHook, Poison};
 use super::super::{AppendCallback, Options, Record};
 use super::file::{Preallocation, SegmentFile};
 use super::format::{
-    self, FRAME_HEADER_BYTES, FrameEncoder, LogChange, SEGMENT_HEADER_BYTES, Splice,
+    self, FRAME_HEADER_BYTES, FrameEncoder, LogChange, SEGMENT_HEADER_BYTES, ZeroCopyPayload,
 };
 use super::index::{OFFSET_MAX, RecordIndex};
 use super::preallocator::Preallocator;
 use super::recovery::RecoveredSegments;
 
 /// Bytes that an operation takes in a frame.
-fn frame_bytes(operation: &Operation) -> u64 {
+fn operation_bytes(operation: &Operation) -> u64 {
     match operation {
-        Operation::Append(records) => records_bytes(records),
+        Operation::Append(records) => total_record_bytes(records),
         Operation::Truncate(_) => format::record_bytes(0) as u64,
-        Operation::Purge(_) => format::record_bytes(format::PURGE_BYTES) as u64,
+        Operation::Purge(_) => format::record_bytes(format::PURGE_PAYLOAD_BYTES) as u64,
     }
 }
 
-fn records_bytes(records: &[Record]) -> u64 {
+fn total_record_bytes(records: &[Record]) -> u64 {
     records
         .iter()
         .map(|record| format::record_bytes(record.payload.len()) as u64)
@@ -55,7 +56,7 @@ pub(super) type SyncWaiter = oneshot::Sender<io::Result<()>>;
 pub(super) struct State {
     pub(super) cache: LogCache,
     index: RecordIndex,
-    queue: VecDeque<Batch>,
+    queue: VecDeque<QueuedOperation>,
     /// The number of queued truncations. Until they are written, the index may hold truncated records.
     truncations_queued: usize,
     pub(super) phase: WriterPhase,
@@ -66,13 +67,14 @@ pub(super) struct State {
     write_offset: u64,
     next_segment: Option<Arc<SegmentFile>>,
     pending_preallocation: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
-    /// The number of synchronously written frames in the last segment.
-    durable_frames: u64,
+    /// The number of frames in the last segment that were synced as part of their write.
+    tail_durable_frame_count: u64,
     /// Segments with frames that were written and not synced, oldest first.
     unsynced_segments: Vec<Arc<SegmentFile>>,
 
+    /// The sequence number of the next frame.
     next_frame: u64,
-    /// The last frame known to be on disk.
+    /// The sequence number of the last frame known to be synced.
     synced_frame: u64,
     synced_index: u64,
     /// If the frame being written holds a purge: the oldest segment that is still needed after that purge.
@@ -81,7 +83,7 @@ pub(super) struct State {
     durable_oldest_segment: u64,
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
-    marker: ShutdownMarker,
+    shutdown_marker: ShutdownMarker,
     pub(super) faults: Option<FaultHook>,
     pub(super) throttle: Throttle,
 }
@@ -97,7 +99,7 @@ impl State {
     pub(super) fn new(
         directory: &Path,
         recovered: RecoveredSegments,
-        marker: ShutdownMarker,
+        shutdown_marker: ShutdownMarker,
         options: &Options,
     ) -> Self {
         let RecoveredSegments {
@@ -125,7 +127,7 @@ impl State {
             write_offset,
             next_segment,
             pending_preallocation: None,
-            durable_frames: 0,
+            tail_durable_frame_count: 0,
             unsynced_segments: Vec::new(),
             next_frame,
             synced_frame: next_frame - 1,
@@ -133,7 +135,7 @@ impl State {
             durable_oldest_segment: 0,
             sync_waiters: Vec::new(),
             buffer: AlignedBuffer::new(),
-            marker,
+            shutdown_marker,
             faults: options.faults.clone(),
             throttle: Throttle::new(directory),
         }
@@ -188,7 +190,7 @@ impl State {
             }
             Operation::Purge(through) => self.cache.purge(*through),
         }
-        self.queue.push_back(Batch {
+        self.queue.push_back(QueuedOperation {
             operation,
             sync,
             done,
@@ -201,31 +203,33 @@ impl State {
         self.write_offset
     }
 
-    /// Dequeues the batches of the next frame, up to the soft size limit. Also returns the frame's size.
-    pub(super) fn take_batches(&mut self) -> (Vec<Batch>, u64) {
+    /// Dequeues the operations for the next frame, up to the soft size limit. Also returns the frame's size.
+    pub(super) fn dequeue_for_next_frame(&mut self) -> (Vec<QueuedOperation>, u64) {
         let header_bytes = FRAME_HEADER_BYTES as u64;
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
-        let (batches, bytes) = queue::take_group(&mut self.queue, frame_bytes, bytes_max);
-        self.truncations_queued -= queue::count_truncations(&batches);
-        (batches, header_bytes + bytes)
+        let (operations, bytes) = queue::dequeue_for_next_write(&mut self.queue, operation_bytes, bytes_max);
+        self.truncations_queued -= queue::count_truncations(&operations);
+        (operations, header_bytes + bytes)
     }
 
-    /// Requeues batches that must wait. Returns whether a purge was moved ahead of them.
-    pub(super) fn requeue(&mut self, batches: Vec<Batch>) -> bool {
-        self.truncations_queued += queue::count_truncations(&batches);
-        queue::requeue(&mut self.queue, batches)
+    /// Requeues operations that must wait for disk space or a file descriptor. Returns whether a purge was moved ahead
+    /// of them.
+    pub(super) fn requeue(&mut self, operations: Vec<QueuedOperation>) -> bool {
+        self.truncations_queued += queue::count_truncations(&operations);
+        queue::requeue(&mut self.queue, operations)
     }
 
-    pub(super) fn has_queued(&self) -> bool {
+    pub(super) fn has_queued_operations(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    pub(super) fn take_queue(&mut self) -> VecDeque<Batch> {
+    pub(super) fn take_queue(&mut self) -> VecDeque<QueuedOperation> {
         self.truncations_queued = 0;
         std::mem::take(&mut self.queue)
     }
 
-    /// Whether `records`, none of which needs an fsync, can be written immediately.
+    /// Whether `records`, none of which needs an fsync, can be written immediately by the caller, without going through
+    /// the writer task's queue.
     pub(super) fn can_write_inline(
         &mut self,
         records: &[Record],
@@ -233,12 +237,12 @@ impl State {
     ) -> bool {
         if self.phase == WriterPhase::Writing
             || !self.queue.is_empty()
-            || !self.marker.admits_unsynced()
+            || !self.shutdown_marker.can_ack_unsynced()
         {
             return false;
         }
-        let bytes = FRAME_HEADER_BYTES as u64 + records_bytes(records);
-        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 || !self.throttle.admits(Priority::Data) {
+        let bytes = FRAME_HEADER_BYTES as u64 + total_record_bytes(records);
+        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 || !self.throttle.allows_write(Priority::Data) {
             return false;
         }
         self.preallocate_if_half_full(preallocator);
@@ -251,7 +255,7 @@ impl State {
         let result = self.write_records_inline(records);
         match result {
             Ok(()) => {
-                self.evict();
+                self.evict_cached_records();
                 Ok(())
             }
             Err(error) => Err(self.set_poison("writing to the log", &error)),
@@ -260,8 +264,8 @@ impl State {
 
     fn write_records_inline(&mut self, records: &[Record]) -> io::Result<()> {
         let mut buffer = std::mem::take(&mut self.buffer);
-        let splices = self.encode_records(&mut buffer, records);
-        let result = self.write_buffered(&buffer, &splices);
+        let zero_copy_payloads = self.encode_records(&mut buffer, records);
+        let result = self.write_buffered(&buffer, &zero_copy_payloads);
         self.buffer = buffer;
         result
     }
@@ -270,10 +274,10 @@ impl State {
         &mut self,
         buffer: &mut AlignedBuffer,
         records: &'r [Record],
-    ) -> Vec<Splice<'r>> {
+    ) -> Vec<ZeroCopyPayload<'r>> {
         let tail = self.tail().clone();
         let mut encoder = FrameEncoder::new(buffer, tail.checksum_seed, self.write_offset)
-            .with_splice_threshold(limits::ZERO_COPY_BYTES_MIN);
+            .with_zero_copy_threshold(limits::ZERO_COPY_BYTES_MIN);
         for record in records {
             encode_and_index(
                 &mut encoder,
@@ -285,12 +289,12 @@ impl State {
         encoder.finish(self.next_frame, self.synced_frame)
     }
 
-    /// Encodes `batches` as the next frame and updates the index. The buffer must come from [`State::take_buffer`].
-    pub(super) fn encode_batches(&mut self, buffer: &mut AlignedBuffer, batches: &[Batch]) {
+    /// Encodes `operations` as the next frame and updates the index. The buffer must come from [`State::take_buffer`].
+    pub(super) fn encode_operations(&mut self, buffer: &mut AlignedBuffer, operations: &[QueuedOperation]) {
         let tail = self.tail().clone();
         let mut encoder = FrameEncoder::new(buffer, tail.checksum_seed, self.write_offset);
-        for batch in batches {
-            match &batch.operation {
+        for queued in operations {
+            match &queued.operation {
                 Operation::Append(records) => {
                     for record in records {
                         let change = format::record_to_change(record);
@@ -330,24 +334,25 @@ impl State {
         self.buffer = buffer;
     }
 
-    /// Writes an encoded frame through the page cache, at the offset it was encoded for.
+    /// Writes an encoded frame through the page cache, at the current write offset, for which the frame must have been
+    /// encoded.
     pub(super) fn write_buffered(
         &mut self,
         frame: &[u8],
-        splices: &[Splice<'_>],
+        zero_copy_payloads: &[ZeroCopyPayload<'_>],
     ) -> io::Result<()> {
-        fault::check(&self.faults, DiskAccess::Write)?;
+        fault::run_hook(&self.faults, DiskAccess::Write)?;
         let bytes = self
             .tail()
-            .write_spliced_at(frame, splices, self.write_offset)?;
-        self.advance(bytes);
+            .write_vectored_at(frame, zero_copy_payloads, self.write_offset)?;
+        self.advance_past_frame(bytes);
         self.mark_tail_unsynced();
         Ok(())
     }
 
     /// Advances the write offset and frame number past the frame just written.
-    pub(super) fn advance(&mut self, frame_bytes: u64) {
-        self.throttle.consume(frame_bytes);
+    pub(super) fn advance_past_frame(&mut self, frame_bytes: u64) {
+        self.throttle.consume_allowance(frame_bytes);
         self.write_offset += frame_bytes;
         self.next_frame += 1;
     }
@@ -364,7 +369,7 @@ impl State {
         }
     }
 
-    pub(super) fn has_unsynced(&self) -> bool {
+    pub(super) fn has_unsynced_frames(&self) -> bool {
         !self.unsynced_segments.is_empty()
     }
 
@@ -395,9 +400,10 @@ impl State {
         self.synced_index = self.synced_index.max(point.index);
     }
 
-    /// Records that the log is durable through the frame just written, including purges.
+    /// Marks the log as durable up to and including the frame just written. If that frame holds a purge, the purged
+    /// segments may now be dropped.
     pub(super) fn finish_durable_write(&mut self) {
-        self.durable_frames += 1;
+        self.tail_durable_frame_count += 1;
         self.finish_sync(self.sync_point());
         if let Some(oldest) = self.pending_oldest_segment.take() {
             self.durable_oldest_segment = oldest;
@@ -415,7 +421,7 @@ impl State {
     }
 
     /// Evicts old records from memory once they can be read from disk.
-    pub(super) fn evict(&mut self) {
+    pub(super) fn evict_cached_records(&mut self) {
         if self.truncations_queued == 0
             && let Some(last) = self.index.last()
         {
@@ -432,7 +438,7 @@ impl State {
     }
 
     /// Removes and returns the segments that hold no live record, oldest first.
-    pub(super) fn detach_purged(&mut self) -> Vec<Arc<SegmentFile>> {
+    pub(super) fn detach_purged_segments(&mut self) -> Vec<Arc<SegmentFile>> {
         let mut dropped = Vec::new();
         while self.segments.len() > 1
             && self
@@ -462,19 +468,19 @@ impl State {
             true => tail.allocate(
                 self.write_offset,
                 end - self.write_offset,
-                priority.reserve_bytes(),
+                priority.min_free_bytes(),
             ),
             false => Ok(()),
         }
     }
 
-    /// Whether the last segment has unused bytes. Only then may an oversized frame extend it: a file that is full, even
-    /// because it was truncated externally, is never extended.
+    /// Whether the last segment has unused bytes. Only then may an oversized frame extend it. A file that ends at or
+    /// before the write offset, which may be because it was truncated externally, is not extended.
     fn tail_has_space(&self) -> bool {
         self.write_offset < self.tail().size_bytes()
     }
 
-    /// Requests the next segment once the last one is half full.
+    /// Starts preallocating the next segment once the last one is half full, and collects a finished preallocation.
     pub(super) fn preallocate_if_half_full(&mut self, preallocator: &Preallocator) {
         if let Some(receiver) = &mut self.pending_preallocation {
             match receiver.try_recv() {
@@ -497,16 +503,17 @@ impl State {
         }
     }
 
-    /// Chooses how to preallocate the next segment from the last one's rate of durable writes. Zero-filling doubles the
-    /// bytes written, but saves a file system journal commit for each durable frame.
+    /// Chooses how to preallocate the next segment, based on how often writes to the last segment were synced.
+    /// Zero-filling doubles the bytes written, but saves a file system journal commit for each durable frame.
     fn preallocation_mode(&self) -> Preallocation {
-        match self.durable_frames * limits::LOG_ZERO_FILL_BYTES_PER_SYNC_MAX > self.write_offset {
+        match self.tail_durable_frame_count * limits::LOG_ZERO_FILL_BYTES_PER_SYNC_MAX > self.write_offset {
             true => Preallocation::WriteZeros,
             false => Preallocation::Fallocate,
         }
     }
 
-    /// Returns the receiver for the next segment, requesting the segment if necessary.
+    /// Returns the channel on which the preallocator delivers the next segment. Starts the preallocation if none is
+    /// pending.
     pub(super) fn take_pending_preallocation(
         &mut self,
         preallocator: &Preallocator,
@@ -532,36 +539,38 @@ impl State {
             "segment numbers are consecutive"
         );
         self.segments.push_back(next);
-        self.durable_frames = 0;
+        self.tail_durable_frame_count = 0;
         self.write_offset = SEGMENT_HEADER_BYTES;
         true
     }
 
     /// Records in the shutdown marker that records may be acknowledged before fsync; see
-    /// [`ShutdownMarker::set_relaxed`].
+    /// [`ShutdownMarker::allow_unsynced_acks`].
     pub(super) fn allow_unsynced_acks(
         &mut self,
     ) -> Option<impl Future<Output = io::Result<()>> + use<>> {
-        self.marker.set_relaxed()
+        self.shutdown_marker.allow_unsynced_acks()
     }
 
-    pub(super) fn mark_synced(&mut self) {
-        if self.phase == WriterPhase::Idle && self.poison.is_none() && !self.has_unsynced() {
-            self.marker.report_synced();
+    /// Called once a second. If everything is synced, counts that second towards clearing the shutdown marker's flag
+    /// for unsynced records.
+    pub(super) fn tick_quiet_period_if_synced(&mut self) {
+        if self.phase == WriterPhase::Idle && self.poison.is_none() && !self.has_unsynced_frames() {
+            self.shutdown_marker.tick_quiet_period();
         }
     }
 
-    pub(super) fn mark_loss_persisted(&mut self) -> io::Result<()> {
-        self.marker.clear_lost()
+    pub(super) fn clear_loss_flag(&mut self) -> io::Result<()> {
+        self.shutdown_marker.clear_loss_flag()
     }
 
-    pub(super) fn mark_closed(&mut self) -> io::Result<()> {
-        self.marker.close(self.next_frame)
+    pub(super) fn mark_clean_shutdown(&mut self) -> io::Result<()> {
+        self.shutdown_marker.mark_clean_shutdown(self.next_frame)
     }
 }
 
-/// Adds a change to the frame and the index. Append order was validated on arrival, so the index cannot reject the
-/// change.
+/// Adds `change` to the frame and to the record index. The order of appended records was validated when they entered
+/// the cache, so the index cannot reject `change`.
 fn encode_and_index<'a>(
     encoder: &mut FrameEncoder<'_, 'a>,
     index: &mut RecordIndex,

@@ -1,12 +1,13 @@
-//! Recovery tests: torn tails, bit flips, stale frames, missing files and machine crashes.
+//! Recovery tests of the segment log, in which a *frame* holds the records of one write: torn tails, bit flips, stale
+//! frames, missing files and machine crashes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::super::tests::{
-    Random, ScratchDir, append, append_and_wait, kill, open_quietly, read_all, record,
-    small_options,
+    Random, ScratchDir, append, append_and_wait, kill, open_log, read_all, record,
+    small_log_options,
 };
 use super::super::{Backend, Log, Options, Recovery};
 use super::format::{FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -16,16 +17,16 @@ use crate::rt::file::run_test;
 type OpenResult = Result<(Rc<dyn Log>, Recovery), Fatal>;
 
 fn open(directory: &Path) -> OpenResult {
-    open_quietly(directory, Backend::Segment, small_options())
+    open_log(directory, Backend::Segment, small_log_options())
 }
 
 /// Opens the log with a different boot id.
 fn open_after_reboot(directory: &Path) -> OpenResult {
     let options = Options {
         boot_id: Some("another boot".to_owned()),
-        ..small_options()
+        ..small_log_options()
     };
-    open_quietly(directory, Backend::Segment, options)
+    open_log(directory, Backend::Segment, options)
 }
 
 fn segment_paths(directory: &Path) -> Vec<PathBuf> {
@@ -56,7 +57,7 @@ fn list_frames(path: &Path) -> Vec<(u64, u64, u64)> {
     found
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("a directory") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name");
@@ -67,7 +68,7 @@ fn copy(from: &Path, to: &Path) {
 /// Copies `directory` and applies `change` to the copy of segment `path`.
 fn modified_copy(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> ScratchDir {
     let target = ScratchDir::new("changed");
-    copy(directory, &target);
+    copy_directory(directory, &target);
     let path = target.join(path.file_name().expect("a name"));
     let mut bytes = fs::read(&path).expect("a segment");
     change(&mut bytes);
@@ -119,7 +120,7 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
                         bytes.truncate(cut as usize);
                     }
                 });
-                let (log, recovery) = open(&target).expect("a torn tail opens");
+                let (log, recovery) = open(&target).expect("a log with a torn tail opens");
                 let intact = frames
                     .iter()
                     .filter(|(offset, bytes, _)| offset + bytes <= cut);
@@ -286,7 +287,7 @@ fn a_missing_segment_fails_recovery() {
         assert!(paths.len() > 4);
         for path in &paths[..paths.len() - 2] {
             let target = ScratchDir::new("missing");
-            copy(&directory, &target);
+            copy_directory(&directory, &target);
             fs::remove_file(target.join(path.file_name().expect("a name"))).expect("removed");
             let message = expect_corrupt(open(&target));
             assert!(message.contains("missing"), "{message}");
@@ -348,7 +349,7 @@ fn a_segment_stored_as_a_payload_is_not_parsed_as_frames() {
         let target = modified_copy(&directory, &last.0, |bytes| {
             bytes[(last.1 + last.2 - 20) as usize] ^= 1;
         });
-        let (_, recovery) = open(&target).expect("a torn tail");
+        let (_, recovery) = open(&target).expect("the damaged last frame counts as a torn tail");
         assert_eq!(recovery.record_count, 8);
         assert!(
             recovery

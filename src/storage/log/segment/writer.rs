@@ -1,5 +1,6 @@
-//! The writer task: handles durable frames, syncs and the writes queued after them. Each iteration writes at most one
-//! frame.
+//! The segment log's writer task. It performs the writes that need an fsync, the explicit syncs, and all writes that
+//! are queued behind them. Each iteration writes at most one *frame*: a header and the records of one or more queued
+//! operations.
 
 use std::io;
 use std::rc::{Rc, Weak};
@@ -11,8 +12,8 @@ use crate::base::limits;
 use crate::rt::file::{self, AlignedBuffer, BLOCK_BYTES};
 use crate::rt::{self, blocking};
 use crate::storage::log::fault::{self, DiskAccess};
-use crate::storage::log::queue::{self, Batch};
-use crate::storage::log::signal::Signal;
+use crate::storage::log::queue::{self, QueuedOperation};
+use crate::storage::log::signal::WakeSignal;
 use crate::storage::log::space::{Priority, Shortage};
 
 use super::file::SegmentFile;
@@ -22,12 +23,12 @@ use super::state::WriterPhase;
 use super::{Shared, preallocator};
 
 /// Runs until the log's handle is dropped.
-pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
+pub(super) async fn run(signal: Rc<WakeSignal>, log: Weak<Shared>) {
     loop {
         // The strong reference is held only while there is work, so that dropping the handle drops the log.
         {
             let Some(shared) = log.upgrade() else { return };
-            while shared.step().await {}
+            while shared.write_or_sync_once().await {}
         }
         signal.wait().await;
     }
@@ -35,13 +36,13 @@ pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 
 impl Shared {
     /// Performs one write or sync. Returns `false` if there was no work.
-    async fn step(&self) -> bool {
+    async fn write_or_sync_once(&self) -> bool {
         if self.state.borrow().poison_error().is_some() {
-            self.fail_all();
+            self.fail_all_pending();
             return false;
         }
-        if self.state.borrow().has_queued() {
-            self.write_next().await;
+        if self.state.borrow().has_queued_operations() {
+            self.write_next_frame().await;
             return true;
         }
         if !self.state.borrow().sync_waiters.is_empty() {
@@ -51,8 +52,8 @@ impl Shared {
         false
     }
 
-    /// Fails all queued batches and sync waiters with the poison error.
-    fn fail_all(&self) {
+    /// Fails all queued operations and sync waiters with the error that poisoned the log (its first I/O failure).
+    fn fail_all_pending(&self) {
         let (queue, waiters, error) = {
             let mut state = self.state.borrow_mut();
             let Some(error) = state.poison_error() else {
@@ -61,8 +62,8 @@ impl Shared {
             let waiters = std::mem::take(&mut state.sync_waiters);
             (state.take_queue(), waiters, error)
         };
-        for batch in queue {
-            (batch.done)(Err(clone_error(&error)));
+        for queued in queue {
+            (queued.done)(Err(clone_error(&error)));
         }
         for waiter in waiters {
             // The waiter may have been dropped.
@@ -70,19 +71,19 @@ impl Shared {
         }
     }
 
-    /// Writes the next frame from the queue and completes its batches.
-    async fn write_next(&self) {
-        let (mut batches, bytes) = {
+    /// Writes the next frame from the queue and runs the completion callbacks of its operations.
+    async fn write_next_frame(&self) {
+        let (mut operations, bytes) = {
             let mut state = self.state.borrow_mut();
             state.phase = WriterPhase::Writing;
-            state.take_batches()
+            state.dequeue_for_next_frame()
         };
-        let priority = queue::lowest_priority(&batches);
+        let priority = queue::lowest_priority(&operations);
         let result = match self.reserve_space(bytes, priority).await {
-            Ok(None) => self.write_frame(&batches, bytes).await,
-            // The batches go back into the queue. If the wait fails, they fail together with the rest of the queue.
+            Ok(None) => self.write_frame(&operations, bytes).await,
+            // The operations go back into the queue. If the wait fails, they fail together with the rest of the queue.
             Ok(Some(shortage)) => {
-                self.requeue_and_wait(std::mem::take(&mut batches), shortage)
+                self.requeue_and_wait(std::mem::take(&mut operations), shortage)
                     .await
             }
             Err(error) => Err(error),
@@ -91,20 +92,20 @@ impl Shared {
             let mut state = self.state.borrow_mut();
             state.phase = WriterPhase::Idle;
             match &result {
-                Ok(()) => state.evict(),
+                Ok(()) => state.evict_cached_records(),
                 Err(error) => drop(state.set_poison("writing to the log", error)),
             }
         }
-        for batch in batches {
-            (batch.done)(match &result {
+        for queued in operations {
+            (queued.done)(match &result {
                 Ok(()) => Ok(()),
                 Err(error) => Err(clone_error(error)),
             });
         }
     }
 
-    async fn write_frame(&self, batches: &[Batch], bytes: u64) -> io::Result<()> {
-        let sync = batches.iter().any(|batch| batch.sync);
+    async fn write_frame(&self, operations: &[QueuedOperation], bytes: u64) -> io::Result<()> {
+        let sync = operations.iter().any(|queued| queued.sync);
         if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().allow_unsynced_acks())
         {
             marking.await?;
@@ -113,14 +114,14 @@ impl Shared {
         let mut buffer = self.state.borrow_mut().take_buffer();
         let direct = {
             let mut state = self.state.borrow_mut();
-            let direct = match sync && !large && !state.has_unsynced() {
+            let direct = match sync && !large && !state.has_unsynced_frames() {
                 true => state.tail().direct_fd(),
                 false => None,
             };
             if direct.is_some() {
                 state.align_to_block();
             }
-            state.encode_batches(&mut buffer, batches);
+            state.encode_operations(&mut buffer, operations);
             direct
         };
         if direct.is_some() {
@@ -128,7 +129,7 @@ impl Shared {
         }
         self.write_buffered(buffer, large).await?;
         if sync {
-            self.sync_unsynced().await?;
+            self.sync_unsynced_segments().await?;
             self.state.borrow_mut().finish_durable_write();
         }
         Ok(())
@@ -144,7 +145,7 @@ impl Shared {
                 state.faults.clone(),
             )
         };
-        fault::check(&faults, DiskAccess::WriteDurable)?;
+        fault::run_hook(&faults, DiskAccess::WriteDurable)?;
         let Some(fd) = segment.direct_fd() else {
             return Err(io::Error::other("the segment has no direct descriptor"));
         };
@@ -167,19 +168,20 @@ impl Shared {
             ));
         }
         // Inject sync faults even if the write needs no separate fsync.
-        fault::check(&faults, DiskAccess::Sync)?;
+        fault::run_hook(&faults, DiskAccess::Sync)?;
         if !write_syncs && !is_blocking {
             file::fdatasync(fd).await?;
         }
         blocking::record_latency(started.elapsed());
-        segment.record_end(offset + bytes as u64);
+        segment.update_cached_size(offset + bytes as u64);
         let mut state = self.state.borrow_mut();
-        state.advance(bytes as u64);
+        state.advance_past_frame(bytes as u64);
         state.finish_durable_write();
         Ok(())
     }
 
-    /// Writes an encoded frame through the page cache. Large frames are written off the executor.
+    /// Writes an encoded frame through the page cache. A large frame is written on a helper thread, so that it does not
+    /// block the executor.
     async fn write_buffered(&self, buffer: AlignedBuffer, large: bool) -> io::Result<()> {
         if !large {
             let mut state = self.state.borrow_mut();
@@ -195,7 +197,7 @@ impl Shared {
                 state.faults.clone(),
             )
         };
-        fault::check(&faults, DiskAccess::Write)?;
+        fault::run_hook(&faults, DiskAccess::Write)?;
         let (result, buffer) = file::blocking(move || {
             let result = segment.write_at(&buffer, offset);
             (result, buffer)
@@ -205,13 +207,14 @@ impl Shared {
         let bytes = buffer.len() as u64;
         state.return_buffer(buffer);
         result?;
-        state.advance(bytes);
+        state.advance_past_frame(bytes);
         state.mark_tail_unsynced();
         Ok(())
     }
 
-    /// Reserves space for a frame of `bytes`, waiting for a new segment if necessary, or returns the shortage. No part
-    /// of the frame has been written yet, so a shortage leaves the log intact.
+    /// Reserves space for a frame of `bytes`, waiting for a new segment if necessary. Returns a [`Shortage`] if disk
+    /// space or file descriptors are lacking. No part of the frame has been written yet, so a shortage leaves the log
+    /// intact.
     async fn reserve_space(&self, bytes: u64, priority: Priority) -> io::Result<Option<Shortage>> {
         if bytes > OFFSET_MAX - 2 * SEGMENT_HEADER_BYTES {
             return Err(io::Error::new(
@@ -219,22 +222,23 @@ impl Shared {
                 format!("a log record of {bytes} bytes is too large for a segment"),
             ));
         }
-        if !self.state.borrow().throttle.admits(priority) {
+        if !self.state.borrow().throttle.allows_write(priority) {
             return Ok(Some(Shortage::GrowthLimit));
         }
         let rotated = self.rotate_if_needed(bytes).await;
         let mut state = self.state.borrow_mut();
         let allocated = match rotated {
-            // If no segment can be created, control and purge frames extend the last one.
+            // If no segment can be created, a frame without payload data (only truncations, purges or empty records)
+            // extends the last segment instead.
             Err(error) if priority == Priority::Data || !disk::is_shortage(&error) => Err(error),
             _ => state.allocate(bytes, priority),
         };
         match allocated {
-            Err(error) if disk::is_shortage(&error) => return Ok(Some(Shortage::System(error))),
+            Err(error) if disk::is_shortage(&error) => return Ok(Some(Shortage::OsError(error))),
             allocated => allocated?,
         }
-        if priority == Priority::Data || !state.has_queued() {
-            state.throttle.resume();
+        if priority == Priority::Data || !state.has_queued_operations() {
+            state.throttle.clear_shortage();
         }
         Ok(None)
     }
@@ -257,12 +261,12 @@ impl Shared {
         }
     }
 
-    /// Requeues `batches` and sleeps until the next attempt.
-    async fn requeue_and_wait(&self, batches: Vec<Batch>, shortage: Shortage) -> io::Result<()> {
+    /// Requeues `operations` and sleeps until the next attempt.
+    async fn requeue_and_wait(&self, operations: Vec<QueuedOperation>, shortage: Shortage) -> io::Result<()> {
         let (delay, (segments, point)) = {
             let mut state = self.state.borrow_mut();
-            let is_overtaken = state.requeue(batches);
-            let delay = state.throttle.record_shortage(shortage)?;
+            let is_overtaken = state.requeue(operations);
+            let delay = state.throttle.on_shortage(shortage)?;
             if is_overtaken {
                 return Ok(());
             }
@@ -275,7 +279,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Syncs earlier writes for the sync waiters. Appends without fsync continue meanwhile.
+    /// Syncs earlier writes, and notifies the callers that requested a sync. Appends without fsync continue meanwhile.
     async fn sync_for_waiters(&self) {
         let (segments, point, waiters) = {
             let mut state = self.state.borrow_mut();
@@ -305,7 +309,7 @@ impl Shared {
         }
     }
 
-    async fn sync_unsynced(&self) -> io::Result<()> {
+    async fn sync_unsynced_segments(&self) -> io::Result<()> {
         let (segments, _) = self.state.borrow_mut().start_sync();
         self.sync_segments(&segments).await
     }
@@ -313,7 +317,7 @@ impl Shared {
     async fn sync_segments(&self, segments: &[Arc<SegmentFile>]) -> io::Result<()> {
         let faults = self.state.borrow().faults.clone();
         for segment in segments {
-            fault::check(&faults, DiskAccess::Sync)?;
+            fault::run_hook(&faults, DiskAccess::Sync)?;
             file::fdatasync(segment.buffered_fd()).await?;
         }
         Ok(())
