@@ -11,14 +11,15 @@ fn start_script(cluster: &Cluster, interpreter: &Path, name: &str) -> ChildProgr
     let mut command = timed_command(interpreter);
     command.arg(root.join("tests/it/cluster").join(name));
     for node in 0..cluster.node_count() {
-        command.arg(port(cluster, node));
+        command.arg(client_port(cluster, node));
     }
-    // `scripts/install` puts the JavaScript clients there.
+    // `scripts/install` puts the JavaScript client libraries in this directory.
     command.env("NODE_PATH", root.join("tests/it/clients/node_modules"));
     cluster.set_namespace(0, &mut command);
     ChildProgram::start(command)
 }
 
+/// Makes the script test its client once, and asserts success. Returns the script's output line.
 fn expect_client_works(script: &mut ChildProgram) -> String {
     script.send_line("");
     let line = script.read_line();
@@ -29,12 +30,12 @@ fn expect_client_works(script: &mut ChildProgram) -> String {
 /// Asserts that the client works and soon sends its commands to the leader. This may take retries: a client refreshes
 /// its topology in the background, and may ask a node that does not know the new leader yet.
 fn expect_client_finds_leader(script: &mut ChildProgram, cluster: &Cluster) {
-    eventually("the client sends to the leader", || {
-        expect_client_works(script) == format!("works {}", port(cluster, cluster.leader()))
+    eventually("the client to send its commands to the leader", || {
+        expect_client_works(script) == format!("works {}", client_port(cluster, cluster.leader()))
     });
 }
 
-fn port(cluster: &Cluster, node: usize) -> String {
+fn client_port(cluster: &Cluster, node: usize) -> String {
     let address = cluster.address(node);
     address.rsplit(':').next().unwrap_or_default().to_string()
 }
@@ -81,7 +82,7 @@ fn check_sentinel_client(interpreter: &Path, name: &str) {
     let leader = cluster.leader();
     assert_eq!(
         script.read_line(),
-        format!("ready {}", port(&cluster, leader))
+        format!("ready {}", client_port(&cluster, leader))
     );
     cluster.kill(leader);
     expect_client_finds_leader(&mut script, &cluster);
@@ -109,7 +110,7 @@ fn node_redis_finds_the_leader_by_sentinel() {
 fn replica_ports(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     let replies = ["SENTINEL REPLICAS mymaster", "CLUSTER SLOTS"].map(|line| {
         let reply = cluster.try_run(node, line);
-        reply.expect("a node that answers")
+        reply.expect("a reply from the node")
     });
     let text = |fields: &[Value], name: &str| {
         let index = fields.iter().position(|field| field.text() == name);
@@ -129,7 +130,7 @@ fn replica_ports(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
 /// Some clients wait forever for every listed node to respond, so a dead node must not be listed.
 #[test]
 fn a_dead_node_is_not_advertised_to_clients() {
-    // Keeps elections and heartbeat timeouts out of this test.
+    // A very long election timeout, so that no election or heartbeat timeout occurs during this test.
     let mut cluster = Cluster::start_three(&["--cluster-election-ms", "300000"]);
     cluster.wait_for_all(3);
     let leader = cluster.leader();
@@ -137,14 +138,14 @@ fn a_dead_node_is_not_advertised_to_clients() {
     cluster.kill(killed);
     for node in [leader, survivor] {
         eventually("the node to list only the surviving replica", || {
-            let remaining = vec![port(&cluster, survivor)];
+            let remaining = vec![client_port(&cluster, survivor)];
             replica_ports(&cluster, node) == [remaining.clone(), remaining]
         });
     }
     cluster.kill(leader);
     eventually("the leader to be reported as down", || {
         let master = cluster.try_run(survivor, "SENTINEL MASTER mymaster");
-        let master = master.expect("a node that answers");
+        let master = master.expect("a reply from the node");
         let mut flags = master.elements().iter().map(Value::text);
         flags.any(|text| text == "master,s_down,o_down")
     });

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::kit::{Cluster, Value, bulk, eventually, integer, ok, program};
 
-/// Shifts the wall clock of the process that preloads it.
+/// C source of an `LD_PRELOAD` library that shifts the wall clock by `SECONDS`.
 const CLOCK_SHIFT_SOURCE: &str = r"
 #define _GNU_SOURCE
 #include <sys/syscall.h>
@@ -41,7 +41,7 @@ fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
         // The nodes join as learners, so that the leader cannot change.
         let args = ["--join", &leader, "--join-as", "learner"];
         cluster.start_with(node, &args, Some(("LD_PRELOAD", library.to_str().unwrap())));
-        eventually("an idle follower reports its skew", || {
+        eventually("the idle follower to report its clock skew", || {
             let skew_ms = cluster.raft_field(node, "raft_clock_skew_ms").parse();
             skew_ms.is_ok_and(|skew_ms: i64| skew_ms.abs_diff(seconds * 1000) < 1000)
                 && cluster.output(node).contains("clock skew detected")

@@ -1,4 +1,4 @@
-//! Any node accepts any command.
+//! Every node of a cluster, leader or follower, accepts every command.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ fn pipelined_replies_are_in_order_on_every_node() {
         let mut cluster = Cluster::on_loopback(3, cores, &[]);
         cluster.bootstrap(3);
         for node in 0..3 {
-            // Writes, reads, and node-local commands.
+            // The pipeline mixes writes, reads, and commands that the node answers without Raft.
             let mut lines = Vec::new();
             let mut expected = Vec::new();
             for step in 0..400 {
@@ -112,7 +112,7 @@ fn every_node_serves_every_durability_and_consistency_level() {
             assert_eq!(connection.run(&set), ok(), "{set}");
             for level in ["linearizable", "stale", "bounded 10000"] {
                 let get = format!("WITH CONSISTENCY {level} GET {key}");
-                // The node that accepted a write returns it at every consistency level.
+                // A read on the node that accepted the write sees that write, at every consistency level.
                 assert_eq!(connection.run(&get), bulk(node.to_string()), "{get}");
             }
             for other in 0..3 {
@@ -179,7 +179,7 @@ fn field_ttls_streams_geo_and_hll_replicate_identically() {
         client.run(&format!("GEOADD g:{node} 13.361389 38.115556 Palermo"));
     }
     cluster.expect_equal_digests();
-    cluster.await_some("fields expire", |cluster| {
+    cluster.await_some("the hash fields to expire", |cluster| {
         let left = |node| cluster.connect(node).run(&format!("HLEN h:{node}"));
         (0..3).all(|node| left(node) == integer(1)).then_some(())
     });

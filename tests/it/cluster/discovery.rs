@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::kit::{Cluster, eventually, ok};
 
-/// A helper server in the nodes' namespace; killed when dropped.
+/// A helper server (DNS or NATS) in the nodes' network namespace; killed when dropped.
 struct Sidecar(Child);
 
 impl Sidecar {
@@ -62,12 +62,12 @@ fn expect_one_cluster(cluster: &Cluster, count: usize) {
     for node in 0..count {
         eventually("the same cluster id on every node", || id(node) == id(0));
         let voters = || cluster.raft_field(node, "raft_voters").split(',').count();
-        eventually("all are voters", || voters() == count);
+        eventually("all nodes to be voters", || voters() == count);
     }
     assert_eq!(cluster.try_run(count - 1, "SET a 1"), Some(ok()));
 }
 
-/// Writes a script that prints the nodes' current addresses, and returns its `exec:` source.
+/// Writes a script that prints the nodes' current addresses. Returns the `--discover` value that runs the script.
 fn write_discovery_script(cluster: &Cluster, path: &Path) -> String {
     let lines = cluster.peers(cluster.node_count()).replace(',', "\n");
     std::fs::write(path, format!("#!/bin/sh\ncat <<END\n{lines}\nEND\n")).unwrap();
@@ -75,20 +75,20 @@ fn write_discovery_script(cluster: &Cluster, path: &Path) -> String {
     format!("exec:{}", path.display())
 }
 
-/// More nodes than `--expect` start at once, and one is killed during the bootstrap.
+/// More nodes start at once than `--expect` asks for, and one of them is killed during the bootstrap.
 #[test]
 fn concurrent_starts_bootstrap_exactly_one_cluster() {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
     let source = write_discovery_script(&cluster, &folder.path().join("nodes"));
     start_with_discovery(&mut cluster, 0..5, &source, "3");
-    cluster.await_some("a node answers", |cluster| cluster.try_run(2, "PING"));
+    cluster.await_some("node 2 to reply to PING", |cluster| cluster.try_run(2, "PING"));
     cluster.kill(2);
     start_with_discovery(&mut cluster, 2..3, &source, "3");
     expect_one_cluster(&cluster, 5);
 }
 
-/// All nodes restart at new addresses; two of them swap theirs.
+/// All nodes restart at new addresses; two of them swap addresses with each other.
 #[test]
 fn a_cluster_survives_a_change_of_all_addresses() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);

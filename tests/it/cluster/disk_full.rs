@@ -1,11 +1,11 @@
-//! A member whose disk is full cannot apply the log, so it proxies commands: the leader executes and answers them.
+//! A member whose disk is full cannot apply the Raft log, so it proxies commands: the leader executes and answers them.
 
 use std::time::{Duration, Instant};
 
 use crate::failure::{MountedFs, is_root};
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
-/// Upper bound for a reply, on a busy machine.
+/// The longest time that a reply may take, allowing for a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Asserts that the reply is `expected` or a disk-full error. Returns whether it was `expected`.
@@ -16,7 +16,7 @@ fn expect_reply_or_misconf(cluster: &Cluster, node: usize, line: &str, expected:
     match reply {
         Value::Error(text) => {
             let is_misconf = text.starts_with("MISCONF ") && text.contains("full");
-            // A write that was in flight to the leader may be in its log.
+            // A write that was in flight to the leader may be in the leader's log, so its outcome may be unknown.
             let uncertain = line.starts_with("SET") && text.starts_with("UNCERTAIN");
             assert!(is_misconf || uncertain, "{line}: {text}");
             false
@@ -54,7 +54,7 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
     // Blocking commands cannot be proxied, because a blocked client is registered on the node that it is connected to.
     let refused = connection.run("BLPOP list 1");
     assert!(refused.is_error("MISCONF "), "{refused:?}");
-    // A write through another node aborts the WATCH.
+    // A write to the watched key through another node aborts the transaction.
     connection.run("WATCH list");
     assert_eq!(
         cluster.try_run((node + 1) % 3, "RPUSH list c"),
@@ -65,7 +65,8 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
     assert_eq!(connection.run("EXEC"), Value::Nil);
 }
 
-/// Fills the leader's disk. Another node takes over, and the full one resumes once space is freed.
+/// Fills the leader's disk. Another node becomes the leader, and the node with the full disk resumes applying the log
+/// once space is freed.
 #[test]
 fn a_member_with_a_full_disk_proxies_and_recovers() {
     if !is_root("a_member_with_a_full_disk_proxies_and_recovers") {
@@ -85,10 +86,10 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         }
         led.then_some(())
     };
-    cluster.await_some("node 0 leads", |_| made_leader());
+    cluster.await_some("node 0 to become the leader", |_| made_leader());
     assert_eq!(cluster.try_run(0, "SET before 1"), Some(ok()));
 
-    // Only the log's preallocated space remains.
+    // Fill the disk, so that the log can write only into space that it has preallocated.
     let junk = disk.mount_point().join("junk");
     drop(std::fs::write(&junk, vec![1; 48 << 20]));
     let value = "x".repeat(100_000);
@@ -121,7 +122,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         });
     };
     expect_served();
-    // Write more log entries than the full node can buffer in memory.
+    // Write more log entries than the node with the full disk can buffer in memory.
     for number in 0..100 {
         let line = format!("SET load:{} {value}", number % 10);
         assert_eq!(

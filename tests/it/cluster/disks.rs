@@ -24,15 +24,16 @@ fn move_log(cluster: &mut Cluster, node: usize, volume: &Volume) {
 }
 
 fn make_leader(cluster: &Cluster, node: usize) {
-    cluster.await_some("the transfer", |cluster| {
+    cluster.await_some("the leadership transfer", |cluster| {
         let (leader, id) = (cluster.leader(), cluster.raft_field(node, "raft_node_id"));
         cluster.try_run(leader, &format!("RAFT TRANSFER {id}"));
         (leader == node).then_some(())
     });
 }
 
-/// Waits until the leader has stopped appending digest entries, which follow a write and make the replicas compare
-/// their data. Only one entry is in flight at a time, so a write would queue behind a digest entry that cannot commit.
+/// Waits until the leader has stopped appending digest entries: log entries that follow a write and make the replicas
+/// compare checksums of their data. Only one log entry is in flight at a time, so a write would queue behind a digest
+/// entry that cannot commit.
 fn await_idle_log(cluster: &Cluster, leader: usize) {
     cluster.await_some("an idle log", |cluster| {
         let last = cluster.raft_number(leader, "raft_last_index");
@@ -41,8 +42,8 @@ fn await_idle_log(cluster: &Cluster, leader: usize) {
     });
 }
 
-/// Both followers receive an entry that their logs cannot write, and then start an election. Their responses still
-/// reach the old leader, and must not acknowledge the entry.
+/// Both followers receive a log entry that they cannot write to disk, and then start an election. Their responses still
+/// reach the old leader, and must not acknowledge the entry. `degrade` fills or freezes the followers' disk.
 fn expect_pending_appends_unacknowledged(backend: &str, degrade: fn(&Volume)) {
     let args = [&SMALL_LOG[2..], &["--log-backend", backend]].concat();
     let mut cluster = Cluster::on_loopback(3, 1, &args);
@@ -53,8 +54,9 @@ fn expect_pending_appends_unacknowledged(backend: &str, degrade: fn(&Volume)) {
     (1..3).for_each(|node| move_log(&mut cluster, node, &volume));
     cluster.wait_for_all(3);
     make_leader(&cluster, 0);
-    // A write at durability `low` sets a flag in each log's shutdown marker file. The flag is cleared seconds later,
-    // often when the disk is already degraded.
+    // A write at durability `low` sets a flag in each log's shutdown marker file, to record that unsynced entries may
+    // have been acknowledged. Clearing the flag is another disk write, seconds later, often when the disk is already
+    // degraded.
     cluster.await_some("a write at durability low", |cluster| {
         (cluster.try_run(0, "WITH DURABILITY low SET low 1")? == ok()).then_some(())
     });
@@ -62,10 +64,10 @@ fn expect_pending_appends_unacknowledged(backend: &str, degrade: fn(&Volume)) {
     await_idle_log(&cluster, 0);
     degrade(&volume);
     let mut client = cluster.endpoint(0).open(TEST_TIMEOUT).unwrap();
-    // Larger than a segment, so that no preallocated space can hold it.
+    // The value is larger than a log segment, so that no preallocated space can hold it.
     let value = "x".repeat(1_100_000);
     client.send(&command(&["SET", "key", &value])).unwrap();
-    cluster.await_some("the followers' appends to wait", |cluster| {
+    cluster.await_some("the followers' log appends to block on the disk", |cluster| {
         let is_waiting = |output: String| {
             output.contains("disk full: the log is waiting") || output.contains("disk stalled")
         };
@@ -89,17 +91,17 @@ fn expect_pending_appends_unacknowledged(backend: &str, degrade: fn(&Volume)) {
 }
 
 #[test]
-fn full_segment_logs_acknowledge_nothing_across_an_election() {
+fn segment_logs_on_a_full_disk_acknowledge_no_unwritten_entry_across_an_election() {
     expect_pending_appends_unacknowledged("segment", Volume::fill);
 }
 
 #[test]
-fn stalled_fjall_logs_acknowledge_nothing_across_an_election() {
+fn fjall_logs_on_a_stalled_disk_acknowledge_no_unwritten_entry_across_an_election() {
     expect_pending_appends_unacknowledged("fjall", Volume::freeze);
 }
 
 #[test]
-fn a_node_with_a_full_disk_votes_serves_and_stops() {
+fn a_node_with_a_full_disk_can_still_vote_serve_writes_and_shut_down() {
     let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[2..]).with_cores(&[1, 1, 3]);
     let Some(volume) = Volume::mount(64) else {
         return;
@@ -107,7 +109,7 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
     cluster.set_directory(2, &volume.path().join("data"));
     cluster.bootstrap(3);
     volume.fill();
-    // Cause more votes than fit into the last allocated disk block of the vote store.
+    // Make the node persist more Raft votes than fit into the disk block that is already allocated for them.
     for round in 0..40 {
         make_leader(&cluster, round % 2);
     }
@@ -123,7 +125,7 @@ fn a_node_with_a_full_disk_votes_serves_and_stops() {
     });
     for leader in [0, 1] {
         make_leader(&cluster, leader);
-        cluster.await_some("a write through the full node", |cluster| {
+        cluster.await_some("a write through the node with the full disk", |cluster| {
             (cluster.try_run(2, &format!("SET key {leader}"))? == ok()).then_some(())
         });
     }

@@ -4,7 +4,7 @@ use crate::kit::{Cluster, Value, bulk, ok};
 
 const PLAINTEXT_MARKER: &str = "nobody-else-is-to-read-this";
 
-/// A running cluster of three nodes in separate namespaces.
+/// Starts a cluster of three nodes in separate network namespaces.
 fn start_cluster(args: &[&str]) -> Option<Cluster> {
     let mut cluster = Cluster::with_network(3, 1, args)?;
     cluster.bootstrap(3);
@@ -12,7 +12,7 @@ fn start_cluster(args: &[&str]) -> Option<Cluster> {
 }
 
 /// The number of packets between nodes that contain, in plaintext, a value written through a follower.
-fn plaintext_packets(cluster: &Cluster) -> usize {
+fn count_plaintext_packets(cluster: &Cluster) -> usize {
     cluster.network().sniff_for(PLAINTEXT_MARKER);
     let follower = cluster.follower();
     for number in 0..10 {
@@ -36,9 +36,9 @@ fn cluster_secret_encrypts_peer_traffic() {
     let Some(cluster) = start_cluster(&open) else {
         return;
     };
-    assert!(plaintext_packets(&cluster) > 0, "the sniffer saw nothing");
-    let cluster = start_cluster(&[]).expect("as before");
-    assert_eq!(plaintext_packets(&cluster), 0);
+    assert!(count_plaintext_packets(&cluster) > 0, "the sniffer saw nothing");
+    let cluster = start_cluster(&[]).expect("network namespaces are still available");
+    assert_eq!(count_plaintext_packets(&cluster), 0);
 }
 
 fn set_secrets(cluster: &Cluster, node: usize, secret: &str, old: &str) {
@@ -54,7 +54,7 @@ fn set_secrets(cluster: &Cluster, node: usize, secret: &str, old: &str) {
 }
 
 #[test]
-fn the_secret_is_rotated_node_by_node() {
+fn the_cluster_secret_can_be_rotated_node_by_node() {
     let Some(mut cluster) = Cluster::with_network(4, 1, &[]) else {
         return;
     };

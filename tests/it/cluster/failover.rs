@@ -1,4 +1,4 @@
-//! Writes continue when the leader dies. `perf/failover` measures how soon.
+//! Writes continue when the leader dies. `perf/failover` measures how long they are interrupted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn write_until_stopped(
             Some(Ok(reply)) if reply == ok() => {
                 acknowledged.fetch_add(1, Ordering::SeqCst);
             }
-            // Refused or uncertain: retry.
+            // The write was rejected, or its outcome is unknown. Keep the connection and send the next write.
             Some(Ok(_)) => {}
             _ => connection = None,
         }
@@ -43,13 +43,13 @@ fn write_until_stopped(
 /// Waits for 50 more acknowledgements, so that some of them are for writes that were sent after this call.
 pub(super) fn await_writes(acknowledged: &AtomicU64) {
     let wanted = acknowledged.load(Ordering::SeqCst) + 50;
-    eventually("more writes", || {
+    eventually("more acknowledged writes", || {
         acknowledged.load(Ordering::SeqCst) >= wanted
     });
 }
 
 #[test]
-fn a_dead_leader_is_replaced() {
+fn writes_continue_on_the_surviving_nodes_after_the_leader_is_killed() {
     let mut cluster = Cluster::start_three(&[]);
     for _ in 0..3 {
         let leader = cluster.leader();

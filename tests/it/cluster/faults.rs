@@ -1,4 +1,5 @@
-//! Records client histories under injected faults, and checks them.
+//! Records client histories under injected faults, and checks them for linearizability, strict serializability and lost
+//! writes.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use crate::kit::{Cluster, SMALL_LOG, SeededRng, seed_from_env};
 use crate::node::order::key::KeyModel;
 use crate::node::order::transaction::{Recorder, expect_valid};
 
-/// Sets the seed, to repeat a run as far as timing allows.
+/// The environment variable that sets the random seed, to repeat a test run as far as timing allows.
 const SEED_VARIABLE: &str = "QUORATE_FAULTS_SEED";
 
 /// The longest time for which a cluster with a quorum may be without a leader. Far above the usual time, to allow for a
@@ -27,6 +28,7 @@ const DISK_KIB: usize = 64 * 1024;
 
 /// The histories that the clients recorded.
 struct Histories {
+    /// Single-key operations, to be checked for linearizability.
     registers: Vec<porcupine_rs::Operation<KeyModel>>,
     /// Transactions that append to lists and read them.
     appends: Recorder,
@@ -34,7 +36,9 @@ struct Histories {
     strings: Recorder,
     /// For each client of the `appends` workload, the appends to its own list.
     append_histories: Vec<AppendHistory>,
+    /// The pushes and pops of each job queue client.
     queues: Vec<QueueHistory>,
+    /// The times at which writes were acknowledged.
     ack_times_us: Vec<i64>,
 }
 
@@ -131,8 +135,8 @@ fn record_histories<'run>(
     histories
 }
 
-/// The longest time without an acknowledged write although there was a quorum, and the faults that were active during
-/// that time.
+/// The longest interval without an acknowledged write while a quorum existed, and the faults that were active during
+/// that interval.
 fn leaderless_ms_max(
     acknowledged_us: &mut [i64],
     injected: &[(Fault, i64, i64)],
@@ -193,7 +197,7 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
     assert!(lost <= in_doubt, "jobs are missing");
     assert!(leaderless_ms < LEADERLESS_MS_MAX);
     let started = Instant::now();
-    registers::check(&histories.registers);
+    registers::check_linearizability(&histories.registers);
     let keys = started.elapsed();
     expect_valid(&histories.appends.into_events(), Workload::ListAppend);
     let lists = started.elapsed() - keys;
@@ -230,7 +234,8 @@ fn run_with_faults(
     check_histories(name, &nemesis, histories);
 }
 
-/// Repeats the `Fault` that `QUORATE_FAULT` names (default `MuteLeader`), each time for `QUORATE_FAULT_MS`.
+/// Repeats the `Fault` that `QUORATE_FAULT` names (default `MuteLeader`), each time for `QUORATE_FAULT_MS`
+/// milliseconds.
 #[test]
 #[ignore = "for debugging one kind of fault"]
 fn histories_are_valid_under_one_chosen_fault() {
@@ -243,7 +248,7 @@ fn histories_are_valid_under_one_chosen_fault() {
     };
     let hold_ms = std::env::var("QUORATE_FAULT_MS").ok();
     let hold_ms = hold_ms.and_then(|ms| ms.parse().ok()).unwrap_or(3000);
-    run_with_faults("one kind", cluster, None, |nemesis| {
+    run_with_faults("one chosen fault", cluster, None, |nemesis| {
         for _ in 0..6 {
             nemesis.run_fault(fault, Duration::from_millis(hold_ms));
         }
@@ -253,7 +258,7 @@ fn histories_are_valid_under_one_chosen_fault() {
 #[test]
 fn histories_are_valid_under_process_kills_and_pauses() {
     run_with_faults(
-        "processes",
+        "process faults",
         Cluster::on_loopback(3, 1, &SMALL_LOG),
         None,
         |nemesis| {
@@ -271,7 +276,7 @@ fn histories_are_valid_under_network_faults() {
     let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
         return;
     };
-    run_with_faults("networks", cluster, None, |nemesis| {
+    run_with_faults("network faults", cluster, None, |nemesis| {
         for fault in NETWORK_FAULTS {
             nemesis.run_fault(fault, Duration::from_millis(2500));
         }
@@ -315,7 +320,7 @@ fn histories_are_valid_when_a_disk_fills() {
         Some(&disk),
         |nemesis| {
             nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
-            // Repeat with that node as the leader.
+            // Repeat the fault with node 2, which has the small disk, as the leader.
             let id = nemesis.cluster.raft_field(2, "raft_node_id");
             let reply = nemesis
                 .cluster
@@ -327,7 +332,7 @@ fn histories_are_valid_when_a_disk_fills() {
     );
 }
 
-/// Random faults for ten minutes; `scripts/test --long`.
+/// Injects random faults for ten minutes. Run by `scripts/test --long`.
 #[test]
 #[ignore = "takes ten minutes"]
 fn histories_are_valid_under_random_faults() {

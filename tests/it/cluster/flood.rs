@@ -7,16 +7,17 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, PEER_OFFSET, ok};
 
-/// Concurrent connections to each node.
-const CONNECTIONS: usize = 250;
+/// The number of connections that the flood keeps open to each node.
+const CONNECTIONS_PER_NODE: usize = 250;
 
-/// Far above the time of a normal failover, and far below that of a failover which the flood delays.
+/// The longest time that a failover may take. It is far above the time of a normal failover, and far below that of a
+/// failover which the flood delays.
 const FAILOVER_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// Keeps `CONNECTIONS` silent connections open, and reopens those that the node drops.
+/// Keeps `CONNECTIONS_PER_NODE` connections open without sending anything, and reopens those that the node drops.
 fn flood(port: &NodeEndpoint, attempts: &AtomicU64, stopping: &AtomicBool) {
     let mut connections: Vec<Option<TcpStream>> = Vec::new();
-    connections.resize_with(CONNECTIONS, || None);
+    connections.resize_with(CONNECTIONS_PER_NODE, || None);
     let is_open = |stream: &mut TcpStream| {
         let read = stream.read(&mut [0; 16]);
         read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
@@ -76,7 +77,7 @@ fn a_connection_flood_does_not_delay_failover() {
     });
     let attempts = attempts.into_inner();
     eprintln!("failover took {elapsed:?}, during {attempts} connection attempts");
-    assert!(attempts > 3 * CONNECTIONS as u64);
+    assert!(attempts > 3 * CONNECTIONS_PER_NODE as u64);
     assert!(elapsed < FAILOVER_TIME_MAX, "{elapsed:?}");
     let dropped = (0..3).map(|node| cluster.raft_number(node, "raft_strangers_dropped"));
     assert!(dropped.sum::<u64>() > 0);

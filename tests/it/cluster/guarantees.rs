@@ -1,12 +1,13 @@
-//! Replication guarantees on three nodes: digests, expiry, read leases, `durability all`, WAIT and WAITAOF.
+//! Replication guarantees on three nodes: digests (checksums by which the replicas compare their data), key expiry,
+//! read leases, durability level `all`, WAIT and WAITAOF.
 
 use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, Connection, Value, bulk, command, encode, eventually, integer, ok};
 
-/// An upper bound for any wait. It is far above the requested timeouts, to allow for a loaded machine, but low enough
-/// to detect an endless wait.
-const WAIT_MAX: Duration = Duration::from_secs(20);
+/// The longest time that a command with a timeout may take. It is far above the requested timeouts, to allow for a
+/// loaded machine, but low enough to detect an endless wait.
+const REPLY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Starts three nodes: one with one shard, one with two shards, and one with three shards plus a dedicated Raft core.
 fn start_cluster() -> Cluster {
@@ -25,8 +26,8 @@ fn leader_and_followers(cluster: &Cluster) -> (usize, [usize; 2]) {
     (leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// The fields of `RAFT DIGEST`: the state, the last log index at which the replicas' digests agreed, and the
-/// description of a mismatch (empty if there is none).
+/// The fields of `RAFT DIGEST`: the status (such as `ok` or `alarm`), the last log index at which the replicas' digests
+/// agreed, and the description of a mismatch (empty if there is none).
 fn digest_report(connection: &mut Connection) -> (String, i64, String) {
     let report = connection.run("RAFT DIGEST");
     let report = report.elements();
@@ -90,7 +91,7 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
     // Corrupts a key on the single-shard node, whichever role it has.
     assert_eq!(connections[0].run("DEBUG SPOIL key:1:5"), ok());
     let mut round = 4;
-    eventually("an alarm on every node", || {
+    eventually("a digest mismatch alarm on every node", || {
         send_mixed_writes(&cluster, round);
         round += 1;
         connections
@@ -100,7 +101,7 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
     for connection in &mut connections {
         let (_, _, mismatch) = digest_report(connection);
         assert!(mismatch.starts_with("at index "), "{mismatch}");
-        // A node whose digest had not arrived yet is not listed.
+        // The mismatch description omits nodes whose digests had not arrived when the mismatch was detected.
         let is_named = |node: &usize| mismatch.contains(&cluster.address(*node));
         let named = (0..3).filter(is_named).count();
         assert!(is_named(&0) && named >= 2, "{mismatch}");
@@ -111,7 +112,7 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
 }
 
 #[test]
-fn only_the_leader_proposes_expiry() {
+fn only_the_leader_proposes_the_deletion_of_expired_keys() {
     let cluster = start_cluster();
     let (leader, followers) = leader_and_followers(&cluster);
     let mut connections = connect_all(&cluster);
@@ -164,7 +165,7 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
             followers.iter().for_each(|node| cluster.resume(*node));
             let (leader, others) = leader_and_followers(&cluster);
             (connection, followers) = (cluster.connect(leader), others);
-            eventually("reads again", || connection.run("GET key") == value);
+            eventually("the new leader to serve reads", || connection.run("GET key") == value);
         }
         in_time
     });
@@ -188,9 +189,9 @@ fn await_writes_succeed(connections: &mut [Connection]) {
 }
 
 /// While a voter is paused, sends a write at durability `all` through each of `nodes`. Returns whether these writes
-/// waited while later ones completed. Returns false if the machine stalled for so long that the voter was already known
-/// to be down, or that the writes had timed out.
-fn later_writes_overtake(
+/// waited while later writes at the default durability completed. Returns false if the machine stalled for so long that
+/// the voter was already known to be down, or that the writes had timed out.
+fn later_writes_overtake_durability_all_writes(
     cluster: &Cluster,
     connections: &mut [Connection],
     nodes: [usize; 2],
@@ -208,7 +209,7 @@ fn later_writes_overtake(
     }
     for node in nodes {
         let reply = connections[node].reply().expect("a reply");
-        assert!(started.elapsed() < WAIT_MAX, "{reply:?}");
+        assert!(started.elapsed() < REPLY_TIME_MAX, "{reply:?}");
         let waited = reply.is_error("UNCERTAIN the write is committed on a quorum");
         assert!(waited || reply.is_error("NOREPLICAS"), "{reply:?}");
         overtaken &= waited;
@@ -225,7 +226,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
     for (node, connection) in connections.iter_mut().enumerate() {
         assert_eq!(connection.run("CLIENT DURABILITY all"), ok());
         assert_eq!(connection.run("SET key all"), ok(), "through node {node}");
-        // With mixed levels in one pipeline, each reply still matches its request.
+        // With mixed durability levels in one pipeline, each reply still matches its request.
         let lines = [
             "SET key 1",
             "WITH DURABILITY high INCR key",
@@ -244,7 +245,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         "writes at durability all are in flight while the voter is paused",
         || {
             cluster.pause(paused);
-            let overtaken = later_writes_overtake(&cluster, &mut connections, [leader, other]);
+            let overtaken = later_writes_overtake_durability_all_writes(&cluster, &mut connections, [leader, other]);
             if !overtaken {
                 cluster.resume(paused);
                 await_writes_succeed(&mut connections);
@@ -253,7 +254,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         },
     );
     for node in [leader, other] {
-        eventually("a definite error", || {
+        eventually("writes to be rejected with NOREPLICAS", || {
             connections[node].run("INCR key").is_error("NOREPLICAS")
         });
         let before = connections[node].run("GET key");
@@ -270,7 +271,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
             connections[node].run("WITH DURABILITY high SET lower 1"),
             ok()
         );
-        // Reads in the pipeline of a refused write are answered.
+        // A read that is pipelined after a rejected write is still answered.
         let replies = connections[node].pipeline(&["INCR key", "GET key"]);
         let replies = replies.expect("replies");
         assert!(replies[0].is_error("NOREPLICAS"), "{replies:?}");
@@ -304,7 +305,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
         assert_eq!(connection.run("SET key 2"), ok());
         assert_eq!(connection.run("WAIT 1 0"), Value::Int(1));
         assert_eq!(connection.run("WAITAOF 1 1 0"), acks(1, 1));
-        // An endless WAIT does not block other clients, and is dropped when its client disconnects.
+        // A WAIT without a timeout does not block other clients, and is dropped when its client disconnects.
         let mut waiting = cluster.connect(node);
         assert_eq!(waiting.run("SET key 2"), ok());
         waiting.send(&command(&["WAIT", "2", "0"])).expect("sent");
@@ -325,7 +326,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
                 elapsed >= Duration::from_millis(400),
                 "{line}: after {elapsed:?}"
             );
-            assert!(elapsed < WAIT_MAX, "{line}: after {elapsed:?}");
+            assert!(elapsed < REPLY_TIME_MAX, "{line}: after {elapsed:?}");
         }
     }
     // A WAIT without a timeout returns when the node resumes.

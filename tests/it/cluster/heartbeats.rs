@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, encode, ok};
 
-/// The number of connections to each node.
-const CONNECTIONS: usize = 8;
+const CONNECTIONS_PER_NODE: usize = 8;
 /// The number of requests in flight on each connection.
 const PIPELINE_DEPTH: usize = 16;
 
 /// The amount of data that is written first, which makes every checkpoint at least this large.
-const DATA_BYTES: usize = 32 << 20;
+const INITIAL_DATA_BYTES: usize = 32 << 20;
 const VALUE_BYTES: usize = 16 * 1024;
 
 /// Sends pipelines as fast as the node replies, until `stopping` is set.
@@ -55,7 +54,7 @@ impl Drop for StopOnDrop<'_> {
 fn populate(cluster: &Cluster, node: usize) {
     let value = "y".repeat(VALUE_BYTES);
     let mut connection = cluster.connect(node);
-    for round in 0..DATA_BYTES / VALUE_BYTES / PIPELINE_DEPTH {
+    for round in 0..INITIAL_DATA_BYTES / VALUE_BYTES / PIPELINE_DEPTH {
         let mut bytes = Vec::new();
         for step in 0..PIPELINE_DEPTH {
             encode(
@@ -84,7 +83,7 @@ fn expect_stable_term(duration: Duration) {
     let (mut rejoined, mut checkpoints) = (0, 0);
     std::thread::scope(|scope| {
         for node in (0..3).filter(|node| *node != follower) {
-            for number in 0..CONNECTIONS {
+            for number in 0..CONNECTIONS_PER_NODE {
                 let endpoint = cluster.endpoint(node);
                 let (done, stopping) = (&done, &stopping);
                 scope.spawn(move || generate_load(endpoint, node * 100 + number, done, stopping));
@@ -132,6 +131,6 @@ fn full_load_causes_no_election() {
 
 #[test]
 #[ignore = "takes five minutes"]
-fn full_load_causes_no_election_at_length() {
+fn five_minutes_of_full_load_cause_no_election() {
     expect_stable_term(Duration::from_secs(300));
 }

@@ -6,30 +6,30 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, Value, eventually, field, ok};
 
-/// The number of writes made while a node is down. They exceed the limits of its apply backlog several times, both in
-/// entries and in bytes.
-const WRITES: usize = 400;
+/// The number of writes made while a node is down. They exceed, several times over, the number of log entries and of
+/// bytes that the node may queue for applying.
+const MISSED_WRITES: usize = 400;
 const PADDING_BYTES: usize = 45_000;
 
 /// A script that takes some milliseconds to apply. Lua is optimized in every build, so catching up takes equally long
 /// in debug and release builds.
-const SLOW_SET: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
+const SLOW_SET_SCRIPT: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
 
-/// Upper bound for a reply, on a busy machine.
+/// The longest time that a reply may take, allowing for a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a node may catch up before it reports that it is loading.
-const LOADING_AFTER: Duration = Duration::from_millis(500);
+const LOADING_REPORT_DELAY: Duration = Duration::from_millis(500);
 
 const READY_LOG_LINE: &str = "ready to accept connections";
 
 fn write_backlog(cluster: &Cluster, node: usize) {
     let mut connection = cluster.connect(node);
     let padding = "x".repeat(PADDING_BYTES);
-    for write in 0..WRITES {
-        let words = ["EVAL", SLOW_SET, "1", "key", &write.to_string(), &padding];
+    for write in 0..MISSED_WRITES {
+        let words = ["EVAL", SLOW_SET_SCRIPT, "1", "key", &write.to_string(), &padding];
         let done = || connection.call(&words).expect("a reply") == ok();
-        // A busy machine may lose its leader.
+        // Retry: on a busy machine, the cluster may briefly have no leader.
         eventually("the key is written", done);
     }
 }
@@ -60,7 +60,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
     let mut refused = 0;
     let begun = Instant::now();
     loop {
-        // If the node logged that it is ready before the request, it must serve it.
+        // If the node logged that it is ready before the request was sent, it must serve the request.
         let ready = cluster.output(lagging).contains(READY_LOG_LINE);
         let started = Instant::now();
         let reply = cluster.try_run(lagging, "GET key");
@@ -73,7 +73,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
                 refused += 1;
             }
             Some(value) => {
-                assert_eq!(value.text(), (WRITES - 1).to_string());
+                assert_eq!(value.text(), (MISSED_WRITES - 1).to_string());
                 if ready {
                     assert_eq!(flag, "0");
                     break;
@@ -82,7 +82,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
             // The node's port is not open yet.
             None => {}
         }
-        assert!(begun.elapsed() < Duration::from_secs(120), "never ready");
+        assert!(begun.elapsed() < Duration::from_secs(120), "the node never became ready");
     }
     is_ready.store(true, Ordering::SeqCst);
     let (loading, longest) = loading.join().expect("the polling thread does not panic");
@@ -91,8 +91,9 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
         "ready after {:?}: {refused} refused, {loading} times loading",
         begun.elapsed()
     );
-    // If all entries arrived at once, the node replies only after applying them, and is then ready.
-    assert!(loading > 0 || longest > LOADING_AFTER, "{output}");
+    // If all log entries arrived at once, the node replies to INFO only after applying them. Then no reply shows
+    // `loading:1`, but one reply is slow.
+    assert!(loading > 0 || longest > LOADING_REPORT_DELAY, "{output}");
     assert!(
         output.contains("catching up: applied log entry "),
         "{output}"

@@ -1,22 +1,22 @@
-//! Values that are far larger than ordinary messages between nodes.
+//! Replication of values that are far larger than ordinary messages between nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, Value, bulk, encode, ok};
 
-/// Enough for a 512 MiB value on a busy machine.
+/// Long enough to replicate a 512 MiB value on a busy machine.
 const LARGE_VALUE_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Writes and reads a small value until `stopping` is set. Returns the number of rounds and the longest latency.
-fn run_small_traffic(
+fn send_small_requests(
     endpoint: &NodeEndpoint,
     name: &str,
     stopping: &AtomicBool,
 ) -> (u64, Duration) {
     let mut connection = endpoint
         .open(LARGE_VALUE_TIMEOUT)
-        .expect("a node that serves");
+        .expect("a connection to the node");
     let mut longest = Duration::ZERO;
     let mut count = 0;
     while !stopping.load(Ordering::SeqCst) {
@@ -32,8 +32,8 @@ fn run_small_traffic(
 }
 
 /// Sets a value of `bytes` bytes through the leader and then through a follower, while clients of all nodes send small
-/// requests. Asserts that no election happens and every node has the value. `election_ms` is shorter than the whole
-/// transfer.
+/// requests. Asserts that no election happens and every node has the value. The election timeout, `election_ms`, is
+/// shorter than the time that replicating the value takes.
 fn replicate_large_value(bytes: usize, election_ms: &str) {
     let cluster = Cluster::start_three(&["--cluster-election-ms", election_ms]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -44,7 +44,7 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
             .map(|node| {
                 let (endpoint, stopping) = (cluster.endpoint(node), &stopping);
                 scope
-                    .spawn(move || run_small_traffic(&endpoint, &format!("small:{node}"), stopping))
+                    .spawn(move || send_small_requests(&endpoint, &format!("small:{node}"), stopping))
             })
             .collect();
         let set = || {

@@ -71,7 +71,7 @@ fn bootstrap_waits_for_all_expected_nodes() {
 }
 
 #[test]
-fn two_of_three_bootstrap_and_the_third_joins_later() {
+fn two_of_three_nodes_bootstrap_and_the_third_joins_later() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
@@ -88,7 +88,7 @@ fn two_of_three_bootstrap_and_the_third_joins_later() {
 #[test]
 fn a_node_joins_and_becomes_a_voter() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
-    // A single node is a cluster that others join.
+    // A node started without cluster flags is a cluster of one, which other nodes can join.
     cluster.start(0, &[]);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     for node in 1..4 {
@@ -99,7 +99,7 @@ fn a_node_joins_and_becomes_a_voter() {
     }
     expect_voters(&cluster, &[0, 1, 2, 3]);
     assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
-    // The new voters count: three of four are a quorum without the first node.
+    // The new nodes count towards the quorum: three of the four voters elect a leader without the first node.
     cluster.kill(0);
     let survivor = cluster.leader();
     assert_eq!(cluster.connect(survivor).run("SET a 2"), ok());
@@ -142,8 +142,8 @@ fn a_node_rejoins_at_another_port() {
         cluster.await_some("the new address is known", |cluster| {
             let slots = format!("{:?}", cluster.try_run(other, "RAFT PEERS"));
             let (old, new) = (
-                slots.contains(&debug_bytes(&before)),
-                slots.contains(&debug_bytes(&after)),
+                slots.contains(&address_in_debug_format(&before)),
+                slots.contains(&address_in_debug_format(&after)),
             );
             (new && !old).then_some(())
         });
@@ -152,13 +152,13 @@ fn a_node_rejoins_at_another_port() {
 }
 
 /// An address as it appears in the `Debug` output of a bulk reply.
-fn debug_bytes(address: &str) -> String {
+fn address_in_debug_format(address: &str) -> String {
     let bytes: Vec<String> = address.bytes().map(|byte| byte.to_string()).collect();
     bytes.join(", ")
 }
 
 #[test]
-fn a_wiped_node_joins_as_a_new_one() {
+fn a_wiped_node_rejoins_with_a_new_node_id() {
     let mut cluster = Cluster::start_three(&[]);
     let node = cluster.follower();
     let before = node_id(&cluster, node);
@@ -181,7 +181,7 @@ fn a_wiped_node_joins_as_a_new_one() {
     for other in 0..3 {
         assert!(!listed_ids(&cluster, other, "raft_voters").contains(&before));
     }
-    // Sender and receiver both count the checkpoint transfer.
+    // The sender and the receiver both count the checkpoint transfer in `INFO raft`.
     assert_ne!(cluster.raft_field(leader, "raft_snapshots_sent"), "0");
     assert_eq!(cluster.raft_field(leader, "raft_snapshots_taken"), "0");
     assert_ne!(cluster.raft_field(node, "raft_snapshots_taken"), "0");
@@ -277,10 +277,10 @@ fn membership_commands_work_through_any_node() {
     let mut connection = cluster.connect(follower);
     let id = node_id(&cluster, 3);
     assert_eq!(connection.run(&format!("RAFT DEMOTE {id}")), ok());
-    cluster.await_some("a learner", |cluster| {
+    cluster.await_some("node 3 to be listed as a learner", |cluster| {
         (listed_ids(cluster, follower, "raft_learners") == [id.clone()]).then_some(())
     });
-    // A learner has all data too.
+    // A learner still replicates all data.
     assert_eq!(connection.run("SET a 1"), ok());
     assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
     assert_eq!(
@@ -288,7 +288,7 @@ fn membership_commands_work_through_any_node() {
         ok()
     );
     expect_voters(&cluster, &[0, 1, 2, 3]);
-    // The target of a transfer can request it too.
+    // A node can also request a leadership transfer to itself.
     assert_eq!(cluster.connect(3).run(&format!("RAFT TRANSFER {id}")), ok());
     cluster.await_some("node 3 to lead", |cluster| {
         (cluster.leader() == 3).then_some(())
@@ -308,7 +308,7 @@ fn membership_commands_work_through_any_node() {
     assert_eq!(connection.run("GET a"), bulk("2"));
     let refused = connection.run(&format!("RAFT PROMOTE {id}"));
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
-    // A removed node stays out, even if it restarts with its data.
+    // A removed node does not rejoin, even if it restarts with its data.
     cluster.start(3, &[]);
     std::thread::sleep(Duration::from_secs(2));
     expect_voters(&cluster, &[0, 1, 2]);
@@ -339,7 +339,7 @@ fn the_leader_can_be_removed() {
 }
 
 #[test]
-fn raft_addpeer_adds_waiting_nodes() {
+fn raft_addpeer_adds_nodes_that_are_waiting_to_join() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     cluster.start(0, &[]);
     cluster.connect(0);

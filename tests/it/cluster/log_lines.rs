@@ -1,4 +1,4 @@
-//! The nodes' logs have one line for each cluster event, and no noise.
+//! The nodes' diagnostic logs have one line for each cluster event, and no noise.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use crate::failure::{MountedFs, is_root};
 use crate::kit::{Cluster, Value, ok};
 
 /// Waits until one line of a node's log contains all `parts`.
-fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
+fn await_log_line(cluster: &Cluster, node: usize, parts: &[&str]) {
     cluster.await_some(
         &format!("a line of node {node} with {parts:?}"),
         |cluster| {
@@ -18,7 +18,7 @@ fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
 }
 
 /// The unexpected WARN and ERROR lines.
-fn unexpected_alerts(output: &str) -> Vec<&str> {
+fn unexpected_warnings_and_errors(output: &str) -> Vec<&str> {
     let is_alert = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
     // Tests may run on a machine that is short of CPU, or without io_uring.
     let expected = [
@@ -42,19 +42,19 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
     let other = 3 - leader - next;
     let leads = format!("leader elected: {} in", cluster.address(next));
     let reason = format!("replacing {address}, which closed its connections");
-    await_line(
+    await_log_line(
         &cluster,
         next,
         &["INFO", "leader elected: this node", &reason],
     );
-    await_line(&cluster, other, &["INFO", &leads, &reason]);
-    await_line(
+    await_log_line(&cluster, other, &["INFO", &leads, &reason]);
+    await_log_line(
         &cluster,
         next,
         &["WARN", &format!("{address} is unreachable")],
     );
     cluster.start(leader, &[]);
-    await_line(
+    await_log_line(
         &cluster,
         next,
         &["INFO", &format!("{address} is reachable again after ")],
@@ -62,7 +62,7 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
     let other_address = cluster.address(other);
     let removed = cluster.try_run(next, &format!("RAFT REMOVEPEER {other_address}"));
     assert_eq!(removed, Some(ok()));
-    await_line(
+    await_log_line(
         &cluster,
         next,
         &[
@@ -73,7 +73,7 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
     );
     let added = cluster.try_run(next, &format!("RAFT ADDPEER {other_address}"));
     assert_eq!(added, Some(ok()));
-    await_line(
+    await_log_line(
         &cluster,
         next,
         &["INFO", &other_address, "vote", "the cluster has 3 voters"],
@@ -81,7 +81,7 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
     for node in [leader, other] {
         cluster.kill(node);
     }
-    await_line(
+    await_log_line(
         &cluster,
         next,
         &[
@@ -89,14 +89,14 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
             "quorum lost: no majority of the 3 voters is reachable",
         ],
     );
-    // Expected alerts: one for the node that was killed earlier, two for those just killed, and at most two about
+    // Expected warnings: one for the node that was killed earlier, two for those just killed, and at most two about
     // blocked writes.
     let output = cluster.output(next);
-    assert!(unexpected_alerts(&output).len() <= 5, "{output}");
+    assert!(unexpected_warnings_and_errors(&output).len() <= 5, "{output}");
 }
 
 #[test]
-fn clean_shutdown_logs_only_expected_alerts() {
+fn clean_shutdown_logs_only_expected_warnings() {
     let mut cluster = Cluster::start_three(&[]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
@@ -104,13 +104,13 @@ fn clean_shutdown_logs_only_expected_alerts() {
     let stopped = [follower, leader].map(|node| cluster.stop(node));
     for output in &stopped {
         // The leader logs that the follower is unreachable.
-        assert!(unexpected_alerts(output).len() <= 1, "{output}");
+        assert!(unexpected_warnings_and_errors(output).len() <= 1, "{output}");
     }
     let output = cluster.stop(last);
-    assert!(unexpected_alerts(&output).len() <= 3, "{output}");
+    assert!(unexpected_warnings_and_errors(&output).len() <= 3, "{output}");
 }
 
-/// Repeated errors must not bury the useful line.
+/// Repeated errors must not bury the log line that names the cause.
 #[test]
 fn a_full_disk_is_logged_once() {
     if !is_root("a_full_disk_is_logged_once") {
@@ -127,24 +127,24 @@ fn a_full_disk_is_logged_once() {
     let value = "x".repeat(100_000);
     let mut connection = cluster.connect(if leader == full { 0 } else { leader });
     for number in 0..150 {
-        // If the full node leads, some writes time out.
+        // If the node with the full disk is the leader, some writes time out.
         let _ = connection.call(&["SET", &format!("key:{number}"), &value]);
     }
-    await_line(&cluster, full, &["ERROR", "No space left"]);
+    await_log_line(&cluster, full, &["ERROR", "No space left"]);
     std::thread::sleep(std::time::Duration::from_secs(3));
     let output = cluster.output(full);
     // A checkpoint may fill the disk and free it again; each such episode is logged separately.
     let episodes = output.matches("log writes resumed").count();
-    assert!(unexpected_alerts(&output).len() <= 3 + episodes, "{output}");
+    assert!(unexpected_warnings_and_errors(&output).len() <= 3 + episodes, "{output}");
     assert!(matches!(
         cluster.try_run(full, "PING"),
         Some(Value::Simple(_))
     ));
 }
 
-/// Spins on `cpu` until `is_over` is set, which starves idle-priority threads there. Returns false if this thread
+/// Spins on `cpu` until `stopping` is set, which starves idle-priority threads there. Returns false if this thread
 /// cannot be pinned to the CPU at normal priority.
-fn hog_cpu(cpu: usize, is_over: &AtomicBool) -> bool {
+fn hog_cpu(cpu: usize, stopping: &AtomicBool) -> bool {
     // SAFETY: the calls affect only this thread, and both structures are valid when zeroed.
     let is_pinned = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
@@ -153,7 +153,7 @@ fn hog_cpu(cpu: usize, is_over: &AtomicBool) -> bool {
         libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set) == 0
             && libc::sched_setscheduler(0, libc::SCHED_OTHER, &normal) == 0
     };
-    while is_pinned && !is_over.load(Ordering::Relaxed) {
+    while is_pinned && !stopping.load(Ordering::Relaxed) {
         std::hint::spin_loop();
     }
     is_pinned
@@ -184,19 +184,19 @@ fn stalls_and_cpu_starvation_are_logged() {
     cluster.pause(halted);
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.resume(halted);
-    await_line(&cluster, halted, &["WARN", "this node stalled for "]);
-    let (node, is_over) = (0, AtomicBool::new(false));
+    await_log_line(&cluster, halted, &["WARN", "this node stalled for "]);
+    let (node, stopping) = (0, AtomicBool::new(false));
     set_idle_priority(cluster.process_id(node));
     std::thread::scope(|scope| {
-        let occupied = scope.spawn(|| hog_cpu(node, &is_over));
+        let occupied = scope.spawn(|| hog_cpu(node, &stopping));
         let started = std::time::Instant::now();
         let is_logged = || cluster.output(node).contains("CPU starvation");
         while !is_logged() && !occupied.is_finished() && started.elapsed().as_secs() < 60 {
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
-        is_over.store(true, Ordering::Relaxed);
-        match occupied.join().expect("a thread that ends") {
-            true => await_line(
+        stopping.store(true, Ordering::Relaxed);
+        match occupied.join().expect("the spinning thread does not panic") {
+            true => await_log_line(
                 &cluster,
                 node,
                 &["WARN", "CPU starvation", "cluster-election-ms"],

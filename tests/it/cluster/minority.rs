@@ -1,4 +1,4 @@
-//! What a node without a quorum serves and rejects.
+//! Which requests a node without a quorum serves, and which it rejects.
 
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,7 @@ fn expect_rejections(cluster: &Cluster, node: usize, name: &str) {
     pings.sort();
     let limit = 3 * pings[50] + STALE_READ_MARGIN;
     assert!(latency[50] < limit, "{name}: {latency:?}, pings {pings:?}");
-    // No stale read waits for the leader timeout.
+    // No stale read waits until the timeout for finding a leader expires.
     assert!(latency[99] < REJECTION_TIME_MAX / 2, "{name}: {latency:?}");
     let lines = [
         "SET cut 2",
@@ -109,7 +109,7 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
         assert_eq!(inside.run("SET shared 1"), ok());
         cluster.network().isolate(isolated);
         expect_rejections(&cluster, isolated, name);
-        cluster.await_some("the majority writes", |cluster| {
+        cluster.await_some("a write to succeed on the majority side", |cluster| {
             (cluster.try_run(rest, "SET shared 2") == Some(ok())).then_some(())
         });
         assert_eq!(outside.run("GET shared"), bulk("2"));
@@ -119,7 +119,7 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
         cluster.network().heal();
         cluster.wait_for_all(3);
         assert_eq!(inside.run("GET shared"), bulk("2"), "{name}");
-        // The definitely rejected writes had no effect.
+        // The writes that were rejected with CLUSTERDOWN had no effect. Only the first write may have been committed.
         let cut = inside.run("GET cut");
         assert!(cut == Value::Nil || cut == bulk("1"), "{name}: {cut:?}");
         assert_eq!(
@@ -139,7 +139,7 @@ fn the_last_surviving_node_rejects_requests() {
     for node in (0..3).filter(|node| *node != leader) {
         cluster.kill(node);
     }
-    expect_rejections(&cluster, leader, "the last one");
+    expect_rejections(&cluster, leader, "the last surviving node");
     for node in (0..3).filter(|node| *node != leader) {
         cluster.start(node, &[]);
     }
@@ -173,7 +173,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
         let before = dropped(&cluster);
         cluster.start(3, &["--join", &member, "--cluster-secret", secret]);
         cluster.connect(3);
-        // The node keeps retrying; the members count the attempts and keep serving.
+        // The node keeps trying to join. The members count its rejected connections and keep serving.
         cluster.await_some("rejected peers are counted", |cluster| {
             (dropped(cluster) > before + 2).then_some(())
         });

@@ -3,19 +3,19 @@
 //! - `lifecycle`, `discovery`: how a cluster bootstraps, grows, shrinks and restarts.
 //! - `roles`: a member keeps the role, voter or learner, that the operator gave it.
 //! - `unauthenticated`: which peers are rejected, and what both sides log.
-//! - `commands`: any node accepts any command.
+//! - `commands`: every node accepts every command.
 //! - `blocking`: blocking commands on any node.
 //! - `pubsub`: a message published on one node is delivered on all.
 //! - `script_pubsub`, `pubsub_gaps`: publishing from scripts; no subscriber silently misses a message.
 //! - `clients`: real client libraries follow the leader.
 //! - `minority`: what a node without a quorum serves and rejects.
-//! - `log_lines`: log messages for cluster events.
-//! - `recover`: forced recovery after nodes are lost for good.
+//! - `log_lines`: diagnostic log messages for cluster events.
+//! - `recover`: forced recovery after nodes are permanently lost.
 //! - `reboots`: voting after a machine crash.
 //! - `clocks`: a follower whose clock is wrong.
-//! - `faults`: histories recorded and checked under injected faults.
+//! - `faults`: client histories that are recorded under injected faults, and checked for consistency.
 //! - `upgrade`: rolling upgrades.
-//! - `busy`: a busy node causes no needless election.
+//! - `busy`: a busy node causes no spurious election.
 //! - `rolling_restart`: nodes that are stopped cleanly, one after the other.
 //! - `encryption`: confidentiality of the traffic between nodes.
 //! - `flood`: unauthenticated connections to the peer port.
@@ -24,7 +24,7 @@
 //! - `disk_full`: a node whose disk is full.
 //! - `disks`: elections while disks are full or stalled.
 //! - `soak`: a long run with overlapping disk, pause and partition faults.
-//! - `witness`: two data nodes and a witness (a voter without data); clusters that span zones.
+//! - `witness`: two data nodes and a witness (a voter without data); clusters that span availability zones.
 //! - `failover`, `heartbeats`: a dead leader is replaced, and a healthy one is not.
 //!
 //! Not covered here: power loss (see `failure::crash` and the simulation), and clusters that span machines.

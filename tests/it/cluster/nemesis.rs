@@ -1,4 +1,5 @@
-//! Injects one fault at a time, keeps it active for a while, and heals it.
+//! The nemesis (Jepsen's term for a fault injector): injects one fault at a time, keeps it active for a while, and
+//! heals it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,29 +20,29 @@ pub enum Fault {
     /// The leader's outgoing packets are dropped.
     MuteLeader,
     /// The leader's incoming packets are dropped.
-    DeafLeader,
+    DeafenLeader,
     MuteFollower,
     /// The leader and one follower are partitioned from each other; both reach the third node.
-    Bridge,
+    BridgePartition,
     /// The followers are partitioned from each other.
-    SplitFollowers,
+    PartitionFollowers,
     /// Packet loss and delay on all links.
-    PoorNetwork,
+    LossyNetwork,
     RollingRestart,
     /// The last node's disk is full.
     FullDisk,
     /// A follower restarts without its data.
     WipeFollower,
     /// `RAFT TRANSFER` moves the leadership to another node.
-    Transfer,
+    TransferLeadership,
 }
 
-/// Faults that need no network control.
+/// Faults that need no control over the network between the nodes.
 pub const PROCESS_FAULTS: [Fault; 8] = [
     Fault::KillLeader,
     Fault::KillFollower,
     Fault::PauseLeader,
-    Fault::Transfer,
+    Fault::TransferLeadership,
     Fault::KillAll,
     Fault::WipeFollower,
     Fault::PauseFollower,
@@ -52,11 +53,11 @@ pub const PROCESS_FAULTS: [Fault; 8] = [
 pub const NETWORK_FAULTS: [Fault; 8] = [
     Fault::IsolateLeader,
     Fault::MuteLeader,
-    Fault::Bridge,
-    Fault::PoorNetwork,
-    Fault::DeafLeader,
+    Fault::BridgePartition,
+    Fault::LossyNetwork,
+    Fault::DeafenLeader,
     Fault::IsolateFollower,
-    Fault::SplitFollowers,
+    Fault::PartitionFollowers,
     Fault::MuteFollower,
 ];
 
@@ -74,11 +75,11 @@ pub struct Nemesis<'run> {
     pub rng: SeededRng,
     /// The mount point of the last node's small disk.
     pub disk: Option<&'run Path>,
-    /// Each injected fault with its start and end time, in microseconds since the run started.
+    /// Each injected fault with its start and end time, in microseconds since the workload started.
     pub injected: Vec<(Fault, i64, i64)>,
     /// The number of checkpoints that nodes have installed from other nodes.
     pub checkpoints_installed: usize,
-    /// For each node, how many installations its output showed at the last check.
+    /// For each node, how many checkpoint installations its log output showed at the last check.
     pub last_install_counts: [usize; 3],
 }
 
@@ -126,7 +127,7 @@ impl Nemesis<'_> {
                 cluster.network().partition_one_way(leader, follower);
                 cluster.network().partition_one_way(leader, other);
             }
-            Fault::DeafLeader => {
+            Fault::DeafenLeader => {
                 cluster.network().partition_one_way(follower, leader);
                 cluster.network().partition_one_way(other, leader);
             }
@@ -134,26 +135,26 @@ impl Nemesis<'_> {
                 cluster.network().partition_one_way(follower, leader);
                 cluster.network().partition_one_way(follower, other);
             }
-            Fault::Bridge => cluster.network().partition(leader, follower),
-            Fault::SplitFollowers => cluster.network().partition(follower, other),
-            Fault::PoorNetwork => cluster.network().set_all_links(LinkFaults {
+            Fault::BridgePartition => cluster.network().partition(leader, follower),
+            Fault::PartitionFollowers => cluster.network().partition(follower, other),
+            Fault::LossyNetwork => cluster.network().set_all_links(LinkFaults {
                 is_partitioned: false,
                 packet_loss_permille: 50,
                 delay: Duration::from_millis(10),
                 jitter: Duration::from_millis(20),
             }),
-            Fault::Transfer => drop(cluster.try_run(follower, "RAFT TRANSFER")),
+            Fault::TransferLeadership => drop(cluster.try_run(follower, "RAFT TRANSFER")),
             Fault::RollingRestart => self.restart_all(),
             Fault::FullDisk => {
                 let junk = self.disk.expect("a small disk").join("junk");
-                // Write as much as fits.
+                // Write as much as fits on the disk.
                 let _full = std::fs::write(junk, vec![1; 64 << 20]);
                 return cluster.node_count() - 1;
             }
         }
         match fault {
             Fault::KillLeader | Fault::PauseLeader | Fault::IsolateLeader => leader,
-            Fault::MuteLeader | Fault::DeafLeader | Fault::Bridge => leader,
+            Fault::MuteLeader | Fault::DeafenLeader | Fault::BridgePartition => leader,
             _ => follower,
         }
     }
@@ -177,11 +178,11 @@ impl Nemesis<'_> {
             Fault::FullDisk => {
                 let junk = self.disk.expect("a small disk").join("junk");
                 std::fs::remove_file(junk).expect("the filler is removed");
-                // A node whose write has failed acknowledges nothing until it restarts.
+                // A node whose disk write has failed acknowledges no log entries until it restarts.
                 cluster.kill(node);
                 cluster.start(node, &[]);
             }
-            Fault::Transfer | Fault::RollingRestart => {}
+            Fault::TransferLeadership | Fault::RollingRestart => {}
             _ => cluster.network().heal(),
         }
     }

@@ -44,7 +44,7 @@ fn every_node_delivers_each_publishers_messages_in_order() {
                     let text = message_payload(&subscriber.reply().expect("a message"));
                     let (node, number) = text.split_once(':').unwrap();
                     let next = &mut next[node.parse::<usize>().unwrap()];
-                    assert_eq!(number.parse(), Ok(*next), "of node {node}");
+                    assert_eq!(number.parse(), Ok(*next), "a message published on node {node}");
                     *next += 1;
                 }
             });
@@ -98,7 +98,8 @@ fn pubsub_works_across_a_failover() {
     assert_eq!(first_new.unwrap(), "3");
 }
 
-/// Publishers wait for a stalled node only once, for a bounded time. The node gets the queued messages when it resumes.
+/// Publishers wait for a stalled node only once, for a bounded time. When the node resumes, it gets the messages that
+/// were queued for it.
 #[test]
 fn a_stalled_node_does_not_block_publishers() {
     let mut cluster = Cluster::start_three(&[]);

@@ -1,4 +1,5 @@
-//! A subscriber either receives every message, or is disconnected and counted in `INFO stats`.
+//! A subscriber never misses a message silently: it either receives every message, or is disconnected. `INFO stats`
+//! counts these disconnections.
 
 use std::io::ErrorKind;
 
@@ -40,7 +41,7 @@ fn read_in_order(subscriber: &mut Connection, count: usize) -> usize {
                 let text = message.elements().last().unwrap().bytes();
                 assert!(
                     text.starts_with(format!("{number} ").as_bytes()),
-                    "a gap at {number}"
+                    "message {number} is missing"
                 );
             }
             Err(error) => {
@@ -59,7 +60,7 @@ fn stats_counter(cluster: &Cluster, node: usize, name: &str) -> u64 {
 }
 
 #[test]
-fn a_burst_arrives_completely_on_other_nodes() {
+fn subscribers_on_other_nodes_receive_every_message_of_a_burst() {
     const COUNT: usize = 2500;
     let mut cluster = Cluster::on_loopback(3, 1, &UNLIMITED_OUTPUT_BUFFER).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
@@ -113,7 +114,7 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
     let mut later = subscribe(cluster.connect(isolated), "SUBSCRIBE news");
     cluster.network().heal();
     assert_eq!(read_in_order(&mut affected, 1), 0);
-    eventually("the node is counted again", || {
+    eventually("the reconnected node's subscriber to be counted", || {
         publisher.run("PUBLISH news again") == integer(1)
     });
     assert_eq!(
@@ -153,7 +154,7 @@ fn installing_a_snapshot_disconnects_the_nodes_subscribers() {
     );
 }
 
-/// Unlike `PUBLISH`, neither a script nor a keyspace notification can wait for buffer space.
+/// `PUBLISH` can wait for space in the message buffer, but a script or a keyspace notification cannot.
 #[test]
 fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
     const COUNT: usize = 1000;

@@ -1,5 +1,5 @@
-//! A job queue workload with blocking pops. No job is delivered twice, and a job may be lost only together with the
-//! reply to its pop.
+//! A job queue workload with blocking pops. No job may be delivered twice, and a job may be lost only if the reply to
+//! its pop was lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::client::{Outcome, WorkloadClient, WorkloadRun};
 use crate::kit::{Cluster, NodeEndpoint, SeededRng, Value};
 
-const QUEUES: usize = 3;
+const QUEUE_COUNT: usize = 3;
 
 /// The record of one client's pushes and pops.
 #[derive(Default)]
@@ -15,9 +15,9 @@ pub struct QueueHistory {
     /// Jobs whose push was acknowledged.
     pushed: BTreeSet<u64>,
     /// Jobs whose push has an unknown outcome.
-    unknown: BTreeSet<u64>,
+    pushes_in_doubt: BTreeSet<u64>,
     popped: Vec<u64>,
-    /// Pops with an unknown outcome.
+    /// The number of pops with an unknown outcome.
     pub pops_in_doubt: usize,
 }
 
@@ -25,7 +25,7 @@ fn queue_key(number: usize) -> String {
     format!("jobs:{number}")
 }
 
-/// Pushes jobs until the run ends. `number` must be unique among clients.
+/// Pushes jobs until the workload stops. `number` must be unique among clients.
 pub fn run_producer(
     endpoint: NodeEndpoint,
     number: u64,
@@ -38,7 +38,7 @@ pub fn run_producer(
     while client.connect() {
         std::thread::sleep(pause);
         next += 1;
-        let to = queue_key(rng.below(QUEUES));
+        let to = queue_key(rng.below(QUEUE_COUNT));
         let lines = match rng.below(3) {
             0 => vec![format!("LPUSH {to} {next}")],
             1 => vec![format!("RPUSH {to} {next}")],
@@ -48,19 +48,19 @@ pub fn run_producer(
             Outcome::Done(_) => {
                 history.pushed.insert(next);
             }
-            Outcome::Unknown => drop(history.unknown.insert(next)),
+            Outcome::Unknown => drop(history.pushes_in_doubt.insert(next)),
             Outcome::Refused => {}
         }
     }
     history
 }
 
-/// Runs blocking pops until the run ends.
+/// Runs blocking pops until the workload stops.
 pub fn run_consumer(endpoint: NodeEndpoint, number: u64, run: &WorkloadRun) -> QueueHistory {
     let mut client = WorkloadClient::new(endpoint, run);
     let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
     while client.connect() {
-        let (one, other) = (queue_key(rng.below(QUEUES)), queue_key(rng.below(QUEUES)));
+        let (one, other) = (queue_key(rng.below(QUEUE_COUNT)), queue_key(rng.below(QUEUE_COUNT)));
         let line = match rng.below(3) {
             0 => format!("BLPOP {one} {other} 0.4"),
             1 => format!("BRPOP {one} 0.2"),
@@ -95,7 +95,7 @@ pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
         .flat_map(|one| &one.popped)
         .for_each(|job| see(*job));
     let popped = all.iter().map(|one| one.popped.len()).sum();
-    for number in 0..QUEUES {
+    for number in 0..QUEUE_COUNT {
         let request = format!("LRANGE {} 0 -1", queue_key(number));
         let remaining = cluster.connect(cluster.leader()).run(&request);
         let remaining = remaining
@@ -106,7 +106,7 @@ pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
     }
     let pushed: BTreeSet<u64> = all.iter().flat_map(|one| &one.pushed).copied().collect();
     for job in seen.difference(&pushed) {
-        let is_unknown = all.iter().any(|one| one.unknown.contains(job));
+        let is_unknown = all.iter().any(|one| one.pushes_in_doubt.contains(job));
         assert!(
             is_unknown,
             "job {job} appeared although its push was rejected"

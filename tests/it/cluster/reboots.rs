@@ -1,8 +1,8 @@
-//! Elections after machine crashes. No data is lost here; the simulator covers the loss of unsynced entries.
+//! Elections after machine crashes. These tests lose no data; the simulation covers the loss of unsynced log entries.
 //!
-//! A node's shutdown marker, the file `log/mark`, tells recovery how the log was closed. The marker is *relaxed* while
-//! the node may have acknowledged unsynced entries. A node that reboots with a relaxed marker may have lost such
-//! entries, so it withholds its vote.
+//! A node's shutdown marker, the file `log/mark`, tells recovery how the log was closed. The marker is *relaxed* (it
+//! contains `relaxed 1`) while the node may have acknowledged log entries that it has not fsynced. A node that reboots
+//! with a relaxed marker may have lost such entries, so it refuses to vote in elections.
 
 use std::process::Command;
 
@@ -15,8 +15,8 @@ fn has_relaxed_marker(cluster: &Cluster, node: usize) -> bool {
     marker.unwrap().contains("relaxed 1")
 }
 
-fn await_value(cluster: &Cluster, node: usize) {
-    eventually("the cluster serves", || {
+fn await_test_key_readable(cluster: &Cluster, node: usize) {
+    eventually("the cluster to serve reads", || {
         cluster.try_run(node, "GET k") == Some(bulk("v"))
     });
 }
@@ -26,11 +26,12 @@ fn a_majority_serves_after_a_power_loss_at_high_durability() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut follower = cluster.connect(cluster.follower());
-    // Cover every kind of log entry that the server creates itself: key expiry, script caching, and a digest check.
+    // Cover every kind of log entry that the server creates itself: key expiry, script caching, and a digest check (a
+    // comparison of the replicas' checksums).
     assert_eq!(follower.run("SET k v"), ok());
     assert_eq!(follower.run("SET brief v PX 1"), ok());
     assert_eq!(follower.run("EVAL_RO return(1) 0"), Value::Int(1));
-    eventually("expiry and a digest are logged", || {
+    eventually("a key expiry and a digest check to be committed", || {
         let leader = cluster.leader();
         cluster.info_field(leader, "stats", "expired_keys") == "1"
             && cluster.raft_number(leader, "raft_digest_agreed_index") > 0
@@ -38,7 +39,7 @@ fn a_majority_serves_after_a_power_loss_at_high_durability() {
     assert!(!(0..3).any(|node| has_relaxed_marker(&cluster, node)));
     (0..3).for_each(|node| cluster.reboot(node));
     (0..2).for_each(|node| cluster.start(node, &[]));
-    await_value(&cluster, 0);
+    await_test_key_readable(&cluster, 0);
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
         });
         cluster.reboot(leader);
         cluster.start(leader, &[]);
-        await_value(&cluster, leader);
+        await_test_key_readable(&cluster, leader);
     }
 }
 
@@ -80,7 +81,7 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
         for node in [leader, other] {
             let cluster = &cluster;
             scope.spawn(move || {
-                eventually("the error names the setting", || {
+                eventually("an error reply that names the setting", || {
                     let reply = cluster.try_run(node, "GET k");
                     matches!(reply, Some(Value::Error(text)) if text.contains(VOTE_AFTER_LOSS_SETTING))
                 });
@@ -113,11 +114,11 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
     cluster.start(other, &[]);
     cluster.stop(leader);
     cluster.start(leader, &["--cluster-vote-after-loss", "yes"]);
-    await_value(&cluster, other);
+    await_test_key_readable(&cluster, other);
 }
 
-/// The checkpoints predate `min-durability`, so a restarted node learns the setting only by replaying its log. The
-/// write is admitted before that, while there is no leader yet.
+/// The checkpoints were written before `min-durability` was set, so a restarted node learns the setting only by
+/// replaying its log. The node accepts the write before that replay, while there is no leader yet.
 #[test]
 fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
     let mut cluster = Cluster::start_three(&["--durability", "low"]);
@@ -136,7 +137,7 @@ fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
     let mut client = cluster.connect(0);
     let write = std::thread::spawn(move || while client.run("SET k v") != ok() {});
     cluster.start(1, &[]);
-    eventually("the write", || write.is_finished());
+    eventually("the write to succeed", || write.is_finished());
     assert!(!has_relaxed_marker(&cluster, 0) && !has_relaxed_marker(&cluster, 1));
     write.join().unwrap();
 }

@@ -8,7 +8,7 @@ fn expect_success(exit: NodeExit) -> String {
     exit.output
 }
 
-/// Two of three nodes are believed to have lost their disks.
+/// The operator believes that two of three nodes have lost their disks. One of them later returns with its old data.
 #[test]
 fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     let mut cluster = Cluster::start_three(&[]);

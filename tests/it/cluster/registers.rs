@@ -1,7 +1,7 @@
 //! A single-key workload under faults, which `porcupine` checks for linearizability.
 //!
-//! Each key is used only for a while: an operation with an unknown outcome stays open until the end of its key's
-//! history, and many of them make the check expensive.
+//! Each key is used only for a while: an operation with an unknown outcome counts as concurrent with all later
+//! operations on its key, and many such operations make the check expensive.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::node::order::key::{
     KeyId, KeyModel, KeyOp, expect_linearizable, random_op, with_a_stale_read, with_result,
 };
 
-const KEYS: usize = 4;
+const KEYS_PER_SET: usize = 4;
 
 /// The clients switch to fresh keys after this many requests in total. Counting requests, not time, keeps histories
 /// equally long on slow and fast machines.
 const REQUESTS_PER_KEY_SET: u64 = 220;
 
-/// Runs one client until the run ends. Returns its operations and the times of acknowledged writes.
+/// Runs one client until the workload stops. Returns its operations and the times of acknowledged writes.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: u64,
@@ -32,7 +32,7 @@ pub fn run_client(
     let mut writes = 0;
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(12_000)));
-        let name = KeyId(run.request_count() / REQUESTS_PER_KEY_SET, seed.below(KEYS));
+        let name = KeyId(run.request_count() / REQUESTS_PER_KEY_SET, seed.below(KEYS_PER_SET));
         // Each write has a unique value. The values are so far apart that incrementing one never reaches another.
         writes += 1;
         let value = (number as i64) << 44 | writes << 16;
@@ -65,7 +65,7 @@ pub fn run_client(
 }
 
 /// Checks that every key is linearizable, and that the checker detects an injected stale read.
-pub fn check(history: &[Operation<KeyModel>]) {
+pub fn check_linearizability(history: &[Operation<KeyModel>]) {
     expect_linearizable(history);
     let corrupted = crate::node::order::key::check(&with_a_stale_read(history));
     assert_ne!(corrupted, CheckResult::Ok);

@@ -11,8 +11,7 @@ fn expect_learner(cluster: &Cluster, node: usize) {
         let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
         (serves && peers.contains(&cluster.address(node))).then_some(())
     });
-    // A promotion request that never comes cannot be awaited, so sleep. A node that wanted to be promoted would have
-    // asked five times by then.
+    // There is no event to wait for, so sleep. A node that wanted to be promoted would have asked five times by then.
     std::thread::sleep(Duration::from_secs(1));
     let id = cluster.raft_field(node, "raft_node_id");
     assert_eq!(cluster.raft_field(0, "raft_learners"), id);
@@ -59,15 +58,15 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     let first = cluster.address(0);
     let witness = ["--join", &first, "--witness", "yes"];
     let await_voters = |cluster: &Cluster, count: usize| {
-        cluster.await_some("the voters", |cluster| {
+        cluster.await_some("the expected number of voters", |cluster| {
             (cluster.raft_field(0, "raft_voters").split(',').count() == count).then_some(())
         });
     };
     cluster.start(1, &witness);
     await_voters(&cluster, 2);
-    // A second witness is not promoted while there is only one data node.
+    // A second witness (a voter without data) is not promoted to voter while there is only one data node.
     cluster.start(2, &witness);
-    cluster.await_some("a learner with a log", |cluster| {
+    cluster.await_some("node 2 to be a learner that has log entries", |cluster| {
         let is_learner = cluster.raft_field(2, "raft_role") == "learner";
         (is_learner && cluster.raft_number(2, "raft_synced_index") > 0).then_some(())
     });
@@ -80,10 +79,10 @@ fn an_interrupted_join_is_completed_after_a_restart() {
 
 /// Returns a stopped cluster in which only the leader and node 3 have the log entry that adds node 3. Also returns the
 /// two followers, which lack that entry.
-fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
+fn cluster_with_uncommitted_join(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
-    // After losing its quorum, the leader still accepts a membership change for one election timeout, so make that
-    // long.
+    // After losing its quorum, the leader still accepts a membership change for one election timeout, so use a long
+    // election timeout.
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
     (0..3).for_each(|node| cluster.start(node, &args));
@@ -113,9 +112,9 @@ fn lose_join_entry(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
 }
 
 #[test]
-fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
+fn a_node_whose_membership_log_entry_was_lost_joins_again_after_a_restart() {
     for has_checkpoint in [false, true] {
-        let (mut cluster, followers) = lose_join_entry(has_checkpoint);
+        let (mut cluster, followers) = cluster_with_uncommitted_join(has_checkpoint);
         followers.iter().for_each(|node| cluster.start(*node, &[]));
         let member = followers[0];
         cluster.start(3, &["--join", &cluster.address(member)]);
@@ -127,11 +126,11 @@ fn a_join_whose_entry_was_lost_is_repeated_after_a_restart() {
 }
 
 #[test]
-fn a_lost_join_is_not_repeated_in_another_cluster() {
-    let (mut cluster, _) = lose_join_entry(true);
+fn a_node_whose_membership_log_entry_was_lost_cannot_join_another_cluster() {
+    let (mut cluster, _) = cluster_with_uncommitted_join(true);
     cluster.start(4, &[]);
     cluster.start(3, &["--join", &cluster.address(4)]);
-    cluster.await_some("the refusal", |cluster| {
+    cluster.await_some("node 3 to log that its join was rejected", |cluster| {
         let is_refused = cluster.output(3).contains("belongs to another cluster");
         is_refused.then_some(())
     });

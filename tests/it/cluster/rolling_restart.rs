@@ -18,7 +18,7 @@ fn write_until_stopped(
     acknowledged: &AtomicU64,
     stopping: &AtomicBool,
 ) {
-    let mut connection = endpoint.open(TEST_TIMEOUT).expect("a node that serves");
+    let mut connection = endpoint.open(TEST_TIMEOUT).expect("a connection to the node");
     for step in 0u64.. {
         if stopping.load(Ordering::SeqCst) {
             break;
@@ -74,7 +74,8 @@ fn restart_under_load(cluster: &mut Cluster, node: usize) -> bool {
     output.lines().any(is_transfer)
 }
 
-/// Stops the leader under load, again and again. A transfer may time out on a busy machine.
+/// Restarts the leader under load `count` times. Only most restarts must transfer the leadership, because a transfer
+/// may time out on a busy machine.
 fn restart_leader_repeatedly(count: usize) {
     let mut cluster = Cluster::start_three(&[]);
     let stop_leader = |_: &usize| {
@@ -110,7 +111,7 @@ fn thirty_rolling_restarts_reject_no_write() {
     assert!(transfers > 15, "{transfers} transfers");
 }
 
-/// The last nodes stop although no node is left to take over the leadership, and the data survives.
+/// The last nodes shut down cleanly although no node is left to take over the leadership, and the data survives.
 #[test]
 fn a_whole_cluster_stops_and_restarts() {
     let mut cluster = Cluster::start_three(&[]);

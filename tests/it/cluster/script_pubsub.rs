@@ -1,4 +1,4 @@
-//! A script's message reaches each subscriber once, and the script gets the subscriber count.
+//! A message that a script publishes reaches each subscriber once, and the script gets the subscriber count.
 
 use crate::kit::{
     Cluster, Connection, Server, Value, bulk, command, eventually, format_reply, integer, ok,
@@ -20,7 +20,7 @@ fn next_payload(subscriber: &mut Connection) -> String {
 
 /// Asserts that no message arrives before the reply to `PING`.
 #[track_caller]
-fn expect_no_more(subscriber: &mut Connection) {
+fn expect_no_more_messages(subscriber: &mut Connection) {
     assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
 }
 
@@ -41,10 +41,10 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
     let by_key = "return redis.call('publish', KEYS[1], 'm')";
     let computed = "return redis.call('PUBLISH', KEYS[1] .. 's', 'm')";
     let as_redisson = "return redis.call(ARGV[1], ARGV[2], 'm')";
-    // These use a separate channel, because a lagging node may apply them after the subscriptions below.
+    // These two scripts use a separate channel, because a lagging node may apply them after the subscriptions below.
     assert_eq!(eval(by_key, &["1", "early"]), ":0");
     assert_eq!(eval(computed, &["1", "early"]), ":0");
-    // Several subscribers per node, so that some land on other cores than the script's client.
+    // Use several subscribers per node, so that some are served by other cores than the client that runs the script.
     let mut plain: Vec<_> = (0..6)
         .map(|index| subscribe(connect(index % 3), "SUBSCRIBE news"))
         .collect();
@@ -101,14 +101,14 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
     for subscriber in plain.iter_mut().chain([&mut pattern]) {
         let texts = [(); 6].map(|()| next_payload(subscriber));
         assert_eq!(texts, ["m", "m", "m", "m", "m", "end"]);
-        expect_no_more(subscriber);
+        expect_no_more_messages(subscriber);
     }
     assert_eq!(format_reply(&shard.reply().unwrap()), "[smessage news m]");
-    expect_no_more(&mut shard);
+    expect_no_more_messages(&mut shard);
 }
 
 #[test]
-fn a_script_counts_the_subscribers_of_one_node() {
+fn a_script_counts_the_subscribers_on_a_single_node() {
     for cores in [1, 5] {
         let server = Server::start(cores, &[]);
         let connect = |_| Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
@@ -141,7 +141,7 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
                     assert!(reader.run("GET n").text().parse::<i64>().unwrap() >= round);
                     assert_eq!(next_payload(&mut news), "plain");
                 }
-                expect_no_more(&mut news);
+                expect_no_more_messages(&mut news);
             });
         }
         let mut publishers = [0, 1, 2].map(|node| cluster.connect(node));
@@ -157,7 +157,7 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
 
 /// The node that accepted the scripts is killed. On restart it replays its log and the entries that it missed.
 #[test]
-fn each_committed_message_arrives_once_and_none_from_a_replay() {
+fn each_committed_script_message_arrives_once_and_log_replay_publishes_none() {
     let mut cluster = Cluster::start_three(&["--notify-keyspace-events", "E$"]);
     let (leader, survivor) = (cluster.leader(), cluster.follower());
     let mut news = subscribe(cluster.connect(survivor), "SUBSCRIBE news");
@@ -173,7 +173,7 @@ fn each_committed_message_arrives_once_and_none_from_a_replay() {
     for number in 1..=last {
         assert_eq!(next_payload(&mut news), number.to_string());
     }
-    // An unresponsive node may have subscribers, so the count is 1.
+    // The killed node cannot report its subscribers and may have some, so the subscriber count is 1.
     let unsubscribed = [
         "EVAL",
         "return redis.call('publish', KEYS[1], 'm')",
@@ -199,18 +199,18 @@ fn each_committed_message_arrives_once_and_none_from_a_replay() {
     assert_eq!(next_payload(&mut late), "n");
     for subscriber in [&mut news, &mut late] {
         assert_eq!(next_payload(subscriber), (last + 1).to_string());
-        expect_no_more(subscriber);
+        expect_no_more_messages(subscriber);
     }
-    eventually("the count is exact again", || {
+    eventually("the subscriber count to be exact again", || {
         connection.call(&unsubscribed).unwrap() == integer(0)
     });
     cluster.expect_equal_digests();
 }
 
-/// A witness stores no log payloads, and writes to an eventually consistent database bypass the log. So in both cases,
-/// the subscriber's node does not get the script from the log.
+/// A witness (a voter without data) stores no log payloads, and writes to an eventually consistent database bypass the
+/// Raft log. So in both cases, the subscriber's node does not get the script from the log.
 #[test]
-fn script_messages_work_with_a_witness_and_an_eventual_database() {
+fn script_messages_reach_a_witness_and_work_in_an_eventually_consistent_database() {
     let mut cluster = Cluster::on_loopback(3, 1, &["--eventual-databases", "15"]);
     let peers = cluster.peers(3);
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
@@ -254,6 +254,6 @@ fn script_messages_work_with_a_witness_and_an_eventual_database() {
             [(); 4].map(|()| next_payload(subscriber)),
             ["1", "2", "3", "3"]
         );
-        expect_no_more(subscriber);
+        expect_no_more_messages(subscriber);
     }
 }

@@ -40,7 +40,7 @@ fn a_single_node_reports_all_slots() {
         assert_eq!(field(&info, "cluster_state"), Some("ok"));
         assert_eq!(field(&info, "cluster_slots_ok"), Some("16384"));
         assert_eq!(field(&info, "cluster_known_nodes"), Some("1"));
-        // Cluster mode is announced only if followers redirect.
+        // INFO and HELLO report cluster mode only if followers redirect clients.
         for (mode, enabled, redis_mode) in
             [("forward", "0", "standalone"), ("redirect", "1", "cluster")]
         {
@@ -106,7 +106,7 @@ fn slot_counts_add_up_to_the_number_of_keys() {
             client.send(format!("SET key:{number} x\r\n"));
         }
         client.replies(100);
-        // Many concurrent scans.
+        // Each of these commands scans the keys, so many scans run concurrently.
         for slot in 0..16384 {
             client.send(format!("CLUSTER COUNTKEYSINSLOT {slot}\r\n"));
         }
@@ -179,7 +179,7 @@ fn a_single_node_reports_itself_as_leader() {
         assert_eq!(field(&info, "raft_has_quorum"), Some("1"));
         assert_eq!(field(&info, "raft_elections"), Some("1"));
         assert_eq!(field(&info, "raft_checkpoint_index"), Some("0"));
-        // Internal entries may have been logged since.
+        // The server may have appended internal log entries since the `ROLE` command.
         let has_grown = |value: Option<&str>| value.unwrap().parse::<i64>().unwrap() >= *offset;
         assert!(has_grown(field(&info, "raft_applied_index")), "{info}");
         let replication = client.run("INFO replication").text();

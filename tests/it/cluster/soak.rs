@@ -16,7 +16,7 @@ use crate::kit::{
 };
 use crate::releases::{RELEASES, release_binary};
 
-/// The most writes that one writer sends, whatever the number of rounds.
+/// The maximum number of writes that one writer sends, regardless of the number of rounds.
 const WRITES_MAX: u64 = 1_000_000;
 
 /// Keys whose `SET` was acknowledged. Each key's value is its name.
@@ -49,7 +49,7 @@ impl AckedWrites {
     }
 
     /// Checks with stale reads that the node itself has every acknowledged write.
-    fn verify(&self, cluster: &Cluster, node: usize) {
+    fn expect_all_on_node(&self, cluster: &Cluster, node: usize) {
         let mut connection = cluster.connect(node);
         assert_eq!(connection.run("CLIENT CONSISTENCY stale"), ok());
         for keys in self.acknowledged.lock().unwrap().chunks(500) {
@@ -63,9 +63,9 @@ impl AckedWrites {
     }
 }
 
-struct StopWriters(Arc<AckedWrites>);
+struct StopWritersOnDrop(Arc<AckedWrites>);
 
-impl Drop for StopWriters {
+impl Drop for StopWritersOnDrop {
     fn drop(&mut self) {
         self.0.stop.store(true, Ordering::Relaxed);
     }
@@ -122,7 +122,7 @@ fn run_fault_round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRn
         }
     }
     let paused = victim(rng);
-    // Not `Cluster::pause`, which would wait for threads that are stuck on a frozen disk.
+    // Send the signal directly: `Cluster::pause` would wait for threads that are stuck on a frozen disk.
     // SAFETY: kill takes no pointers, and the pid belongs to a child that has not been reaped.
     unsafe { libc::kill(cluster.process_id(paused) as i32, libc::SIGSTOP) };
     wait(rng, 2500);
@@ -144,7 +144,7 @@ fn run_fault_round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRn
     cluster.wait_for_all(3);
 }
 
-fn soak(release: &str) {
+fn run_soak_from_release(release: &str) {
     let args = [
         "--log-segment-size",
         "1mb",
@@ -163,14 +163,14 @@ fn soak(release: &str) {
     cluster.set_program(release_binary(release));
     cluster.bootstrap(3);
     let writes = Arc::new(AckedWrites::default());
-    let stop = StopWriters(writes.clone());
+    let stop = StopWritersOnDrop(writes.clone());
     let writers = [0, 1, 2].map(|node| {
         let (writes, endpoint) = (writes.clone(), cluster.endpoint(node));
         spawn(move || writes.run_writer(&endpoint, node))
     });
     let progress = |cluster: &Cluster, count: usize| {
         let goal = writes.count() + count;
-        cluster.await_some("writes", |_| (writes.count() >= goal).then_some(()));
+        cluster.await_some("more acknowledged writes", |_| (writes.count() >= goal).then_some(()));
     };
     progress(&cluster, 200);
     assert_eq!(cluster.connect(0).run("SAVE"), ok());
@@ -206,7 +206,7 @@ fn soak(release: &str) {
     (0..3).for_each(|node| cluster.start(node, &[]));
     cluster.wait_for_all(3);
     cluster.expect_equal_digests();
-    (0..3).for_each(|node| writes.verify(&cluster, node));
+    (0..3).for_each(|node| writes.expect_all_on_node(&cluster, node));
     eprintln!(
         "{release}: all {} writes read back from each node",
         writes.count()
@@ -215,13 +215,13 @@ fn soak(release: &str) {
 
 #[test]
 #[ignore = "about ten minutes, and builds the releases"]
-fn no_acknowledged_write_is_lost() {
+fn no_acknowledged_write_is_lost_under_overlapping_faults_after_an_upgrade() {
     let test = std::thread::current().name().unwrap().to_string();
     std::thread::scope(|scope| {
         for release in RELEASES {
-            // A skip is reported under the current thread's name, so give each thread the test's name.
+            // A skipped test is reported under the current thread's name, so give each thread the test's name.
             let thread = std::thread::Builder::new().name(test.clone());
-            thread.spawn_scoped(scope, || soak(release)).unwrap();
+            thread.spawn_scoped(scope, || run_soak_from_release(release)).unwrap();
         }
     });
 }

@@ -14,7 +14,7 @@ use crate::node::order::transaction::{
 /// The clients switch to fresh keys after this many requests in total.
 const REQUESTS_PER_KEY_SET: u64 = 150;
 
-/// Runs and records transactions until the run ends. `adya` requires each logical process in a history to be
+/// Runs and records transactions until the workload stops. `adya` requires each logical process in a history to be
 /// sequential, so after an unknown outcome the client continues under a new process id.
 pub fn run_client(
     endpoint: NodeEndpoint,
@@ -39,7 +39,7 @@ pub fn run_client(
         let ops = random_transaction(&mut seed, workload, generation, number, &mut values);
         recorder.record(process, EventKind::Invoke, &ops);
         let outcome = match (workload, seed.below(3)) {
-            (Workload::RwRegister, 0..2) => run_multi_key(&mut client, &ops),
+            (Workload::RwRegister, 0..2) => run_multi_key_command(&mut client, &ops),
             _ => run_transaction(&mut client, &ops, &mut seed),
         };
         match outcome {
@@ -56,11 +56,11 @@ pub fn run_client(
 /// The transaction certainly had no effect.
 struct Refused;
 
-/// `None` if the outcome is unknown.
+/// The operations of a committed transaction with their results, or `Refused`. `None` if the outcome is unknown.
 type TransactionOutcome = Option<Result<Vec<MicroOp>, Refused>>;
 
 /// Runs the operations as one `MSET` or `MGET`.
-fn run_multi_key(client: &mut WorkloadClient<'_>, ops: &[MicroOp]) -> TransactionOutcome {
+fn run_multi_key_command(client: &mut WorkloadClient<'_>, ops: &[MicroOp]) -> TransactionOutcome {
     match client.execute(&[multi_key_command(ops)]) {
         Outcome::Done(replies) => Some(Ok(with_results(ops, &replies[0]))),
         Outcome::Refused => Some(Err(Refused)),
@@ -68,7 +68,7 @@ fn run_multi_key(client: &mut WorkloadClient<'_>, ops: &[MicroOp]) -> Transactio
     }
 }
 
-/// Runs the operations in `MULTI` and `EXEC`. Sometimes the first read runs before that, under `WATCH`.
+/// Runs the operations between `MULTI` and `EXEC`. Sometimes the first read runs before `MULTI`, under `WATCH`.
 fn run_transaction(
     client: &mut WorkloadClient<'_>,
     ops: &[MicroOp],

@@ -1,10 +1,10 @@
-//! A remote node cannot join without authentication, and both sides log the remedy.
+//! A remote node cannot join a cluster without authentication, and both sides log how to fix the configuration.
 
 use crate::kit::{Cluster, ok};
 
 /// Restarts a node with `args`, which begin with a setting and its value. First checks that `CONFIG SET` cannot change
 /// that setting: until the node has joined, it knows no ACL users and so must reject the command.
-fn restart_with(cluster: &mut Cluster, node: usize, args: &[&str]) {
+fn restart_with_setting(cluster: &mut Cluster, node: usize, args: &[&str]) {
     let [name, value] = args[..2] else {
         panic!("a setting with its value");
     };
@@ -16,7 +16,7 @@ fn restart_with(cluster: &mut Cluster, node: usize, args: &[&str]) {
     cluster.start(node, args);
 }
 
-/// Two nodes without a cluster secret, in separate namespaces.
+/// Two nodes without a cluster secret, in separate network namespaces.
 fn cluster_without_secret() -> Option<Cluster> {
     let open = ["--cluster-secret", "", "--protected-mode", "no"];
     Cluster::with_network(2, 1, &open)
@@ -24,7 +24,7 @@ fn cluster_without_secret() -> Option<Cluster> {
 
 fn expect_logged(cluster: &Cluster, node: usize, texts: &[&str]) {
     for text in texts {
-        cluster.await_some(&format!("node {node} says '{text}'"), |cluster| {
+        cluster.await_some(&format!("node {node} to log '{text}'"), |cluster| {
             cluster.output(node).contains(text).then_some(())
         });
     }
@@ -56,7 +56,7 @@ fn a_standalone_node_rejects_remote_peers_until_both_have_the_secret() {
     expect_single_member(&cluster);
     let join = cluster.address(0);
     let args = ["--cluster-secret", "known", "--join", &join];
-    restart_with(&mut cluster, 1, &args);
+    restart_with_setting(&mut cluster, 1, &args);
     cluster.wait_for_all(2);
 }
 
@@ -78,6 +78,6 @@ fn a_member_rejects_unauthenticated_peers_unless_cluster_insecure_is_set() {
     assert_eq!(cluster.connect(0).run(set_insecure), ok());
     let join = cluster.address(0);
     let args = ["--cluster-insecure", "yes", "--join", &join];
-    restart_with(&mut cluster, 1, &args);
+    restart_with_setting(&mut cluster, 1, &args);
     cluster.wait_for_all(2);
 }

@@ -1,7 +1,7 @@
 //! A rolling upgrade under load, which can be rolled back until the last node is upgraded.
 //!
-//! Only one build is used: an environment variable makes a node claim the next cluster version, which adds the command
-//! `APPEND.NEXT`.
+//! Only one build is used: an environment variable makes a node claim to support the next cluster version (the feature
+//! level that all nodes share), which adds the command `APPEND.NEXT`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::kit::{Cluster, SMALL_LOG, Value, bulk, integer, ok};
 const NEXT_VERSION_ENV: (&str, &str) = ("QUORATE_SPEAKS", "4");
 const _: () = assert!(NEWEST == 3, "raise NEXT_VERSION_ENV");
 
-const CLIENTS: usize = 3;
+const CLIENT_COUNT: usize = 3;
 
 /// Restarts a node, either claiming the next cluster version or with this build's own version.
 fn restart_as_version(cluster: &mut Cluster, node: usize, is_next_version: bool) {
@@ -25,7 +25,7 @@ fn restart_as_version(cluster: &mut Cluster, node: usize, is_next_version: bool)
     cluster.wait_for_all(3);
 }
 
-fn expect_version(cluster: &Cluster, version: u16) {
+fn expect_cluster_version(cluster: &Cluster, version: u16) {
     for node in 0..3 {
         cluster.await_some(
             &format!("node {node} is at cluster version {version}"),
@@ -44,13 +44,13 @@ fn error_text(reply: &Value) -> &str {
     }
 }
 
-fn upgrade(cluster: &mut Cluster) {
+fn run_rolling_upgrade(cluster: &mut Cluster) {
     let append = "APPEND.NEXT new x";
-    // Upgrade two of three, and roll one back.
+    // Upgrade two of the three nodes, and roll one of them back.
     restart_as_version(cluster, 0, true);
     restart_as_version(cluster, 1, true);
     restart_as_version(cluster, 1, false);
-    expect_version(cluster, NEWEST);
+    expect_cluster_version(cluster, NEWEST);
     let early = cluster.connect(0).run(append);
     let early = error_text(&early);
     let required = format!("requires cluster version {}", NEWEST + 1);
@@ -61,16 +61,16 @@ fn upgrade(cluster: &mut Cluster) {
         "{unknown:?}"
     );
     restart_as_version(cluster, 1, true);
-    expect_version(cluster, NEWEST);
+    expect_cluster_version(cluster, NEWEST);
     restart_as_version(cluster, 2, true);
-    expect_version(cluster, NEWEST + 1);
+    expect_cluster_version(cluster, NEWEST + 1);
     for node in 0..3 {
         let reply = cluster.connect(node).run(append);
         assert_eq!(reply, integer(1 + node as i64));
     }
 }
 
-/// Cluster-wide settings arrive with the checkpoint, and override a joining node's own.
+/// A joining node receives the cluster-wide settings in the leader's checkpoint, and they override its own settings.
 #[test]
 fn a_joining_node_adopts_cluster_wide_settings() {
     let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG);
@@ -107,7 +107,7 @@ fn a_cluster_is_upgraded_node_by_node() {
     let mut cluster = Cluster::start_three(&[]);
     let run = WorkloadRun::start();
     let histories = std::thread::scope(|scope| {
-        let clients: Vec<_> = (0..CLIENTS)
+        let clients: Vec<_> = (0..CLIENT_COUNT)
             .map(|number| {
                 let (endpoint, run) = (cluster.endpoint(number), &run);
                 let pause = Duration::from_millis(2);
@@ -116,7 +116,7 @@ fn a_cluster_is_upgraded_node_by_node() {
             .collect();
         // Stop the clients even if the upgrade panics.
         let upgraded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            upgrade(&mut cluster);
+            run_rolling_upgrade(&mut cluster);
         }));
         run.stopping.store(true, Ordering::SeqCst);
         let histories: Vec<_> = clients.into_iter().map(|thread| thread.join()).collect();

@@ -1,5 +1,5 @@
-//! Two data nodes with a witness, and clusters that span two zones. A witness is a voter that stores log ids but no
-//! data, and never leads.
+//! Two data nodes with a witness, and clusters that span two availability zones. A witness is a voter that stores the
+//! term and index of log entries but no data, and never leads.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -12,8 +12,8 @@ use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 /// The witness's node number. It has the first address, so the bootstrap must choose another node as the first leader.
 const WITNESS: usize = 0;
 
-/// A long election timeout, so that a node that briefly gets no CPU does not count as lost.
-const SLOW_ELECTION: [&str; 4] = [
+/// A long election timeout, so that a node that briefly gets no CPU is not considered down.
+const LONG_ELECTION_TIMEOUT_ARGS: [&str; 4] = [
     "--cluster-election-ms",
     "1000",
     "--cluster-heartbeat-ms",
@@ -21,10 +21,10 @@ const SLOW_ELECTION: [&str; 4] = [
 ];
 
 /// A value that must appear only on the disks of data nodes.
-const SECRET: &str = "known-to-those-with-data";
+const MARKER_VALUE: &str = "known-to-those-with-data";
 
 fn start_two_nodes_and_a_witness(args: &[&str]) -> Cluster {
-    let mut cluster = Cluster::on_loopback(3, 1, &[&SLOW_ELECTION, args].concat());
+    let mut cluster = Cluster::on_loopback(3, 1, &[&LONG_ELECTION_TIMEOUT_ARGS, args].concat());
     let peers = cluster.peers(3);
     for node in 0..3 {
         cluster.start(
@@ -110,7 +110,7 @@ fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
 fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
     let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG);
     let mut connection = cluster.connect(1);
-    assert_eq!(connection.run(&format!("SET secret {SECRET}")), ok());
+    assert_eq!(connection.run(&format!("SET secret {MARKER_VALUE}")), ok());
     let mut histories = Vec::new();
     kill_under_load(&mut cluster, WITNESS, &mut histories);
     let follower = 3 - cluster.leader();
@@ -125,13 +125,13 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
             .iter()
             .map(|one| one.missing_count(&cluster, node));
         assert_eq!(missing.sum::<usize>(), 0, "lost on node {node}");
-        assert_eq!(cluster.connect(node).run("GET secret"), bulk(SECRET));
+        assert_eq!(cluster.connect(node).run("GET secret"), bulk(MARKER_VALUE));
     }
     cluster.stop(1);
-    assert!(any_file_contains(cluster.directory(1), SECRET.as_bytes()));
+    assert!(any_file_contains(cluster.directory(1), MARKER_VALUE.as_bytes()));
     assert!(!any_file_contains(
         cluster.directory(WITNESS),
-        SECRET.as_bytes()
+        MARKER_VALUE.as_bytes()
     ));
 }
 
@@ -195,7 +195,7 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     cluster.expect_failure(WITNESS, "belongs to a witness");
 }
 
-/// An entry was committed by the leader and the witness, so its data exists only on the leader's disk, which is then
+/// A log entry was committed by the leader and the witness, so its data exists only on the leader's disk, which is then
 /// lost. The other data node must not be elected; only a forced recovery may discard the entry.
 #[test]
 fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
@@ -245,7 +245,7 @@ fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
 
 #[test]
 fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
-    let mut cluster = Cluster::on_loopback(3, 1, &SLOW_ELECTION);
+    let mut cluster = Cluster::on_loopback(3, 1, &LONG_ELECTION_TIMEOUT_ARGS);
     let peers = cluster.peers(3);
     for (node, zone) in ["large", "large", "small"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--zone", zone]);

@@ -10,8 +10,9 @@ use crate::kit::{
     format_reply, free_port, integer, ok,
 };
 
-/// Runs requests on quorate and on Redis. Each tuple has a request and the prefixes of both expected replies.
-fn expect_replies_of_both(exchanges: &[(&str, &str, &str)]) {
+/// Runs requests on quorate and on Redis. Each tuple has a request, a prefix of quorate's expected reply, and a prefix
+/// of Redis' expected reply.
+fn expect_quorate_and_redis_replies(exchanges: &[(&str, &str, &str)]) {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
     let (mut quorate_client, mut redis_client) =
         (server.client(), TestClient::connect(redis.port()));
@@ -68,7 +69,7 @@ fn unsupported_commands_reply_not_supported() {
 }
 
 #[test]
-fn writes_wait_for_the_disk_by_default() {
+fn writes_wait_for_fsync_by_default() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("empty.conf");
     std::fs::write(&file, "").unwrap();
@@ -82,7 +83,7 @@ fn writes_wait_for_the_disk_by_default() {
 #[test]
 fn setting_defaults_and_mutability_differ_from_redis() {
     let buffers = "[client-output-buffer-limit normal";
-    expect_replies_of_both(&[
+    expect_quorate_and_redis_replies(&[
         (
             "CONFIG GET client-output-buffer-limit",
             &format!("{buffers} 1073741824 0 0"),
@@ -119,7 +120,7 @@ fn there_are_always_16_databases() {
 
 #[test]
 fn geosearch_finds_places_at_the_edges_of_the_map() {
-    expect_replies_of_both(&[
+    expect_quorate_and_redis_replies(&[
         ("GEOADD g 180 0 east 10 85.05112878 north", ":2", ":2"),
         (
             "GEOSEARCH g FROMLONLAT 179.9 0 BYRADIUS 100 km",
@@ -136,7 +137,7 @@ fn geosearch_finds_places_at_the_edges_of_the_map() {
 
 #[test]
 fn object_idletime_and_freq_need_a_matching_eviction_policy() {
-    expect_replies_of_both(&[
+    expect_quorate_and_redis_replies(&[
         ("SET k 1", "OK", "OK"),
         ("OBJECT REFCOUNT k", ":1", ":"),
         ("OBJECT IDLETIME k", "-ERR idle time is tracked while", ":"),
@@ -149,7 +150,7 @@ fn object_idletime_and_freq_need_a_matching_eviction_policy() {
 }
 
 #[test]
-fn object_version_changes_with_the_key() {
+fn object_version_changes_on_a_write_but_not_on_a_read() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
     let [first, read, written] = ["SET k a", "GET k", "APPEND k b"].map(|request| {
@@ -189,7 +190,7 @@ fn hlen_leaves_out_expired_fields_before_they_are_removed() {
 }
 
 #[test]
-fn a_scan_starts_again_when_the_number_of_cores_changes() {
+fn scan_restarts_from_the_beginning_when_the_number_of_cores_changes() {
     let mut server = Server::start(2, &[]);
     let mut client = server.client();
     for key in 0..200 {
@@ -225,7 +226,7 @@ fn random_member_commands_reject_counts_above_4194304() {
 }
 
 #[test]
-fn a_transaction_rejects_commands_that_change_the_connection() {
+fn a_transaction_rejects_commands_that_change_connection_state() {
     let refused = "-ERR Command not allowed inside a transaction";
     for request in [
         "AUTH default x",
@@ -233,7 +234,7 @@ fn a_transaction_rejects_commands_that_change_the_connection() {
         "CLIENT TRACKING on",
         "CLIENT CACHING yes",
     ] {
-        expect_replies_of_both(&[("MULTI", "OK", "OK"), (request, refused, "QUEUED")]);
+        expect_quorate_and_redis_replies(&[("MULTI", "OK", "OK"), (request, refused, "QUEUED")]);
     }
 }
 
@@ -258,7 +259,7 @@ fn a_transaction_runs_server_commands_after_key_commands() {
 
 #[test]
 fn watch_on_an_absent_key_is_aborted_by_a_deletion_in_its_slot() {
-    expect_replies_of_both(&[
+    expect_quorate_and_redis_replies(&[
         ("SET {slot}other v", "OK", "OK"),
         ("WATCH {slot}absent", "OK", "OK"),
         ("DEL {slot}other", ":1", ":1"),
@@ -280,12 +281,12 @@ fn one_watch_accepts_at_most_65536_keys() {
     assert!(watch(65_537).is_error("ERR"));
 }
 
-fn file_names(directory: &Path) -> Vec<String> {
+fn list_file_paths(directory: &Path) -> Vec<String> {
     let paths = std::fs::read_dir(directory)
         .unwrap()
         .map(|item| item.unwrap().path());
     let names = paths.flat_map(|path| match path.is_dir() {
-        true => file_names(&path),
+        true => list_file_paths(&path),
         false => vec![path.display().to_string()],
     });
     names.collect()
@@ -307,7 +308,7 @@ fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
     client.expect(&[("DEBUG RELOAD", "OK"), ("SET unsaved v", "OK")]);
     client.send("SHUTDOWN\r\n");
     server.expect_stop();
-    let names = file_names(server.directory());
+    let names = list_file_paths(server.directory());
     let is_redis_file = |name: &String| name.ends_with(".rdb") || name.ends_with(".aof");
     assert!(
         !names.is_empty() && !names.iter().any(is_redis_file),
@@ -361,14 +362,14 @@ fn a_redis_replica_is_not_sent_published_messages() {
         redis_client.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
         ok()
     );
-    eventually("the replication link", || {
+    eventually("the replication link to be up", || {
         redis_client.info_field("master_link_status") == "up"
     });
     subscriber.run("SUBSCRIBE channel");
     server
         .client()
         .expect(&[("PUBLISH channel lost", ":0"), ("SET after v", "OK")]);
-    eventually("the write arrives", || {
+    eventually("the write to reach the Redis replica", || {
         redis_client.run("GET after") == bulk("v")
     });
     assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
@@ -391,11 +392,11 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
         redis_client.run(&format!("REPLICAOF 127.0.0.1 {port}")),
         ok()
     );
-    eventually("the replication link", || {
+    eventually("the replication link to be up", || {
         redis_client.info_field("master_link_status") == "up"
     });
     quorate_client.expect(&[("NOTE streamed one", ":1"), ("SET after v", "OK")]);
-    eventually("the write arrives", || {
+    eventually("the write to reach the Redis replica", || {
         redis_client.run("GET after") == bulk("v")
     });
     redis_client.expect(&[("KEYS *", "[after]")]);
@@ -403,11 +404,11 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
 }
 
 #[test]
-fn replicated_flushall_export_and_checkpoints_skip_eventual_databases() {
+fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consistent_databases() {
     let mut server = Server::start(2, &["--eventual-databases", "14"]);
     let (mut logged, mut eventual) = (server.client(), server.client());
     eventual.run("SELECT 14");
-    eventually("the database serves", || eventual.run("SET k v") == ok());
+    eventually("the eventually consistent database to finish loading", || eventual.run("SET k v") == ok());
     logged.expect(&[
         ("MULTI", "OK"),
         ("FLUSHALL", "QUEUED"),
@@ -431,7 +432,7 @@ fn replicated_flushall_export_and_checkpoints_skip_eventual_databases() {
     server.launch();
     let mut eventual = server.client();
     eventual.run("SELECT 14");
-    eventually("the database serves", || {
+    eventually("the eventually consistent database to finish loading", || {
         !eventual.run("GET k").is_error("LOADING")
     });
     assert_eq!(eventual.run("GET k"), Value::Nil);
@@ -445,7 +446,7 @@ fn client_pause_and_debug_act_on_one_node() {
     assert_eq!(on_paused.run("CLIENT PAUSE 1000000 WRITE"), ok());
     let mut held = cluster.connect(paused);
     held.send(b"SET k held\r\n").unwrap();
-    eventually("the write waits", || {
+    eventually("the write to be blocked by CLIENT PAUSE", || {
         cluster.info_field(paused, "clients", "blocked_clients") == "1"
     });
     assert_eq!(on_leader.run("SET k v"), ok());
@@ -461,8 +462,8 @@ fn client_pause_and_debug_act_on_one_node() {
 }
 
 #[test]
-fn tls_1_1_is_refused_and_clients_are_sent_to_the_plain_port() {
-    const ALERT: u8 = 21;
+fn tls_1_1_is_refused_and_sentinel_advertises_the_plaintext_port() {
+    const TLS_ALERT_RECORD_TYPE: u8 = 21;
     let (certificates, tls_port) = (Certificates::new(), free_port());
     let args = certificates.server_args(tls_port);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -480,7 +481,7 @@ fn tls_1_1_is_refused_and_clients_are_sent_to_the_plain_port() {
     let mut response = Vec::new();
     stream.read_to_end(&mut response).unwrap();
     assert!(
-        response.first().is_none_or(|kind| *kind == ALERT),
+        response.first().is_none_or(|kind| *kind == TLS_ALERT_RECORD_TYPE),
         "{response:?}"
     );
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::kit::{Value, bulk, eventually, for_each_core_count, format_reply};
 
-/// Requests and their replies: `*` stands for anything, and an array is shown in brackets.
+/// Requests and their expected replies. In a reply, `*` matches any text, and an array is shown in brackets.
 #[rustfmt::skip]
 const REQUESTS: &[(&str, &str)] = &[
     ("PING", "PONG"), ("PING hello", "hello"), ("PING a b", "-ERR wrong number of arguments for 'ping' command"),
@@ -97,7 +97,7 @@ fn matches_pattern(text: &str, pattern: &str) -> bool {
 }
 
 #[test]
-fn replies_match_redis() {
+fn commands_without_keys_reply_as_in_redis() {
     for_each_core_count(|server| {
         let mut client = server.client();
         for (request, expected) in REQUESTS {
@@ -122,7 +122,7 @@ fn replies_match_redis() {
     });
 }
 
-/// Lines of the golden scripts that are requests.
+/// The request lines of the scripts in `tests/golden`.
 fn golden_requests() -> Vec<String> {
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")];
     let mut requests = Vec::new();

@@ -22,7 +22,7 @@ fn an_expired_key_is_invisible_immediately() {
             );
         }
         let (value, ttl_ms) = (client.run("GET brief:1"), client.run("PTTL brief:2"));
-        // Skipped if the machine stalled until the keys expired.
+        // Skip these checks if the machine stalled until the keys expired.
         if started.elapsed() < TTL {
             assert_eq!(value, bulk("x"));
             assert!((1..=1500).contains(&ttl_ms.int()), "{ttl_ms:?}");

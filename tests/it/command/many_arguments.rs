@@ -1,4 +1,5 @@
-//! Requests with more than 1,048,576 arguments.
+//! Huge requests: those with more than 1,048,576 arguments. They need cluster version 2 (the cluster version is the
+//! feature level that all nodes share).
 
 use quorate::{Node, Reply};
 
@@ -71,7 +72,7 @@ fn an_embedded_node_accepts_huge_requests() {
 }
 
 #[test]
-fn a_follower_accepts_huge_requests_from_cluster_version_2() {
+fn a_follower_accepts_huge_requests_once_the_cluster_version_is_2() {
     let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "2000"]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
@@ -86,7 +87,7 @@ fn a_follower_accepts_huge_requests_from_cluster_version_2() {
     );
     cluster.stop(1);
     cluster.start(1, &[]);
-    eventually("version 2", || {
+    eventually("cluster version 2", || {
         (0..2).all(|node| cluster.raft_number(node, "raft_cluster_version") >= 2)
     });
     let mut follower = cluster.connect(cluster.follower());
@@ -100,7 +101,7 @@ fn a_follower_accepts_huge_requests_from_cluster_version_2() {
 
 #[test]
 #[ignore = "takes a minute"]
-fn huge_requests_from_a_redis_source_need_cluster_version_2() {
+fn huge_requests_replicated_from_a_redis_primary_need_cluster_version_2() {
     let mut cluster = Cluster::on_loopback(1, 1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
@@ -113,12 +114,12 @@ fn huge_requests_from_a_redis_source_need_cluster_version_2() {
     eventually("REPLICAOF is accepted", || {
         cluster.try_run(0, &replicaof) == Some(ok())
     });
-    eventually("the node replicates the source", || {
+    eventually("the node to follow the Redis primary", || {
         cluster.info_field(0, "replication", "quorate_source_phase") == "following"
     });
     let mut source = endpoint.open(TEST_TIMEOUT).unwrap();
     let pushed = source.call(&huge_request(&["RPUSH", "list"], "x")).unwrap();
-    eventually("the command is dropped", || {
+    eventually("the node to log that it rejected the huge request", || {
         cluster.output(0).contains("at most 1048576 arguments")
     });
     assert_eq!(cluster.connect(0).run("EXISTS list"), integer(0));

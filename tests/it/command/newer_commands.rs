@@ -1,5 +1,5 @@
-//! Features of Redis 7.4, Redis 8 and Valkey 9 that need a running node to test. Replies are compared in
-//! `tests/golden`.
+//! Features of Redis 7.4, Redis 8 and Valkey 9 that need a running node to test. The scripts in `tests/golden` check
+//! the replies of the new commands.
 
 use crate::kit::{Server, Value, eventually, for_each_core_count, integer, ok};
 
@@ -69,7 +69,8 @@ fn client_kill_maxage_closes_older_connections() {
     old.expect_close();
 }
 
-/// Two writers race for the same keys with `NX`, and a reader never sees a mix.
+/// Two writers race to set the same keys with `NX`. A reader never sees values from both writers, or only some of the
+/// keys.
 #[test]
 fn multi_shard_msetex_is_atomic() {
     let server = Server::start(5, &[]);
@@ -92,7 +93,7 @@ fn multi_shard_msetex_is_atomic() {
         let mut reader = server.client();
         for round in 0..100 {
             let read = format!("MGET {}", keys(round).collect::<Vec<_>>().join(" "));
-            eventually("the round is written", || {
+            eventually("this round's keys to be set", || {
                 let values = reader.run(&read);
                 let values = values.elements();
                 assert!(values.iter().all(|one| *one == values[0]), "{values:?}");
@@ -111,7 +112,7 @@ fn multi_shard_msetex_is_atomic() {
 }
 
 #[test]
-fn key_permissions_cover_the_new_commands() {
+fn acl_key_permissions_apply_to_redis_8_string_commands() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
     assert_eq!(

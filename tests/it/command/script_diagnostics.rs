@@ -1,4 +1,4 @@
-//! `MONITOR` and `SLOWLOG` show every command as it was typed, and what scripts call.
+//! `MONITOR` and `SLOWLOG` show every command as the client typed it, and also the commands that scripts call.
 
 use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, format_reply, ok};
 
@@ -13,20 +13,20 @@ fn next_monitor_line(monitor: &mut TestClient) -> String {
 
 #[test]
 fn monitor_shows_a_script_and_then_its_calls() {
-    const CALLS: &str = "redis.call('Get',KEYS[1]) redis.call('select',3) redis.call('ping')";
+    const SCRIPT_BODY: &str = "redis.call('Get',KEYS[1]) redis.call('select',3) redis.call('ping')";
     for cores in [1, 5] {
         let server = Server::start(cores, &["--eventual-databases", "15"]);
         let (mut client, mut monitor) = (server.client(), server.client());
-        let sha = client.call(&["SCRIPT", "LOAD", CALLS]).text();
+        let sha = client.call(&["SCRIPT", "LOAD", SCRIPT_BODY]).text();
         let library = format!(
             "#!lua name=l\nredis.register_function{{function_name='f', flags={{'no-writes'}}, \
-             callback=function(KEYS) {CALLS} end}}"
+             callback=function(KEYS) {SCRIPT_BODY} end}}"
         );
         assert_eq!(client.call(&["FUNCTION", "LOAD", &library]), bulk("l"));
         assert_eq!(monitor.run("MONITOR"), ok());
         for (name, script) in [
-            ("EVAL", CALLS),
-            ("eval_ro", CALLS),
+            ("EVAL", SCRIPT_BODY),
+            ("eval_ro", SCRIPT_BODY),
             ("EvalSha", &sha),
             ("EVALSHA_RO", &sha),
             ("FCALL", "f"),
@@ -55,7 +55,8 @@ fn monitor_shows_a_script_and_then_its_calls() {
     }
 }
 
-/// Unlike in Redis, a script's calls appear when it is applied, and so after the commands queued or pipelined with it.
+/// Unlike in Redis, the commands that a script calls appear when its log entry is applied, and so after the commands
+/// that were queued or pipelined with the script.
 #[test]
 fn monitor_shows_the_calls_of_a_queued_script_after_exec() {
     for_each_core_count(|server| {
@@ -73,7 +74,7 @@ fn monitor_shows_the_calls_of_a_queued_script_after_exec() {
 #[test]
 fn slowlog_at_threshold_0_has_every_command_as_typed() {
     #[rustfmt::skip]
-    const LINES: &[&str] = &[
+    const REQUESTS: &[&str] = &[
         "SET a 1", "set b 2", "SeT c 3", "GET a", "gEt b", "Get c", "MGET a b c", "MSet a 1 b 2", "DBSIZE",
         "dbsize", "PING", "INCR a", "LPUSH a wrong", "BLPOP list 0.01", "Object Encoding a", "PUBLISH c m",
         "WATCH a", "UNWATCH", "MULTI", "DISCARD", "FLUSHDB", "SELECT 15", "SET a 1", "Set b 2", "GET c",
@@ -91,11 +92,11 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
         assert_eq!(client.run("CLIENT SETNAME me"), ok());
         assert_eq!(client.run("SLOWLOG RESET"), ok());
         let mut expected: Vec<String> = vec!["[SLOWLOG RESET]".into()];
-        for line in LINES {
+        for line in REQUESTS {
             client.run(line);
             expected.push(format!("[{line}]"));
         }
-        // `EXEC` has no entry, as in Redis. A script's entry follows those of its calls.
+        // As in Redis, `EXEC` has no slow log entry. A script's entry follows those of the commands that it calls.
         let script = "EVAL redis.call('Incr','n');redis.call('ping') 0";
         for line in ["MULTI", "hSetNX h f v", script, "EXEC"] {
             client.run(line);
@@ -128,7 +129,7 @@ fn the_slowlog_is_ordered_and_bounded_across_cores() {
         let settings = "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 20";
         assert_eq!(clients[0].run(settings), ok());
         for number in 0..100 {
-            // Some connections send more than others.
+            // Spread the commands unevenly over the connections.
             clients[number * number % 7].run(&format!("ECHO {number}"));
         }
         let entries = clients[7].run("SLOWLOG GET -1");

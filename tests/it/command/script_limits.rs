@@ -1,4 +1,5 @@
-//! The work and memory limits of scripts are cluster-wide settings, and reaching them does not disrupt the cluster.
+//! The limits on a script's work (a deterministic measure of CPU use) and memory are cluster-wide settings, and
+//! reaching them does not disrupt the cluster.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ fn connect(server: &Server) -> Connection {
 }
 
 #[track_caller]
-fn expect_stopped(reply: &Value, setting: &str) {
+fn expect_stopped_by_limit(reply: &Value, setting: &str) {
     let is_named = |text: &str| text.contains(setting) && text.contains("earlier writes stay");
     assert!(
         matches!(reply, Value::Error(text) if is_named(text)),
@@ -28,17 +29,17 @@ fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_poin
     let mut server = Server::start(4, &["--script-max-work", "30000000"]);
     let mut client = connect(&server);
     let count = "while true do redis.call('incr', 'count') end";
-    expect_stopped(&eval(&mut client, count), "script-max-work (30000000)");
+    expect_stopped_by_limit(&eval(&mut client, count), "script-max-work (30000000)");
     let first = client.run("GET count").text().parse::<u64>().unwrap();
     assert!(first > 0 && client.run("SCRIPT KILL").is_error("NOTBUSY"));
     let lower = "CONFIG SET script-max-work 10000000 script-max-memory 2mb";
     assert_eq!(client.run(lower), ok());
-    expect_stopped(&eval(&mut client, count), "script-max-work (10000000)");
+    expect_stopped_by_limit(&eval(&mut client, count), "script-max-work (10000000)");
     let second = client.run("GET count").text().parse::<u64>().unwrap() - first;
     assert_eq!(first.div_ceil(second + 1), 3);
     let grow =
         "local t = {} while true do t[redis.call('incr', 'grown')] = ('x'):rep(9000) .. #t end";
-    expect_stopped(&eval(&mut client, grow), "script-max-memory (2097152)");
+    expect_stopped_by_limit(&eval(&mut client, grow), "script-max-memory (2097152)");
     for bad in [
         "script-max-work 0",
         "script-max-memory 1",
@@ -66,7 +67,8 @@ fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_poin
     assert_eq!(connect(&server).run("MGET count grown"), before);
 }
 
-/// Runs scripts that exceed the limits of cluster version 1. Three alternative scripts delete the jobs; the first
+/// Runs scripts that exceed the fixed limits of cluster version 1 (the oldest feature level): they delete a queue of
+/// `jobs` jobs, and decode `json_bytes` of JSON. There are three alternative scripts that delete the jobs; the first
 /// `variants` of them are run.
 fn expect_large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
     let server = Server::start(4, &[&["--durability", "low"], args].concat());
@@ -105,17 +107,17 @@ fn expect_large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, 
 }
 
 #[test]
-fn a_large_queue_is_drained_and_large_json_decoded() {
+fn scripts_can_drain_a_large_queue_and_decode_large_json() {
     expect_large_scripts_finish(130_000, 1, 5_000_000, &[]);
 }
 
 #[test]
 #[ignore = "takes long"]
-fn a_million_jobs_are_drained_and_50_mb_of_json_decoded() {
+fn scripts_can_drain_a_million_jobs_and_decode_50_mb_of_json() {
     expect_large_scripts_finish(1_000_000, 3, 50_000_000, &["--script-max-memory", "2gb"]);
 }
 
-/// Measures how many work units keep a node busy for `seconds` on this machine.
+/// Measures which value of `script-max-work` keeps a node busy for `seconds` on this machine.
 fn calibrate_work_units(cluster: &Cluster, seconds: u64) -> u64 {
     let (work, mut client) = (500_000_000, cluster.connect(0));
     assert_eq!(
@@ -123,12 +125,12 @@ fn calibrate_work_units(cluster: &Cluster, seconds: u64) -> u64 {
         ok()
     );
     let started = std::time::Instant::now();
-    expect_stopped(&eval(&mut client, "while true do end"), "script-max-work");
+    expect_stopped_by_limit(&eval(&mut client, "while true do end"), "script-max-work");
     work * seconds * 1000 / (started.elapsed().as_millis() as u64).max(1)
 }
 
-/// The leader and one follower have a single core, so Raft shares it with the script. The script runs for longer than
-/// any Raft timeout.
+/// The leader and one follower have a single core each, which Raft shares with the script. The script runs for longer
+/// than any Raft timeout.
 #[test]
 fn an_endless_script_causes_no_election_and_no_error() {
     let timeouts = [
@@ -166,7 +168,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
                 assert_eq!(client.run("GET runs"), bulk("1"));
             })
         });
-        expect_stopped(&eval(&mut client, ENDLESS_SCRIPT), "script-max-work");
+        expect_stopped_by_limit(&eval(&mut client, ENDLESS_SCRIPT), "script-max-work");
         clients.into_iter().for_each(|one| one.join().unwrap());
     });
     // A read-only script runs only on the node that receives it.
@@ -176,7 +178,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
     while leader.is_quiet() {
         assert!(matches!(client.run("INCR more"), Value::Int(_)));
     }
-    expect_stopped(&leader.reply().unwrap(), "script-max-work");
+    expect_stopped_by_limit(&leader.reply().unwrap(), "script-max-work");
     let library = ["FUNCTION", "LOAD", "#!lua name=l\nwhile true do end"];
     let loaded = client.call(&library).unwrap();
     assert!(
@@ -212,7 +214,7 @@ fn script_limit_settings_require_cluster_version_2() {
     assert!(eval(&mut client, publish).is_error("ERR This Redis command is not allowed"));
     cluster.stop(2);
     cluster.start(2, &[]);
-    eventually("version 2", || {
+    eventually("cluster version 2", || {
         cluster.raft_number(0, "raft_cluster_version") >= 2
     });
     assert_eq!(client.run("CONFIG SET script-max-memory 100mb"), ok());

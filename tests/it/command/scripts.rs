@@ -4,7 +4,7 @@ use crate::kit::{
     Cluster, Connection, Server, Value, bulk, eventually, for_each_core_count, integer, ok,
 };
 
-/// Increments a declared key and an undeclared one.
+/// A script that increments a key that is declared in `KEYS`, and one that is not.
 const INCR_TWO_KEYS: &str =
     "redis.call('incr','other:'..KEYS[1]) return redis.call('incr',KEYS[1])";
 
@@ -61,7 +61,7 @@ fn a_script_is_atomic_across_shards() {
 }
 
 #[test]
-fn a_script_is_found_by_its_digest_after_a_restart_and_in_transactions() {
+fn evalsha_finds_a_script_after_a_restart_and_in_transactions() {
     for_each_core_count(|mut server| {
         let mut client = connect(&server);
         let loaded = client.call(&["SCRIPT", "LOAD", "return {KEYS[1],ARGV[1]}"]);
@@ -148,7 +148,7 @@ fn undeclared_keys_can_be_forbidden() {
 }
 
 #[test]
-fn every_node_of_a_cluster_has_the_scripts() {
+fn a_script_loaded_on_one_node_is_cached_on_every_node() {
     let cluster = Cluster::start_three(&[]);
     let follower = cluster.follower();
     let mut client = cluster.connect(follower);

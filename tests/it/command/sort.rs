@@ -3,11 +3,11 @@
 use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, integer, ok};
 
 /// The length of the list `ids`. The keys with its elements' weights and names are spread over all shards.
-const ELEMENTS: i64 = 40;
+const LIST_LENGTH: i64 = 40;
 
 fn populate(server: &Server) {
     let mut client = server.client();
-    for n in 0..ELEMENTS {
+    for n in 0..LIST_LENGTH {
         assert_eq!(client.run(&format!("RPUSH ids {n}")), integer(n + 1));
         assert_eq!(client.run(&format!("SET weight:{n} {}", -n)), ok());
         assert_eq!(client.run(&format!("HSET of:{n} name n{n}")), integer(1));
@@ -15,7 +15,7 @@ fn populate(server: &Server) {
 }
 
 /// The expected reply of `GET of:*->name` for these elements.
-fn names(elements: impl Iterator<Item = i64>) -> Value {
+fn expected_names(elements: impl Iterator<Item = i64>) -> Value {
     Value::Array(elements.map(|n| bulk(format!("n{n}"))).collect())
 }
 
@@ -24,16 +24,16 @@ fn sort_patterns_read_keys_of_every_shard() {
     for_each_core_count(|server| {
         populate(&server);
         let mut client = server.client();
-        let sorted = names((0..ELEMENTS).rev());
+        let sorted = expected_names((0..LIST_LENGTH).rev());
         let by = "BY weight:* GET of:*->name";
         assert_eq!(client.run(&format!("SORT ids {by}")), sorted);
         assert_eq!(client.run(&format!("SORT_RO ids {by}")), sorted);
         for destination in ["a", "b", "c", "ids:sorted"] {
             let line = format!("SORT ids {by} STORE {destination}");
-            assert_eq!(client.run(&line), integer(ELEMENTS));
+            assert_eq!(client.run(&line), integer(LIST_LENGTH));
             assert_eq!(client.run(&format!("LRANGE {destination} 0 -1")), sorted);
         }
-        // Works in a transaction, and `STORE` invalidates other clients' watches on the destination.
+        // `SORT` works in a transaction, and `STORE` invalidates other clients' watches on the destination.
         let mut other = server.client();
         assert_eq!(client.run("WATCH a"), ok());
         client.run("MULTI");
@@ -41,8 +41,8 @@ fn sort_patterns_read_keys_of_every_shard() {
         client.run(&format!("SORT ids {by} LIMIT 0 2 STORE a"));
         client.run("LRANGE a 0 -1");
         client.run("DBSIZE");
-        let size = 3 * ELEMENTS - ELEMENTS + 5;
-        let expected = [ok(), integer(2), names([0, 39].into_iter()), integer(size)];
+        let size = 3 * LIST_LENGTH - LIST_LENGTH + 5;
+        let expected = [ok(), integer(2), expected_names([0, 39].into_iter()), integer(size)];
         assert_eq!(client.run("EXEC"), Value::Array(expected.to_vec()));
         assert_eq!(client.run("WATCH b"), ok());
         assert_eq!(
@@ -60,7 +60,7 @@ fn sort_sees_a_consistent_snapshot() {
     for_each_core_count(|server| {
         populate(&server);
         let write = |client: &mut TestClient, round: usize| {
-            let pairs = (0..ELEMENTS).map(|n| format!("weight:{n} {round}"));
+            let pairs = (0..LIST_LENGTH).map(|n| format!("weight:{n} {round}"));
             let pairs: Vec<String> = pairs.collect();
             assert_eq!(client.run(&format!("MSET {}", pairs.join(" "))), ok());
         };
@@ -74,10 +74,10 @@ fn sort_sees_a_consistent_snapshot() {
             while !writer.is_finished() {
                 let read = client.run("SORT_RO ids BY nosort GET weight:*");
                 let stored = client.run("SORT ids BY nosort GET weight:* STORE seen");
-                assert_eq!(stored, integer(ELEMENTS));
+                assert_eq!(stored, integer(LIST_LENGTH));
                 for seen in [read, client.run("LRANGE seen 0 -1")] {
                     let seen = seen.elements();
-                    assert_eq!(seen.len(), ELEMENTS as usize);
+                    assert_eq!(seen.len(), LIST_LENGTH as usize);
                     assert!(seen.iter().all(|one| *one == seen[0]), "{seen:?}");
                 }
             }
@@ -90,7 +90,7 @@ fn info_key_count_is_unchanged_while_sort_reads_other_shards() {
     for_each_core_count(|server| {
         populate(&server);
         let mut client = server.client();
-        let keys = format!("db0:keys={},", 2 * ELEMENTS + 1);
+        let keys = format!("db0:keys={},", 2 * LIST_LENGTH + 1);
         std::thread::scope(|scope| {
             let sorter = scope.spawn(|| {
                 let mut client = server.client();

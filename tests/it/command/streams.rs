@@ -1,11 +1,12 @@
-//! Idempotent stream producers and entries released by `XNACK`, across restarts, servers and cluster versions.
+//! The state of idempotent stream producers (`XADD ... IDMP`) and of pending entries released by `XNACK`: across
+//! restarts, in replication to and from Redis, and at older cluster versions (feature levels).
 
 use crate::kit::{
     Cluster, Connection, Redis, Server, TEST_TIMEOUT, Value, bulk, eventually, field, format_reply,
     ok,
 };
 
-const SETUP: [&str; 7] = [
+const SETUP_COMMANDS: [&str; 7] = [
     "XADD s 9999999999999 a 0",
     "XADD s IDMP p one * a 1",
     "XADD s IDMPAUTO p * a 2",
@@ -19,10 +20,10 @@ fn connect(server: &Server) -> Connection {
     Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
-/// Checks the state that [`SETUP`] creates.
+/// Checks the state that [`SETUP_COMMANDS`] creates.
 fn expect_setup_state(client: &mut Connection) {
-    assert_eq!(client.run(SETUP[1]), bulk("9999999999999-1"));
-    assert_eq!(client.run(SETUP[2]), bulk("9999999999999-2"));
+    assert_eq!(client.run(SETUP_COMMANDS[1]), bulk("9999999999999-1"));
+    assert_eq!(client.run(SETUP_COMMANDS[2]), bulk("9999999999999-2"));
     let claimed = client.run("XREADGROUP GROUP g d COUNT 1 CLAIM 1000000 STREAMS s >");
     let claimed = claimed.elements()[0].elements()[1].elements()[0].elements();
     assert_eq!(
@@ -32,10 +33,10 @@ fn expect_setup_state(client: &mut Connection) {
 }
 
 #[test]
-fn producers_and_released_entries_survive_a_checkpoint() {
+fn idempotent_producers_and_nacked_entries_survive_a_checkpoint() {
     let mut server = Server::start(1, &["--stream-idmp-maxsize", "7"]);
     let mut client = connect(&server);
-    client.pipeline(&SETUP).unwrap();
+    client.pipeline(&SETUP_COMMANDS).unwrap();
     assert_eq!(client.run("SAVE"), ok());
     let before = client.run("XINFO STREAM s FULL");
     assert!(format_reply(&before).contains("idmp-maxsize :7 "));
@@ -47,7 +48,7 @@ fn producers_and_released_entries_survive_a_checkpoint() {
 }
 
 #[test]
-fn producers_and_released_entries_replicate_from_redis_8() {
+fn idempotent_producers_and_nacked_entries_replicate_from_redis_8() {
     let temp_dir = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start_pinned("redis-8", temp_dir.path(), &[]) else {
         return;
@@ -55,18 +56,18 @@ fn producers_and_released_entries_replicate_from_redis_8() {
     let (server, mut source) = (Server::start(1, &[]), redis.connect());
     let mut client = connect(&server);
     // Database 0 is transferred by the full sync, and database 1 by the replication stream.
-    source.pipeline(&SETUP).unwrap();
+    source.pipeline(&SETUP_COMMANDS).unwrap();
     assert_eq!(
         client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
         ok()
     );
-    eventually("the node replicates the source", || {
+    eventually("the node to follow the Redis primary", || {
         let info = client.run("INFO replication").text();
         field(&info, "quorate_source_phase") == Some("following")
     });
     source.run("SELECT 1");
-    source.pipeline(&SETUP).unwrap();
-    source.pipeline(&SETUP[1..3]).unwrap();
+    source.pipeline(&SETUP_COMMANDS).unwrap();
+    source.pipeline(&SETUP_COMMANDS[1..3]).unwrap();
     assert_eq!(source.run("WAIT 1 60000").int(), 1);
     assert_eq!(client.run("REPLICAOF NO ONE"), ok());
     for db in 0..2 {
@@ -77,12 +78,12 @@ fn producers_and_released_entries_replicate_from_redis_8() {
 }
 
 #[test]
-fn an_older_redis_loads_the_full_sync() {
+fn an_older_redis_loads_a_full_sync_with_idempotent_producers_and_nacked_entries() {
     let (server, redis) = (Server::start(1, &[]), Redis::start());
     let (mut client, mut replica) = (connect(&server), redis.connect());
-    client.pipeline(&SETUP).unwrap();
+    client.pipeline(&SETUP_COMMANDS).unwrap();
     replica.run(&format!("REPLICAOF 127.0.0.1 {}", server.port()));
-    eventually("the replica has loaded", || {
+    eventually("the Redis replica to load the stream", || {
         replica.run("XLEN s") == client.run("XLEN s")
     });
     let without_idle = |pending: Value| {
@@ -95,13 +96,13 @@ fn an_older_redis_loads_the_full_sync() {
     assert_eq!((ours.len(), &ours), (3, &theirs));
 }
 
-/// In Redis, neither a duplicate idempotent `XADD` nor `XNACK` aborts the transaction.
+/// This differs from Redis, where neither a duplicate idempotent `XADD` nor `XNACK` aborts the transaction.
 #[test]
 fn stream_metadata_changes_abort_a_watch() {
     let server = Server::start(1, &[]);
     let (mut watcher, mut client) = (connect(&server), connect(&server));
-    client.pipeline(&SETUP).unwrap();
-    for line in [SETUP[1], SETUP[6]] {
+    client.pipeline(&SETUP_COMMANDS).unwrap();
+    for line in [SETUP_COMMANDS[1], SETUP_COMMANDS[6]] {
         watcher.run("WATCH s");
         client.run(line);
         assert_eq!(
@@ -113,14 +114,14 @@ fn stream_metadata_changes_abort_a_watch() {
 }
 
 #[test]
-fn cluster_version_1_rejects_producers_and_xnack() {
+fn cluster_version_1_rejects_idempotent_producers_and_xnack() {
     let mut cluster = Cluster::on_loopback(1, 1, &[]);
     cluster.start_with(
         0,
         &["--stream-idmp-maxsize", "7"],
         Some(("QUORATE_SPEAKS", "1")),
     );
-    let mut client = cluster.await_some("the node serves", |cluster| {
+    let mut client = cluster.await_some("the node to serve commands", |cluster| {
         let is_ready = matches!(cluster.try_run(0, "DBSIZE"), Some(Value::Int(_)));
         is_ready.then(|| cluster.connect(0))
     });
@@ -130,10 +131,10 @@ fn cluster_version_1_rejects_producers_and_xnack() {
     );
     let refused = format_reply(&client.run("CONFIG SET stream-idmp-duration 5"));
     assert!(refused.contains("needs cluster version 2"), "{refused}");
-    client.pipeline(&[SETUP[0], SETUP[3]]).unwrap();
+    client.pipeline(&[SETUP_COMMANDS[0], SETUP_COMMANDS[3]]).unwrap();
     for line in [
-        SETUP[1],
-        SETUP[6],
+        SETUP_COMMANDS[1],
+        SETUP_COMMANDS[6],
         "XCFGSET s IDMP-MAXSIZE 1",
         "XIDMPRECORD s p i 9999999999999",
     ] {

@@ -23,7 +23,7 @@ fn a_timeout_that_overflows_is_refused() {
     }
     let mut other = server.client();
     other.run("PING");
-    // 2^61 seconds wrap around to 0 ms in 64 bits.
+    // The second age is 2^61 seconds, which wraps around to 0 when converted to milliseconds in 64 bits.
     for age in [MAX_TIME, "2305843009213693952"] {
         assert_eq!(client.run(&format!("CLIENT KILL MAXAGE {age}")), integer(0));
     }
@@ -48,7 +48,7 @@ fn the_longest_timeouts_do_not_end_early() {
         }
         assert_eq!(client.run("CLIENT PAUSE 9223360000000000000 WRITE"), ok());
         waiting.send("SET k v\r\n");
-        eventually("the write waits", || {
+        eventually("the write to be blocked by CLIENT PAUSE", || {
             client.info_field("blocked_clients") == "1"
         });
         assert_eq!(client.run("CLIENT UNPAUSE"), ok());

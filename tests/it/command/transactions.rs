@@ -9,7 +9,7 @@ use crate::kit::{
     integer, ok,
 };
 
-fn queued() -> Value {
+fn queued_reply() -> Value {
     Value::Simple("QUEUED".into())
 }
 
@@ -21,11 +21,11 @@ fn a_transaction_spans_all_shards() {
         for number in 0..64 {
             assert_eq!(
                 client.run(&format!("INCRBY sum:{number} {number}")),
-                queued()
+                queued_reply()
             );
         }
-        assert_eq!(client.run("MGET sum:1 sum:2 sum:63"), queued());
-        assert_eq!(client.run("PING"), queued());
+        assert_eq!(client.run("MGET sum:1 sum:2 sum:63"), queued_reply());
+        assert_eq!(client.run("PING"), queued_reply());
         // No queued write is visible before `EXEC`.
         assert_eq!(server.client().run("EXISTS sum:1 sum:2"), integer(0));
         let Value::Array(replies) = client.run("EXEC") else {
@@ -58,12 +58,12 @@ fn transaction_errors_match_redis() {
             client.run("WATCH a"),
             error("ERR WATCH inside MULTI is not allowed")
         );
-        assert_eq!(client.run("SET a 1"), queued());
+        assert_eq!(client.run("SET a 1"), queued_reply());
         assert_eq!(client.run("DISCARD"), ok());
         assert_eq!(client.run("EXISTS a"), integer(0));
         // An error while queueing aborts the transaction.
         assert_eq!(client.run("MULTI"), ok());
-        assert_eq!(client.run("SET a 1"), queued());
+        assert_eq!(client.run("SET a 1"), queued_reply());
         assert!(matches!(client.run("NOSUCH"), Value::Error(_)));
         assert_eq!(
             client.run("EXEC"),
@@ -104,7 +104,7 @@ fn node_local_commands_run_at_exec_in_order() {
         let queue = |client: &mut TestClient, commands: &[&str]| {
             assert_eq!(client.run("MULTI"), ok());
             for command in commands {
-                assert_eq!(client.run(command), queued(), "{command}");
+                assert_eq!(client.run(command), queued_reply(), "{command}");
             }
         };
         client.run("SET here 0");
@@ -163,7 +163,7 @@ fn node_local_commands_run_at_exec_in_order() {
         let mut half_closed = server.client();
         half_closed.send("MULTI\r\nINCR here\r\nINFO keyspace\r\nEXEC\r\n");
         half_closed.shutdown_write();
-        assert_eq!(half_closed.replies(3)[2], queued());
+        assert_eq!(half_closed.replies(3)[2], queued_reply());
         assert_eq!(half_closed.reply().elements().len(), 2);
         half_closed.expect_close();
         // A transaction may queue more commands than a connection's limit on pending replies.
@@ -171,7 +171,8 @@ fn node_local_commands_run_at_exec_in_order() {
         client.send("SLOWLOG LEN\r\n".repeat(70_000));
         client.replies(70_000);
         assert_eq!(client.run("EXEC").elements().len(), 70_000);
-        // Rejected, among others: commands that would break up the `EXEC` reply, or that set their own durability.
+        // The commands that a transaction rejects include those that would break up the `EXEC` reply, and those that
+        // set their own durability.
         for refused in ["CLIENT REPLY OFF", "WITH DURABILITY low SET a b", "SAVE"] {
             client.run("MULTI");
             let text = "ERR Command not allowed inside a transaction";
@@ -204,7 +205,7 @@ fn changing_a_watched_key_aborts_the_transaction() {
             assert_eq!(watcher.run(&format!("GET {key}")), bulk("two"));
             // `EXEC` has cleared the watch.
             assert_eq!(attempt(&mut watcher), Value::Array(vec![ok(), ok()]));
-            // Reads and no-op writes are not changes.
+            // Reads and no-op writes do not abort the transaction.
             watcher.run(&format!("WATCH {key}"));
             other.run(&format!("GET {key}"));
             other.run("DEL nosuch");
@@ -273,7 +274,7 @@ fn concurrent_transfers_preserve_the_total() {
         std::thread::scope(|scope| {
             for worker in 0..4 {
                 let server = &server;
-                scope.spawn(move || move_money(server, worker, TRANSFERS_PER_WORKER, ACCOUNTS));
+                scope.spawn(move || run_transfers(server, worker, TRANSFERS_PER_WORKER, ACCOUNTS));
             }
             let all: Vec<String> = (0..ACCOUNTS)
                 .map(|index| format!("account:{index}"))
@@ -292,7 +293,7 @@ fn concurrent_transfers_preserve_the_total() {
     });
 }
 
-fn move_money(server: &Server, worker: usize, times: usize, accounts: usize) {
+fn run_transfers(server: &Server, worker: usize, times: usize, accounts: usize) {
     let mut client = server.client();
     let mut done = 0;
     let mut attempt = worker;
@@ -341,7 +342,8 @@ fn a_no_op_write_does_not_abort_a_watch() {
     for_each_core_count(|server| {
         let (mut client, mut other) = (server.client(), server.client());
         for (words, changes) in INTERLEAVED_WRITES {
-            // Gives the key the same value and version in both databases: `SWAPDB` must still count as a change.
+            // Give the key the same value and `OBJECT VERSION` in both databases: `SWAPDB` must still count as a
+            // change.
             for line in [
                 "MULTI", "SELECT 1", "SET k v", "SELECT 0", "SET k v", "EXEC",
             ] {
@@ -358,7 +360,7 @@ fn a_no_op_write_does_not_abort_a_watch() {
 
 /// If `EXEC` aborts, a queued `SELECT` has no effect: later pipelined requests use the previous database.
 #[test]
-fn an_aborted_transaction_selects_no_database() {
+fn select_in_an_aborted_transaction_has_no_effect() {
     for_each_core_count(|server| {
         let (mut client, mut other) = (server.client(), server.client());
         for (changes, db) in [(true, 0), (false, 1)] {
@@ -424,7 +426,7 @@ fn multi_key_commands_work_across_shards() {
     });
 }
 
-/// `MGET` never sees part of an `MSET` across shards.
+/// `MGET` never sees a partially applied multi-shard `MSET`.
 #[test]
 fn a_cross_shard_read_sees_a_consistent_snapshot() {
     for_each_core_count(|server| {
@@ -447,14 +449,14 @@ fn a_cross_shard_read_sees_a_consistent_snapshot() {
             while !over() {
                 let read = client.run("MGET cut:a cut:b cut:c");
                 let read = read.elements();
-                assert!(read[0] == read[1] && read[1] == read[2], "torn: {read:?}");
+                assert!(read[0] == read[1] && read[1] == read[2], "torn read: {read:?}");
                 reads += 1;
                 seen.insert(format!("{:?}", read[0]));
                 read_enough.store(reads >= 600 && seen.len() >= 100, Ordering::SeqCst);
             }
             assert!(
                 seen.len() >= 100,
-                "{} different ones in {reads} reads",
+                "only {} distinct values in {reads} reads",
                 seen.len()
             );
         });

@@ -11,7 +11,7 @@ const LINE_BREAKS: [&str; 8] = [
     "\r\n", "\n", "\r", "\x0b", "\x0c", "\x1c", "\u{85}", "\u{2028}",
 ];
 
-/// Text that tries to start a new line after each of `breaks`.
+/// Text that tries to inject a line: each line break in `breaks` is followed by `forged:1`.
 fn injection_text(breaks: &[&str]) -> String {
     breaks
         .iter()
@@ -46,7 +46,7 @@ fn no_injection_into_info_metrics_or_the_log() {
         "{metrics}"
     );
     expect_no_forged_line("metrics", &metrics);
-    eventually("the script's line is logged", || {
+    eventually("the script's message to be logged", || {
         server.output().contains("forged")
     });
     expect_no_forged_line("the log", &server.output());
@@ -147,7 +147,7 @@ fn no_injection_into_client_or_user_lists() {
         fields[index + 1].text(),
     ] {
         assert!(text.contains("forged"));
-        expect_no_forged_line("a client's line", &text);
+        expect_no_forged_line("a client info line", &text);
         assert!(
             text.split_whitespace().all(|field| field.contains('=')),
             "{text}"
@@ -156,7 +156,7 @@ fn no_injection_into_client_or_user_lists() {
 }
 
 #[test]
-fn no_injection_into_events_headers_or_json_lines() {
+fn no_injection_into_server_sent_events_http_headers_or_exported_json_lines() {
     let (server, client) = http::start_http_server(&["--change-feed-size", "1mb"]);
     let (mut resp_client, text) = (server.client(), "x\r\n\r\ndata: forged\n\n\"}");
     let mut streams = ["GET /v1/subscribe?pattern=x*", "GET /v1/changes"].map(|line| {

@@ -1,4 +1,4 @@
-//! The choice between io_uring and epoll. These tests need a kernel that allows io_uring.
+//! How a node chooses its I/O backend, io_uring or epoll. These tests need a kernel that allows io_uring.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -31,17 +31,17 @@ fn fallback_log_line(node: &Node) -> String {
     lines[0].to_string()
 }
 
-/// Puts the child under a seccomp filter with `verdict` for one system call.
+/// Puts the child process under a seccomp filter that returns the action `verdict` for the system call `call`.
 fn add_seccomp_filter(command: &mut Command, call: libc::c_long, verdict: u32) {
-    const LOAD_SYSCALL_NUMBER: u16 = 0x20;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
+    const BPF_LOAD_SYSCALL_NUMBER: u16 = 0x20;
+    const BPF_JUMP_IF_EQUAL: u16 = 0x15;
+    const BPF_RETURN: u16 = 0x06;
     let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
     let filter = [
-        step(LOAD_SYSCALL_NUMBER, 0, 0, 0),
-        step(JUMP_IF_EQUAL, 0, 1, call as u32),
-        step(RETURN, 0, 0, verdict),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
+        step(BPF_LOAD_SYSCALL_NUMBER, 0, 0, 0),
+        step(BPF_JUMP_IF_EQUAL, 0, 1, call as u32),
+        step(BPF_RETURN, 0, 0, verdict),
+        step(BPF_RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
     // SAFETY: prctl is async-signal-safe; the filter is copied by the kernel.
     unsafe {
@@ -63,7 +63,7 @@ fn add_seccomp_filter(command: &mut Command, call: libc::c_long, verdict: u32) {
     }
 }
 
-fn fail_with(errno: i32) -> u32 {
+fn seccomp_errno_action(errno: i32) -> u32 {
     libc::SECCOMP_RET_ERRNO | errno as u32
 }
 
@@ -71,11 +71,11 @@ fn fail_with(errno: i32) -> u32 {
 fn io_backend_auto_falls_back_to_epoll_on_any_io_uring_failure() {
     let directory = tempfile::tempdir().unwrap();
     let refusals = [
-        (SYS_io_uring_setup, fail_with(libc::EPERM), "is denied"),
-        (SYS_io_uring_setup, fail_with(libc::ENOSYS), "is missing"),
-        (SYS_io_uring_setup, fail_with(libc::EINVAL), "too old"),
-        (SYS_io_uring_register, fail_with(libc::EINVAL), "too old"),
-        (SYS_io_uring_enter, fail_with(libc::EACCES), "is denied"),
+        (SYS_io_uring_setup, seccomp_errno_action(libc::EPERM), "is denied"),
+        (SYS_io_uring_setup, seccomp_errno_action(libc::ENOSYS), "is missing"),
+        (SYS_io_uring_setup, seccomp_errno_action(libc::EINVAL), "too old"),
+        (SYS_io_uring_register, seccomp_errno_action(libc::EINVAL), "too old"),
+        (SYS_io_uring_enter, seccomp_errno_action(libc::EACCES), "is denied"),
         // systemd's `SystemCallFilter` kills the process unless `SystemCallErrorNumber` is set.
         (
             SYS_io_uring_setup,
@@ -122,7 +122,7 @@ fn io_backend_uring_fails_with_advice_instead_of_falling_back() {
         let directory = tempfile::tempdir().unwrap();
         let args = ["--io-backend", "uring"];
         let mut node = start_restricted(program(), directory.path(), &args, |command| {
-            add_seccomp_filter(command, SYS_io_uring_setup, fail_with(errno));
+            add_seccomp_filter(command, SYS_io_uring_setup, seccomp_errno_action(errno));
         });
         let exit = node.wait_for_exit();
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
@@ -131,7 +131,7 @@ fn io_backend_uring_fails_with_advice_instead_of_falling_back() {
 }
 
 #[test]
-fn each_backend_recovers_from_a_crash_of_the_other() {
+fn each_io_backend_recovers_data_written_by_the_other_before_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     for (round, wanted) in ["auto", "epoll", "uring", "epoll"].into_iter().enumerate() {
         let args = [&ARGS[..], &["--io-backend", wanted]].concat();
@@ -151,7 +151,7 @@ fn each_backend_recovers_from_a_crash_of_the_other() {
 }
 
 #[test]
-fn a_cluster_can_mix_backends() {
+fn a_cluster_can_mix_io_backends() {
     let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[..]);
     let peers = cluster.peers(3);
     for (node, wanted) in ["epoll", "uring", "epoll"].into_iter().enumerate() {

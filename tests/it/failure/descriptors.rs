@@ -1,5 +1,5 @@
-//! With a low open-file limit, clients are rejected before the node runs out of descriptors. A node that does run out
-//! waits instead of failing.
+//! With a low open-file limit, clients are rejected before the node runs out of file descriptors. A node that does run
+//! out waits for free descriptors instead of failing.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -14,8 +14,9 @@ use crate::kit::{
 
 const OPEN_FILES_LIMIT: u64 = 256;
 
-/// The number of connections to one listener: more than `OPEN_FILES_LIMIT`, but fewer than the listen backlog.
-const FLOOD_SIZE: usize = 300;
+/// The number of connections that a flood opens to one listener: more than `OPEN_FILES_LIMIT`, but fewer than the
+/// listen backlog.
+const FLOOD_CONNECTIONS: usize = 300;
 
 const MAX_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 
@@ -25,12 +26,12 @@ fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// Opens `FLOOD_SIZE` idle connections. Returns once the node has accepted them, which it does in order.
+/// Opens `FLOOD_CONNECTIONS` idle connections. Returns once the node has accepted them, which it does in order.
 fn flood(port: u16) -> Vec<TcpStream> {
     quorate::rt::raise_descriptor_limit();
-    let idle = (0..FLOOD_SIZE).map(|_| connect(port)).collect();
+    let idle = (0..FLOOD_CONNECTIONS).map(|_| connect(port)).collect();
     let mut last = connect(port);
-    // Every listener closes a connection on EOF.
+    // Every listener closes a connection on EOF, so the close shows that this last connection was accepted.
     let _ = last.shutdown(std::net::Shutdown::Write);
     let _ = std::io::copy(&mut last, &mut std::io::sink());
     idle
@@ -98,7 +99,7 @@ fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     assert_eq!(first.run(&format!("CONFIG SET maxclients {lowered}")), ok());
 
     let idle = flood(node.port);
-    assert_eq!(first_line(&idle[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
+    assert_eq!(first_line(&idle[FLOOD_CONNECTIONS - 1]), MAX_CLIENTS_ERROR);
     let clients = first.run("INFO clients").text();
     let connected: u64 = field(&clients, "connected_clients")
         .unwrap()
@@ -162,11 +163,11 @@ impl NodeWithListeners {
         ];
         let idle = ports.map(flood).into();
         let connect = |_| UnixStream::connect(&self.socket_path).unwrap();
-        let local: Vec<_> = (0..FLOOD_SIZE).map(connect).collect();
-        local[FLOOD_SIZE - 1]
+        let local: Vec<_> = (0..FLOOD_CONNECTIONS).map(connect).collect();
+        local[FLOOD_CONNECTIONS - 1]
             .set_read_timeout(Some(TEST_TIMEOUT))
             .unwrap();
-        assert_eq!(first_line(&local[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
+        assert_eq!(first_line(&local[FLOOD_CONNECTIONS - 1]), MAX_CLIENTS_ERROR);
         (idle, local)
     }
 
@@ -175,7 +176,7 @@ impl NodeWithListeners {
         assert!(!output.contains("Too many open files"), "{output}");
     }
 
-    fn is_live(&self) -> bool {
+    fn health_probe_succeeds(&self) -> bool {
         let mut stream = connect(self.http_port);
         let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n");
         first_line(stream).contains("200")
@@ -189,7 +190,7 @@ fn floods_on_all_listeners_leave_descriptors_for_files_and_health_probes() {
         let mut first = listeners.node.connect();
         let idle = listeners.flood();
         expect_can_create_files(&mut first);
-        assert!(listeners.is_live(), "{backend}");
+        assert!(listeners.health_probe_succeeds(), "{backend}");
         listeners.expect_no_descriptor_shortage();
         drop(idle);
         let client = listeners.certificates.client_config();
@@ -219,14 +220,14 @@ fn http_subscribers_and_clients_leave_descriptors_for_health_probes() {
         assert_eq!(first_line(&stream), "HTTP/1.1 200 OK\r\n");
         stream
     };
-    // Uses up all HTTP connections except one for the probe.
+    // Use up all allowed HTTP connections except one for the health probe.
     let _subscribers: Vec<_> = (1..OPEN_FILES_LIMIT / 8).map(subscribe).collect();
     let _idle = [listeners.tls_port, listeners.node.port].map(flood);
-    assert!(listeners.is_live());
+    assert!(listeners.health_probe_succeeds());
 }
 
 #[test]
-fn the_cluster_version_is_saved_once_there_are_descriptors() {
+fn saving_the_cluster_version_is_retried_until_a_descriptor_is_free() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers];
@@ -245,16 +246,16 @@ fn the_cluster_version_is_saved_once_there_are_descriptors() {
     assert_eq!(admin.run("SET k v"), ok());
     let soft = set_soft_open_files_limit(cluster.process_id(follower), 3);
     let remove = format!("RAFT REMOVEPEER {old}");
-    eventually("the removal", || admin.run(&remove) == ok());
-    eventually("the save fails", || {
+    eventually("the old-version node to be removed", || admin.run(&remove) == ok());
+    eventually("saving the cluster version to fail", || {
         cluster.output(follower).contains("cannot persist")
     });
     set_soft_open_files_limit(cluster.process_id(follower), soft);
     eventually("version 3 is saved", || is_saved("3"));
 }
 
-/// The highest descriptor numbers are reserved for files and peer links. Lowering the limit after startup mimics a
-/// process with descriptors that the node does not know about, so that `maxclients` is too high.
+/// The highest descriptor numbers are reserved for files and peer connections. Lowering the limit after startup mimics
+/// a process with descriptors that the node does not know about, so that `maxclients` is too high.
 #[test]
 fn listeners_leave_reserved_descriptors_free_after_the_limit_is_lowered() {
     let mut listeners = NodeWithListeners::start("auto", None);
@@ -262,12 +263,12 @@ fn listeners_leave_reserved_descriptors_free_after_the_limit_is_lowered() {
     set_soft_open_files_limit(listeners.node.process_id(), OPEN_FILES_LIMIT);
     assert!(maxclients(&mut first) > OPEN_FILES_LIMIT);
     let clients = flood(listeners.node.port);
-    assert_eq!(first_line(&clients[FLOOD_SIZE - 1]), MAX_CLIENTS_ERROR);
+    assert_eq!(first_line(&clients[FLOOD_CONNECTIONS - 1]), MAX_CLIENTS_ERROR);
     let idle = listeners.flood();
     expect_can_create_files(&mut first);
     listeners.expect_no_descriptor_shortage();
     drop((clients, idle));
-    eventually("HTTP answers", || listeners.is_live());
+    eventually("the health probe to succeed", || listeners.health_probe_succeeds());
 }
 
 #[test]
@@ -298,7 +299,7 @@ fn peer_and_client_connections_wait_while_a_node_is_out_of_descriptors() {
     for connection in &mut waiting {
         assert_eq!(connection.run("PING").text(), "PONG");
     }
-    eventually("a write on all nodes", || client.run("SET after 2") == ok());
+    eventually("a write to succeed again", || client.run("SET after 2") == ok());
     cluster.wait_for_all(3);
     cluster.expect_equal_digests();
 }

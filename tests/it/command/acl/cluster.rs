@@ -1,4 +1,4 @@
-//! Users are replicated to the whole cluster.
+//! ACL users are replicated to the whole cluster.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn setuser_and_deluser_apply_on_every_node() {
         assert_eq!(connection.run("SET a:1 x"), ok());
         let refused = error("NOPERM No permissions to access a key");
         assert_eq!(connection.run("SET b:1 x"), refused);
-        // Scripts run on every node with the sender's permissions.
+        // A script runs on every node with the permissions of the user who sent it.
         let script = ["EVAL", "return redis.pcall('set', 'b:1', 'x')", "0"];
         let reply = connection.call(&script).expect("a reply");
         assert_eq!(
@@ -82,7 +82,7 @@ fn a_node_that_has_not_joined_rejects_commands_with_loading() {
     let unreachable = cluster.address(1);
     cluster.start(0, &["--join", &unreachable]);
     let mut connection = cluster.connect(0);
-    // A request may be held for a while, in case the node reaches its cluster.
+    // The node may delay each reply for a while, in case it reaches its cluster in the meantime.
     for request in [
         "SET a 1",
         "AUTH foo",

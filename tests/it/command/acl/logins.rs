@@ -10,7 +10,7 @@ use crate::kit::{
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 /// A field of the newest `ACL LOG` entry.
-fn newest_log_field(client: &mut TestClient, name: &str) -> Value {
+fn newest_acl_log_field(client: &mut TestClient, name: &str) -> Value {
     let log = client.run("ACL LOG 1");
     let fields = log.elements()[0].elements();
     let index = fields.iter().position(|field| *field == bulk(name));
@@ -35,16 +35,16 @@ fn a_wrong_password_delays_only_its_own_connection() {
             );
         }
         assert!(started.elapsed() >= Duration::from_millis(450));
-        assert_eq!(newest_log_field(&mut connection, "reason"), bulk("auth"));
-        assert_eq!(newest_log_field(&mut connection, "object"), bulk("AUTH"));
-        assert_eq!(newest_log_field(&mut connection, "username"), bulk("alice"));
-        assert_eq!(newest_log_field(&mut connection, "count"), integer(4));
-        let client = newest_log_field(&mut connection, "client-info").text();
+        assert_eq!(newest_acl_log_field(&mut connection, "reason"), bulk("auth"));
+        assert_eq!(newest_acl_log_field(&mut connection, "object"), bulk("AUTH"));
+        assert_eq!(newest_acl_log_field(&mut connection, "username"), bulk("alice"));
+        assert_eq!(newest_acl_log_field(&mut connection, "count"), integer(4));
+        let client = newest_acl_log_field(&mut connection, "client-info").text();
         assert!(client.contains("addr=127.0.0.1:") && client.contains(" user=default "));
         let stats = connection.run("INFO stats").text();
         assert_eq!(field(&stats, "acl_access_denied_auth"), Some("4"));
         assert!(server.output().contains("authentication failed"));
-        eventually("writes overtake a delayed refusal", || {
+        eventually("a write to complete during a delayed AUTH error", || {
             write_overtakes_delayed_auth_error(&server, &mut connection)
         });
     });
@@ -85,7 +85,7 @@ fn acl_log_records_reason_context_and_object_of_denials() {
     ] {
         alice.run(request);
         let found = ["reason", "context", "object", "username"]
-            .map(|name| newest_log_field(&mut client, name));
+            .map(|name| newest_acl_log_field(&mut client, name));
         assert_eq!(
             found,
             [reason, context, object, "alice"].map(bulk),
@@ -94,7 +94,7 @@ fn acl_log_records_reason_context_and_object_of_denials() {
     }
     alice.run("MULTI");
     alice.run("GET other");
-    assert_eq!(newest_log_field(&mut client, "context"), bulk("multi"));
+    assert_eq!(newest_acl_log_field(&mut client, "context"), bulk("multi"));
     assert_eq!(client.run("ACL LOG").elements().len(), 5);
     assert_eq!(client.run("CONFIG SET acllog-max-len 1"), ok());
     alice.run("GET more");
@@ -125,7 +125,7 @@ fn deluser_or_a_revoked_channel_disconnects_the_client() {
         bob_subscriber.run("SUBSCRIBE news");
         blocked.send("BLPOP list 0\r\n");
         std::thread::sleep(Duration::from_millis(50));
-        // A user that is recreated at once is still a different user.
+        // A user that is deleted and recreated at once is a different user, so the old user's clients are disconnected.
         client.send(format!(
             "ACL DELUSER alice\r\nACL SETUSER alice {rules}\r\n"
         ));
@@ -133,7 +133,7 @@ fn deluser_or_a_revoked_channel_disconnects_the_client() {
         for client in [&mut idle, &mut subscriber, &mut waiter] {
             client.expect_close();
         }
-        // Other clients stay connected as long as their rules allow.
+        // Other clients stay connected as long as their users' ACL rules permit their subscriptions.
         assert_eq!(bob.run("SET a 1"), ok());
         assert_eq!(client.run("ACL SETUSER bob resetchannels &news"), ok());
         assert_eq!(client.run("PUBLISH news one"), integer(1));

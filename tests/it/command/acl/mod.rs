@@ -5,8 +5,9 @@
 //! | line | meaning |
 //! |---|---|
 //! | `# text` | a comment; the first line must be one |
-//! | `!as name` | sends the following requests on the connection of this name |
-//! | `> ACL WHOAMI` | a request, with redis-cli's quotes; its reply follows |
+//! | `!as name` | sends the following requests on the connection called `name`, which is opened at first use |
+//! | `> ACL WHOAMI` | a request, quoted as in redis-cli |
+//! | `=reply` | the expected reply to the preceding request |
 //!
 //! `GOLDEN_UPDATE=1` rewrites the replies: review the diff before you commit it.
 
@@ -31,7 +32,7 @@ fn script_paths() -> Vec<PathBuf> {
     paths
 }
 
-/// Runs a script, and returns it with the actual replies.
+/// Runs a golden script. Returns the script's text with the actual replies in place of the expected ones.
 fn run_script(script: &str, server: &Server) -> String {
     let mut actual = String::new();
     let mut clients: HashMap<String, TestClient> = HashMap::new();
@@ -62,7 +63,7 @@ fn run_script(script: &str, server: &Server) -> String {
 }
 
 /// Resets users, the ACL log and the data.
-fn reset(server: &Server) {
+fn reset_server(server: &Server) {
     let mut client = server.client();
     for user in client.run("ACL USERS").elements() {
         if user.text() != "default" {
@@ -75,7 +76,7 @@ fn reset(server: &Server) {
 }
 
 #[test]
-fn golden_scripts_match() {
+fn acl_replies_match_the_golden_scripts() {
     let update = std::env::var_os("GOLDEN_UPDATE").is_some();
     for_each_core_count(|server| {
         for path in script_paths() {
@@ -85,7 +86,7 @@ fn golden_scripts_match() {
                 "{} must start with a comment",
                 path.display()
             );
-            reset(&server);
+            reset_server(&server);
             let actual = run_script(&script, &server);
             if update {
                 fs::write(&path, &actual).expect("the script can be written");

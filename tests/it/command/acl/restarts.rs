@@ -2,7 +2,7 @@
 
 use crate::kit::{Cluster, Connection, TEST_TIMEOUT, Value, bulk, eventually, integer, ok};
 
-fn open(cluster: &Cluster, node: usize) -> Connection {
+fn await_connection(cluster: &Cluster, node: usize) -> Connection {
     cluster.await_some("the node accepts connections", |cluster| {
         cluster.endpoint(node).open(TEST_TIMEOUT).ok()
     })
@@ -10,7 +10,7 @@ fn open(cluster: &Cluster, node: usize) -> Connection {
 
 fn log_in(cluster: &Cluster, node: usize, password: &str) -> Connection {
     cluster.await_some("the password works", |cluster| {
-        let mut connection = open(cluster, node);
+        let mut connection = await_connection(cluster, node);
         (connection.run(&format!("AUTH {password}")) == ok()).then_some(connection)
     })
 }
@@ -31,7 +31,7 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
     ] {
         assert_eq!(admin.run(request), ok(), "{request}");
     }
-    // Node 1 has no checkpoint.
+    // Only node 0 ran SAVE, so node 1 has no checkpoint.
     let mut other = log_in(&cluster, 1, "new");
     assert_eq!(admin.run("ACL DELUSER gone"), integer(1));
     cluster.kill(0);
@@ -44,7 +44,7 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
     for node in [0, 1] {
         cluster.start(node, &[]);
         for request in ["AUTH old", "AUTH gone pw"] {
-            let reply = open(&cluster, node).run(request);
+            let reply = await_connection(&cluster, node).run(request);
             assert!(reply.is_error("WRONGPASS"), "{request}: {reply:?}");
         }
         let mut operator = log_in(&cluster, node, "new");
@@ -77,7 +77,7 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
 }
 
 #[test]
-fn a_restarted_member_never_replies_protected_mode_when_a_password_is_set() {
+fn a_restarted_member_with_a_password_never_replies_with_the_protected_mode_error() {
     let Some(mut cluster) = Cluster::with_network(2, 1, &[]) else {
         return;
     };
@@ -100,12 +100,13 @@ fn a_restarted_member_never_replies_protected_mode_when_a_password_is_set() {
     std::fs::write(cluster.directory(0).join("users"), "damaged").unwrap();
     cluster.start(0, &[]);
     assert!(auth(&cluster).is_error("LOADING"));
-    assert!(open(&cluster, 0).run("INFO").is_error("LOADING"));
+    assert!(await_connection(&cluster, 0).run("INFO").is_error("LOADING"));
     cluster.start(1, &[]);
     eventually("the node has loaded its users", || auth(&cluster) == ok());
 }
 
-/// The checkpoint has the old cluster version, and only the log has the upgrade.
+/// The checkpoint has the old cluster version (the feature level that all nodes share), and only the Raft log records
+/// the upgrade.
 #[test]
 fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);
@@ -118,7 +119,7 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     );
     cluster.wait_for_all(2);
     let mut admin = cluster.connect(0);
-    eventually("version 2", || {
+    eventually("cluster version 2", || {
         cluster.raft_number(0, "raft_cluster_version") == 2
     });
     assert_eq!(admin.run("SAVE"), ok());
@@ -126,7 +127,7 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     cluster.start(1, &[]);
     let file = cluster.directory(0).join("version");
     let stored = || std::fs::read_to_string(&file).unwrap();
-    eventually("version 3", || stored() == "3\n");
+    eventually("cluster version 3 to be stored", || stored() == "3\n");
     assert_eq!(admin.run("CONFIG SET requirepass new"), ok());
     cluster.kill(1);
     for _ in 0..2 {

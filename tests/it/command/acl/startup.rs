@@ -1,4 +1,4 @@
-//! Users from files and start options, and which users survive a restart.
+//! ACL users that are defined in files and command-line options, and which users survive a restart.
 
 use std::fs;
 
@@ -105,7 +105,7 @@ fn config_file_users_are_loaded_and_rewritten() {
          user alice on sanitize-payload \"#{FOO_SHA256}\" ~a resetchannels -@all\n\
          user default on sanitize-payload \"#{FOO_SHA256}\" ~* &* +@all\n"
     );
-    // Only the start is compared, because the rewritten file continues with the command line's settings.
+    // Only a prefix is compared, because the rewritten file continues with the settings from the command line.
     assert!(text.starts_with(&expected), "{text}");
     assert!(!text.contains("requirepass"), "{text}");
 }

@@ -1,4 +1,5 @@
-//! Blocking commands that end without data: by timeout, `CLIENT UNBLOCK`, disconnect or shutdown.
+//! Blocking commands that end without data: by timeout, `CLIENT UNBLOCK`, disconnect or shutdown. A waiter is a blocked
+//! client.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ fn blocking_commands_return_nil_on_timeout() {
 }
 
 #[test]
-fn client_unblock_ends_a_wait() {
+fn client_unblock_ends_a_blocking_command_with_nil_or_an_error() {
     for_each_core_count(|server| {
         let mut control = server.client();
         let mut client = server.client();
@@ -141,7 +142,7 @@ fn blocking_commands_do_not_block_in_a_transaction() {
     });
 }
 
-/// During a pause no waiter is served, but timeouts still fire.
+/// During `CLIENT PAUSE` no waiter is served, but timeouts still fire.
 #[test]
 fn client_pause_keeps_waiters_blocked() {
     for_each_core_count(|server| {
@@ -188,7 +189,7 @@ fn shutdown_does_not_wait_for_blocked_clients() {
         server.stop(libc::SIGTERM);
         assert!(started.elapsed() < Duration::from_secs(30));
         waiters.iter_mut().for_each(|client| client.expect_close());
-        // Blocked clients are not recorded in the log, so after a restart nothing consumes the element.
+        // Blocked clients are not recorded in the Raft log, so after a restart nothing consumes the element.
         server.launch();
         let mut control = server.client();
         assert_eq!(control.run("RPUSH all 1"), integer(1));
@@ -205,7 +206,7 @@ fn commandstats_counts_a_blocked_command_once() {
         served.reply();
         served.run("BLPOP q 0.001");
         served.run("BLPOP q 0.001");
-        eventually("three calls", || {
+        eventually("commandstats to show three BLPOP calls", || {
             let stats = control.run("INFO commandstats").text();
             let line = stats
                 .lines()

@@ -1,5 +1,5 @@
-//! `XREADGROUP` with `BLOCK`: each entry goes to the group's longest-waiting consumer, and deleting the group unblocks
-//! all of them with an error.
+//! `XREADGROUP` with `BLOCK`: each stream entry goes to the consumer group's longest-waiting consumer, and deleting the
+//! group unblocks all its consumers with an error.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ fn entry_reply(key: &str, id: &str, n: &str) -> Value {
     Value::Array(vec![Value::Array(vec![bulk(key), entries])])
 }
 
-fn read_request(group: &str, consumer: &str) -> String {
+fn blocking_xreadgroup_request(group: &str, consumer: &str) -> String {
     format!("XREADGROUP GROUP {group} {consumer} BLOCK 0 STREAMS s other > >")
 }
 
@@ -27,16 +27,16 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
                 control.run(&format!("XGROUP CREATE {key} {group} $ MKSTREAM"));
             }
         }
-        let mut first = blocked_client(&server, &mut control, &read_request("g", "one"), 1);
-        let mut second = blocked_client(&server, &mut control, &read_request("g", "two"), 2);
-        let mut other_group = blocked_client(&server, &mut control, &read_request("h", "one"), 3);
+        let mut first = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "one"), 1);
+        let mut second = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "two"), 2);
+        let mut other_group = blocked_client(&server, &mut control, &blocking_xreadgroup_request("h", "one"), 3);
         let mut plain = blocked_client(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 4);
         control.run("XADD s 1 n 1");
         assert_eq!(first.reply(), entry_reply("s", "1-0", "1"));
         assert_eq!(other_group.reply(), entry_reply("s", "1-0", "1"));
         assert_eq!(plain.reply(), entry_reply("s", "1-0", "1"));
         await_blocked(&mut control, 1);
-        // Neither a delivered entry nor XACK unblocks a consumer.
+        // The second consumer stays blocked: neither the entry that went to the first consumer nor XACK unblocks it.
         control.run("XACK s g 1");
         control.run("XADD other 5 n 5");
         assert_eq!(second.reply(), entry_reply("other", "5-0", "5"));
@@ -46,14 +46,14 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
         // Available entries are returned at once, and reading the consumer's pending entries (id 0) never blocks.
         control.run("XADD s 2 n 2");
         assert_eq!(
-            first.run(&read_request("g", "one")),
+            first.run(&blocking_xreadgroup_request("g", "one")),
             entry_reply("s", "2-0", "2")
         );
         let again = first.run("XREADGROUP GROUP g one BLOCK 0 STREAMS s 0");
         assert_eq!(again, entry_reply("s", "2-0", "2"));
         // Entries added together all go to the first consumer; the others stay blocked.
-        let mut third = blocked_client(&server, &mut control, &read_request("g", "three"), 1);
-        let mut fourth = blocked_client(&server, &mut control, &read_request("g", "four"), 2);
+        let mut third = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "three"), 1);
+        let mut fourth = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "four"), 2);
         for line in ["MULTI", "XADD s 3 n 3", "XADD s 4 n 4", "EXEC"] {
             control.run(line);
         }

@@ -17,7 +17,7 @@ fn clients_stat(client: &mut TestClient, name: &str) -> u64 {
 
 /// Waits until `count` clients are blocked.
 fn await_blocked(client: &mut TestClient, count: u64) {
-    eventually(&format!("{count} clients wait"), || {
+    eventually(&format!("{count} blocked clients"), || {
         clients_stat(client, "blocked_clients") == count
     });
 }

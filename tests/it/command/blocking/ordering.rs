@@ -1,4 +1,4 @@
-//! The order in which blocked clients are served, and what other clients can observe.
+//! The order in which blocked clients (waiters) are served, and what other clients can observe.
 
 use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 
@@ -26,7 +26,7 @@ fn waiters_are_served_in_fifo_order() {
     });
 }
 
-/// As in Redis, the pusher gets its reply only after all unblocked moves have run.
+/// As in Redis, the client that pushes gets its reply only after all `BLMOVE` commands that the push unblocks have run.
 #[test]
 fn a_blmove_chain_completes_before_the_push_is_acknowledged() {
     for_each_core_count(|server| {
@@ -82,7 +82,8 @@ fn commands_pipelined_after_a_blocked_one_wait() {
     });
 }
 
-/// The waiter's keys span all shards. Any of them serves it, and removes it from every wait queue.
+/// The waiter's keys span all shards. A push to any of the keys serves the waiter, and removes it from the wait queues
+/// of all its keys.
 #[test]
 fn any_of_a_waiters_keys_unblocks_it() {
     for_each_core_count(|server| {

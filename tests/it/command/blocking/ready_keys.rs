@@ -1,11 +1,11 @@
-//! Which writes make a key ready for blocked clients, and which do not.
+//! Which writes make a key ready for blocked clients (waiters), and which do not.
 
 use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 
 use super::{await_blocked, blocked_client, clients_stat, pop_reply};
 
 /// Runs the commands in `lines`, and asserts that `waiter` then gets `reply`.
-fn expect_woken(control: &mut TestClient, lines: &str, waiter: &mut TestClient, reply: Value) {
+fn run_and_expect_unblocked(control: &mut TestClient, lines: &str, waiter: &mut TestClient, reply: Value) {
     for line in lines.split("; ") {
         let result = control.run(line);
         assert!(!matches!(result, Value::Error(_)), "{line}: {result:?}");
@@ -34,7 +34,7 @@ fn any_command_that_creates_a_list_unblocks_a_waiter() {
             "SELECT 1; LPUSH q 1; COPY q q DB 0; DEL q; SELECT 0",
         ] {
             let mut waiter = blocked_client(&server, &mut control, "BRPOP q 0", 1);
-            expect_woken(&mut control, lines, &mut waiter, pop_reply(&["q", "1"]));
+            run_and_expect_unblocked(&mut control, lines, &mut waiter, pop_reply(&["q", "1"]));
             assert_eq!(control.run("EXISTS q other"), integer(0), "{lines}");
         }
         control.run("RPUSH other 1");
@@ -61,7 +61,7 @@ fn any_command_that_creates_a_sorted_set_unblocks_a_waiter() {
             "ZADD other 1 a; RENAME other z",
         ] {
             let mut waiter = blocked_client(&server, &mut control, "BZPOPMIN none z 0", 1);
-            expect_woken(
+            run_and_expect_unblocked(
                 &mut control,
                 lines,
                 &mut waiter,
@@ -70,7 +70,7 @@ fn any_command_that_creates_a_sorted_set_unblocks_a_waiter() {
             let mut waiter = blocked_client(&server, &mut control, "BZMPOP 0 1 z MAX", 1);
             let members = Value::Array(vec![pop_reply(&["a", "1"])]);
             let reply = Value::Array(vec![bulk("z"), members]);
-            expect_woken(&mut control, lines, &mut waiter, reply);
+            run_and_expect_unblocked(&mut control, lines, &mut waiter, reply);
             assert_eq!(control.run("EXISTS z"), integer(0), "{lines}");
         }
         let mut waiter = server.client();
@@ -83,7 +83,8 @@ fn any_command_that_creates_a_sorted_set_unblocks_a_waiter() {
     });
 }
 
-/// Two elements for one waiter, one element for two, and an element removed before any waiter is served.
+/// Covers two elements for one waiter, one element for two waiters, and an element that is removed before any waiter is
+/// served.
 #[test]
 fn only_as_many_waiters_are_served_as_there_are_elements() {
     for_each_core_count(|server| {
@@ -150,7 +151,7 @@ fn a_key_of_the_wrong_type_unblocks_no_client() {
 /// When a client repeats a request that blocked, the node first checks whether it would block again, without appending
 /// to the Raft log.
 #[test]
-fn repeated_blocking_pops_skip_the_log_and_miss_no_element() {
+fn repeated_blocking_pops_on_empty_lists_bypass_the_raft_log_and_miss_no_element() {
     for_each_core_count(|server| {
         let mut control = server.client();
         let mut client = server.client();
@@ -168,7 +169,7 @@ fn repeated_blocking_pops_skip_the_log_and_miss_no_element() {
         let after = control.run("INFO raft").text();
         assert!(
             applied(&after) - applied(&before) < 10,
-            "empty pops are not logged"
+            "pops of empty lists must not append to the Raft log"
         );
         control.run("RPUSH q 1 2 3");
         for n in ["1", "2", "3"] {

@@ -1,4 +1,5 @@
-//! `XREAD` with `BLOCK`: every reader gets every entry, and `$` is the last id at the time of the request.
+//! `XREAD` with `BLOCK`: every blocked reader gets every stream entry, and `$` stands for the stream's last id at the
+//! time of the request.
 
 use crate::kit::{Value, bulk, for_each_core_count, integer};
 
@@ -63,7 +64,7 @@ fn xread_blocks_only_until_its_timeout_or_a_newer_entry() {
         control.run("MULTI");
         control.run("XREAD BLOCK 0 STREAMS s $");
         assert_eq!(control.run("EXEC"), Value::Array(vec![Value::Nil]));
-        // A stream renamed onto the key unblocks the readers for which it has newer entries.
+        // Renaming another stream to the key unblocks the readers for which that stream has newer entries.
         let mut waiter = blocked_client(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 1);
         control.run("XADD t 9 n 9");
         control.run("RENAME t s");

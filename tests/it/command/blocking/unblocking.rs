@@ -1,4 +1,4 @@
-//! Compares with Redis which writes unblock a client, and with which reply.
+//! Checks that each write unblocks the same clients as in Redis, and that they get the same replies.
 
 use crate::kit::{
     Cluster, Connection, Redis, Server, TEST_TIMEOUT, Value, bulk, eventually, field,
@@ -6,18 +6,18 @@ use crate::kit::{
 };
 
 /// Creates `s`, the key that clients wait for, and keys of every type that `WRITES` uses as sources.
-const SETUP: &str = "FLUSHALL; XADD s 1 a 1; XGROUP CREATE s g $; SET text x; SADD set 1; ZADD zset 1 a; \
+const SETUP_COMMANDS: &str = "FLUSHALL; XADD s 1 a 1; XGROUP CREATE s g $; SET text x; SADD set 1; ZADD zset 1 a; \
     RPUSH list 1; GEOADD geo 1 1 a; XADD bare 5 a 1; XADD unread 5 a 1; XGROUP CREATE unread g 0; \
     XADD read 5 a 1; XGROUP CREATE read g $; XGROUP CREATE other g $ MKSTREAM";
 
-const STREAM_READS: &[&str] = &[
+const BLOCKING_STREAM_READS: &[&str] = &[
     "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
     "XREADGROUP GROUP g c BLOCK 0 STREAMS other s > >",
     "XREAD BLOCK 0 STREAMS s $",
 ];
 
 /// Blocking pops, which wait for `s` while it is absent.
-const POPS: &[&str] = &[
+const BLOCKING_POPS: &[&str] = &[
     "BLPOP absent s 0",
     "BRPOP s 0",
     "BLMPOP 0 1 s LEFT",
@@ -28,7 +28,8 @@ const POPS: &[&str] = &[
     "BZMPOP 0 1 s MIN",
 ];
 
-/// Each element is one pipeline. `@key` stands for the `DUMP` payload of that key.
+/// The writes to test. Each element is one pipeline, with `; ` between its commands. `@key` stands for the `DUMP`
+/// payload of that key.
 const WRITES: &[&str] = &[
     "SET s x",
     "SETEX s 1000 x",
@@ -85,27 +86,27 @@ fn blocked_count(control: &mut Connection) -> String {
 fn send_and_await_blocked(waiter: &mut Connection, control: &mut Connection, request: &str) {
     let before = blocked_count(control);
     waiter.send(format!("{request}\r\n").as_bytes()).unwrap();
-    // Spins: there are hundreds of cases, and each wait is far shorter than a pause of `eventually`.
+    // Busy-wait: there are hundreds of cases, and each wait is far shorter than the polling interval of `eventually`.
     let started = std::time::Instant::now();
     while blocked_count(control) == before {
         assert!(started.elapsed() < TEST_TIMEOUT, "{request} does not block");
     }
 }
 
-fn pipeline(control: &mut Connection, lines: &str) {
+fn run_pipeline(control: &mut Connection, lines: &str) {
     control
         .pipeline(&lines.split("; ").collect::<Vec<_>>())
         .unwrap();
 }
 
-/// The reply of a blocked client after `write`; nil if it stays blocked.
+/// Blocks a client with `request`, runs `write`, and returns the blocked client's reply; nil if it stays blocked.
 fn reply_after_write(
     [control, waiter]: &mut [Connection; 2],
     request: &str,
     write: &str,
 ) -> String {
-    pipeline(control, SETUP);
-    if POPS.contains(&request) {
+    run_pipeline(control, SETUP_COMMANDS);
+    if BLOCKING_POPS.contains(&request) {
         control.run("DEL s");
     }
     let id = waiter.run("CLIENT ID").int();
@@ -118,7 +119,7 @@ fn reply_after_write(
         let words: Vec<Vec<u8>> = words.collect();
         assert_eq!(control.call(&words).unwrap(), ok());
     } else {
-        pipeline(control, write);
+        run_pipeline(control, write);
     }
     // A write gets its reply only after the clients that it unblocks have been served.
     control.run(&format!("CLIENT UNBLOCK {id}"));
@@ -131,7 +132,7 @@ fn compare_with_redis(connect: impl Fn() -> Connection) {
     let Some(redis) = redis else { return };
     let (mut ours, mut theirs) = ([connect(), connect()], [redis.connect(), redis.connect()]);
     let (mut differing, mut unblocked) = (Vec::new(), 0);
-    for request in STREAM_READS.iter().chain(POPS) {
+    for request in BLOCKING_STREAM_READS.iter().chain(BLOCKING_POPS) {
         for write in WRITES {
             let [ours, theirs] =
                 [&mut ours, &mut theirs].map(|clients| reply_after_write(clients, request, write));
@@ -164,11 +165,11 @@ fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
     compare_with_redis(|| cluster.connect(follower));
 
     let (mut waiter, mut control) = (cluster.connect(follower), cluster.connect(follower));
-    pipeline(&mut control, SETUP);
-    send_and_await_blocked(&mut waiter, &mut control, STREAM_READS[0]);
+    run_pipeline(&mut control, SETUP_COMMANDS);
+    send_and_await_blocked(&mut waiter, &mut control, BLOCKING_STREAM_READS[0]);
     cluster.connect(cluster.leader()).run("SET s x");
     assert!(waiter.reply().unwrap().is_error("WRONGTYPE"));
-    pipeline(
+    run_pipeline(
         &mut control,
         "DEL s; XADD s IDMPAUTO p * a 1; XGROUP CREATE s g 0; XADD s 9999999999999 a 1",
     );
@@ -181,17 +182,17 @@ fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
     cluster.expect_equal_digests();
 }
 
-/// Redis serves a blocked client between any two commands. In quorate, the unblocked command gets a later log position
-/// than the rest of the pipeline.
+/// Redis serves a blocked client between any two commands. In quorate, the unblocked command is ordered in the Raft log
+/// after the rest of the pipeline that unblocked it.
 #[test]
 fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
     let server = Server::start(1, &[]);
     let mut clients = [connect(&server), connect(&server)];
     assert_eq!(
-        reply_after_write(&mut clients, POPS[0], "RPUSH s 1; DEL s"),
+        reply_after_write(&mut clients, BLOCKING_POPS[0], "RPUSH s 1; DEL s"),
         format_reply(&Value::Nil)
     );
-    let reply = reply_after_write(&mut clients, STREAM_READS[0], "SET s x; DEL s");
+    let reply = reply_after_write(&mut clients, BLOCKING_STREAM_READS[0], "SET s x; DEL s");
     assert!(reply.contains("NOGROUP"), "{reply}");
 }
 
@@ -201,8 +202,8 @@ fn eviction_and_expiry_unblock_a_consumer() {
         let (mut waiter, mut control) = (connect(&server), connect(&server));
         // A write removes the expired key lazily, unless active expiry removes it first.
         for write in ["XTRIM s MAXLEN 0", "HSET s f v", "INCR s", "PING"] {
-            pipeline(&mut control, SETUP);
-            send_and_await_blocked(&mut waiter, &mut control, STREAM_READS[0]);
+            run_pipeline(&mut control, SETUP_COMMANDS);
+            send_and_await_blocked(&mut waiter, &mut control, BLOCKING_STREAM_READS[0]);
             control.run("PEXPIRE s 2");
             while control.run("EXISTS s").int() == 1 {}
             control.run(write);
@@ -212,8 +213,8 @@ fn eviction_and_expiry_unblock_a_consumer() {
                 "{write}: {reply:?}"
             );
         }
-        pipeline(&mut control, SETUP);
-        send_and_await_blocked(&mut waiter, &mut control, STREAM_READS[0]);
+        run_pipeline(&mut control, SETUP_COMMANDS);
+        send_and_await_blocked(&mut waiter, &mut control, BLOCKING_STREAM_READS[0]);
         control.run("CONFIG SET maxmemory-policy allkeys-random maxmemory 1");
         eventually("the stream is evicted", || {
             control.run("SET text x");
@@ -229,10 +230,10 @@ fn a_claiming_consumer_gets_entries_that_become_idle_while_it_is_blocked() {
         let [mut control, mut plain, mut claiming] = [(); 3].map(|()| connect(&server));
         let claimed =
             |reply: Value| reply.elements()[0].elements()[1].elements()[0].elements()[0].clone();
-        pipeline(&mut control, SETUP);
+        run_pipeline(&mut control, SETUP_COMMANDS);
         // No entry is pending when the claiming consumer blocks, and the new entry goes to a consumer that blocked
         // earlier.
-        send_and_await_blocked(&mut plain, &mut control, STREAM_READS[0]);
+        send_and_await_blocked(&mut plain, &mut control, BLOCKING_STREAM_READS[0]);
         send_and_await_blocked(
             &mut claiming,
             &mut control,
@@ -243,7 +244,7 @@ fn a_claiming_consumer_gets_entries_that_become_idle_while_it_is_blocked() {
         assert_eq!(claimed(claiming.reply().unwrap()), bulk("2-0"));
 
         // An entry released by XNACK goes only to the claiming consumer, whatever its minimum idle time.
-        send_and_await_blocked(&mut plain, &mut control, STREAM_READS[0]);
+        send_and_await_blocked(&mut plain, &mut control, BLOCKING_STREAM_READS[0]);
         let request =
             "XREADGROUP GROUP g e BLOCK 9000000000000000000 CLAIM 1000000000 STREAMS other s > >";
         send_and_await_blocked(&mut claiming, &mut control, request);
@@ -265,8 +266,8 @@ fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
     let redis = Redis::start();
     for_each_core_count(|server| {
         let [mut control, mut popper, mut reader] = [(); 3].map(|()| connect(&server));
-        send_and_await_blocked(&mut popper, &mut control, POPS[0]);
-        send_and_await_blocked(&mut reader, &mut control, STREAM_READS[2]);
+        send_and_await_blocked(&mut popper, &mut control, BLOCKING_POPS[0]);
+        send_and_await_blocked(&mut reader, &mut control, BLOCKING_STREAM_READS[2]);
         assert_eq!(
             control.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
             ok()
@@ -277,11 +278,11 @@ fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
             assert_eq!(waiter.read_to_end().unwrap(), b"");
         }
         let mut reader = connect(&server);
-        eventually("the node replicates the source", || {
+        eventually("the node to follow the Redis primary", || {
             let info = control.run("INFO replication").text();
             field(&info, "quorate_source_phase") == Some("following")
         });
-        send_and_await_blocked(&mut reader, &mut control, STREAM_READS[2]);
+        send_and_await_blocked(&mut reader, &mut control, BLOCKING_STREAM_READS[2]);
         let mut source = redis.connect();
         // Redis replicates an approximate trim as an exact one, but keeps its `LIMIT` argument.
         let id = source.run("XADD s MAXLEN ~ 10 LIMIT 10 * a 1").text();

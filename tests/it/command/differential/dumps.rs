@@ -4,10 +4,10 @@ use crate::kit::{Redis, SeededRng, TestClient, Value, for_each_core_count, ok};
 
 const VALUES_PER_ENCODING: usize = 60;
 
-/// Values for Redis' encoding limits: with compact encodings, and without.
-const LIMIT_VALUES: [&str; 2] = ["512", "0"];
+/// Values for the settings below. The first lets Redis use its compact encodings, and the second disables them.
+const ENCODING_LIMIT_VALUES: [&str; 2] = ["512", "0"];
 
-const LIMIT_NAMES: [&str; 4] = [
+const ENCODING_LIMIT_SETTINGS: [&str; 4] = [
     "hash-max-listpack-entries",
     "zset-max-listpack-entries",
     "set-max-intset-entries",
@@ -23,7 +23,8 @@ const TYPE_COMMANDS: [(&str, &str); 5] = [
     ("ZADD k", "ZRANGE k 0 -1 WITHSCORES"),
 ];
 
-/// A number of any size, or a text: short, longer, or so long that Redis compresses it.
+/// A random element: a number of any magnitude, or a string that is short, of medium length, or so long that Redis
+/// compresses it.
 fn random_element(rng: &mut SeededRng, only_numbers: bool) -> Vec<u8> {
     let kind = if only_numbers { 0 } else { rng.below(8) };
     match kind {
@@ -37,7 +38,7 @@ fn random_element(rng: &mut SeededRng, only_numbers: bool) -> Vec<u8> {
     }
 }
 
-fn create_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
+fn random_write_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
     let words = TYPE_COMMANDS[kind].0.split(' ');
     let mut command: Vec<Vec<u8>> = words.map(|word| word.as_bytes().to_vec()).collect();
     let count = if kind == 0 { 1 } else { 1 + rng.below(40) };
@@ -81,9 +82,9 @@ fn redis_dumps_restore_to_equal_values() {
         let (mut quorate_client, mut redis_client) =
             (server.client(), TestClient::connect(redis.port()));
         let mut rng = SeededRng::new(1);
-        for setting in LIMIT_VALUES {
-            for name in LIMIT_NAMES {
-                // A list's nodes have at least one element.
+        for setting in ENCODING_LIMIT_VALUES {
+            for name in ENCODING_LIMIT_SETTINGS {
+                // A quicklist node holds at least one element, so the lowest limit for lists is 1.
                 let value = if name.starts_with("list") && setting == "0" {
                     "1"
                 } else {
@@ -99,7 +100,7 @@ fn redis_dumps_restore_to_equal_values() {
                 .take(TYPE_COMMANDS.len() * VALUES_PER_ENCODING)
             {
                 redis_client.run("DEL k");
-                redis_client.call(&create_command(&mut rng, kind));
+                redis_client.call(&random_write_command(&mut rng, kind));
                 let dump = redis_client.run("DUMP k");
                 let restore: [&[u8]; 5] = [b"RESTORE", b"k", b"0", dump.bytes(), b"REPLACE"];
                 assert_eq!(quorate_client.call(&restore), ok(), "{dump:?}");

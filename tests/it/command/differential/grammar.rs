@@ -1,4 +1,4 @@
-//! Command templates from which random steps are generated.
+//! Command templates, from which the differential tests generate random steps (actions of one client).
 
 use std::fmt;
 
@@ -10,10 +10,11 @@ use super::server::ComparedServer;
 /// blocked clients when a key is overwritten with another type.
 pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Command templates. Placeholders: `k` any key, `l` a list key, `z` a sorted set key, `t` a stream key, `m` a member,
-/// `n` a small number, `e` a list end, `c` a consumer, `x` a script that pushes to two keys, `C` a counter script. A
-/// word in brackets is omitted at random; any other word is literal.
-pub const WRITES: &[&str] = &[
+/// Templates of write commands. The placeholders in all templates are: `k` any key, `l` a list key, `z` a sorted set
+/// key, `t` a stream key, `m` a member, `n` a small number, `e` a list end, `c` a consumer, `p` a channel pattern, `x`
+/// a script that pushes to two keys, `C` a counter script. A word in brackets is omitted at random; any other word is
+/// literal.
+pub const WRITE_TEMPLATES: &[&str] = &[
     "RPUSH l m [m] [m]",
     "LPUSH l m [m] [m]",
     "RPUSH l m m m m",
@@ -46,7 +47,7 @@ pub const WRITES: &[&str] = &[
     "EVAL x 2 l z m",
 ];
 
-pub const BLOCKING: &[&str] = &[
+pub const BLOCKING_TEMPLATES: &[&str] = &[
     "BLPOP l 0",
     "BLPOP l l l 0",
     "BRPOP l l 0",
@@ -64,8 +65,8 @@ pub const BLOCKING: &[&str] = &[
 ];
 
 /// Commands on streams with a consumer group. No stream is deleted, because Redis' reply to a blocked client then
-/// differs by version: 7.2 has another error, and replies with all requested streams.
-pub const CONSUMER_GROUPS: &[&str] = &[
+/// differs by version: 7.2 uses a different error, and replies with all requested streams.
+pub const CONSUMER_GROUP_TEMPLATES: &[&str] = &[
     "XADD t 1-* n m",
     "XADD t 1-* n m",
     "XADD t 1-* n m",
@@ -84,14 +85,14 @@ pub const CONSUMER_GROUPS: &[&str] = &[
     "XTRIM t MAXLEN 1",
 ];
 
-pub const CONSUMER_GROUPS_BLOCKING: &[&str] = &[
+pub const BLOCKING_CONSUMER_GROUP_TEMPLATES: &[&str] = &[
     "XREADGROUP GROUP g c BLOCK 0 STREAMS t >",
     "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS t >",
     "XREAD BLOCK 0 STREAMS t $",
 ];
 
 /// Commands that eventually consistent databases support. They are compared on a single node.
-pub const EVENTUAL: &[&str] = &[
+pub const EVENTUALLY_CONSISTENT_TEMPLATES: &[&str] = &[
     "SET k m",
     "SET k n",
     "SET k n",
@@ -139,7 +140,7 @@ const COUNTER_SCRIPTS: [&str; 3] = [
     "redis.call('SET', KEYS[1], 0, 'EX', 100, 'NX') return redis.call('INCR', KEYS[1])",
 ];
 
-pub const PUBSUB: &[&str] = &[
+pub const PUBSUB_TEMPLATES: &[&str] = &[
     "SUBSCRIBE k [k] [k]",
     "PSUBSCRIBE p [p]",
     "SSUBSCRIBE k",
@@ -168,7 +169,7 @@ const PUSH_SCRIPTS: [&str; 3] = [
 
 /// One client's action.
 pub enum Step {
-    /// Sends requests in one write. A word `@n` stands for the id of client n.
+    /// Sends requests in one socket write. A word `@n` stands for the `CLIENT ID` of client number n.
     Send {
         client: usize,
         lines: Vec<Vec<String>>,
@@ -193,7 +194,7 @@ impl fmt::Display for Step {
 impl Step {
     pub fn random(rng: &mut SeededRng, server: &ComparedServer, template_sets: &[&[&str]]) -> Step {
         let waiting = server.waiting_clients();
-        let client = rng.below(super::CLIENTS);
+        let client = rng.below(super::CLIENTS_PER_CASE);
         if waiting.contains(&client) {
             let has_queued = waiting.iter().any(|one| server.pending_count(*one) > 1);
             return Step::for_blocked_client(
@@ -205,7 +206,7 @@ impl Step {
             );
         }
         // One client must stay unblocked, to unblock the others.
-        let is_last = waiting.len() + 1 == super::CLIENTS;
+        let is_last = waiting.len() + 1 == super::CLIENTS_PER_CASE;
         let template_sets = if is_last {
             &template_sets[..1]
         } else {
@@ -218,7 +219,7 @@ impl Step {
             .collect();
         // Redis serves blocked clients between pipelined requests, and quorate only after them. In a transaction, both
         // serve them at the end.
-        if is_batch && template_sets[0] != PUBSUB {
+        if is_batch && template_sets[0] != PUBSUB_TEMPLATES {
             lines.insert(0, vec!["MULTI".into()]);
             lines.push(vec!["EXEC".into()]);
         }
@@ -234,7 +235,7 @@ impl Step {
         has_queued: bool,
         writing: &[&[&str]],
     ) -> Step {
-        let mut others = (0..super::CLIENTS).filter(|other| !waiting.contains(other));
+        let mut others = (0..super::CLIENTS_PER_CASE).filter(|other| !waiting.contains(other));
         match rng.below(4) {
             0 => Step::Reconnect { client },
             choice if choice == 1 || has_queued => {
@@ -247,7 +248,7 @@ impl Step {
                     lines: vec![line],
                 }
             }
-            // Queued after the blocked command.
+            // Send a command that is queued behind the client's blocked command.
             _ => Step::Send {
                 client,
                 lines: vec![random_command(rng, writing)],

@@ -1,8 +1,8 @@
-//! Generates random Lua scripts, to compare their results, effects and errors.
+//! Generates random Lua scripts, whose results, effects and errors are compared between quorate and Redis.
 
 use crate::kit::SeededRng;
 
-use super::grammar::{KEYS, Step, WRITES, random_command};
+use super::grammar::{KEYS, Step, WRITE_TEMPLATES, random_command};
 
 /// Commands that only scripts send, to test how replies convert to Lua values.
 const SCRIPT_ONLY_COMMANDS: &[&str] = &[
@@ -29,7 +29,7 @@ const SCRIPT_ONLY_COMMANDS: &[&str] = &[
 
 /// A step that runs a random script with `EVAL` or `EVAL_RO`.
 pub fn random_script_step(rng: &mut SeededRng) -> Step {
-    let mut writer = ScriptWriter {
+    let mut writer = ScriptGenerator {
         rng,
         text: String::new(),
         local_count: 0,
@@ -43,19 +43,19 @@ pub fn random_script_step(rng: &mut SeededRng) -> Step {
     };
     let line = [call, &text, "2", keys[0], keys[1], "7", "text"];
     Step::Send {
-        client: rng.below(super::CLIENTS),
+        client: rng.below(super::CLIENTS_PER_CASE),
         lines: vec![line.map(String::from).to_vec()],
     }
 }
 
-struct ScriptWriter<'s> {
+struct ScriptGenerator<'s> {
     rng: &'s mut SeededRng,
     text: String,
     /// Number of declared variables `v0`, `v1`, .., of any type.
     local_count: usize,
 }
 
-impl ScriptWriter<'_> {
+impl ScriptGenerator<'_> {
     fn push_line(&mut self, line: &str) {
         self.text.push_str(line);
         // Error messages contain the line number, so vary the line breaks.
@@ -94,17 +94,17 @@ impl ScriptWriter<'_> {
             3 => {
                 let inner = self.statement(depth - 1);
                 let value = self.any_expr(1);
-                self.declare(&format!("{{pcall(function() {inner} return {value} end)}}"))
+                self.declare_variable(&format!("{{pcall(function() {inner} return {value} end)}}"))
             }
             _ => {
                 let value = self.any_expr(depth);
-                self.declare(&value)
+                self.declare_variable(&value)
             }
         }
     }
 
     /// Declares a variable. Later code may use it anywhere, even outside the block that declares it.
-    fn declare(&mut self, value: &str) -> String {
+    fn declare_variable(&mut self, value: &str) -> String {
         let name = self.local_count;
         self.local_count += 1;
         format!("local v{name} = {value};")
@@ -114,7 +114,7 @@ impl ScriptWriter<'_> {
         let templates = if self.rng.one_in(2) {
             SCRIPT_ONLY_COMMANDS
         } else {
-            WRITES
+            WRITE_TEMPLATES
         };
         let mut words = random_command(self.rng, &[templates]);
         if words[0] == "EVAL" {

@@ -4,8 +4,8 @@
 //! replies have arrived, so that both servers see the same order. No sleep is needed: every client with a pending reply
 //! must be blocked, and `INFO` reports how many are.
 //!
-//! Commands with random or unordered replies are not used. Each case comes from a seed: `ALIKE_SEED` sets the first,
-//! `ALIKE_CASES` their number.
+//! Commands with random or unordered replies are not used. A case is a sequence of steps, generated from one seed. The
+//! environment variable `ALIKE_SEED` sets the first seed, and `ALIKE_CASES` the number of cases.
 
 mod dumps;
 mod grammar;
@@ -16,31 +16,27 @@ mod users;
 use crate::kit::{CORE_COUNTS, Redis, SeededRng, Server};
 
 use grammar::{
-    BLOCKING, CONSUMER_GROUPS, CONSUMER_GROUPS_BLOCKING, EVENTUAL, PUBSUB, Step, WRITES,
+    BLOCKING_CONSUMER_GROUP_TEMPLATES, BLOCKING_TEMPLATES, CONSUMER_GROUP_TEMPLATES, EVENTUALLY_CONSISTENT_TEMPLATES, PUBSUB_TEMPLATES, Step, WRITE_TEMPLATES,
 };
 use server::{ComparedServer, StepBarrier};
 
-/// Clients per case.
-const CLIENTS: usize = 5;
+const CLIENTS_PER_CASE: usize = 5;
 
-/// Steps per case.
-const STEPS: usize = 60;
+const STEPS_PER_CASE: usize = 60;
 
-/// Cases per test; they take a few seconds.
-const CASES: u64 = 20;
+/// This many cases take a few seconds.
+const CASES_PER_TEST: u64 = 20;
 
-/// Cases per long-running test.
-const CASES_LONG: u64 = 1000;
+const CASES_PER_LONG_TEST: u64 = 1000;
 
-/// Maximum number of failed cases to print.
-const FAILURES_MAX: usize = 5;
+const PRINTED_FAILURES_MAX: usize = 5;
 
 fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 /// The server's data, in a form and order that is comparable between servers.
-fn dataset(server: &mut ComparedServer) -> Vec<String> {
+fn read_dataset(server: &mut ComparedServer) -> Vec<String> {
     let mut found = Vec::new();
     for key in grammar::KEYS {
         let read = match &server.call(&["TYPE", key]).text()[..] {
@@ -60,7 +56,7 @@ fn dataset(server: &mut ComparedServer) -> Vec<String> {
     found
 }
 
-/// Runs the steps that `next` generates on both servers.
+/// Runs one case on both servers, with the steps that `next` generates.
 ///
 /// # Errors
 /// Returns the steps so far if the replies or the final data differ.
@@ -73,9 +69,9 @@ fn run_case(
     let mut rng = SeededRng::new(case);
     let mut history = format!("ALIKE_SEED={case}");
     for server in [&mut *ours, &mut *theirs] {
-        server.start_case(CLIENTS, &mut rng.clone());
+        server.start_case(CLIENTS_PER_CASE, &mut rng.clone());
     }
-    for _ in 0..STEPS {
+    for _ in 0..STEPS_PER_CASE {
         let step = next(&mut rng, theirs);
         history.push_str(&format!("\n{step}"));
         let expected = theirs.run_step(&step, None).expect("redis-server answers");
@@ -86,7 +82,7 @@ fn run_case(
             ));
         }
     }
-    let (our_data, their_data) = (dataset(ours), dataset(theirs));
+    let (our_data, their_data) = (read_dataset(ours), read_dataset(theirs));
     match our_data == their_data {
         true => Ok(()),
         false => Err(format!(
@@ -98,13 +94,13 @@ fn run_case(
 /// Generates the next step. It may check which clients are blocked.
 type StepGenerator = dyn Fn(&mut SeededRng, &ComparedServer) -> Step;
 
-/// Runs `count` cases with one shard, and with four.
-fn compare(count: u64, barrier: StepBarrier, next: &StepGenerator) {
-    compare_with(&Redis::start(), &[], count, barrier, next);
+/// Runs `count` cases against a quorate server with one shard, and against one with four.
+fn compare_cases(count: u64, barrier: StepBarrier, next: &StepGenerator) {
+    compare_against_redis_instance(&Redis::start(), &[], count, barrier, next);
 }
 
-/// Like `compare`, against `redis`, and with extra server arguments.
-fn compare_with(
+/// Like `compare_cases`, but against the given Redis instance, and with extra arguments for quorate.
+fn compare_against_redis_instance(
     redis: &Redis,
     args: &[&str],
     count: u64,
@@ -120,7 +116,7 @@ fn compare_with(
         );
         let cases = first..first + count;
         let failures = cases.filter_map(|case| run_case(case, &mut ours, &mut theirs, next).err());
-        let failures: Vec<String> = failures.take(FAILURES_MAX).collect();
+        let failures: Vec<String> = failures.take(PRINTED_FAILURES_MAX).collect();
         assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     };
     // With `ALIKE_REDIS` set, Redis is compared with itself: any difference is then a bug in the test.
@@ -134,102 +130,102 @@ fn compare_with(
 
 /// Compares against Redis 7.2, which like quorate reruns a blocked command when it is woken. Redis 7.0 serves a client
 /// from the key that was written first, and wakes it with an empty reply for a stream entry that is added and deleted.
-fn compare_blocking(count: u64, vocabularies: &'static [&[&str]]) {
+fn compare_blocking(count: u64, template_sets: &'static [&[&str]]) {
     let directory = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start_pinned("redis-7.2", directory.path(), &[]) else {
         return;
     };
-    compare_with(
+    compare_against_redis_instance(
         &redis,
         &[],
         count,
-        StepBarrier::Blocked,
-        &move |rng, server| Step::random(rng, server, vocabularies),
+        StepBarrier::PendingClientsBlocked,
+        &move |rng, server| Step::random(rng, server, template_sets),
     );
 }
 
 fn compare_blocking_pops(count: u64) {
-    compare_blocking(count, &[WRITES, BLOCKING]);
+    compare_blocking(count, &[WRITE_TEMPLATES, BLOCKING_TEMPLATES]);
 }
 
 fn compare_consumer_groups(count: u64) {
-    compare_blocking(count, &[CONSUMER_GROUPS, CONSUMER_GROUPS_BLOCKING]);
+    compare_blocking(count, &[CONSUMER_GROUP_TEMPLATES, BLOCKING_CONSUMER_GROUP_TEMPLATES]);
 }
 
 fn compare_pubsub(count: u64) {
-    compare(count, StepBarrier::Pinged, &|rng, server| {
-        Step::random(rng, server, &[PUBSUB])
+    compare_cases(count, StepBarrier::PingAnswered, &|rng, server| {
+        Step::random(rng, server, &[PUBSUB_TEMPLATES])
     });
 }
 
 fn compare_scripts(count: u64) {
-    compare(count, StepBarrier::Blocked, &|rng, _| {
+    compare_cases(count, StepBarrier::PendingClientsBlocked, &|rng, _| {
         lua::random_script_step(rng)
     });
 }
 
-fn compare_eventual(count: u64) {
+fn compare_eventually_consistent_database(count: u64) {
     let args = ["--eventual-databases", "0"];
-    compare_with(
+    compare_against_redis_instance(
         &Redis::start(),
         &args,
         count,
-        StepBarrier::Blocked,
-        &|rng, server| Step::random(rng, server, &[EVENTUAL]),
+        StepBarrier::PendingClientsBlocked,
+        &|rng, server| Step::random(rng, server, &[EVENTUALLY_CONSISTENT_TEMPLATES]),
     );
 }
 
 #[test]
-fn eventual_databases_match_redis() {
-    compare_eventual(CASES / 2);
+fn eventually_consistent_databases_match_redis() {
+    compare_eventually_consistent_database(CASES_PER_TEST / 2);
 }
 
 #[test]
 fn blocking_commands_match_redis() {
-    compare_blocking_pops(CASES);
+    compare_blocking_pops(CASES_PER_TEST);
 }
 
 #[test]
 fn consumer_groups_match_redis() {
-    compare_consumer_groups(CASES);
+    compare_consumer_groups(CASES_PER_TEST);
 }
 
 #[test]
 fn pubsub_matches_redis() {
-    compare_pubsub(CASES);
+    compare_pubsub(CASES_PER_TEST);
 }
 
 #[test]
 fn scripts_match_redis() {
-    compare_scripts(CASES);
+    compare_scripts(CASES_PER_TEST);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn eventual_databases_match_redis_in_a_long_run() {
-    compare_eventual(CASES_LONG);
+fn eventually_consistent_databases_match_redis_in_a_long_run() {
+    compare_eventually_consistent_database(CASES_PER_LONG_TEST);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn blocking_commands_match_redis_in_a_long_run() {
-    compare_blocking_pops(CASES_LONG);
+    compare_blocking_pops(CASES_PER_LONG_TEST);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn consumer_groups_match_redis_in_a_long_run() {
-    compare_consumer_groups(CASES_LONG);
+    compare_consumer_groups(CASES_PER_LONG_TEST);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn pubsub_matches_redis_in_a_long_run() {
-    compare_pubsub(CASES_LONG);
+    compare_pubsub(CASES_PER_LONG_TEST);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn scripts_match_redis_in_a_long_run() {
-    compare_scripts(CASES_LONG);
+    compare_scripts(CASES_PER_LONG_TEST);
 }

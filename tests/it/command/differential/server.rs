@@ -1,4 +1,5 @@
-//! One of the two compared servers, with its clients.
+//! One of the two servers (quorate or Redis) in a differential test, with its clients. A test case is a sequence of
+//! steps, in each of which one client sends requests or reconnects.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ struct Client {
     connection: Connection,
     id: String,
     protocol: &'static str,
-    /// Requests without a reply yet.
+    /// The number of requests that have no reply yet.
     pending_replies: usize,
 }
 
@@ -40,9 +41,9 @@ impl Client {
 #[derive(Clone, Copy)]
 pub enum StepBarrier {
     /// Every client with a pending reply is blocked.
-    Blocked,
-    /// Every client got the reply to a PING, which follows any messages.
-    Pinged,
+    PendingClientsBlocked,
+    /// Every client got the reply to a PING, which arrives after any earlier Pub/Sub messages.
+    PingAnswered,
 }
 
 /// The replies that each client received in a step.
@@ -72,10 +73,11 @@ pub fn format_typed(value: &Value) -> String {
 /// A server and the clients of a case.
 pub struct ComparedServer {
     port: u16,
+    /// The connection for setting up and inspecting the server. It takes no part in the steps.
     control: Connection,
     clients: Vec<Client>,
     barrier: StepBarrier,
-    pings: usize,
+    ping_count: usize,
 }
 
 impl ComparedServer {
@@ -85,14 +87,14 @@ impl ComparedServer {
             control: Connection::open(port, TEST_TIMEOUT).expect("the server accepts"),
             clients: Vec::new(),
             barrier,
-            pings: 0,
+            ping_count: 0,
         }
     }
 
-    /// Starts a case: no data, and new clients of both protocols.
+    /// Starts a test case: deletes all data, and connects `count` new clients, each with RESP2 or RESP3 at random.
     pub fn start_case(&mut self, count: usize, rng: &mut SeededRng) {
         self.clients.clear();
-        crate::kit::eventually("the last case's clients are gone", || {
+        crate::kit::eventually("the previous case's blocked clients to disconnect", || {
             self.blocked_count() == 0
         });
         self.control.run("FLUSHALL");
@@ -102,7 +104,7 @@ impl ComparedServer {
         self.clients = clients.collect();
     }
 
-    /// Which clients wait for a reply.
+    /// The indexes of the clients that are waiting for a reply.
     pub fn waiting_clients(&self) -> Vec<usize> {
         let clients = self.clients.iter().enumerate();
         let waiting = clients.filter(|(_, client)| client.pending_replies > 0);
@@ -118,14 +120,15 @@ impl ComparedServer {
         self.control.call(words).expect("the server answers")
     }
 
-    /// The server's `blocked_clients`.
+    /// The `blocked_clients` field of `INFO clients`.
     fn blocked_count(&mut self) -> usize {
         let info = self.call(&["INFO", "clients"]).text();
         let blocked = field(&info, "blocked_clients").expect("blocked_clients");
         blocked.parse().expect("a number")
     }
 
-    /// Runs a step, and returns all replies that it causes. Waits for at least as many as `expected` has.
+    /// Runs a step, and returns all replies that it causes. Waits until each client has at least as many replies as in
+    /// `expected`.
     ///
     /// # Errors
     /// On a timeout.
@@ -151,8 +154,8 @@ impl ComparedServer {
             }
         }
         match self.barrier {
-            StepBarrier::Blocked => self.await_replies(expected),
-            StepBarrier::Pinged => Ok(self.collect_messages(expected)),
+            StepBarrier::PendingClientsBlocked => self.await_replies(expected),
+            StepBarrier::PingAnswered => Ok(self.collect_messages(expected)),
         }
     }
 
@@ -192,10 +195,10 @@ impl ComparedServer {
         before < found.iter().map(Vec::len).sum()
     }
 
-    /// Collects each client's messages, up to the reply to a PING.
+    /// Sends a PING on each client's connection, and collects the replies and Pub/Sub messages up to its reply.
     fn collect_messages(&mut self, expected: Option<&Replies>) -> Replies {
-        self.pings += 1;
-        let text = format!("ping {}", self.pings);
+        self.ping_count += 1;
+        let text = format!("ping {}", self.ping_count);
         let started = Instant::now();
         let mut all = Vec::new();
         for (index, client) in self.clients.iter_mut().enumerate() {

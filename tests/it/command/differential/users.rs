@@ -2,9 +2,9 @@
 
 use crate::kit::{Connection, Redis, SeededRng, TEST_TIMEOUT, Value, for_each_core_count};
 
-use super::{CASES, CASES_LONG, env_number};
+use super::{CASES_PER_TEST, CASES_PER_LONG_TEST, env_number};
 
-/// Rules of `ACL SETUSER`, with `_` for a space. A few are invalid.
+/// Space-separated rules for `ACL SETUSER`; `_` stands for a space inside a rule. A few rules are invalid.
 const RULES: &[&str] = &[
     "on off nopass >one >two <one resetpass reset clearselectors sanitize-payload nonsense",
     "~a* ~b %R~c* %W~c* %RW~d %R~* ~* ~a?c ~[ab]* allkeys resetkeys %~x",
@@ -73,7 +73,7 @@ const REQUESTS: &[&str] = &[
 const KEYS: [&str; 6] = ["a", "ab", "abc", "b", "cd", "d"];
 
 /// Removes wording that changed in Redis 7.2, and the password that only Redis echoes.
-fn normalized(text: &str) -> String {
+fn normalize_reply(text: &str) -> String {
     let text = text.replace("This user has", "User u has");
     match text.split_once("modifier '") {
         Some((prefix, rest)) if rest.starts_with(['<', '#', '!', '>']) => {
@@ -86,8 +86,8 @@ fn normalized(text: &str) -> String {
 
 fn call_normalized(connection: &mut Connection, words: &[String]) -> String {
     match connection.call(words).expect("a reply") {
-        Value::Error(text) => format!("-{}", normalized(&text)),
-        value => normalized(&value.text()),
+        Value::Error(text) => format!("-{}", normalize_reply(&text)),
+        value => normalize_reply(&value.text()),
     }
 }
 
@@ -103,11 +103,11 @@ fn user_patterns(connection: &mut Connection) -> String {
         .join(" | ")
 }
 
-fn words(line: &str) -> Vec<String> {
+fn split_words(line: &str) -> Vec<String> {
     line.split(' ').map(String::from).collect()
 }
 
-/// Runs one case on both servers.
+/// Runs the random rules and requests of the seed `case` on both servers.
 ///
 /// # Errors
 /// If their replies differ.
@@ -124,9 +124,9 @@ fn run_case(case: u64, servers: &mut [Connection; 2]) -> Result<(), String> {
             false => Err(format!("{history}\n  ours   {ours}\n  redis  {theirs}")),
         }
     };
-    compare(words("ACL SETUSER u reset"), servers)?;
+    compare(split_words("ACL SETUSER u reset"), servers)?;
     for _ in 0..4 {
-        let mut request = words("ACL SETUSER u");
+        let mut request = split_words("ACL SETUSER u");
         for _ in 0..rng.below(4) + 1 {
             let rules: Vec<&str> = rng.pick(RULES).split(' ').collect();
             request.push(rng.pick(&rules).replace('_', " "));
@@ -139,7 +139,7 @@ fn run_case(case: u64, servers: &mut [Connection; 2]) -> Result<(), String> {
             ));
         }
         for _ in 0..8 {
-            let mut request = words("ACL DRYRUN u");
+            let mut request = split_words("ACL DRYRUN u");
             for word in rng.pick(REQUESTS).split(' ') {
                 let key = *rng.pick(&KEYS);
                 request.push(match word {
@@ -154,7 +154,7 @@ fn run_case(case: u64, servers: &mut [Connection; 2]) -> Result<(), String> {
     Ok(())
 }
 
-fn compare(count: u64) {
+fn compare_acl_cases(count: u64) {
     let redis = Redis::start();
     let first = env_number("ALIKE_SEED").unwrap_or(0);
     let count = env_number("ALIKE_CASES").unwrap_or(count);
@@ -163,18 +163,18 @@ fn compare(count: u64) {
             .map(|port| Connection::open(port, TEST_TIMEOUT).expect("the server accepts"));
         let cases = first..first + count;
         let failures = cases.filter_map(|case| run_case(case, &mut servers).err());
-        let failures: Vec<String> = failures.take(super::FAILURES_MAX).collect();
+        let failures: Vec<String> = failures.take(super::PRINTED_FAILURES_MAX).collect();
         assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     });
 }
 
 #[test]
 fn acl_permissions_match_redis() {
-    compare(5 * CASES);
+    compare_acl_cases(5 * CASES_PER_TEST);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn acl_permissions_match_redis_in_a_long_run() {
-    compare(5 * CASES_LONG);
+    compare_acl_cases(5 * CASES_PER_LONG_TEST);
 }

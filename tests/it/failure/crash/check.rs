@@ -1,24 +1,25 @@
-//! Reads all data back, and finds for each connection which of its in-flight commands took effect.
+//! Reads all data back after a crash, and finds for each writer (a test connection) which of its in-flight steps took
+//! effect. A step is one command or one transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::commands::Step;
-use super::model::{Bytes, Content, Deadline, Entry, Model, TimeWindow};
+use super::model::{Bytes, Content, Deadline, KeyState, Model, TimeWindow};
 use super::writer::{Writer, format_bytes, now_ms};
 use crate::kit::{Connection, Value, encode, ok};
 
-/// The timeout for active expiry, which runs about ten times a second, to remove the expired keys.
+/// How long to wait for active expiry, which runs about ten times a second, to remove the expired keys.
 const EXPIRY_TIMEOUT_MS: u64 = 10_000;
 
 /// The contents of a database.
-type Dataset = BTreeMap<Bytes, Entry>;
+type Dataset = BTreeMap<Bytes, KeyState>;
 
 /// Reads all keys of a database.
 ///
 /// # Errors
 /// On a connection failure or an unexpected reply.
-pub fn read_back(connection: &mut Connection, database: usize) -> Result<Dataset, String> {
+pub fn read_database(connection: &mut Connection, database: usize) -> Result<Dataset, String> {
     let broken = |error: std::io::Error| format!("reading back: {error}");
     let selected = connection.run(&format!("SELECT {database}"));
     if selected != ok() {
@@ -54,7 +55,7 @@ pub fn read_back(connection: &mut Connection, database: usize) -> Result<Dataset
             Value::Int(at_ms) => Deadline::At(at_ms as u64),
             other => return Err(format!("PEXPIRETIME: {other:?}")),
         };
-        dataset.insert(key, Entry { content, deadline });
+        dataset.insert(key, KeyState { content, deadline });
     }
     Ok(dataset)
 }
@@ -126,12 +127,12 @@ pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<
 ///
 /// # Errors
 /// A description of the missing, extra or different keys of the first writer whose model does not match.
-pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), String> {
+pub fn compare_with_models(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), String> {
     let names: Vec<Bytes> = writers.iter().map(|writer| key_prefix(writer)).collect();
     let mut ticks = 0;
     for writer in writers.iter_mut() {
         let found = writer_subset(dataset, &key_prefix(writer));
-        reconcile(writer, &found)?;
+        reconcile_in_flight_steps(writer, &found)?;
         ticks += counter_value(
             &writer.model.keys,
             &[&key_prefix(writer)[..], b"ticks"].concat(),
@@ -140,14 +141,14 @@ pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), Str
     for key in dataset.keys() {
         let owned = names.iter().any(|name| key.starts_with(name));
         if !owned && !key.starts_with(b"shared:") {
-            return Err(format!("nobody wrote the key {}", format_bytes(key)));
+            return Err(format!("no writer wrote the key {}", format_bytes(key)));
         }
     }
     let shared = counter_value(dataset, b"shared:ticks");
     match shared == ticks {
         true => Ok(()),
         false => Err(format!(
-            "a transaction was not atomic: the shared count is {shared}, the connections' own {ticks}"
+            "a transaction was not atomic: the shared counter is {shared}, but the writers' counters sum to {ticks}"
         )),
     }
 }
@@ -198,7 +199,7 @@ fn writer_subset(dataset: &Dataset, prefix: &[u8]) -> Dataset {
 }
 
 /// Finds the prefix of the writer's in-flight steps that results in the state `found`, and updates its model to match.
-fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
+fn reconcile_in_flight_steps(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
     let steps = std::mem::take(&mut writer.in_flight);
     let window = TimeWindow {
         from_ms: writer.sent_ms,
@@ -226,6 +227,7 @@ fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
     }
 }
 
+/// The model after the shortest prefix of `steps` that results in the state `found`, if there is such a prefix.
 fn find_matching_prefix(
     model: &Model,
     steps: &[Step],
@@ -241,8 +243,8 @@ fn find_matching_prefix(
         for command in &step.commands {
             let replies = model.possible_replies(command);
             if replies.len() > 1 {
-                // A pipeline has at most one random command. Try each possible result, with the rest of this step and
-                // all later ones.
+                // A pipeline has at most one command with a random result (`SPOP`). Try each possible result, followed
+                // by the rest of this step and all later steps.
                 return replies.iter().find_map(|reply| {
                     find_prefix_with_reply(
                         &model,
@@ -254,7 +256,7 @@ fn find_matching_prefix(
                     )
                 });
             }
-            model.run_in_flight(command, replies[0].as_ref(), window);
+            model.apply_in_flight(command, replies[0].as_ref(), window);
         }
     }
     None
@@ -276,9 +278,9 @@ fn find_prefix_with_reply(
         .commands
         .iter()
         .position(|command| command == random_command)?;
-    model.run_in_flight(random_command, Some(reply), window);
+    model.apply_in_flight(random_command, Some(reply), window);
     for command in &step.commands[from + 1..] {
-        model.run_in_flight(command, None, window);
+        model.apply_in_flight(command, None, window);
     }
     find_matching_prefix(&model, rest, found, window)
 }
@@ -290,13 +292,13 @@ fn model_matches(model: &Model, found: &Dataset) -> bool {
         && model.keys.iter().all(|(key, entry)| {
             found
                 .get(key)
-                .is_some_and(|other| entries_match(entry, other))
+                .is_some_and(|other| key_states_match(entry, other))
         })
 }
 
-fn entries_match(entry: &Entry, found: &Entry) -> bool {
+fn key_states_match(entry: &KeyState, found: &KeyState) -> bool {
     let deadline = match found.deadline {
-        Deadline::At(at_ms) => entry.deadline.may_be(at_ms),
+        Deadline::At(at_ms) => entry.deadline.is_consistent_with(at_ms),
         _ => entry.deadline == Deadline::Never,
     };
     deadline && entry.content == found.content
@@ -307,7 +309,7 @@ fn describe_differences(model: &Dataset, found: &Dataset) -> String {
     for (key, entry) in model {
         match found.get(key) {
             None => lines.push(format!("{} is missing", format_bytes(key))),
-            Some(other) if !entries_match(entry, other) => {
+            Some(other) if !key_states_match(entry, other) => {
                 lines.push(format!(
                     "{}: {} became {}",
                     format_bytes(key),
@@ -324,7 +326,7 @@ fn describe_differences(model: &Dataset, found: &Dataset) -> String {
     lines.join("; ")
 }
 
-fn format_truncated(entry: &Entry) -> String {
+fn format_truncated(entry: &KeyState) -> String {
     let text = format!("{entry:?}");
     let end = text
         .char_indices()

@@ -1,4 +1,5 @@
-//! Generates a connection's commands from its seed alone, independently of the node's replies.
+//! Generates the random commands of one connection in the crash tests. They depend only on the seed, not on the node's
+//! replies.
 
 use super::model::Bytes;
 use crate::kit::SeededRng;
@@ -8,7 +9,7 @@ use crate::kit::SeededRng;
 pub struct Step {
     pub commands: Vec<Vec<Bytes>>,
     pub is_transaction: bool,
-    /// The level of a `WITH DURABILITY` prefix, if any.
+    /// The durability level for the command's `WITH DURABILITY` prefix, if it has one.
     pub durability: Option<&'static str>,
 }
 
@@ -43,7 +44,7 @@ impl CommandGenerator {
 
     /// Generates the steps of one pipeline, with at most one command whose result is random (`SPOP`). `now_ms` is used
     /// only for the expiry of short-lived keys.
-    pub fn pipeline(&mut self, now_ms: u64) -> Vec<Step> {
+    pub fn next_pipeline(&mut self, now_ms: u64) -> Vec<Step> {
         let length = match self.rng.below(10) {
             0..4 => 1,
             4..9 => 1 + self.rng.below(16),
@@ -51,27 +52,27 @@ impl CommandGenerator {
         };
         let mut spops_left = 1;
         (0..length)
-            .map(|_| self.step(now_ms, &mut spops_left))
+            .map(|_| self.random_step(now_ms, &mut spops_left))
             .collect()
     }
 
-    fn step(&mut self, now_ms: u64, spops_left: &mut u32) -> Step {
+    fn random_step(&mut self, now_ms: u64, spops_left: &mut u32) -> Step {
         let levels = ["low", "medium", "high", "all"];
         let durability = self.rng.one_in(24).then(|| *self.rng.pick(&levels));
         if !self.rng.one_in(12) {
             return Step {
-                commands: vec![self.command(now_ms, spops_left)],
+                commands: vec![self.random_command(now_ms, spops_left)],
                 is_transaction: false,
                 durability,
             };
         }
         let length = 1 + self.rng.below(6);
         let mut commands: Vec<_> = (0..length)
-            .map(|_| self.command(now_ms, spops_left))
+            .map(|_| self.random_command(now_ms, spops_left))
             .collect();
         if !self.owns_database {
             // Atomicity check: the shared counter must equal the sum of the connections' counters.
-            commands.push(command!["INCRBY", self.key("ticks"), "1"]);
+            commands.push(command!["INCRBY", self.connection_key("ticks"), "1"]);
             commands.push(command!["INCRBY", "shared:ticks", "1"]);
         }
         Step {
@@ -81,7 +82,7 @@ impl CommandGenerator {
         }
     }
 
-    fn command(&mut self, now_ms: u64, spops_left: &mut u32) -> Vec<Bytes> {
+    fn random_command(&mut self, now_ms: u64, spops_left: &mut u32) -> Vec<Bytes> {
         match self.rng.below(20) {
             0..4 => self.string_command(),
             4 => self.counter_command(),
@@ -100,20 +101,20 @@ impl CommandGenerator {
     }
 
     /// A key that only this connection uses.
-    fn key(&self, name: &str) -> Bytes {
+    fn connection_key(&self, name: &str) -> Bytes {
         format!("c{}:{name}", self.connection).into_bytes()
     }
 
     fn random_key(&mut self, kind: char, count: u64) -> Bytes {
         let number = self.rng.below(count);
-        self.key(&format!("{kind}{number}"))
+        self.connection_key(&format!("{kind}{number}"))
     }
 
     /// Two different keys, which are usually on different shards.
     fn random_key_pair(&mut self, kind: char, count: u64) -> (Bytes, Bytes) {
         let first = self.rng.below(count);
         let second = (first + 1 + self.rng.below(count - 1)) % count;
-        let key = |number| self.key(&format!("{kind}{number}"));
+        let key = |number| self.connection_key(&format!("{kind}{number}"));
         (key(first), key(second))
     }
 
@@ -233,7 +234,7 @@ impl CommandGenerator {
                 self.random_item()
             ],
             10 | 11 => command!["LMOVE", from, to, "LEFT", "RIGHT"],
-            // A deliberate WRONGTYPE.
+            // A hash command on a list key, to provoke a WRONGTYPE error.
             _ => command!["HDEL", key, "x"],
         }
     }
@@ -299,7 +300,7 @@ impl CommandGenerator {
         }
     }
 
-    /// A command on keys that all connections share; each changes only its own members.
+    /// A command on a collection that all connections share. Each connection changes only its own members.
     fn shared_key_command(&mut self) -> Vec<Bytes> {
         let member = self.random_key('m', 8);
         match self.rng.below(7) {

@@ -1,5 +1,5 @@
-//! A consumer group across crashes: each entry goes to one consumer, and is redelivered to it until it is acknowledged,
-//! and never after.
+//! A consumer group across crashes: each stream entry goes to one consumer, is redelivered to that consumer until it is
+//! acknowledged with `XACK`, and is never delivered after that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,13 +10,13 @@ use std::time::Duration;
 use super::{KeepOnFailure, SEED_VARIABLE};
 use crate::kit::{Connection, Node, SMALL_LOG, SeededRng, Value, eventually, ok, seed_from_env};
 
-const CONSUMERS: usize = 4;
+const CONSUMER_COUNT: usize = 4;
 const ROUNDS: u64 = 4;
 
-/// Minimum number of entries acknowledged per round.
-const ACKS_MIN: usize = 15;
+/// The minimum number of entries that the consumers acknowledge before each crash.
+const ACKS_PER_ROUND_MIN: usize = 15;
 
-/// The state of the stream and its group, as far as the node's replies have confirmed it.
+/// The state of the stream and its consumer group, as far as the node's replies have confirmed it.
 #[derive(Default)]
 struct ConfirmedState {
     /// Ids of entries that were added.
@@ -45,7 +45,8 @@ fn produce(connection: &mut Connection, confirmed: &Mutex<ConfirmedState>) -> io
     }
 }
 
-/// Reads the consumer's pending entries, then new ones. Leaves some unacknowledged, to reread after the crash.
+/// Reads the consumer's pending entries, then new ones. Leaves some entries unacknowledged, so that they are read again
+/// after the crash.
 fn consume(
     connection: &mut Connection,
     number: usize,
@@ -91,15 +92,15 @@ fn consume(
 fn crash_round(node: Node, confirmed: &Mutex<ConfirmedState>, rng: &mut SeededRng) {
     let port = node.port;
     let stopping = AtomicBool::new(false);
-    let enough = confirmed.lock().unwrap().acknowledged.len() + ACKS_MIN;
+    let enough = confirmed.lock().unwrap().acknowledged.len() + ACKS_PER_ROUND_MIN;
     std::thread::scope(|scope| {
-        for number in 0..=CONSUMERS {
+        for number in 0..=CONSUMER_COUNT {
             let mut rng = SeededRng::new(rng.next());
             let stopping = &stopping;
             scope.spawn(move || {
                 let connection = Connection::open(port, Duration::from_secs(30));
                 let result = connection.and_then(|mut connection| match number {
-                    CONSUMERS => produce(&mut connection, confirmed),
+                    CONSUMER_COUNT => produce(&mut connection, confirmed),
                     _ => consume(&mut connection, number, confirmed, &mut rng),
                 });
                 assert!(stopping.load(Ordering::SeqCst), "{number}: {result:?}");
@@ -121,9 +122,9 @@ fn pending_ids(connection: &mut Connection, number: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn each_entry_keeps_one_consumer_across_crashes() {
+fn each_stream_entry_is_delivered_to_only_one_consumer_across_crashes() {
     let seed = seed_from_env(SEED_VARIABLE);
-    eprintln!("groups: {SEED_VARIABLE}={seed}");
+    eprintln!("consumer groups: {SEED_VARIABLE}={seed}");
     let mut rng = SeededRng::new(seed);
     for cores in ["1", "4"] {
         let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
@@ -139,7 +140,7 @@ fn each_entry_keeps_one_consumer_across_crashes() {
         let mut connection = node.connect();
         let rest = connection.run("XREADGROUP GROUP g late STREAMS jobs >");
         let rest: BTreeSet<String> = entry_ids(&rest).into_iter().collect();
-        let pending: Vec<BTreeSet<String>> = (0..CONSUMERS)
+        let pending: Vec<BTreeSet<String>> = (0..CONSUMER_COUNT)
             .map(|number| pending_ids(&mut connection, number))
             .collect();
         let confirmed = confirmed.into_inner().unwrap();
@@ -174,6 +175,6 @@ fn each_entry_keeps_one_consumer_across_crashes() {
             "{} entries added, {done} acknowledged",
             confirmed.added.len()
         );
-        assert!(done >= ROUNDS as usize * ACKS_MIN);
+        assert!(done >= ROUNDS as usize * ACKS_PER_ROUND_MIN);
     }
 }

@@ -22,11 +22,11 @@ const ARGS: [&str; 6] = [
     "high",
 ];
 
-/// How the node that wrote the files ended.
+/// How the node that wrote the files was stopped.
 #[derive(Clone, Copy, PartialEq)]
 enum StopMode {
     Kill,
-    Stop,
+    CleanShutdown,
 }
 
 /// Creates a data directory in which keys `0..count` were set one by one. If `saved` is not 0, a checkpoint was taken
@@ -44,12 +44,12 @@ fn populated_directory(saved: usize, count: usize, mode: StopMode) -> tempfile::
     }
     match mode {
         StopMode::Kill => node.kill(),
-        StopMode::Stop => drop(node.stop()),
+        StopMode::CleanShutdown => drop(node.stop()),
     }
     directory
 }
 
-fn copy_of(directory: &Path) -> tempfile::TempDir {
+fn copy_directory(directory: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().expect("a directory");
     let status = Command::new("cp")
         .args(["-a", "--sparse=always"])
@@ -67,7 +67,7 @@ fn expect_startup_failure(directory: &Path) -> NodeExit {
 }
 
 /// Starts a node, and checks that its keys are a prefix of those written. Returns the key count and the node's output.
-fn recover(directory: &Path) -> (usize, String) {
+fn recover_and_check_keys(directory: &Path) -> (usize, String) {
     let mut node = Node::start(directory, &ARGS);
     let mut connection = node.connect();
     let size = connection.run("DBSIZE");
@@ -86,7 +86,7 @@ fn first_segment_path(directory: &Path) -> PathBuf {
 }
 
 /// The offset of the value of key `number` in the segment file at `path`.
-fn offset_of(path: &Path, number: usize) -> u64 {
+fn value_offset(path: &Path, number: usize) -> u64 {
     let bytes = fs::read(path).expect("a segment");
     let value = format!("value:{number}:");
     rfind(&bytes, value.as_bytes()).expect("the record") as u64
@@ -104,13 +104,13 @@ fn flip_bit(path: &Path, offset: u64) {
 #[test]
 fn a_truncated_log_tail_is_recovered_with_a_notice() {
     let original = populated_directory(0, 50, StopMode::Kill);
-    let tail = offset_of(&first_segment_path(original.path()), 49);
+    let tail = value_offset(&first_segment_path(original.path()), 49);
     for length in [tail - 60, tail, tail + 3] {
-        let copy = copy_of(original.path());
+        let copy = copy_directory(original.path());
         let path = first_segment_path(copy.path());
         let file = File::options().write(true).open(&path).expect("a segment");
         file.set_len(length).expect("the truncation");
-        let (count, output) = recover(copy.path());
+        let (count, output) = recover_and_check_keys(copy.path());
         assert_eq!(count, 49, "{output}");
         assert!(output.contains("truncated the log's tail"), "{output}");
         assert!(output.contains("0000000000000001.segment"), "{output}");
@@ -120,7 +120,7 @@ fn a_truncated_log_tail_is_recovered_with_a_notice() {
         let reply = node.connect().run("SET key:49 value:49:");
         assert_eq!(reply, ok());
         node.kill();
-        assert_eq!(recover(copy.path()).0, 50);
+        assert_eq!(recover_and_check_keys(copy.path()).0, 50);
     }
 }
 
@@ -128,8 +128,8 @@ fn a_truncated_log_tail_is_recovered_with_a_notice() {
 fn a_torn_last_write_is_truncated() {
     let original = populated_directory(0, 50, StopMode::Kill);
     let path = first_segment_path(original.path());
-    flip_bit(&path, offset_of(&path, 49));
-    let (count, output) = recover(original.path());
+    flip_bit(&path, value_offset(&path, 49));
+    let (count, output) = recover_and_check_keys(original.path());
     assert_eq!(count, 49, "{output}");
     assert!(output.contains("truncated the log's tail"), "{output}");
 }
@@ -138,9 +138,9 @@ fn a_torn_last_write_is_truncated() {
 fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
     let original = populated_directory(0, 50, StopMode::Kill);
     for number in [0, 1, 20, 48] {
-        let copy = copy_of(original.path());
+        let copy = copy_directory(original.path());
         let path = first_segment_path(copy.path());
-        flip_bit(&path, offset_of(&path, number));
+        flip_bit(&path, value_offset(&path, number));
         let output = expect_startup_failure(copy.path()).output;
         for part in [
             "data corruption",
@@ -150,7 +150,7 @@ fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
         ] {
             assert!(output.contains(part), "record {number}, {part}: {output}");
         }
-        // A refusal changes nothing: the next start reports the same error.
+        // A failed start changes no files, so the next start reports the same error.
         let again = expect_startup_failure(copy.path()).output;
         let last = |output: &str| output.lines().last().map(String::from);
         assert_eq!(last(&output), last(&again));
@@ -159,9 +159,9 @@ fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
 
 #[test]
 fn truncation_of_a_cleanly_closed_log_is_refused() {
-    let original = populated_directory(0, 20, StopMode::Stop);
+    let original = populated_directory(0, 20, StopMode::CleanShutdown);
     let path = first_segment_path(original.path());
-    let length = offset_of(&path, 19);
+    let length = value_offset(&path, 19);
     let file = File::options().write(true).open(&path).expect("a segment");
     file.set_len(length).expect("the truncation");
     let output = expect_startup_failure(original.path()).output;
@@ -169,10 +169,10 @@ fn truncation_of_a_cleanly_closed_log_is_refused() {
 }
 
 #[test]
-fn a_bit_flip_in_a_checkpoint_is_refused_with_its_row() {
+fn a_bit_flip_in_a_checkpoint_fails_startup_with_an_error_that_names_the_row() {
     let original = populated_directory(30, 40, StopMode::Kill);
     let mut damaged = 0;
-    for file in files(&original.path().join("checkpoint")) {
+    for file in list_files(&original.path().join("checkpoint")) {
         let bytes = fs::read(&file).expect("a file");
         let Some(offset) = find(&bytes, b"value:17:") else {
             continue;
@@ -211,12 +211,12 @@ fn a_missing_log_with_a_checkpoint_is_refused() {
 #[test]
 fn a_bit_flip_anywhere_is_harmless_or_refused() {
     let seed = seed_from_env(SEED_VARIABLE);
-    eprintln!("flips: {SEED_VARIABLE}={seed}");
+    eprintln!("bit flips: {SEED_VARIABLE}={seed}");
     let mut rng = SeededRng::new(seed);
     let original = populated_directory(30, 60, StopMode::Kill);
     let (mut refusals, mut truncations) = (0, 0);
     for _ in 0..24 {
-        let copy = copy_of(original.path());
+        let copy = copy_directory(original.path());
         let (path, offset) = random_offset(copy.path(), &mut rng);
         flip_bit(&path, offset);
         let location = format!("{} at {offset}", path.display());
@@ -228,7 +228,7 @@ fn a_bit_flip_anywhere_is_harmless_or_refused() {
             continue;
         }
         drop(node);
-        let (count, output) = recover(copy.path());
+        let (count, output) = recover_and_check_keys(copy.path());
         // The first start has already truncated the log.
         truncations += usize::from(count == 59);
         assert!(
@@ -236,11 +236,11 @@ fn a_bit_flip_anywhere_is_harmless_or_refused() {
             "{count} keys, {location}: {output}"
         );
     }
-    eprintln!("flips: {refusals} refused, {truncations} truncated");
+    eprintln!("bit flips: {refusals} refused, {truncations} truncated");
 }
 
-/// If a row's end marker is corrupt, fjall mistakes the row for the torn tail of its journal, and silently drops it and
-/// all later rows.
+/// The node's id and Raft vote are rows in fjall, an LSM store. If a row's end marker is corrupt, fjall mistakes the
+/// row for the torn tail of its journal, and silently drops it and all later rows.
 #[test]
 fn a_lost_node_id_or_vote_is_refused() {
     let original = populated_directory(3, 6, StopMode::Kill);
@@ -248,7 +248,7 @@ fn a_lost_node_id_or_vote_is_refused() {
         ("node-id", "this node's id is missing"),
         ("vote", "the vote is missing"),
     ] {
-        let copy = copy_of(original.path());
+        let copy = copy_directory(original.path());
         let path = copy.path().join("meta/0.jnl");
         let bytes = fs::read(&path).expect("a journal");
         let row = find(&bytes, row.as_bytes()).expect("the row");
@@ -260,16 +260,16 @@ fn a_lost_node_id_or_vote_is_refused() {
             assert!(is_reported, "{what}: {output}");
         };
         expect_error("writes are present");
-        // `meta.count` records how many writes the meta store should hold. Without it, the missing row itself is
-        // detected.
+        // `meta.count` records how many writes the metadata store should hold. Without that file, the node detects the
+        // missing row itself.
         fs::remove_file(copy.path().join("meta.count")).expect("the removal");
         expect_error(missing);
     }
 }
 
-/// Picks a random file and offset, mostly avoiding unwritten zeros.
+/// Picks a random file and an offset in it. Mostly avoids zero bytes, which are usually unwritten space.
 fn random_offset(directory: &Path, rng: &mut SeededRng) -> (PathBuf, u64) {
-    let files = files(directory);
+    let files = list_files(directory);
     loop {
         let path = rng.pick(&files);
         let bytes = fs::read(path).expect("a file");
@@ -285,12 +285,12 @@ fn random_offset(directory: &Path, rng: &mut SeededRng) -> (PathBuf, u64) {
 }
 
 /// All files below a directory, sorted.
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn list_files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         match path.is_dir() {
-            true => found.extend(files(&path)),
+            true => found.extend(list_files(&path)),
             false => found.push(path),
         }
     }

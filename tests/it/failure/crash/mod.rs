@@ -21,41 +21,42 @@ use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
 use writer::Writer;
 
-/// Sets the seed, to repeat a run.
+/// The environment variable that sets the random seed, to repeat a test run.
 const SEED_VARIABLE: &str = "QUORATE_CRASH_SEED";
 
 /// The database of each connection. The last connection has its database to itself, so it may run `FLUSHDB`.
-const DATABASES: [usize; 5] = [0, 0, 0, 5, 9];
+const CONNECTION_DATABASES: [usize; 5] = [0, 0, 0, 5, 9];
 
-// Each of the next six tests kills a node at one durability level (`low`, `medium`, `high`) and on one log backend.
+// Each of the next six tests covers one durability level (`low`, `medium`, `high`) and one Raft log backend (segment
+// files, or the LSM store fjall).
 #[test]
-fn writes_at_low_survive_kills_on_segments() {
-    crash_rounds("low", "segment", 5);
+fn low_durability_writes_survive_kills_with_the_segment_log() {
+    run_crash_rounds("low", "segment", 5);
 }
 
 #[test]
 fn writes_at_medium_survive_kills_on_segments() {
-    crash_rounds("medium", "segment", 5);
+    run_crash_rounds("medium", "segment", 5);
 }
 
 #[test]
 fn writes_at_high_survive_kills_on_segments() {
-    crash_rounds("high", "segment", 5);
+    run_crash_rounds("high", "segment", 5);
 }
 
 #[test]
-fn writes_at_low_survive_kills_on_fjall() {
-    crash_rounds("low", "fjall", 5);
+fn low_durability_writes_survive_kills_with_the_fjall_log() {
+    run_crash_rounds("low", "fjall", 5);
 }
 
 #[test]
-fn writes_at_medium_survive_kills_on_fjall() {
-    crash_rounds("medium", "fjall", 5);
+fn medium_durability_writes_survive_kills_with_the_fjall_log() {
+    run_crash_rounds("medium", "fjall", 5);
 }
 
 #[test]
-fn writes_at_high_survive_kills_on_fjall() {
-    crash_rounds("high", "fjall", 5);
+fn high_durability_writes_survive_kills_with_the_fjall_log() {
+    run_crash_rounds("high", "fjall", 5);
 }
 
 #[test]
@@ -82,10 +83,10 @@ fn a_node_killed_while_creating_its_files_starts_again() {
 /// 300 rounds over all durability levels and log backends. `scripts/test --long` runs this.
 #[test]
 #[ignore = "takes half an hour"]
-fn writes_survive_kills_at_length() {
+fn writes_survive_300_rounds_of_kills() {
     for backend in ["segment", "fjall"] {
         for durability in ["low", "medium", "high"] {
-            crash_rounds(durability, backend, 50);
+            run_crash_rounds(durability, backend, 50);
         }
     }
 }
@@ -112,26 +113,26 @@ impl Drop for KeepOnFailure {
 }
 
 /// Runs `rounds` crashes and recoveries on one directory.
-fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
+fn run_crash_rounds(durability: &str, backend: &str, rounds: u64) {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("{durability} on {backend}: {SEED_VARIABLE}={seed}");
     let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
     let mut rng = SeededRng::new(seed);
-    let mut writers: Vec<Writer> = DATABASES
+    let mut writers: Vec<Writer> = CONNECTION_DATABASES
         .iter()
         .enumerate()
         .map(|(number, database)| Writer {
             name: format!("c{number}"),
             database: *database,
             model: Model::default(),
-            generator: CommandGenerator::new(rng.next(), number, number == DATABASES.len() - 1),
+            generator: CommandGenerator::new(rng.next(), number, number == CONNECTION_DATABASES.len() - 1),
             in_flight: Vec::new(),
             sent_ms: 0,
             acknowledged_steps: 0,
         })
         .collect();
     for round in 0..rounds {
-        // Alternate between one shard and four, so that the layout changes across restarts.
+        // Alternate between one shard and four, so that the keys are redistributed across restarts.
         let cores: &[&str] = match (round % 2, rng.below(3)) {
             (0, _) => &["--cores", "1"],
             (_, 0) => &["--cores", "5"],
@@ -139,7 +140,7 @@ fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
         };
         let levels = ["--durability", durability, "--log-backend", backend];
         let args = [&levels[..], &SMALL_LOG, cores].concat();
-        let result = crash_round(directory.path(), &args, &mut writers, &mut rng);
+        let result = run_crash_round(directory.path(), &args, &mut writers, &mut rng);
         if let Err(reason) = result {
             panic!(
                 "{durability} on {backend}, round {round}, {args:?}, {SEED_VARIABLE}={seed}: {reason}"
@@ -151,8 +152,9 @@ fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
     assert!(acknowledged > rounds * 20, "hardly anything was written");
 }
 
-/// Writes until the node is killed, kills it again during recovery, and then compares its data with the models.
-fn crash_round(
+/// Writes until the node is killed, kills it again during recovery, and then compares its data with each writer's model
+/// of its keys.
+fn run_crash_round(
     directory: &Path,
     args: &[&str],
     writers: &mut [Writer],
@@ -179,7 +181,7 @@ fn crash_round(
             }
         }
         if rng.one_in(2) {
-            // Aim the kill at the middle of the checkpoint.
+            // Wait briefly, so that the kill is likely to come while a checkpoint is being written.
             std::thread::sleep(Duration::from_micros(rng.below(60_000)));
         }
         stopping.store(true, Ordering::SeqCst);
@@ -199,10 +201,10 @@ fn crash_round(
         std::thread::sleep(Duration::from_micros(rng.below(300_000)));
         recovering.kill();
     }
-    compare_all(directory, args, writers, rng)
+    restart_and_compare_with_models(directory, args, writers, rng)
 }
 
-fn compare_all(
+fn restart_and_compare_with_models(
     directory: &Path,
     args: &[&str],
     writers: &mut [Writer],
@@ -211,13 +213,13 @@ fn compare_all(
     std::thread::sleep(Duration::from_millis(SHORT_TTL_MS_MAX));
     let mut node = Node::start(directory, args);
     let mut connection = node.connect();
-    for database in BTreeSet::from(DATABASES) {
-        let dataset = check::read_back(&mut connection, database)?;
+    for database in BTreeSet::from(CONNECTION_DATABASES) {
+        let dataset = check::read_database(&mut connection, database)?;
         let mut in_database: Vec<&mut Writer> = writers
             .iter_mut()
             .filter(|writer| writer.database == database)
             .collect();
-        check::compare(&dataset, &mut in_database)
+        check::compare_with_models(&dataset, &mut in_database)
             .map_err(|reason| format!("{reason}\nThe node's output:\n{}", node.output()))?;
         check::wait_for_expiry(&mut connection, dataset.len())?;
     }

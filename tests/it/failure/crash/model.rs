@@ -27,11 +27,11 @@ pub enum Content {
 pub enum Deadline {
     Never,
     At(u64),
-    Within(u64, u64),
+    Between(u64, u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct KeyState {
     pub content: Content,
     pub deadline: Deadline,
 }
@@ -46,12 +46,12 @@ pub struct TimeWindow {
 /// The predicted reply to a command.
 enum ExpectedReply {
     Value(Value),
-    /// Unpredictable, as for a key that expires at about this time.
+    /// Any reply is accepted, for example for a key that expires at about this time.
     Anything,
     /// A random member of the set at this key, or nil if the set is empty.
-    MemberOf(Bytes),
+    RandomSetMember(Bytes),
     /// The expiry time of this key.
-    DeadlineOf(Bytes),
+    KeyDeadline(Bytes),
 }
 
 impl From<i64> for ExpectedReply {
@@ -81,11 +81,11 @@ impl From<Option<Bytes>> for ExpectedReply {
 /// The error for a command on a key of another type.
 struct WrongType;
 
-type Outcome = Result<ExpectedReply, WrongType>;
+type CommandResult = Result<ExpectedReply, WrongType>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
-    pub keys: BTreeMap<Bytes, Entry>,
+    pub keys: BTreeMap<Bytes, KeyState>,
 }
 
 impl Model {
@@ -93,7 +93,7 @@ impl Model {
     ///
     /// # Errors
     /// If the reply differs from the prediction.
-    pub fn run(
+    pub fn apply_and_check_reply(
         &mut self,
         command: &[Bytes],
         reply: &Value,
@@ -111,13 +111,13 @@ impl Model {
                 Err(format!("{expected:?} was expected, not {reply:?}"))
             }
             ExpectedReply::Anything => Ok(()),
-            ExpectedReply::MemberOf(key) => self.pop_member(&key, reply),
-            ExpectedReply::DeadlineOf(key) => self.learn_deadline(&key, reply),
+            ExpectedReply::RandomSetMember(key) => self.remove_popped_member(&key, reply),
+            ExpectedReply::KeyDeadline(key) => self.check_and_record_deadline(&key, reply),
         }
     }
 
-    /// The results that `command` can have. `SPOP` has one for each member of its set. A deterministic command has a
-    /// single `None`.
+    /// The possible results of a command with a random result: `SPOP` has one for each member of its set. For a
+    /// deterministic command, returns a single `None`.
     pub fn possible_replies(&self, command: &[Bytes]) -> Vec<Option<Value>> {
         if command[0] != b"SPOP" {
             return vec![None];
@@ -131,17 +131,17 @@ impl Model {
     }
 
     /// Applies a command whose reply never arrived. `random_reply` is the assumed result of a random command.
-    pub fn run_in_flight(
+    pub fn apply_in_flight(
         &mut self,
         command: &[Bytes],
         random_reply: Option<&Value>,
         window: TimeWindow,
     ) {
         // Only the state matters here, not the predicted reply.
-        let _ = self.run(command, random_reply.unwrap_or(&Value::Nil), window);
+        let _ = self.apply_and_check_reply(command, random_reply.unwrap_or(&Value::Nil), window);
     }
 
-    fn dispatch(&mut self, command: &[Bytes], window: TimeWindow) -> Outcome {
+    fn dispatch(&mut self, command: &[Bytes], window: TimeWindow) -> CommandResult {
         let name = std::str::from_utf8(&command[0]).unwrap_or_default();
         let args: Vec<&[u8]> = command[1..].iter().map(Vec::as_slice).collect();
         match name {
@@ -201,8 +201,8 @@ impl Model {
             }
             ("EXPIRE", [key, seconds]) => {
                 let ms = parse_number(seconds) as u64 * 1000;
-                // The node's clock may be read a little before ours.
-                let within = Deadline::Within(window.from_ms + ms - 5, window.to_ms + ms + 5);
+                // Allow a margin of 5 ms, because the node may read the clock a little earlier than this test does.
+                let within = Deadline::Between(window.from_ms + ms - 5, window.to_ms + ms + 5);
                 self.expire(key, within, false)
             }
             ("PERSIST", [key]) => match self.keys.get_mut(*key) {
@@ -212,7 +212,7 @@ impl Model {
                 }
                 _ => false.into(),
             },
-            ("PEXPIRETIME", [key]) => ExpectedReply::DeadlineOf(key.to_vec()),
+            ("PEXPIRETIME", [key]) => ExpectedReply::KeyDeadline(key.to_vec()),
             ("FLUSHDB", []) => {
                 self.keys.clear();
                 ExpectedReply::Value(ok())
@@ -232,28 +232,28 @@ impl Model {
         true.into()
     }
 
-    fn pop_member(&mut self, key: &[u8], reply: &Value) -> Result<(), String> {
+    fn remove_popped_member(&mut self, key: &[u8], reply: &Value) -> Result<(), String> {
         let entry = self.keys.get_mut(key).map(|entry| &mut entry.content);
         match (entry, reply) {
             (None, Value::Nil) => Ok(()),
             (Some(Content::Set(members)), Value::Bulk(member)) if members.contains(member) => {
                 members.remove(member);
-                self.drop_empty(key);
+                self.remove_if_empty(key);
                 Ok(())
             }
             (entry, reply) => Err(format!("{reply:?} is not a member of {entry:?}")),
         }
     }
 
-    fn learn_deadline(&mut self, key: &[u8], reply: &Value) -> Result<(), String> {
+    fn check_and_record_deadline(&mut self, key: &[u8], reply: &Value) -> Result<(), String> {
         let deadline = self.keys.get_mut(key).map(|entry| &mut entry.deadline);
         match (deadline, reply) {
             (None, Value::Int(-2)) | (Some(Deadline::Never), Value::Int(-1)) => Ok(()),
-            (Some(deadline), Value::Int(at_ms)) if deadline.may_be(*at_ms as u64) => {
+            (Some(deadline), Value::Int(at_ms)) if deadline.is_consistent_with(*at_ms as u64) => {
                 *deadline = Deadline::At(*at_ms as u64);
                 Ok(())
             }
-            (deadline, reply) => Err(format!("the deadline {deadline:?} is given as {reply:?}")),
+            (deadline, reply) => Err(format!("expected the expiry time {deadline:?}, but the reply is {reply:?}")),
         }
     }
 
@@ -263,7 +263,7 @@ impl Model {
             .retain(|_, entry| !matches!(entry.deadline, Deadline::At(at_ms) if at_ms <= now_ms));
     }
 
-    fn drop_empty(&mut self, key: &[u8]) {
+    fn remove_if_empty(&mut self, key: &[u8]) {
         let empty = match self.keys.get(key).map(|entry| &entry.content) {
             Some(Content::List(items)) => items.is_empty(),
             Some(Content::Set(members)) => members.is_empty(),
@@ -277,20 +277,20 @@ impl Model {
     }
 
     /// Sets a key without an expiry. An empty collection removes the key.
-    fn put(&mut self, key: &[u8], content: Content) {
+    fn put_without_expiry(&mut self, key: &[u8], content: Content) {
         let deadline = Deadline::Never;
-        self.keys.insert(key.to_vec(), Entry { content, deadline });
-        self.drop_empty(key);
+        self.keys.insert(key.to_vec(), KeyState { content, deadline });
+        self.remove_if_empty(key);
     }
 }
 
 impl Deadline {
     /// Whether `at_ms` is consistent with this deadline.
-    pub fn may_be(&self, at_ms: u64) -> bool {
+    pub fn is_consistent_with(&self, at_ms: u64) -> bool {
         match self {
             Deadline::Never => false,
             Deadline::At(known_ms) => *known_ms == at_ms,
-            Deadline::Within(from_ms, to_ms) => (*from_ms..=*to_ms).contains(&at_ms),
+            Deadline::Between(from_ms, to_ms) => (*from_ms..=*to_ms).contains(&at_ms),
         }
     }
 }

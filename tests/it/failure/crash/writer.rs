@@ -1,4 +1,5 @@
-//! A connection that writes until the node dies, and records what was acknowledged.
+//! A connection that writes until the node dies, and records what was acknowledged. It sends pipelines of steps; a step
+//! is one command or one transaction.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,17 +9,18 @@ use super::commands::{CommandGenerator, Step};
 use super::model::{Bytes, Model, TimeWindow};
 use crate::kit::{Connection, Value, encode};
 
-/// One test client, across restarts of the node.
+/// One test client. Its state persists across restarts of the node.
 pub struct Writer {
     pub name: String,
     pub database: usize,
+    /// The expected state of this client's keys after all acknowledged steps.
     pub model: Model,
     pub generator: CommandGenerator,
     /// Steps sent without a reply before the node died. Any prefix of them may have taken effect.
     pub in_flight: Vec<Step>,
     /// When the in-flight steps were sent.
     pub sent_ms: u64,
-    /// The number of steps acknowledged over all rounds.
+    /// The number of steps acknowledged, summed over all restarts of the node.
     pub acknowledged_steps: u64,
 }
 
@@ -80,7 +82,7 @@ impl Writer {
         }
         loop {
             self.sent_ms = now_ms();
-            self.in_flight = self.generator.pipeline(self.sent_ms);
+            self.in_flight = self.generator.next_pipeline(self.sent_ms);
             self.in_flight.reverse();
             let mut request = Vec::new();
             let steps = self.in_flight.iter().rev();
@@ -117,7 +119,7 @@ impl Writer {
             for (index, command) in step.commands.iter().enumerate() {
                 let nothing = Value::Nil;
                 let reply = replies.get(index).unwrap_or(&nothing);
-                let mut outcome = self.model.run(command, reply, window);
+                let mut outcome = self.model.apply_and_check_reply(command, reply, window);
                 if replies.len() != step.commands.len() {
                     outcome = Err(format!("{} replies", replies.len()));
                 }

@@ -1,17 +1,17 @@
-//! The model's list, set, hash and sorted set commands.
+//! The list, set, hash and sorted set commands of the reference model that the crash tests compare the node with.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
-    Bytes, Content, Deadline, Entry, ExpectedReply, Model, Outcome, WrongType, parse_number,
+    Bytes, Content, Deadline, KeyState, ExpectedReply, Model, CommandResult, WrongType, parse_number,
 };
 use crate::kit::{Value, bulk, ok};
 
-/// Defines the accessor for one type, which creates an empty collection if the key is missing.
-macro_rules! accessor {
+/// Defines a method that returns the collection of one type at a key, and creates an empty one if the key is missing.
+macro_rules! define_collection_accessor {
     ($name:ident, $variant:ident, $type:ty) => {
         fn $name(&mut self, key: &[u8]) -> Result<&mut $type, WrongType> {
-            let empty = || Entry {
+            let empty = || KeyState {
                 content: Content::$variant(Default::default()),
                 deadline: Deadline::Never,
             };
@@ -24,24 +24,24 @@ macro_rules! accessor {
 }
 
 impl Model {
-    accessor!(list_mut, List, VecDeque<Bytes>);
-    accessor!(set_mut, Set, BTreeSet<Bytes>);
-    accessor!(hash_mut, Hash, BTreeMap<Bytes, Bytes>);
-    accessor!(sorted_set_mut, SortedSet, BTreeMap<Bytes, i64>);
+    define_collection_accessor!(list_mut, List, VecDeque<Bytes>);
+    define_collection_accessor!(set_mut, Set, BTreeSet<Bytes>);
+    define_collection_accessor!(hash_mut, Hash, BTreeMap<Bytes, Bytes>);
+    define_collection_accessor!(sorted_set_mut, SortedSet, BTreeMap<Bytes, i64>);
 
-    pub(super) fn collection_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
+    pub(super) fn collection_command(&mut self, name: &str, args: &[&[u8]]) -> CommandResult {
         let outcome = match name.as_bytes()[0] {
             b'H' => self.hash_command(name, args),
             b'Z' => self.sorted_set_command(name, args),
             b'S' => self.set_command(name, args),
             _ => self.list_command(name, args),
         };
-        // Remove the collections that an accessor created or a removal emptied.
-        args.iter().for_each(|arg| self.drop_empty(arg));
+        // Remove empty collections: those that a lookup created, and those that the command emptied.
+        args.iter().for_each(|arg| self.remove_if_empty(arg));
         outcome
     }
 
-    fn list_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
+    fn list_command(&mut self, name: &str, args: &[&[u8]]) -> CommandResult {
         Ok(match (name, args) {
             ("RPUSH", [key, items @ ..]) => {
                 let list = self.list_mut(key)?;
@@ -92,7 +92,7 @@ impl Model {
         })
     }
 
-    fn set_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
+    fn set_command(&mut self, name: &str, args: &[&[u8]]) -> CommandResult {
         Ok(match (name, args) {
             ("SADD", [key, members @ ..]) => {
                 let set = self.set_mut(key)?;
@@ -123,14 +123,14 @@ impl Model {
                     _ => &one - &other,
                 };
                 let count = result.len();
-                self.put(to, Content::Set(result));
+                self.put_without_expiry(to, Content::Set(result));
                 count.into()
             }
             _ => unreachable!("{name} with {} arguments", args.len()),
         })
     }
 
-    fn hash_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
+    fn hash_command(&mut self, name: &str, args: &[&[u8]]) -> CommandResult {
         Ok(match (name, args) {
             ("HSET", [key, pairs @ ..]) => {
                 let hash = self.hash_mut(key)?;
@@ -164,7 +164,7 @@ impl Model {
         })
     }
 
-    fn sorted_set_command(&mut self, name: &str, args: &[&[u8]]) -> Outcome {
+    fn sorted_set_command(&mut self, name: &str, args: &[&[u8]]) -> CommandResult {
         Ok(match (name, args) {
             ("ZADD", [key, pairs @ ..]) => {
                 let members = self.sorted_set_mut(key)?;
@@ -209,7 +209,7 @@ impl Model {
                     *sum.entry(member).or_default() += score;
                 }
                 let count = sum.len();
-                self.put(to, Content::SortedSet(sum));
+                self.put_without_expiry(to, Content::SortedSet(sum));
                 count.into()
             }
             _ => unreachable!("{name} with {} arguments", args.len()),
