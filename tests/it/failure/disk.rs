@@ -17,7 +17,7 @@ pub struct MountedFs {
     backing: Option<Box<MountedFs>>,
 }
 
-fn run(program: &str, args: &[&str]) -> bool {
+fn run_program(program: &str, args: &[&str]) -> bool {
     let status = Command::new(program).args(args).status();
     status.is_ok_and(|status| status.success())
 }
@@ -32,7 +32,7 @@ impl MountedFs {
         let directory = tempfile::tempdir().expect("a directory");
         let mount_point = directory.path().to_path_buf();
         let size = format!("size={kib}k");
-        let done = run(
+        let done = run_program(
             "mount",
             &["-t", "tmpfs", "-o", &size, "tmpfs", path_str(&mount_point)],
         );
@@ -53,8 +53,8 @@ impl MountedFs {
         file.set_len(kib as u64 * 1024).expect("an image");
         let directory = tempfile::tempdir().expect("a directory");
         let mount_point = directory.path().to_path_buf();
-        let done = run("mkfs.ext4", &["-q", "-O", "^has_journal", path_str(&image)])
-            && run(
+        let done = run_program("mkfs.ext4", &["-q", "-O", "^has_journal", path_str(&image)])
+            && run_program(
                 "mount",
                 &["-o", "loop", path_str(&image), path_str(&mount_point)],
             );
@@ -68,7 +68,8 @@ impl MountedFs {
         })
     }
 
-    /// Makes all writes to a [`MountedFs::loop_device`] fail, including overwrites.
+    /// Makes all writes to a [`MountedFs::loop_device`] fail, including overwrites: deallocates the blocks of its image
+    /// file, and then fills the backing file system.
     fn fail_writes(&self) {
         let backing = &self
             .backing
@@ -76,18 +77,18 @@ impl MountedFs {
             .expect("a loop device with a backing file system")
             .mount_point;
         let image = backing.join("image");
-        assert!(run(
+        assert!(run_program(
             "fallocate",
             &["-p", "-o", "0", "-l", "48m", path_str(&image)]
         ));
         drop(fs::write(backing.join("junk"), vec![1; 48 << 20]));
     }
 
-    /// Resizes a tmpfs so that only `kib` KiB are free. Unlike a growing filler file, this is atomic, so the node
-    /// cannot react halfway.
+    /// Resizes a tmpfs so that only `kib` KiB are free. Unlike growing a filler file, this is atomic, so the node never
+    /// sees the disk partly filled.
     pub fn fill(&self, kib: u64) {
         let mount_point = CString::new(path_str(&self.mount_point)).expect("a path");
-        // The remount fails if the node has written meanwhile.
+        // Retry, because the remount fails if the node has meanwhile written more than the new size allows.
         eventually("the tmpfs is resized", || {
             // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
             let found = unsafe {
@@ -97,7 +98,7 @@ impl MountedFs {
             };
             let bytes = (found.f_blocks - found.f_bfree) * found.f_frsize + kib * 1024;
             let options = format!("remount,size={bytes}");
-            run("mount", &["-o", &options, path_str(&self.mount_point)])
+            run_program("mount", &["-o", &options, path_str(&self.mount_point)])
         });
     }
 
@@ -108,7 +109,7 @@ impl MountedFs {
 
     fn remount(&self, options: &str) {
         let options = format!("remount,{options}");
-        assert!(run("mount", &["-o", &options, path_str(&self.mount_point)]));
+        assert!(run_program("mount", &["-o", &options, path_str(&self.mount_point)]));
     }
 
     pub fn mount_point(&self) -> &Path {
@@ -123,7 +124,7 @@ impl MountedFs {
 impl Drop for MountedFs {
     fn drop(&mut self) {
         // Lazy unmount: completes when the last node that uses it exits.
-        run("umount", &["-l", path_str(&self.mount_point)]);
+        run_program("umount", &["-l", path_str(&self.mount_point)]);
     }
 }
 
@@ -161,8 +162,8 @@ fn write_until_full(disk: &MountedFs, durability: &str) -> (Node, usize, String)
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_loses_none() {
-    if !is_root("a_full_disk_refuses_writes_and_loses_none") {
+fn a_full_disk_rejects_writes_and_loses_no_acknowledged_write() {
+    if !is_root("a_full_disk_rejects_writes_and_loses_no_acknowledged_write") {
         return;
     }
     for durability in ["low", "high"] {
@@ -184,8 +185,8 @@ fn a_full_disk_refuses_writes_and_loses_none() {
 }
 
 #[test]
-fn a_checkpoint_on_a_full_disk_fails_without_harm() {
-    if !is_root("a_checkpoint_on_a_full_disk_fails_without_harm") {
+fn a_checkpoint_on_a_full_disk_fails_without_losing_data() {
+    if !is_root("a_checkpoint_on_a_full_disk_fails_without_losing_data") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(24 * 1024) else {
@@ -208,8 +209,8 @@ fn a_checkpoint_on_a_full_disk_fails_without_harm() {
 }
 
 #[test]
-fn a_start_on_a_full_disk_is_refused() {
-    if !is_root("a_start_on_a_full_disk_is_refused") {
+fn startup_on_a_full_disk_fails_and_reports_no_space() {
+    if !is_root("startup_on_a_full_disk_fails_and_reports_no_space") {
         return;
     }
     for kib in [4, 64, 512] {
@@ -224,8 +225,8 @@ fn a_start_on_a_full_disk_is_refused() {
 }
 
 #[test]
-fn a_read_only_disk_is_reported() {
-    if !is_root("a_read_only_disk_is_reported") {
+fn startup_on_a_read_only_disk_fails_and_reports_the_cause() {
+    if !is_root("startup_on_a_read_only_disk_fails_and_reports_the_cause") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(16 * 1024) else {
@@ -246,8 +247,8 @@ fn a_read_only_disk_is_reported() {
 
 /// Writes start to fail while the file system still reports free space. This must not be treated as a full disk.
 #[test]
-fn a_disk_failure_is_reported_and_stops_acknowledgements() {
-    if !is_root("a_disk_failure_is_reported_and_stops_acknowledgements") {
+fn after_a_disk_io_error_writes_are_rejected_and_reads_still_work() {
+    if !is_root("after_a_disk_io_error_writes_are_rejected_and_reads_still_work") {
         return;
     }
     for durability in ["low", "high"] {

@@ -9,7 +9,7 @@ use super::kernel::start_restricted;
 use super::{ARGS, check_keys, is_root, set_key};
 use crate::kit::{Node, field, ok, program};
 
-/// Starts a node in a mount namespace of its own, after the shell commands `prepare`.
+/// Starts a node in its own mount namespace, after running the shell commands `prepare` in that namespace.
 fn start_in_mount_namespace(prepare: &str, directory: &Path, args: &[&str]) -> Node {
     let script = format!("set -e\n{prepare}\nexec \"$0\" \"$@\"");
     let wrapper = directory.join("start");
@@ -17,7 +17,8 @@ fn start_in_mount_namespace(prepare: &str, directory: &Path, args: &[&str]) -> N
         "#!/bin/sh\nexec unshare --mount sh -c '{script}' '{}' \"$@\"\n",
         program().display()
     );
-    // Written by a subprocess: otherwise a child forked by a concurrent test could keep the file open for writing.
+    // Write the wrapper script from a subprocess: otherwise a child forked by a concurrent test could keep the file
+    // open for writing, and exec would fail with `ETXTBSY`.
     let write = "printf %s \"$1\" >\"$0\" && chmod +x \"$0\"";
     let mut shell = Command::new("sh");
     let written = shell.args(["-c", write]).arg(&wrapper).arg(text).status();
@@ -28,12 +29,12 @@ fn start_in_mount_namespace(prepare: &str, directory: &Path, args: &[&str]) -> N
 }
 
 #[test]
-fn memory_and_cores_follow_the_process_own_cgroup() {
-    if !is_root("memory_and_cores_follow_the_process_own_cgroup") {
+fn memory_size_and_core_count_come_from_the_cgroup_of_the_process() {
+    if !is_root("memory_size_and_core_count_come_from_the_cgroup_of_the_process") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    // The node sees a fake cgroup hierarchy of plain files, with the limits set below its root.
+    // The node sees a fake cgroup hierarchy made of plain files. The limits are set on nested cgroups, not on the root.
     let prepare = r#"
         mkdir -p groups/db.slice/quorate.service
         echo max >groups/memory.max
@@ -72,7 +73,7 @@ fn a_file_system_that_reports_no_size_is_not_treated_as_full() {
 }
 
 #[test]
-fn soft_limits_are_raised_to_the_hard_ones() {
+fn soft_rlimits_are_raised_to_the_hard_limits_at_startup() {
     let directory = tempfile::tempdir().unwrap();
     let lower = || {
         for (resource, soft) in [(libc::RLIMIT_NOFILE, 16), (libc::RLIMIT_MEMLOCK, 0)] {

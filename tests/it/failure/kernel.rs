@@ -37,7 +37,8 @@ pub fn set_rlimit(command: &mut Command, resource: libc::__rlimit_resource_t, va
     }
 }
 
-/// Creates a copy of the binary and a data directory that the user `nobody` can use.
+/// Creates a copy of the binary and a data directory that the user `nobody` can use. Returns the temporary directory
+/// that contains both, the binary's path and the data directory's path.
 pub fn unprivileged_install() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let directory = tempfile::tempdir().expect("a directory");
     let open = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));

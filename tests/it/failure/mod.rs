@@ -20,10 +20,11 @@ use std::path::Path;
 
 use crate::kit::{Connection, Node, Value, bulk, ok};
 
-/// Arguments for one core, and for small log segments so that disks fill soon.
+/// Server arguments: one core, and small log segments so that a disk fills up quickly.
 const ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
 
-/// Whether the process is root, as needed to mount or switch users. Reports the test as skipped otherwise.
+/// Whether the process runs as root, which is needed to mount file systems or switch users. If not, reports `test` as
+/// skipped.
 pub fn is_root(test: &str) -> bool {
     // SAFETY: geteuid takes no arguments and cannot fail.
     let root = unsafe { libc::geteuid() } == 0;
@@ -37,7 +38,8 @@ fn set_key(connection: &mut Connection, number: usize) -> Value {
     connection.run(&format!("SET key:{number} value:{number}"))
 }
 
-/// Sets up to `count` keys until a write fails. Returns the number acknowledged and the error reply.
+/// Writes at most `count` keys, stopping at the first failure. Returns the number of acknowledged writes, and the error
+/// reply if there was one.
 fn set_until_refused(connection: &mut Connection, count: usize) -> (usize, Option<Value>) {
     let value = "x".repeat(8000);
     for number in 0..count {

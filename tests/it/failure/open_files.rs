@@ -3,8 +3,8 @@
 use super::descriptors::set_soft_open_files_limit;
 use crate::kit::{Node, bulk, command, eventually, ok};
 
-/// Sends `count` writes of `bytes` bytes each while the node is out of descriptors. Once the node logs that it is
-/// waiting for one, lifts the limit and expects all writes to succeed.
+/// Sends `count` writes of `bytes` bytes each while the node is out of file descriptors. Once the node logs that it is
+/// waiting for a descriptor, restores the open-files limit and expects all writes to succeed.
 fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
     let mut connection = node.connect();
     assert_eq!(connection.run("SET before 1"), ok());
@@ -19,7 +19,7 @@ fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
         }
         connection
     });
-    eventually("the log waits", || {
+    eventually("the log waits for a file descriptor", || {
         node.output().contains("waiting for a file descriptor")
     });
     set_soft_open_files_limit(node.process_id(), limit);
@@ -30,7 +30,7 @@ fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
 }
 
 #[test]
-fn the_segment_log_waits_for_a_descriptor() {
+fn the_segment_log_waits_while_out_of_file_descriptors() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::start(directory.path(), &super::ARGS);
     write_without_descriptors(&mut node, 100_000, 25);
@@ -39,7 +39,7 @@ fn the_segment_log_waits_for_a_descriptor() {
 
 #[test]
 #[ignore = "has to fill a memtable of 64 MiB"]
-fn the_fjall_log_waits_for_a_descriptor() {
+fn the_fjall_log_waits_while_out_of_file_descriptors() {
     let directory = tempfile::tempdir().unwrap();
     let args = ["--cores", "1", "--log-backend", "fjall"];
     let mut node = Node::start(directory.path(), &args);
@@ -50,7 +50,7 @@ fn the_fjall_log_waits_for_a_descriptor() {
 }
 
 #[test]
-fn the_change_feed_loses_nothing_without_descriptors() {
+fn the_change_feed_loses_nothing_while_out_of_file_descriptors() {
     let directory = tempfile::tempdir().unwrap();
     let args = ["--cores", "1", "--change-feed-size", "8mb"];
     let mut node = Node::start(directory.path(), &args);

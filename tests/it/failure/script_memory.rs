@@ -1,4 +1,5 @@
-//! A script that needs more memory than one member has fails identically on all members, and crashes none.
+//! Memory limits of Lua scripts. A script that needs more memory than the smallest cluster member has must fail in the
+//! same way on all members, and crash none of them.
 
 use super::ARGS;
 use super::kernel::{set_rlimit, start_restricted};
@@ -9,12 +10,12 @@ const MIB: u64 = 1 << 20;
 /// Allocates 1.5 GB unless it is stopped, and counts its iterations in the key `steps`.
 const ALLOCATING_SCRIPT: &str = "local t = {} for i = 1, 1500 do t[i] = string.rep('x', 1e6) .. redis.call('incr', 'steps') end";
 
-fn effective_limit(connection: &mut Connection) -> u64 {
+fn effective_script_memory_limit(connection: &mut Connection) -> u64 {
     let info = connection.run("INFO memory").text();
     field(&info, "script_max_memory").unwrap().parse().unwrap()
 }
 
-fn expect_stopped_at(connection: &mut Connection, script: &[&str], bytes: u64) {
+fn expect_script_memory_limit_error(connection: &mut Connection, script: &[&str], bytes: u64) {
     let reply = connection.call(script).unwrap();
     let expected = format!("script-max-memory ({bytes})");
     assert!(
@@ -23,7 +24,7 @@ fn expect_stopped_at(connection: &mut Connection, script: &[&str], bytes: u64) {
     );
 }
 
-/// Bytes that a process has mapped.
+/// The size of a process's virtual address space (`VmSize`), in bytes.
 fn mapped_bytes(process_id: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process_id}/status")).unwrap();
     let kib = field(&status, "VmSize").unwrap().trim_end_matches(" kB");
@@ -43,7 +44,7 @@ fn limit_address_space(process_id: u32, free: u64) {
 }
 
 #[test]
-fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() {
+fn scripts_and_functions_are_stopped_before_rlimit_as_is_reached_and_replay_identically() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::start(directory.path(), &ARGS);
     assert_eq!(node.connect().run("SET precious 1"), ok());
@@ -56,7 +57,7 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
     };
     let mut node = limited();
     let mut client = node.connect();
-    let bytes = effective_limit(&mut client);
+    let bytes = effective_script_memory_limit(&mut client);
     assert!(bytes <= 256 * MIB, "{bytes}");
     let stops = |client: &mut Connection, words: &[&str]| {
         let reply = client.call(words).unwrap();
@@ -77,11 +78,11 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
     let mut node = limited();
     assert_eq!(node.connect().run("MGET precious steps"), state);
     node.kill();
-    // With more memory the limit rises, but logged scripts replay under the old limit.
+    // With more memory the limit rises, but scripts that are already in the Raft log replay under the old limit.
     let mut node = Node::start(directory.path(), &ARGS);
     let mut client = node.connect();
     assert_eq!(client.run("MGET precious steps"), state);
-    assert!(effective_limit(&mut client) > bytes);
+    assert!(effective_script_memory_limit(&mut client) > bytes);
 }
 
 #[test]
@@ -91,36 +92,36 @@ fn the_member_with_least_memory_sets_the_script_limit_until_it_is_removed() {
     let mut client = cluster.connect(leader);
     limit_address_space(cluster.process_id(small), 400 * MIB);
     eventually("the follower's memory limit to apply", || {
-        effective_limit(&mut client) == 64 * MIB
+        effective_script_memory_limit(&mut client) == 64 * MIB
     });
-    expect_stopped_at(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 64 * MIB);
+    expect_script_memory_limit_error(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 64 * MIB);
     cluster.expect_equal_digests();
     let id = cluster.raft_field(small, "raft_node_id");
     cluster.kill(small);
-    assert_eq!(effective_limit(&mut client), 64 * MIB);
+    assert_eq!(effective_script_memory_limit(&mut client), 64 * MIB);
     assert_eq!(client.run(&format!("RAFT REMOVEPEER {id}")), ok());
     eventually("the limit rises", || {
-        effective_limit(&mut client) > 64 * MIB
+        effective_script_memory_limit(&mut client) > 64 * MIB
     });
 }
 
 #[test]
-fn an_explicit_limit_is_not_lowered_even_if_it_equals_the_default() {
+fn an_explicit_script_memory_limit_is_not_lowered_even_if_it_equals_the_default() {
     let directory = tempfile::tempdir().unwrap();
     let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
     let mut node = Node::start(directory.path(), &small);
-    assert!(effective_limit(&mut node.connect()) <= 256 * MIB);
+    assert!(effective_script_memory_limit(&mut node.connect()) <= 256 * MIB);
     node.stop();
     let explicit = [&small[..], &["--script-max-memory", "2gb"]].concat();
     let mut node = Node::start(directory.path(), &explicit);
     let mut client = node.connect();
-    assert_eq!(effective_limit(&mut client), 2048 * MIB);
+    assert_eq!(effective_script_memory_limit(&mut client), 2048 * MIB);
     assert_eq!(client.run("CONFIG SET script-max-memory 3mb"), ok());
-    expect_stopped_at(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 3 * MIB);
+    expect_script_memory_limit_error(&mut client, &["EVAL", ALLOCATING_SCRIPT, "0"], 3 * MIB);
 }
 
-/// A node of the previous release would stop on the catalog (replicated metadata) rows that record each member's script
-/// memory limit.
+/// Each member's script memory limit is recorded in the catalog (replicated metadata). A node of the previous release,
+/// which supports only cluster version 2, would fail on those catalog rows.
 #[test]
 fn the_default_script_limit_is_lowered_only_from_cluster_version_3() {
     let directory = tempfile::tempdir().unwrap();
@@ -129,18 +130,18 @@ fn the_default_script_limit_is_lowered_only_from_cluster_version_3() {
         command.env("QUORATE_SPEAKS", "2");
     });
     let mut client = node.connect();
-    assert_eq!(effective_limit(&mut client), 2048 * MIB);
+    assert_eq!(effective_script_memory_limit(&mut client), 2048 * MIB);
     let large = ALLOCATING_SCRIPT.replace("1500", "270");
     assert_eq!(client.call(&["EVAL", &large, "0"]).unwrap(), Value::Nil);
     node.kill();
     let mut node = Node::start(directory.path(), &small);
     let mut client = node.connect();
     assert_eq!(client.run("GET steps"), bulk("270"));
-    assert!(effective_limit(&mut client) <= 256 * MIB);
+    assert!(effective_script_memory_limit(&mut client) <= 256 * MIB);
 }
 
 /// Scripts that would add or copy gigabytes of data while using almost no Lua heap.
-const DATA_HOGS: [&str; 10] = [
+const DATA_HEAVY_SCRIPTS: [&str; 10] = [
     "for i = 1, 3000 do redis.call('set', 'k' .. i, v) end",
     "for i = 1, 3000 do redis.call('append', 'k' .. i % 7, v) end",
     "for i = 1, 3000 do redis.call('rpush', 'k', v) end",
@@ -163,14 +164,14 @@ fn start_memory_limited_node(directory: &std::path::Path) -> (Node, Connection) 
     let mut client = node.connect();
     limit_address_space(node.process_id(), 400 * MIB);
     eventually("the lower memory limit to apply", || {
-        effective_limit(&mut client) == 64 * MIB
+        effective_script_memory_limit(&mut client) == 64 * MIB
     });
     (node, client)
 }
 
 #[test]
-fn a_script_cannot_exhaust_memory_by_writes_or_by_the_reply_to_a_call() {
-    for hog in DATA_HOGS {
+fn a_script_cannot_exhaust_memory_through_writes_or_large_command_replies() {
+    for hog in DATA_HEAVY_SCRIPTS {
         let directory = tempfile::tempdir().unwrap();
         let (_node, mut client) = start_memory_limited_node(directory.path());
         let reply = client.call(&["EVAL", &with_1mb_value(hog), "0"]).unwrap();
@@ -221,23 +222,24 @@ fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
 }
 
 #[test]
-fn replicas_with_other_shard_counts_refuse_the_same_write() {
+fn replicas_with_different_shard_counts_stop_a_script_at_the_same_write() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
     limit_address_space(cluster.process_id(0), 400 * MIB);
     eventually("the lower memory limit to apply", || {
-        effective_limit(&mut client) == 64 * MIB
+        effective_script_memory_limit(&mut client) == 64 * MIB
     });
     assert_eq!(client.run("FLUSHALL"), ok());
-    let reply = client.call(&["EVAL", &with_1mb_value(DATA_HOGS[0]), "0"]);
+    let reply = client.call(&["EVAL", &with_1mb_value(DATA_HEAVY_SCRIPTS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));
-    // A call's arguments count twice towards the 128 MiB limit, so the 134th value of 1 MB is refused.
+    // The arguments of the running `redis.call` count twice towards the 128 MiB limit on dataset growth, so the 134th
+    // value of 1 MB is rejected.
     assert_eq!(client.run("DBSIZE"), Value::Int(133));
     cluster.kill(1);
     cluster.start(1, &[]);
     for node in 0..3 {
-        eventually("the same keys", || {
+        eventually("every node has the same number of keys", || {
             cluster.try_run(node, "DBSIZE") == Some(Value::Int(133))
         });
     }

@@ -1,4 +1,5 @@
-//! Disks that are much smaller than the total amount of log written to them.
+//! Nodes on disks that are smaller than the total amount of Raft log written to them, so that log space must be
+//! reclaimed.
 
 use std::fs;
 use std::time::Duration;
@@ -36,7 +37,7 @@ fn overwrite(connection: &mut Connection, keys: usize, bytes: usize, count: usiz
     set_with_retry(connection, "last", &count.to_string());
 }
 
-fn expect_writes_beyond_disk_size(backend: &str, disk_kib: usize, keys: usize, value_bytes: usize) {
+fn expect_writes_beyond_disk_size_succeed(backend: &str, disk_kib: usize, keys: usize, value_bytes: usize) {
     let Some(disk) = MountedFs::tmpfs(disk_kib) else {
         return;
     };
@@ -60,20 +61,20 @@ fn expect_writes_beyond_disk_size(backend: &str, disk_kib: usize, keys: usize, v
 }
 
 #[test]
-fn a_disk_smaller_than_a_segment_takes_any_number_of_writes() {
-    expect_writes_beyond_disk_size("segment", 16 * KIB, 1, 100 * KIB);
+fn writes_keep_succeeding_on_a_disk_smaller_than_a_log_segment() {
+    expect_writes_beyond_disk_size_succeed("segment", 16 * KIB, 1, 100 * KIB);
 }
 
 #[test]
 #[ignore = "writes dozens of checkpoints"]
 fn a_dataset_of_a_quarter_of_the_disk_can_be_overwritten() {
-    expect_writes_beyond_disk_size("segment", 32 * KIB, 80, 100 * KIB);
+    expect_writes_beyond_disk_size_succeed("segment", 32 * KIB, 80, 100 * KIB);
 }
 
 #[test]
 #[ignore = "writes 400 MB"]
 fn a_fjall_log_reclaims_its_space() {
-    expect_writes_beyond_disk_size("fjall", 256 * KIB, 10, 1024 * KIB);
+    expect_writes_beyond_disk_size_succeed("fjall", 256 * KIB, 10, 1024 * KIB);
 }
 
 #[test]
@@ -99,7 +100,7 @@ fn a_fjall_log_recovers_from_a_full_disk() {
 /// The disk has no space for another log record, not even the blank entry of a newly elected leader, and there is no
 /// checkpoint yet.
 #[test]
-fn a_restart_frees_a_disk_that_is_full_of_log() {
+fn a_restarted_node_reclaims_space_on_a_disk_filled_by_the_log() {
     let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
         return;
     };
@@ -162,9 +163,10 @@ fn a_cluster_of_fjall_logs_on_small_disks_serves_with_a_follower_down() {
     expect_serves_with_a_follower_down("fjall", 256 * KIB, 1024 * KIB);
 }
 
-/// Every node's log waits for disk space, and every node must finish its pending appends before it can save a vote.
+/// Risk of deadlock: every node's log waits for disk space, and a node must finish its pending appends before it can
+/// save a vote.
 #[test]
-fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
+fn a_cluster_reclaims_space_when_the_log_has_filled_every_disk() {
     let Some((disks, mut cluster)) = cluster_on_tmpfs(64 * KIB, &["--log-segment-size", "1mb"])
     else {
         return;
@@ -173,7 +175,7 @@ fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
     let mut connection = cluster.connect(leader);
     overwrite(&mut connection, 1, 100 * KIB, 70);
     cluster.wait_for_all(3);
-    // Larger than a segment, so it does not fit in preallocated space.
+    // The value is larger than a log segment, so it does not fit in preallocated space.
     let large = "x".repeat(1100 * KIB);
     eventually("the disks are full", || {
         disks.iter().for_each(|disk| disk.fill(0));
@@ -191,7 +193,7 @@ fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
 }
 
 #[test]
-fn spare_segments_are_deleted_when_the_disk_fills() {
+fn recycled_log_segments_are_deleted_when_the_disk_fills() {
     let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
         return;
     };
@@ -205,7 +207,7 @@ fn spare_segments_are_deleted_when_the_disk_fills() {
     };
     eventually("segments are recycled", has_spares);
     eventually("the spares are deleted", || {
-        // The purge may still be deleting segments.
+        // Fill the disk again on each attempt: the log purge may still be deleting segments, which frees space.
         disk.fill(0);
         !has_spares()
     });

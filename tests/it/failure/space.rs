@@ -1,4 +1,5 @@
-//! A disk that fills up just before the node makes a file write that it can no longer avoid by rejecting a request.
+//! The disk fills up just before a file write that the node is already committed to, and so cannot avoid by rejecting a
+//! request.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use super::{ARGS, check_keys, check_restarted, set_key};
 use crate::kit::{Node, Volume, eventually, ok};
 
 #[test]
-fn the_first_unsynced_write_and_a_clean_stop_need_no_space() {
+fn the_first_unsynced_write_and_a_clean_shutdown_succeed_on_a_full_disk() {
     let Some(volume) = Volume::mount(64) else {
         return;
     };
@@ -24,7 +25,7 @@ fn the_first_unsynced_write_and_a_clean_stop_need_no_space() {
 }
 
 #[test]
-fn a_received_checkpoint_is_published_once_there_is_space() {
+fn a_checkpoint_import_on_a_full_disk_completes_once_there_is_space() {
     let Some(volume) = Volume::mount(64) else {
         return;
     };

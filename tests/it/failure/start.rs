@@ -126,7 +126,7 @@ fn a_data_directory_that_is_a_file_is_reported() {
 }
 
 #[test]
-fn the_log_of_the_other_backend_is_refused() {
+fn startup_fails_if_the_log_was_written_by_another_log_backend() {
     for (first, second) in [("segment", "fjall"), ("fjall", "segment")] {
         let directory = tempfile::tempdir().expect("a directory");
         let with = |backend| [&ARGS[..], &["--log-backend", backend]].concat();

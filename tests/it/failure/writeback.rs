@@ -1,4 +1,5 @@
-//! A restart after a failed writeback, while the page cache still holds what the disk does not.
+//! A node restarts after a failed page cache writeback, while the page cache still holds data that never reached the
+//! disk.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -13,14 +14,15 @@ const BLOCK_BYTES: usize = 4096;
 /// An ext4 file system in which writes to free blocks can be made to fail, while metadata and existing files stay
 /// writable.
 ///
-/// The image is on a tmpfs, with holes where the free blocks are. A full tmpfs fails a write to a hole.
+/// The file system's image file is on a tmpfs, with holes where the free blocks are. When the tmpfs is full, a write to
+/// a hole fails.
 struct FlakyDisk(MountedFs);
 
 impl FlakyDisk {
     fn mount() -> Option<FlakyDisk> {
         let disk = FlakyDisk(MountedFs::tmpfs(40 * 1024)?);
         fs::create_dir(disk.0.mount_point().join("mount")).unwrap();
-        let mounted = disk.run(
+        let mounted = disk.run_shell(
             "truncate -s 32m image && mkfs.ext4 -q -m 0 -b 4096 -E lazy_itable_init=0 image && \
              fallocate -l 32m image && mount -o loop image mount",
         );
@@ -30,7 +32,7 @@ impl FlakyDisk {
         mounted.then_some(disk)
     }
 
-    fn run(&self, script: &str) -> bool {
+    fn run_shell(&self, script: &str) -> bool {
         let mut command = Command::new("sh");
         command
             .args(["-c", script])
@@ -38,13 +40,13 @@ impl FlakyDisk {
         command.status().is_ok_and(|status| status.success())
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.0.mount_point().join("mount/data")
     }
 
     /// Makes writes to all free blocks fail. Finds those blocks by filling them with a pattern, and then punches holes
     /// in the image where the pattern is.
-    fn fail_new_blocks(&self) {
+    fn fail_writes_to_free_blocks(&self) {
         let (pattern, path) = (
             [0xa5; BLOCK_BYTES],
             self.0.mount_point().join("mount/pattern"),
@@ -54,7 +56,7 @@ impl FlakyDisk {
         file.sync_all().unwrap();
         drop(file);
         fs::remove_file(path).unwrap();
-        assert!(self.run("sync -f mount"));
+        assert!(self.run_shell("sync -f mount"));
         let image = fs::read(self.0.mount_point().join("image")).unwrap();
         let is_free: Vec<bool> = image
             .chunks(BLOCK_BYTES)
@@ -63,7 +65,7 @@ impl FlakyDisk {
         let mut offset = 0;
         for run in is_free.chunk_by(|one, other| one == other) {
             let bytes = run.len() * BLOCK_BYTES;
-            assert!(!run[0] || self.run(&format!("fallocate -p -o {offset} -l {bytes} image")));
+            assert!(!run[0] || self.run_shell(&format!("fallocate -p -o {offset} -l {bytes} image")));
             offset += bytes;
         }
         self.0.fill(0);
@@ -75,14 +77,14 @@ impl FlakyDisk {
 
     /// Empties the page cache, as a reboot does.
     fn remount(&self) {
-        crate::kit::eventually("the file system is unmounted", || self.run("umount mount"));
-        assert!(self.run("mount -o loop image mount"));
+        crate::kit::eventually("the file system is unmounted", || self.run_shell("umount mount"));
+        assert!(self.run_shell("mount -o loop image mount"));
     }
 }
 
 impl Drop for FlakyDisk {
     fn drop(&mut self) {
-        self.run("umount -l mount");
+        self.run_shell("umount -l mount");
     }
 }
 
@@ -93,21 +95,21 @@ fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
         return;
     };
     let args = [&super::ARGS[..], &["--log-backend", backend]].concat();
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     assert_eq!(node.connect().run("SET before 1"), ok());
-    disk.fail_new_blocks();
+    disk.fail_writes_to_free_blocks();
     fail(&mut node);
     node.kill();
     disk.repair();
 
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     for number in 1..=5 {
         assert_eq!(connection.run("INCR after"), Value::Int(number));
     }
     node.stop();
     disk.remount();
-    let mut node = Node::start(&disk.data(), &args);
+    let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     assert_eq!(connection.run("GET before"), bulk("1"));
     assert_eq!(connection.run("GET after"), bulk("5"));
@@ -115,7 +117,7 @@ fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
 }
 
 /// Makes an fsync fail: sends an unsynced write that needs new blocks, and then a synced write.
-fn fail_a_sync(node: &mut Node) {
+fn cause_fsync_failure(node: &mut Node) {
     let mut connection = node.connect();
     let large = "x".repeat(1_500_000);
     connection.run(&format!("WITH DURABILITY low SET large {large}"));
@@ -123,13 +125,13 @@ fn fail_a_sync(node: &mut Node) {
 }
 
 #[test]
-fn the_segment_log_recovers_from_the_disk_after_a_failed_sync() {
-    expect_writes_survive_reboot("segment", fail_a_sync);
+fn the_segment_log_keeps_writes_acknowledged_after_a_failed_fsync_and_restart() {
+    expect_writes_survive_reboot("segment", cause_fsync_failure);
 }
 
 #[test]
-fn the_fjall_log_recovers_from_the_disk_after_a_failed_sync() {
-    expect_writes_survive_reboot("fjall", fail_a_sync);
+fn the_fjall_log_keeps_writes_acknowledged_after_a_failed_fsync_and_restart() {
+    expect_writes_survive_reboot("fjall", cause_fsync_failure);
 }
 
 #[test]

@@ -23,17 +23,17 @@ fn subscribe(server: &Server, channels: &str) -> TestClient {
     client
 }
 
-fn message(channel: &str, text: &str) -> String {
+fn formatted_message(channel: &str, text: &str) -> String {
     format!("[message {channel} {text}]")
 }
 
 #[test]
 fn a_resp2_subscriber_may_run_only_pubsub_commands() {
-    const REFUSED: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
+    const ONLY_PUBSUB_ALLOWED: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
                            this context";
     for_each_core_count(|server| {
         let mut client = server.client();
-        let refused = |name: &str| format!("-ERR Can't execute '{name}': {REFUSED}");
+        let refused = |name: &str| format!("-ERR Can't execute '{name}': {ONLY_PUBSUB_ALLOWED}");
         expect_exchange(
             &mut client,
             &[
@@ -65,7 +65,7 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
                 "[unsubscribe q :0]",
             ],
         );
-        // Shard channels are counted separately from patterns. `RESET` ends all subscriptions.
+        // Sharded Pub/Sub channels are counted separately from patterns. `RESET` ends all subscriptions.
         expect_exchange(
             &mut client,
             &["PSUBSCRIBE a*", "SSUBSCRIBE s", "RESET", "GET x", "QUIT"],
@@ -168,8 +168,8 @@ fn a_transaction_publishes_only_on_exec() {
         expect_exchange(&mut client, &lines, &replies);
         // The client's own message comes after the whole `EXEC` reply, not inside it.
         assert_eq!(format_reply(&client.reply()), "[[subscribe a :1] OK :2 v]");
-        assert_eq!(format_reply(&client.reply()), message("a", "x"));
-        assert_eq!(format_reply(&other.reply()), message("a", "x"));
+        assert_eq!(format_reply(&client.reply()), formatted_message("a", "x"));
+        assert_eq!(format_reply(&other.reply()), formatted_message("a", "x"));
     });
 }
 
@@ -221,7 +221,7 @@ fn subscribers_receive_messages_in_publisher_order() {
 
 /// A subscriber can read the publisher's earlier write, even if the two commands were pipelined.
 #[test]
-fn a_message_is_delivered_after_the_publishers_writes() {
+fn a_message_is_delivered_only_after_the_publishers_earlier_writes_are_visible() {
     for_each_core_count(|server| {
         let (mut subscriber, mut reader, mut writer) =
             (subscribe(&server, "a"), server.client(), server.client());
@@ -229,7 +229,7 @@ fn a_message_is_delivered_after_the_publishers_writes() {
             writer.send(format!("SET key:{number} new\r\nPUBLISH a {number}\r\n"));
             assert_eq!(
                 format_reply(&subscriber.reply()),
-                message("a", &number.to_string())
+                formatted_message("a", &number.to_string())
             );
             assert_eq!(reader.run(&format!("GET key:{number}")), bulk("new"));
             assert_eq!(writer.replies(2), [ok(), integer(1)]);
@@ -258,10 +258,10 @@ fn a_slow_subscriber_blocks_no_other_client() {
             let reply = control.call(&["PUBLISH", "a", &text]).int();
             assert!(
                 reply == receivers || reply == 1,
-                "{reply} of {receivers} at {sent}"
+                "message {sent}: {reply} receivers, previously {receivers}"
             );
             receivers = reply;
-            assert_eq!(format_reply(&quick.reply()), message("a", &text));
+            assert_eq!(format_reply(&quick.reply()), formatted_message("a", &text));
             if receivers == 1 {
                 break;
             }
@@ -337,7 +337,7 @@ fn keyspace_notifications_are_published() {
         subscriber.run("PSUBSCRIBE __key*__:*");
         let mut expect = |client: &mut TestClient, line: &str, events: &[&str]| {
             client.run(line);
-            // Sorted, because keys on different cores notify in any order.
+            // Sort the events, because those of keys on different cores can arrive in any order.
             let mut received: Vec<String> = subscriber
                 .replies(events.len() as i64)
                 .iter()

@@ -8,11 +8,12 @@ use crate::kit::{
     eventually, field, for_each_core_count, format_reply, seed_from_env,
 };
 
-fn open(server: &Server) -> Connection {
+fn open_connection(server: &Server) -> Connection {
     Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
-/// Runs a scenario with one step per line: `client request => client expected | client expected ..`.
+/// Runs a scenario with one step per line: `sender request => receiver expected | receiver expected ..`. The sender and
+/// the receivers are client names, and `expected` is a formatted reply or push message.
 ///
 /// Each client must receive its expected values in order; an unexpected message fails that client's next step. Clients
 /// with uppercase names use RESP3. `#client` stands for a client's id, `;` separates pipelined requests, and `*`
@@ -24,7 +25,7 @@ fn run_scenario(server: &Server, steps: &str) {
         let (action, expectations) = step.split_once(" => ").expect("a step");
         let (sender, request) = action.split_once(' ').expect("a request");
         if !clients.contains_key(sender) {
-            let mut connection = open(server);
+            let mut connection = open_connection(server);
             let id = connection.run("CLIENT ID").int().to_string();
             ids.push((format!("#{sender}"), id));
             if sender.chars().all(char::is_uppercase) {
@@ -53,7 +54,7 @@ fn run_scenario(server: &Server, steps: &str) {
 }
 
 #[test]
-fn a_tracked_key_is_invalidated_once() {
+fn a_tracked_key_is_invalidated_once_until_it_is_read_again() {
     for_each_core_count(|server| {
         run_scenario(
             &server,
@@ -86,12 +87,12 @@ fn a_tracked_key_is_invalidated_once() {
 }
 
 #[test]
-fn keys_of_eventual_databases_are_tracked() {
+fn keys_of_eventually_consistent_databases_are_tracked() {
     for_each_core_count(|mut server| {
         server.stop(libc::SIGTERM);
         server.add_arguments(&["--eventual-databases", "14"]);
         server.launch();
-        let mut connection = open(&server);
+        let mut connection = open_connection(&server);
         connection.run("SELECT 14");
         eventually("the database has loaded", || {
             connection.run("SET k 1") == Value::Simple("OK".into())
@@ -112,7 +113,7 @@ fn keys_of_eventual_databases_are_tracked() {
 fn keys_read_by_scripts_are_tracked() {
     for cores in CORE_COUNTS {
         let server = Server::start(cores, &[]);
-        let mut cache = CachingClient::new(open(&server), "");
+        let mut cache = CachingClient::new(open_connection(&server), "");
         let mut writer = server.client();
         for (script, keys) in [("EVAL_RO", "KEYS[1]"), ("EVAL", "KEYS[1]"), ("EVAL", "'k'")] {
             let text = format!("return redis.call('GET', {keys})");
@@ -185,10 +186,10 @@ fn redirect_sends_invalidations_to_another_connection() {
 #[test]
 fn a_blocked_client_receives_invalidations() {
     for_each_core_count(|server| {
-        let mut cache = CachingClient::new(open(&server), "");
+        let mut cache = CachingClient::new(open_connection(&server), "");
         let mut writer = server.client();
         for blocking in ["BLPOP l 0", "WAIT 1 0"] {
-            cache.read("GET k", &["k"]);
+            cache.read_and_cache("GET k", &["k"]);
             cache.connection.send(blocking.as_bytes()).unwrap();
             cache.connection.send(b"\r\n").unwrap();
             eventually("the client is blocked", || {
@@ -210,9 +211,9 @@ fn a_blocked_client_receives_invalidations() {
 fn keys_evicted_from_the_tracking_table_are_invalidated() {
     for_each_core_count(|server| {
         server.client().run("CONFIG SET tracking-table-max-keys 8");
-        let mut cache = CachingClient::new(open(&server), "");
+        let mut cache = CachingClient::new(open_connection(&server), "");
         for number in 0..200 {
-            cache.read(&format!("GET {number}"), &[&number.to_string()]);
+            cache.read_and_cache(&format!("GET {number}"), &[&number.to_string()]);
         }
         let counted = |name: &str| {
             let info = server.client().run("INFO stats").text();
@@ -220,7 +221,7 @@ fn keys_evicted_from_the_tracking_table_are_invalidated() {
         };
         assert!(counted("tracking_total_keys") <= 8 && counted("tracking_total_items") <= 8);
         eventually("evicted keys are invalidated", || {
-            cache.poll();
+            cache.apply_invalidations();
             cache.entries.len() == counted("tracking_total_keys")
         });
     });
@@ -260,8 +261,8 @@ impl CachingClient {
         }
     }
 
-    /// Applies pending invalidations.
-    fn poll(&mut self) {
+    /// Applies all pending invalidations, by sending a `PING` and reading up to its reply.
+    fn apply_invalidations(&mut self) {
         self.connection.send(b"PING\r\n").unwrap();
         self.reply();
     }
@@ -279,7 +280,7 @@ impl CachingClient {
         }
     }
 
-    fn read(&mut self, request: &str, keys: &[&str]) {
+    fn read_and_cache(&mut self, request: &str, keys: &[&str]) {
         let request: Vec<&str> = request.split(' ').collect();
         self.connection.send(&command(&request)).unwrap();
         self.cache_reply(keys);
@@ -373,7 +374,7 @@ fn expect_no_stale_values(
     let mut other = connect(0);
     for (cache, mode) in caches.iter_mut().zip(modes) {
         eventually(&format!("the '{mode}' cache matches the server"), || {
-            cache.poll();
+            cache.apply_invalidations();
             let mut cached = cache.entries.iter();
             cached.all(|(key, value)| format_reply(&other.run(&format!("GET {key}"))) == *value)
         });
@@ -381,21 +382,22 @@ fn expect_no_stale_values(
 }
 
 #[test]
-fn no_cache_keeps_a_stale_value() {
+fn no_client_cache_keeps_a_stale_value_under_concurrent_writes() {
     for_each_core_count(|server| {
-        let connect = |_| open(&server);
+        let connect = |_| open_connection(&server);
         expect_no_stale_values(&connect, 1, &["", "NOLOOP", "BCAST", "OPTOUT"]);
     });
 }
 
 #[test]
-fn writes_on_any_node_invalidate_caches_on_all() {
+fn writes_on_any_node_invalidate_client_caches_on_all_nodes() {
     let mut cluster = Cluster::start_three(&["--durability", "low"]);
     expect_no_stale_values(&|node| cluster.connect(node), 3, &["", "", "", "BCAST"]);
-    // A node that loses contact with the leader invalidates all caches, before any key changes.
+    // A node that loses contact with the leader invalidates the caches of all its clients, without waiting for a key to
+    // change.
     let isolated = cluster.follower();
     let mut cache = CachingClient::new(cluster.connect(isolated), "");
-    cache.read("GET quiet", &["quiet"]);
+    cache.read_and_cache("GET quiet", &["quiet"]);
     for node in (0..3).filter(|node| *node != isolated) {
         cluster.kill(node);
     }
@@ -414,7 +416,7 @@ fn installing_a_checkpoint_invalidates_caches() {
     reader.run("GET a");
     reader.run("CLIENT CONSISTENCY stale");
     let mut cache = CachingClient::new(reader, "");
-    cache.read("GET a", &["a"]);
+    cache.read_and_cache("GET a", &["a"]);
     cluster.pause(lagging);
     let written = cluster.raft_number(leader, "raft_last_index");
     writer.run("SET a new");
@@ -428,9 +430,9 @@ fn installing_a_checkpoint_invalidates_caches() {
     });
     cluster.resume(lagging);
     eventually("the cache has the new value", || {
-        cache.poll();
+        cache.apply_invalidations();
         if !cache.entries.contains_key("a") {
-            cache.read("GET a", &["a"]);
+            cache.read_and_cache("GET a", &["a"]);
         }
         cache.entries["a"] == "new"
     });

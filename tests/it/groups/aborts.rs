@@ -1,8 +1,9 @@
-//! Splits of a Raft group whose new group does not start, and nodes that a split has moved to another group.
+//! Aborting a `RAFT SPLIT` when the new Raft group does not start, and the handling of nodes that a split has moved to
+//! another group. A split turns learners into a new group, whose id is the first hash slot that it takes over.
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect_exit,
-    expect_replies, kill_and_wipe, restore, run_status, split_command, split_off,
+    add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up, expect_exit,
+    expect_replies, kill_and_wipe, restore, run_status_tool, split_command, split_off,
 };
 use crate::api::http::{EventStream, HttpClient};
 use crate::kit::{Cluster, Connection, command, eventually, format_reply, free_port, ok, program};
@@ -17,9 +18,9 @@ fn add_crashing_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
     await_reply(cluster, node, "DBSIZE", ":");
 }
 
-/// Sends `RAFT SPLIT` through node `via`, and waits until the last of the learners `nodes` crashes. Returns the
-/// connection that awaits the reply.
-fn start_split(
+/// Sends `RAFT SPLIT` through node `via`, and waits until the last of the learners `nodes` crashes at its failpoint.
+/// Returns the connection on which the reply will arrive.
+fn start_split_and_await_crash(
     cluster: &mut Cluster,
     via: usize,
     nodes: std::ops::Range<usize>,
@@ -34,7 +35,8 @@ fn start_split(
     admin
 }
 
-/// The change feed's events that have no key, each with its log index. Reads up to the first change of the key `last`.
+/// The change feed events that have no key, such as splits, each with its log index. Reads the feed up to the first
+/// change of the key named `last`.
 fn keyless_events(client: &HttpClient) -> Vec<(u64, String)> {
     let (mut events, mut found) = (EventStream::open(client, "/v1/changes?from=1"), Vec::new());
     loop {
@@ -75,7 +77,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     // Node 2 starts the new group, which has no quorum without node 3.
     add_learners(&mut cluster, 2..3);
     add_crashing_learner(&mut cluster, 3, "fork");
-    let mut admin = start_split(&mut cluster, follower, 2..4, 8192);
+    let mut admin = start_split_and_await_crash(&mut cluster, follower, 2..4, 8192);
     eventually("the new group to form", || {
         cluster.info_field(2, "cluster", "cluster_group") == "8192"
             && cluster.info_field(follower, "cluster", "cluster_split_undecided") == "1"
@@ -86,7 +88,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
         "{removal}"
     );
     expect_exit(
-        &run_status(&cluster, follower),
+        &run_status_tool(&cluster, follower),
         4,
         &["a split waits for the new group"],
     );
@@ -110,7 +112,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     let events = keyless_events(&http);
     let names: Vec<&str> = events.iter().map(|(_, name)| &name[..]).collect();
     assert_eq!(names, ["split:8192", "split-aborted:8192"]);
-    // Restarts from the log, then from a checkpoint.
+    // Restart twice: first replaying the log, then loading the checkpoint that `SAVE` wrote.
     for _ in 0..2 {
         (0..2).for_each(|node| cluster.kill(node));
         cluster.start(0, &with_feed);
@@ -147,13 +149,13 @@ fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
     split_off(&mut cluster, 1..2, 8192);
     expect_replies(&mut cluster.connect(1), &[("SET c 1", "OK")]);
     add_crashing_learner(&mut cluster, 2, "fork");
-    let mut admin = start_split(&mut cluster, 0, 2..3, 4096);
+    let mut admin = start_split_and_await_crash(&mut cluster, 0, 2..3, 4096);
     expect_replies(
         &mut cluster.connect(1),
         &[("INCR a", ":1"), ("INCR b", ":1")],
     );
     assert!(format_reply(&admin.reply().unwrap()).starts_with(ABORTED_ERROR));
-    await_log(
+    await_log_message(
         &cluster,
         0,
         "split aborted because the new group has not started",
@@ -174,7 +176,7 @@ fn a_committed_split_cannot_be_aborted() {
     cluster.bootstrap(1);
     expect_replies(&mut cluster.connect(0), &[("SET a 1", "OK")]);
     add_crashing_learner(&mut cluster, 1, "slots-given");
-    let _admin = start_split(&mut cluster, 0, 1..2, 8192);
+    let _admin = start_split_and_await_crash(&mut cluster, 0, 1..2, 8192);
     // The error depends on whether the learner has been removed yet.
     let refusal = format_reply(&cluster.try_run(0, "RAFT SPLIT ABORT").unwrap());
     assert!(
@@ -189,7 +191,7 @@ fn a_committed_split_cannot_be_aborted() {
 }
 
 #[test]
-fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
+fn a_voter_removed_from_a_split_off_group_does_not_rejoin_the_original_group() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..3, 8192);
@@ -201,7 +203,7 @@ fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
     });
     cluster.kill(2);
     cluster.start(2, &old_args);
-    await_log(&cluster, 2, "add it again with RAFT ADDPEER");
+    await_log_message(&cluster, 2, "add it again with RAFT ADDPEER");
     assert_eq!(cluster.raft_field(0, "raft_learners"), "");
     let refusal = format!("-ERR {address} has the data of group 8192");
     expect_replies(
@@ -211,7 +213,7 @@ fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
 
     kill_and_wipe(&mut cluster, &[2]);
     cluster.start(2, &old_args);
-    await_log(&cluster, 2, "has left for group 8192 in a split");
+    await_log_message(&cluster, 2, "has left for group 8192 in a split");
     assert_eq!(cluster.raft_field(0, "raft_learners"), "");
     expect_replies(
         &mut cluster.connect(0),

@@ -33,7 +33,7 @@ fn nine_nodes_form_three_groups_that_fail_independently() {
     // functions and settings), which all groups share and the first group owns.
     groups[0][1..].iter().for_each(|node| cluster.kill(*node));
     let [mut waiting, mut changing, mut serving] = [(); 3].map(|()| cluster.connect(groups[1][0]));
-    eventually("a failed state", || {
+    eventually("CLUSTER INFO reports the failed slots", || {
         format_reply(&serving.run("CLUSTER INFO")).contains("cluster_slots_fail:5461")
     });
     waiting.send(&command(&["INCR", "b"])).unwrap();
@@ -68,14 +68,14 @@ fn nine_nodes_form_three_groups_that_fail_independently() {
         .iter()
         .for_each(|node| start(&mut cluster, *node));
     groups[2].iter().for_each(|node| cluster.kill(*node));
-    eventually("a change of the catalog", || {
+    eventually("a catalog change is accepted", || {
         serving.run("ACL SETUSER missed") == ok()
     });
     cluster.wipe(groups[2][0]);
     groups[2].iter().for_each(|node| start(&mut cluster, *node));
     await_groups(&cluster, 3);
     assert_eq!(group_nodes(&cluster, 10922), groups[2]);
-    eventually("the user", || {
+    eventually("the restarted group has the new user", || {
         format_reply(&cluster.try_run(groups[2][0], "ACL USERS").unwrap()) == "[default missed]"
     });
     expect_replies(
@@ -85,7 +85,7 @@ fn nine_nodes_form_three_groups_that_fail_independently() {
 }
 
 #[test]
-fn a_group_is_recovered_without_the_others_noticing() {
+fn a_forced_recovery_of_one_group_does_not_affect_the_other_group() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let (first, second) = (group_nodes(&cluster, 0)[0], group_nodes(&cluster, 8192));
@@ -99,10 +99,10 @@ fn a_group_is_recovered_without_the_others_noticing() {
     expect_replies(&mut cluster.connect(second[0]), &[("INCR b", ":1")]);
 }
 
-/// A group that had moved to the new cluster version would refuse connections with the not yet upgraded nodes of other
-/// groups.
+/// If one group raised its cluster version early, it would reject connections with the nodes of other groups that are
+/// not upgraded yet.
 #[test]
-fn no_group_raises_its_version_before_all_are_upgraded() {
+fn no_group_raises_its_cluster_version_before_all_nodes_are_upgraded() {
     let old = Some(("QUORATE_SPEAKS", "2"));
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
     cluster.start_with(0, &[], old);
@@ -112,7 +112,7 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
     }
     let mut connection = cluster.connect(0);
     let split = split_command(&cluster, 1..4, "SLOT 8192");
-    eventually("the split", || connection.run(&split) == ok());
+    eventually("the split succeeds", || connection.run(&split) == ok());
     await_groups(&cluster, 2);
     let upgrade = |cluster: &mut Cluster, node| {
         cluster.stop(node);
@@ -131,10 +131,10 @@ fn no_group_raises_its_version_before_all_are_upgraded() {
     });
 
     upgrade(&mut cluster, 3);
-    eventually("version 3 in the first group", || {
+    eventually("the first group is at cluster version 3", || {
         versions(&cluster)[0] == 3
     });
-    eventually("a new setting", || {
+    eventually("a setting of version 3 is accepted", || {
         cluster.try_run(0, "CONFIG SET min-durability all") == Some(ok())
     });
     eventually(
@@ -150,7 +150,7 @@ fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     let id_of = |cluster: &Cluster, node| cluster.raft_field(node, "raft_cluster_id");
     let is_known = |id: &String| id.bytes().any(|digit| digit != b'0');
     let await_id = |cluster: &Cluster| {
-        cluster.await_some("one cluster id", |cluster| {
+        cluster.await_some("all nodes have the same cluster id", |cluster| {
             let mut ids: BTreeSet<String> = (0..3).map(|node| id_of(cluster, node)).collect();
             ids.pop_first().filter(|id| ids.is_empty() && is_known(id))
         })

@@ -1,4 +1,5 @@
-//! What clients see of a cluster that is partitioned into two Raft groups, through a node of either group.
+//! Client commands in a cluster whose hash slots are divided between two Raft groups, sent through a node of either
+//! group.
 
 use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, ok};
@@ -17,7 +18,7 @@ fn start_two_groups() -> (Cluster, [usize; 2]) {
     (cluster, followers)
 }
 
-fn call(connection: &mut Connection, words: &[&str]) -> String {
+fn call_and_format(connection: &mut Connection, words: &[&str]) -> String {
     format_reply(&connection.call(words).unwrap())
 }
 
@@ -61,10 +62,10 @@ fn any_node_runs_single_slot_commands_for_either_group() {
             }
             let script = "return redis.call('GET', ARGV[1])";
             assert_eq!(
-                call(&mut connection, &["EVAL", script, "1", tag, &on("@1")]),
+                call_and_format(&mut connection, &["EVAL", script, "1", tag, &on("@1")]),
                 "4"
             );
-            let refused = call(&mut connection, &["EVAL", script, "1", tag, "other"]);
+            let refused = call_and_format(&mut connection, &["EVAL", script, "1", tag, "other"]);
             assert!(refused.contains("outside the slot"), "{refused}");
         }
         expect_replies(
@@ -94,7 +95,7 @@ fn any_node_runs_single_slot_commands_for_either_group() {
             .all(|(pair, index)| pair[0] == ok() && pair[1].text() == index.to_string())
     );
     let large = "x".repeat(20 << 20);
-    assert_eq!(call(&mut connection, &["SET", "a", &large]), "OK");
+    assert_eq!(call_and_format(&mut connection, &["SET", "a", &large]), "OK");
     assert!(connection.run("GET a").text() == large);
     expect_replies(
         &mut connection,
@@ -111,7 +112,7 @@ fn any_node_runs_single_slot_commands_for_either_group() {
             ("CONFIG SET follower-mode redirect", "OK"),
         ],
     );
-    eventually("a redirect", || {
+    eventually("the node replies with MOVED", || {
         format_reply(&connection.run("STRLEN a")) == moved
     });
     expect_replies(
@@ -124,7 +125,7 @@ fn any_node_runs_single_slot_commands_for_either_group() {
         ],
     );
     let slots = |node| cluster.try_run(node, "CLUSTER SLOTS").unwrap();
-    eventually("all agree on the slots", || {
+    eventually("all nodes have the same slot map", || {
         (1..4).all(|node| slots(node) == slots(0))
     });
     assert!(
@@ -141,7 +142,7 @@ fn any_node_runs_single_slot_commands_for_either_group() {
 }
 
 #[test]
-fn all_groups_share_the_catalog_and_channels() {
+fn all_groups_share_functions_scripts_users_settings_and_pubsub_channels() {
     const LIBRARY: &str = "#!lua name=lib\nredis.register_function('get', function(keys) return redis.call('GET', keys[1]) end)";
     let (cluster, followers) = start_two_groups();
     for (round, node) in followers.into_iter().enumerate() {
@@ -149,13 +150,13 @@ fn all_groups_share_the_catalog_and_channels() {
         expect_replies(&mut local, &[("SET a high", "OK"), ("SET b low", "OK")]);
         // Cluster clients send `FUNCTION LOAD` to every group.
         for connection in [&mut local, &mut other] {
-            assert_eq!(call(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
+            assert_eq!(call_and_format(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
             expect_replies(
                 connection,
                 &[("FCALL get 1 a", "high"), ("FCALL get 1 b", "low")],
             );
         }
-        let changed = call(&mut local, &["FUNCTION", "LOAD", &format!("{LIBRARY} ")]);
+        let changed = call_and_format(&mut local, &["FUNCTION", "LOAD", &format!("{LIBRARY} ")]);
         assert!(changed.contains("already exists"), "{changed}");
         expect_replies(
             &mut local,
@@ -166,7 +167,7 @@ fn all_groups_share_the_catalog_and_channels() {
             ],
         );
 
-        let sha = call(&mut local, &["SCRIPT", "LOAD", "return(KEYS[1])"]);
+        let sha = call_and_format(&mut local, &["SCRIPT", "LOAD", "return(KEYS[1])"]);
         let (on_a, on_b) = (
             format!("EVALSHA {sha} 1 a"),
             format!("EVALSHA_RO {sha} 1 b"),
@@ -207,20 +208,20 @@ fn all_groups_share_the_catalog_and_channels() {
             .collect();
         assert_eq!(replies[..4], ["OK", "OK", "OK", "high"]);
         assert!(replies[4].starts_with("-NOPERM"), "{replies:?}");
-        let denied = call(
+        let denied = call_and_format(
             &mut local,
             &["EVAL", "return redis.call('GET', '{a}x')", "1", "a"],
         );
         assert!(denied.contains("permissions"), "{denied}");
         for node in 0..4 {
-            eventually("the setting", || {
+            eventually("the node has the new setting", || {
                 format_reply(
                     &cluster
                         .try_run(node, "CONFIG GET maxmemory-samples")
                         .unwrap(),
                 ) == format!("[maxmemory-samples {samples}]")
             });
-            eventually("the user", || {
+            eventually("the node has the new user", || {
                 format_reply(&cluster.try_run(node, "ACL USERS").unwrap()).contains(&user)
             });
         }
@@ -242,7 +243,7 @@ fn all_groups_share_the_catalog_and_channels() {
         let mut expected = vec!["plain"];
         for key in ["a", "b"] {
             assert_eq!(
-                call(
+                call_and_format(
                     &mut connection,
                     &[
                         "EVAL",

@@ -1,16 +1,17 @@
-//! Forced recoveries, and Raft groups that lose all their data.
+//! Forced recoveries (`--cluster-recover`, which makes one surviving node the only member of its Raft group), and
+//! groups that lose all their data. A *split* (`RAFT SPLIT`) moves the upper range of a group's slots to a new group.
 //!
 //! The keys `b`, `c` and `a` are in slots 3300, 7365 and 15495. A group's id is its first slot. Each recovery raises
-//! the group's *epoch*, and a node that learns of a later epoch is *fenced*: it stops for good. The *catalog* is the
-//! state that all groups share: users, functions, scripts and settings.
+//! the group's *epoch*, and a node that learns of a later epoch of its group is *fenced*: it exits, and can never serve
+//! its data again. The *catalog* is the state that all groups share: users, functions, scripts and settings.
 
 use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log, await_reply, back_up, expect_exit,
-    expect_replies, kill_and_wipe, recover, restore, run_status, split_command, split_off,
+    add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up, expect_exit,
+    expect_replies, kill_and_wipe, recover, restore, run_status_tool, split_command, split_off,
 };
 use crate::kit::{
     Certificates, Cluster, TEST_TIMEOUT, bulk, eventually, format_reply, integer, ok, program,
@@ -19,7 +20,8 @@ use crate::kit::{
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 const SUPERSEDED_ERROR: &str = "without this node, which has the data of epoch";
 
-/// Stops a node after a checkpoint has persisted all writes so far, and its map of which group owns which slots.
+/// Makes a node write a checkpoint, which persists all writes so far and the node's map of which group owns which
+/// slots. Then stops the node.
 fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     assert_eq!(cluster.try_run(node, "SET b 1"), Some(ok()));
     assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
@@ -27,17 +29,17 @@ fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     await_reply(cluster, 0, "GET b", "1");
 }
 
-/// Waits until `node` considers another group failed. From then on it probes that group's addresses, which keeps empty
-/// nodes there from bootstrapping a new cluster.
+/// Waits until `node` considers another group failed. From then on it probes that group's addresses, which keeps wiped
+/// nodes at those addresses from bootstrapping a new cluster.
 fn await_group_failure(cluster: &Cluster, node: usize) {
-    eventually("a failed group", || {
+    eventually("the node reports a failed group", || {
         format_reply(&cluster.try_run(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
     });
 }
 
 fn join_as_voter(cluster: &mut Cluster, node: usize, member: usize) {
     cluster.start(node, &["--join", &cluster.address(member)]);
-    eventually("a new voter", || {
+    eventually("the new node is a voter", || {
         let id = cluster.raft_field(node, "raft_node_id");
         let voters = cluster.raft_field(member, "raft_voters");
         voters.split(',').any(|voter| voter == id && !id.is_empty())
@@ -77,10 +79,10 @@ fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
 /// Returns a cluster in which nodes 0 to 2 form group 0, node 3 is group 8192, and node 4 is group 4096. Node 2 is
 /// stopped, and has missed the split that created group 4096.
 fn cluster_with_a_missed_split() -> Cluster {
-    miss_a_split(Cluster::on_loopback(5, 1, &[]))
+    set_up_missed_split(Cluster::on_loopback(5, 1, &[]))
 }
 
-fn miss_a_split(cluster: Cluster) -> Cluster {
+fn set_up_missed_split(cluster: Cluster) -> Cluster {
     let mut cluster = cluster.with_cores(&[1, 1, 3, 1, 2]);
     cluster.bootstrap(3);
     split_off(&mut cluster, 3..4, 8192);
@@ -97,7 +99,7 @@ fn miss_a_split(cluster: Cluster) -> Cluster {
 }
 
 #[test]
-fn a_leader_that_crashes_right_after_a_split_knows_the_new_group_without_a_quorum() {
+fn a_leader_that_crashes_right_after_a_split_restarts_knowing_the_new_group_without_a_quorum() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
     cluster.bootstrap(2);
     add_learners(&mut cluster, 2..4);
@@ -153,7 +155,8 @@ fn a_recovered_node_learns_of_a_missed_split_and_its_old_group_is_fenced() {
         1,
         &["Group 0 is running"],
     );
-    // Only the other groups can tell an old member that it is superseded.
+    // Only the other groups can tell a pre-recovery member that its data is superseded. Pause them, so that node 0
+    // keeps running.
     (3..5).for_each(|node| cluster.pause(node));
     cluster.start(0, &[]);
     let old = cluster.address(0);
@@ -184,7 +187,7 @@ fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
     join_as_voter(&mut cluster, 0, 2);
     await_groups(&cluster, 3);
     cluster.kill(0);
-    eventually("no quorum", || {
+    eventually("the group has lost its quorum", || {
         cluster.raft_field(2, "raft_has_quorum") == "0"
     });
     (3..5).for_each(|node| await_group_failure(&cluster, node));
@@ -196,7 +199,7 @@ fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
 }
 
 #[test]
-fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
+fn a_group_recovered_while_others_are_down_gives_back_their_slots_and_overwrites_their_catalog() {
     let mut cluster = cluster_with_a_missed_split();
     kill_and_wipe(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
@@ -221,14 +224,14 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
         &[("GET c", "old"), ("ACL SETUSER later", "OK")],
     );
     expect_exit(
-        &run_status(&cluster, 2),
+        &run_status_tool(&cluster, 2),
         4,
         &["group 8192: no member answers"],
     );
 
     // On restart, node 4 replays the split that created its group. The recovered log of group 0 lacks that split.
     cluster.start(4, &[]);
-    await_log(&cluster, 2, "group 4096 has the slots from 4096 on");
+    await_log_message(&cluster, 2, "group 4096 has the slots from 4096 on");
     await_reply(&cluster, 2, "GET c", "new");
     cluster.start(3, &[]);
     await_groups(&cluster, 3);
@@ -243,7 +246,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
 }
 
 #[test]
-fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
+fn a_recovered_group_learns_of_a_missed_split_from_a_third_group_and_cannot_split_those_slots_again() {
     let mut cluster = cluster_with_a_missed_split();
     // The checkpoint persists node 3's map of the groups.
     assert_eq!(cluster.try_run(3, "SAVE"), Some(ok()));
@@ -267,7 +270,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
         );
     }
     cluster.start(3, &[]);
-    await_log(&cluster, 2, "group 4096 has the slots from 4096 on");
+    await_log_message(&cluster, 2, "group 4096 has the slots from 4096 on");
     await_reply(&cluster, 2, &splits[1], "-ERR SLOT must be from 1 to 4095");
     cluster.start(4, &[]);
     await_reply(&cluster, 0, "GET c", "new");
@@ -282,7 +285,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
 }
 
 #[test]
-fn a_group_named_only_by_assume_down_blocks_unforced_splits_and_regains_its_slots() {
+fn a_group_known_only_from_the_assume_down_flag_blocks_unforced_splits_and_regains_its_slots_on_return() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
@@ -313,7 +316,7 @@ fn a_group_named_only_by_assume_down_blocks_unforced_splits_and_regains_its_slot
     }
 
     cluster.start(2, &[]);
-    await_log(&cluster, 1, "group 8192 has the slots from 8192 on");
+    await_log_message(&cluster, 1, "group 8192 has the slots from 8192 on");
     await_reply(&cluster, 0, "GET a", "new");
     await_reply(
         &cluster,
@@ -332,7 +335,7 @@ fn status_reports_a_differing_catalog_until_the_group_catches_up() {
     };
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
-    // The third host runs no node, and reaches both groups.
+    // The third network namespace runs no node. The status tool runs there, from where it can reach both groups.
     let status = || {
         let mut command = Command::new(program());
         cluster.set_namespace(2, command.args(["status", &cluster.address(0)]));
@@ -437,7 +440,7 @@ fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
     // must still be fenced once that group is back.
     cluster.stop(2);
     cluster.start(4, &[]);
-    await_log(&cluster, 4, "no leader");
+    await_log_message(&cluster, 4, "no leader");
     cluster.start(2, &[]);
     cluster.expect_failure(4, SUPERSEDED_ERROR);
     cluster.wipe(4);
@@ -472,7 +475,7 @@ fn run_during_increments(
     });
 }
 
-fn as_group_flags(cluster: &Cluster, group: u16, live_node: usize) -> String {
+fn recover_as_group_flags(cluster: &Cluster, group: u16, live_node: usize) -> String {
     format!(
         "--as-group {group} --join {} --yes",
         cluster.address(live_node)
@@ -480,7 +483,7 @@ fn as_group_flags(cluster: &Cluster, group: u16, live_node: usize) -> String {
 }
 
 #[test]
-fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
+fn a_wiped_first_group_does_not_bootstrap_a_second_cluster_and_can_be_restored_from_a_backup() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(2);
@@ -500,9 +503,10 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
         let peers = cluster.peers(2);
         (0..2).for_each(|node| cluster.start(node, &["--cluster-peers", &peers]));
         for node in 0..2 {
-            await_log(cluster, node, "so it does not bootstrap another");
+            await_log_message(cluster, node, "so it does not bootstrap another");
         }
-        // Before it fails, the command waits for a leader for longer than a bootstrap would take.
+        // This `SET` waits for a leader before it fails. It waits longer than a bootstrap would take, so the failure
+        // shows that there was none.
         let refusal = cluster.try_run(0, "SET a 0").unwrap();
         assert!(refusal.is_error(""), "{refusal:?}");
         assert_eq!(cluster.raft_field(1, "raft_voters"), "");
@@ -514,7 +518,7 @@ fn a_lost_first_group_bootstraps_no_second_cluster_and_is_restored() {
 
         cluster.wipe(0);
         restore(cluster, 0, folder.path(), &["--slots", "0-8191"]);
-        let flags = as_group_flags(cluster, 0, 2);
+        let flags = recover_as_group_flags(cluster, 0, 2);
         expect_exit(
             &recover(cluster, 0, &flags),
             0,
@@ -556,7 +560,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
     run_during_increments(&mut cluster, 0, "b", |cluster| {
         kill_and_wipe(cluster, &[1, 2]);
         await_group_failure(cluster, 0);
-        let flags = as_group_flags(cluster, 4096, 3);
+        let flags = recover_as_group_flags(cluster, 4096, 3);
         restore(cluster, 1, folder.path(), &["--slots", "4096-8000"]);
         let refusal = "restored with slots 4096-8000, but group 4096 has slots 4096-8191";
         expect_exit(&recover(cluster, 1, &flags), 1, &[refusal]);
@@ -599,7 +603,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
 fn cluster_with_a_missed_split_at_version_2() -> Cluster {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     cluster.set_env_var(Some(("QUORATE_SPEAKS", "2")));
-    let mut cluster = miss_a_split(cluster);
+    let mut cluster = set_up_missed_split(cluster);
     assert_eq!(cluster.raft_number(0, "raft_cluster_version"), 2);
     kill_and_wipe(&mut cluster, &[0, 1]);
     cluster
@@ -607,7 +611,7 @@ fn cluster_with_a_missed_split_at_version_2() -> Cluster {
 
 #[test]
 #[ignore = "takes long"]
-fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
+fn a_recovery_at_cluster_version_2_releases_the_slots_of_a_missed_split_and_catalogs_converge() {
     let mut cluster = cluster_with_a_missed_split_at_version_2();
     cluster.set_env_var(None);
     expect_exit(
@@ -628,7 +632,7 @@ fn a_recovery_at_version_2_releases_missed_slots_and_catalogs_converge() {
 
 #[test]
 #[ignore = "takes long"]
-fn status_reports_overlapping_slots_after_assume_down_at_version_2() {
+fn status_reports_overlapping_slots_after_a_recovery_with_assume_down_at_cluster_version_2() {
     let mut cluster = cluster_with_a_missed_split_at_version_2();
     (3..5).for_each(|node| cluster.kill(node));
     expect_exit(
@@ -640,8 +644,8 @@ fn status_reports_overlapping_slots_after_assume_down_at_version_2() {
     let overlap = "groups 0 and 4096 both serve slots 4096-8191";
     for node in 2..5 {
         eventually(overlap, || {
-            run_status(&cluster, node).output.contains(overlap)
+            run_status_tool(&cluster, node).output.contains(overlap)
         });
     }
-    expect_exit(&run_status(&cluster, 2), 4, &[overlap]);
+    expect_exit(&run_status_tool(&cluster, 2), 4, &[overlap]);
 }

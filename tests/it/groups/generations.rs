@@ -1,5 +1,6 @@
-//! A forced recovery reuses log indexes, so it starts a new *generation*. Change feed positions, ETags and watches from
-//! before the recovery must not match the new history.
+//! A forced recovery (`--cluster-recover`) can discard log entries and reuse their indexes, so it starts a new
+//! *generation* of the history. Change feed positions, HTTP ETags and `WATCH`ed key versions from before the recovery
+//! must not match any in the new generation.
 
 use super::{
     await_groups, await_reply, back_up, expect_exit, expect_replies, kill_and_wipe, recover,
@@ -24,7 +25,7 @@ fn open_feed(client: &HttpClient, from: u64) -> EventStream {
 }
 
 /// Sets the key `a` 40 times, each in its own log entry. Returns the feed positions and the ETags.
-fn write_versions(client: &HttpClient, events: &mut EventStream) -> (Vec<u64>, Vec<String>) {
+fn write_key_versions(client: &HttpClient, events: &mut EventStream) -> (Vec<u64>, Vec<String>) {
     let put = |_| {
         let written = client.request_with_body("PUT /v1/keys/a", b"value");
         let (name, position, data) = events.next();
@@ -43,13 +44,13 @@ fn expect_gap_after(client: &HttpClient, position: u64) -> u64 {
     head.header("quorate-first").parse().unwrap()
 }
 
-/// Makes new writes that reuse the log indexes of the `lost` ones, and checks that no old position or ETag matches a
-/// new one.
-fn reuse_lost_indexes(
+/// Makes new writes that reuse the log indexes of writes lost in a recovery. `lost` has the feed positions and ETags of
+/// the lost writes; checks that none of them matches a new one. Returns the new positions and ETags.
+fn write_and_expect_new_positions_and_etags(
     client: &HttpClient,
     lost: &(Vec<u64>, Vec<String>),
 ) -> (Vec<u64>, Vec<String>) {
-    let (positions, tags) = write_versions(client, &mut open_feed(client, 0));
+    let (positions, tags) = write_key_versions(client, &mut open_feed(client, 0));
     assert!(tags.iter().all(|tag| !lost.1.contains(tag)), "{tags:?}");
     for position in &lost.0 {
         let first = expect_gap_after(client, *position);
@@ -68,11 +69,11 @@ fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
         let learner = ["--join", &address, "--join-as", "learner"];
         start_with_http(&mut cluster, survivor, &learner);
         cluster.stop(survivor);
-        let lost = write_versions(&client, &mut open_feed(&client, 0));
+        let lost = write_key_versions(&client, &mut open_feed(&client, 0));
         kill_and_wipe(&mut cluster, &[leader]);
         expect_exit(&recover(&mut cluster, survivor, "--yes"), 0, &[]);
         client = start_with_http(&mut cluster, survivor, &[]);
-        let (positions, tags) = reuse_lost_indexes(&client, &lost);
+        let (positions, tags) = write_and_expect_new_positions_and_etags(&client, &lost);
 
         // Restart twice: first replaying the log, then loading the checkpoint that `SAVE` wrote. The new positions and
         // ETags must survive both.
@@ -90,7 +91,7 @@ fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
 }
 
 #[test]
-fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
+fn a_restored_group_reports_a_feed_gap_and_invalidates_watches_made_through_other_groups() {
     let mut cluster = Cluster::on_loopback(3, 1, &FEED_ARGS).with_cores(&[1, 4, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(1);
@@ -98,7 +99,7 @@ fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
     back_up(&cluster, program(), folder.path());
     cluster.stop(1);
     let client = start_with_http(&mut cluster, 1, &[]);
-    let lost = write_versions(&client, &mut open_feed(&client, 0));
+    let lost = write_key_versions(&client, &mut open_feed(&client, 0));
     let mut watcher = cluster.connect(0);
     expect_replies(&mut watcher, &[("WATCH {a}absent", "OK")]);
 
@@ -108,7 +109,7 @@ fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
     expect_exit(&recover(&mut cluster, 1, &flags), 0, &[]);
     let client = start_with_http(&mut cluster, 1, &[]);
     await_groups(&cluster, 2);
-    reuse_lost_indexes(&client, &lost);
+    write_and_expect_new_positions_and_etags(&client, &lost);
     let transaction = [("MULTI", "OK"), ("GET a", "QUEUED")];
     expect_replies(&mut watcher, &transaction);
     expect_replies(&mut watcher, &[("EXEC", "nil")]);
@@ -119,7 +120,7 @@ fn a_restored_group_reports_a_gap_and_aborts_watches_of_other_groups() {
     // A new replica has the same positions and ETags.
     let leader = cluster.address(1);
     let replica = start_with_http(&mut cluster, 2, &["--join", &leader]);
-    let (positions, tags) = write_versions(&client, &mut open_feed(&replica, 0));
+    let (positions, tags) = write_key_versions(&client, &mut open_feed(&replica, 0));
     assert_eq!(open_feed(&client, positions[0]).next().1, positions[0]);
     assert_eq!(replica.request("GET /v1/keys/a").header("etag"), tags[39]);
 }

@@ -1,11 +1,11 @@
 //! Partitioning of the slots over several Raft groups, tested with real processes.
 //!
-//! `RAFT SPLIT` turns learners of a group into a new group, which takes over the upper part of its slots. A group's id
-//! is its first slot.
+//! `RAFT SPLIT` turns learners of a group into a new group, which takes over the upper range of the original group's
+//! slots. A group's id is its first slot.
 //!
 //! - `splits`: `RAFT SPLIT` under load and with killed nodes, and when it is refused.
 //! - `split_checks`: when a split needs `FORCE`.
-//! - `unowned`: how the keys of the other group are dropped after a split.
+//! - `unowned`: how a group drops the keys that belong to the other group after a split.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `aborts`: splits whose new group does not start.
@@ -61,15 +61,15 @@ fn split_command(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str
         .into()
 }
 
-/// Whether a reply to `CLUSTER INFO` shows a leader for every slot. `cluster_state` alone does not tell, because it is
-/// also `ok` during a split.
+/// Whether a reply to `CLUSTER INFO` shows a leader for every slot. Checking `cluster_state` is not enough, because it
+/// is also `ok` during a split.
 pub fn serves_all_slots(info: &str) -> bool {
     info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384")
 }
 
-/// Waits until every running node knows `count` groups with leaders, and holds only its own group's keys.
+/// Waits until every running node knows of `count` groups that all have a leader, and holds only its own group's keys.
 pub fn await_groups(cluster: &Cluster, count: usize) {
-    cluster.await_some("all groups are settled", |cluster| {
+    cluster.await_some("all groups have a leader and only their own keys", |cluster| {
         let is_settled = |node| {
             let state = cluster
                 .try_run(node, "CLUSTER INFO")
@@ -118,7 +118,7 @@ fn dbsize(cluster: &Cluster, node: usize) -> i64 {
         .map_or(-1, Value::int)
 }
 
-/// Adds `nodes` to node 0's group, then splits them off with the slots from `slot` on.
+/// Adds `nodes` as learners to node 0's group, then splits them off as a new group that owns the slots from `slot` up.
 pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16) {
     let groups = cluster.info_field(0, "cluster", "cluster_groups");
     add_learners(cluster, nodes.clone());
@@ -146,11 +146,11 @@ pub fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
     }
 }
 
-fn await_log(cluster: &Cluster, node: usize, text: &str) {
+fn await_log_message(cluster: &Cluster, node: usize, text: &str) {
     eventually(text, || cluster.output(node).contains(text));
 }
 
-/// Runs a tool in node 0's network namespace.
+/// Runs `program` with `args` in node 0's network namespace, and waits until it exits.
 pub fn run_tool(cluster: &Cluster, program: &Path, args: &[&str]) -> NodeExit {
     let mut command = Command::new(program);
     cluster.set_namespace(0, command.args(args));
@@ -161,7 +161,7 @@ pub fn run_tool(cluster: &Cluster, program: &Path, args: &[&str]) -> NodeExit {
     }
 }
 
-/// Checks the exit status of a program, and that its output has each of `parts`.
+/// Asserts that a program exited with `status`, and that its output contains each string in `parts`.
 #[track_caller]
 pub fn expect_exit(exit: &NodeExit, status: i32, parts: &[&str]) {
     let has_all = parts.iter().all(|part| exit.output.contains(part));
@@ -173,13 +173,13 @@ pub fn expect_exit(exit: &NodeExit, status: i32, parts: &[&str]) {
     );
 }
 
-fn run_status(cluster: &Cluster, node: usize) -> NodeExit {
+fn run_status_tool(cluster: &Cluster, node: usize) -> NodeExit {
     run_tool(cluster, program(), &["status", &cluster.address(node)])
 }
 
 fn await_healthy(cluster: &Cluster, node: usize) {
     let started = Instant::now();
-    while let exit = run_status(cluster, node)
+    while let exit = run_status_tool(cluster, node)
         && !exit.status.success()
     {
         assert!(started.elapsed() < TEST_TIMEOUT, "{}", exit.output);

@@ -1,11 +1,13 @@
-//! When `RAFT SPLIT` needs `FORCE`.
+//! The safety checks of `RAFT SPLIT`, which `FORCE` overrides: reduced redundancy, and recent commands or clients that
+//! would behave differently once the slots are divided between Raft groups.
 
 use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
 use super::{add_learners, await_groups, expect_replies, split_command};
 
-/// The commands that `INFO cluster` lists as obstacles to a split. `kind` is `crossslot`, `pergroup` or `slotmap`.
-fn flagged_commands(cluster: &Cluster, node: usize, kind: &str) -> String {
+/// The commands that `INFO cluster` lists as obstacles to a split. `kind` is `crossslot` (commands that span slots),
+/// `pergroup` (commands that would reach only one group) or `slotmap` (commands that read the slot map).
+fn commands_blocking_split(cluster: &Cluster, node: usize, kind: &str) -> String {
     cluster.info_field(node, "cluster", &format!("cluster_{kind}_commands"))
 }
 
@@ -71,7 +73,7 @@ fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
         for line in ["CONFIG RESETSTAT"].iter().chain(lines) {
             assert!(!admin.run(line).is_error(""), "{line}");
         }
-        assert_eq!(flagged_commands(&cluster, 1, "pergroup"), expected);
+        assert_eq!(commands_blocking_split(&cluster, 1, "pergroup"), expected);
         assert_eq!(
             cluster.info_field(1, "cluster", "cluster_crossslot_calls"),
             "0"
@@ -84,7 +86,7 @@ fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
     admin
         .call(&["EVAL", "return redis.call('KEYS', '*')", "0"])
         .unwrap();
-    assert_eq!(flagged_commands(&cluster, 1, "crossslot"), "script");
+    assert_eq!(commands_blocking_split(&cluster, 1, "crossslot"), "script");
 
     let mut harmless = cluster.connect(1);
     expect_replies(&mut harmless, &[("PSUBSCRIBE news*", "[psubscribe")]);
@@ -98,7 +100,7 @@ fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
         let mut await_after_reset = |expected: &str| {
             eventually("the expected list after CONFIG RESETSTAT", || {
                 admin.run("CONFIG RESETSTAT") == ok()
-                    && flagged_commands(&cluster, 1, "pergroup") == expected
+                    && commands_blocking_split(&cluster, 1, "pergroup") == expected
             });
         };
         await_after_reset(name);
@@ -126,7 +128,7 @@ fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
         ],
     );
     assert_eq!(
-        flagged_commands(&cluster, 1, "slotmap"),
+        commands_blocking_split(&cluster, 1, "slotmap"),
         "cluster|nodes,cluster|shards"
     );
 }

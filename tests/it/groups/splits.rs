@@ -1,4 +1,5 @@
-//! `RAFT SPLIT`: under load, with crashes, and the conditions under which it is rejected.
+//! `RAFT SPLIT`, which turns learners into a new Raft group that takes over a range of slots: under load, with crashes,
+//! and the conditions under which it is rejected.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,26 +14,27 @@ use crate::kit::{
 /// The number of lists, in different slots, that each writer appends to.
 const LISTS_PER_WRITER: u64 = 6;
 
-/// The numbers that a writer has appended, by outcome, and the error replies that it received.
+/// The numbers that a writer has tried to append, divided into acknowledged ones and ones with an unknown outcome, and
+/// the error replies that it received.
 #[derive(Default)]
 struct AppendHistory {
     acknowledged: Vec<u64>,
-    unknown: Vec<u64>,
+    outcome_unknown: Vec<u64>,
     errors: Vec<String>,
 }
 
 #[derive(Default)]
-struct Load {
-    rounds: AtomicU64,
-    is_over: AtomicBool,
+struct WriteLoad {
+    completed_pipelines: AtomicU64,
+    should_stop: AtomicBool,
 }
 
 /// Stops the load when dropped, even if the test panics.
-struct StopGuard<'l>(&'l Load);
+struct StopGuard<'l>(&'l WriteLoad);
 
 impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::SeqCst);
+        self.0.should_stop.store(true, Ordering::SeqCst);
     }
 }
 
@@ -40,11 +42,11 @@ fn list_key(writer: usize, number: u64) -> String {
     format!("list:{writer}:{}", number % LISTS_PER_WRITER)
 }
 
-impl Load {
+impl WriteLoad {
     /// Appends increasing numbers in pipelines. Each append is followed by a read that must see it.
     fn run_writer(&self, endpoint: &NodeEndpoint, writer: usize) -> AppendHistory {
         let (mut appended, mut connection, mut next) = (AppendHistory::default(), None, 0);
-        while !self.is_over.load(Ordering::SeqCst) {
+        while !self.should_stop.load(Ordering::SeqCst) {
             connection = connection.or_else(|| endpoint.open(TEST_TIMEOUT).ok());
             let Some(open) = &mut connection else {
                 std::thread::sleep(Duration::from_millis(20));
@@ -57,7 +59,7 @@ impl Load {
                 [format!("RPUSH {key} {number}"), format!("LINDEX {key} -1")]
             });
             let Ok(replies) = open.pipeline(&lines.collect::<Vec<_>>()) else {
-                appended.unknown.extend(numbers);
+                appended.outcome_unknown.extend(numbers);
                 connection = None;
                 continue;
             };
@@ -70,40 +72,40 @@ impl Load {
                             "{number}: {read:?}"
                         );
                     }
-                    [error, _] if error.is_error("UNCERTAIN") => appended.unknown.push(number),
+                    [error, _] if error.is_error("UNCERTAIN") => appended.outcome_unknown.push(number),
                     _ => {}
                 }
                 appended
                     .errors
                     .extend(pair.iter().filter(|one| one.is_error("")).map(format_reply));
             }
-            self.rounds.fetch_add(1, Ordering::SeqCst);
+            self.completed_pipelines.fetch_add(1, Ordering::SeqCst);
             std::thread::sleep(Duration::from_millis(2));
         }
         appended
     }
 
-    fn await_rounds(&self) {
-        let wanted = self.rounds.load(Ordering::SeqCst) + 20;
+    fn await_more_writes(&self) {
+        let wanted = self.completed_pipelines.load(Ordering::SeqCst) + 20;
         eventually("more writes", || {
-            self.rounds.load(Ordering::SeqCst) >= wanted
+            self.completed_pipelines.load(Ordering::SeqCst) >= wanted
         });
     }
 }
 
 /// Runs `action` with a writer on every node, then reads back what each has appended. Returns the errors that the
 /// writers saw.
-fn under_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster, &Load)) -> Vec<String> {
-    let load = &Load::default();
+fn run_under_write_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster, &WriteLoad)) -> Vec<String> {
+    let load = &WriteLoad::default();
     let all: Vec<AppendHistory> = std::thread::scope(|scope| {
         let stop_guard = StopGuard(load);
         let endpoints = (0..cluster.node_count()).map(|node| (node, cluster.endpoint(node)));
         let writers: Vec<_> = endpoints
             .map(|(node, endpoint)| scope.spawn(move || load.run_writer(&endpoint, node)))
             .collect();
-        load.await_rounds();
+        load.await_more_writes();
         action(cluster, load);
-        load.await_rounds();
+        load.await_more_writes();
         drop(stop_guard);
         writers.into_iter().map(|one| one.join().unwrap()).collect()
     });
@@ -117,7 +119,7 @@ fn under_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster, &Load)) -
                 .iter()
                 .map(|one| one.text().parse().unwrap())
                 .collect();
-            let certain = numbers.iter().filter(|one| !appended.unknown.contains(one));
+            let certain = numbers.iter().filter(|one| !appended.outcome_unknown.contains(one));
             assert!(certain.clone().is_sorted(), "writer {writer}: {numbers:?}");
             found.extend(numbers);
         }
@@ -126,14 +128,14 @@ fn under_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster, &Load)) -
             found.windows(2).all(|pair| pair[0] != pair[1]),
             "writer {writer}: applied twice"
         );
-        found.retain(|one| !appended.unknown.contains(one));
+        found.retain(|one| !appended.outcome_unknown.contains(one));
         assert_eq!(found, appended.acknowledged, "writer {writer}");
     }
     all.into_iter().flat_map(|one| one.errors).collect()
 }
 
 #[test]
-fn plain_clients_run_through_two_splits_without_an_error() {
+fn non_cluster_clients_see_no_error_during_two_splits() {
     let mut cluster = Cluster::on_loopback(5, 1, &[]).with_cores(&[4, 1, 2, 3, 1]);
     cluster.bootstrap(2);
     add_learners(&mut cluster, 2..5);
@@ -142,14 +144,14 @@ fn plain_clients_run_through_two_splits_without_an_error() {
         .run(&format!("RAFT REMOVEPEER {}", cluster.address(4)));
     cluster.kill(4);
     cluster.wipe(4);
-    let errors = under_load(&mut cluster, |cluster, load| {
+    let errors = run_under_write_load(&mut cluster, |cluster, load| {
         assert_eq!(
             cluster.connect(3).run(&split_command(cluster, 2..4, "")),
             ok()
         );
-        load.await_rounds();
+        load.await_more_writes();
         cluster.start(4, &["--join", &cluster.address(2), "--join-as", "learner"]);
-        cluster.await_some("a learner", |one| {
+        cluster.await_some("the learner has joined", |one| {
             (one.raft_field(4, "raft_has_quorum") == "1").then_some(())
         });
         assert_eq!(
@@ -175,9 +177,9 @@ fn a_split_under_load_survives_node_kills() {
     let mut cluster = Cluster::on_loopback(6, 1, &SMALL_LOG).with_cores(&[1, 2, 1, 1, 1, 2]);
     cluster.bootstrap(3);
     add_learners(&mut cluster, 3..6);
-    under_load(&mut cluster, |cluster, load| {
+    run_under_write_load(&mut cluster, |cluster, load| {
         let (line, leader) = (split_command(cluster, 3..6, "SLOT 8192"), cluster.leader());
-        // The leader and a learner die as soon as one node has applied the split.
+        // Kill the leader and a learner as soon as the leader has applied the split.
         let mut admin = cluster.connect(leader);
         admin
             .send(&command(&line.split(' ').collect::<Vec<_>>()))
@@ -194,7 +196,7 @@ fn a_split_under_load_survives_node_kills() {
         for victims in [vec![leader, 3], vec![4, 5], (0..6).collect()] {
             victims.iter().for_each(|node| cluster.kill(*node));
             victims.iter().for_each(|node| cluster.start(*node, &[]));
-            load.await_rounds();
+            load.await_more_writes();
         }
         await_groups(cluster, 2);
     });
@@ -315,7 +317,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     let moved = format!("-MOVED 15495 {}", cluster.address(1));
     assert_eq!(format_reply(&high.reply().unwrap()), moved);
     assert_eq!(format_reply(&caching.reply().unwrap()), ">[invalidate nil]");
-    eventually("a redirect", || caching.run("GET a").is_error("MOVED"));
+    eventually("the node replies with MOVED", || caching.run("GET a").is_error("MOVED"));
     expect_replies(
         &mut watching,
         &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "[:2]")],
@@ -338,7 +340,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
 }
 
 #[test]
-fn two_groups_hold_more_than_one_node_can() {
+fn after_a_split_the_cluster_holds_more_data_than_the_maxmemory_of_one_node() {
     const VALUE_BYTES: usize = 32 << 10;
     let mut cluster = Cluster::on_loopback(2, 1, &["--maxmemory", "48mb"]);
     cluster.bootstrap(1);
@@ -369,7 +371,7 @@ fn two_groups_hold_more_than_one_node_can() {
     assert!(halves[0].abs_diff(halves[1]) <= 4, "{halves:?}");
     let wanted = (48 << 20) / VALUE_BYTES + 1;
     assert!(single_group_keys < wanted);
-    eventually("room for more", || fill(&mut connection, wanted) == wanted);
+    eventually("the remaining keys fit in memory", || fill(&mut connection, wanted) == wanted);
     // A group at `maxmemory` also rejects forwarded writes. Writes for the other group still succeed.
     for index in 0.. {
         let reply = connection.call(&["SET", &format!("{HIGH_SLOT_TAG}{index}"), &value(index)]);
@@ -380,7 +382,7 @@ fn two_groups_hold_more_than_one_node_can() {
     // That OOM may have been a transient peak. So lower the limit until the group's values alone exceed it.
     let mut other = cluster.connect(1);
     expect_replies(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
-    eventually("a full group", || {
+    eventually("the upper group rejects writes with OOM", || {
         connection.run("SET a 1 XX").is_error("OOM")
     });
     expect_replies(

@@ -1,4 +1,5 @@
-//! After a Raft group is split, each of the two groups drops the keys whose slots now belong to the other.
+//! After a Raft group is split, each of the two groups drops its *unowned* keys: those whose slots now belong to the
+//! other group.
 
 use std::ops::Range;
 
@@ -11,7 +12,7 @@ use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Value, command, ok};
 const KEYS_PER_HALF: i64 = 30_000;
 
 /// Writes `count` keys to each half of the slots, spread over the shards.
-fn fill(cluster: &Cluster, count: i64) {
+fn write_keys_in_both_halves(cluster: &Cluster, count: i64) {
     let mut connection = cluster.connect(cluster.leader());
     expect_replies(&mut connection, &[("DEL kit:alive", ":1")]);
     let mut written = [0, 0];
@@ -32,7 +33,7 @@ fn fill(cluster: &Cluster, count: i64) {
 
 /// Polls `DBSIZE` until it returns a number that satisfies `accepts`.
 fn await_dbsize(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> i64 {
-    cluster.await_some(&format!("the size of node {node}"), |cluster| match cluster
+    cluster.await_some(&format!("the expected DBSIZE on node {node}"), |cluster| match cluster
         .try_run(node, "DBSIZE")?
     {
         Value::Int(keys) => Some(keys).filter(|keys| accepts(*keys)),
@@ -40,8 +41,9 @@ fn await_dbsize(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -
     })
 }
 
-/// Checks that the `nodes` of a group all have the same `keys` keys, and that none has detected divergence.
-fn expect_agreement(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
+/// Checks that each of a group's `nodes` has `keys` keys, that their data is identical, and that none has detected
+/// divergence.
+fn expect_identical_replicas(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
     for node in nodes.clone() {
         assert_eq!(await_dbsize(cluster, node, |_| true), keys, "node {node}");
         assert_eq!(cluster.raft_field(node, "raft_digest_alarm"), "0");
@@ -56,7 +58,7 @@ fn expect_agreement(cluster: &Cluster, nodes: Range<usize>, keys: i64) {
 fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
     let mut cluster = Cluster::on_loopback(4, 1, &SMALL_LOG).with_cores(&[2, 1, 3, 2]);
     cluster.bootstrap(3);
-    fill(&cluster, KEYS_PER_HALF);
+    write_keys_in_both_halves(&cluster, KEYS_PER_HALF);
     let leader = cluster.leader();
     add_learners(&mut cluster, 3..4);
     await_dbsize(&cluster, 3, |keys| keys == 2 * KEYS_PER_HALF);
@@ -77,8 +79,8 @@ fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
         cluster.start(node, &[]);
     }
     await_groups(&cluster, 2);
-    expect_agreement(&cluster, 0..3, KEYS_PER_HALF);
-    expect_agreement(&cluster, 3..4, KEYS_PER_HALF);
+    expect_identical_replicas(&cluster, 0..3, KEYS_PER_HALF);
+    expect_identical_replicas(&cluster, 3..4, KEYS_PER_HALF);
 
     // Replaying the log drops the keys again.
     (0..4).for_each(|node| cluster.kill(node));
@@ -89,15 +91,15 @@ fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
         format!("INCR {HIGH_SLOT_TAG}"),
     );
     expect_replies(&mut cluster.connect(0), &[(&low, ":1"), (&high, ":1")]);
-    expect_agreement(&cluster, 0..3, KEYS_PER_HALF + 1);
-    expect_agreement(&cluster, 3..4, KEYS_PER_HALF + 1);
+    expect_identical_replicas(&cluster, 0..3, KEYS_PER_HALF + 1);
+    expect_identical_replicas(&cluster, 3..4, KEYS_PER_HALF + 1);
 }
 
 #[test]
 fn a_member_that_was_down_during_a_split_drops_unowned_keys_on_restart() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 2, 2, 1]);
     cluster.bootstrap(3);
-    fill(&cluster, 5000);
+    write_keys_in_both_halves(&cluster, 5000);
     let (leader, absent) = (cluster.leader(), cluster.follower());
     add_learners(&mut cluster, 3..4);
     cluster.kill(absent);
@@ -106,11 +108,11 @@ fn a_member_that_was_down_during_a_split_drops_unowned_keys_on_restart() {
     await_groups(&cluster, 2);
     cluster.start(absent, &[]);
     await_groups(&cluster, 2);
-    expect_agreement(&cluster, 0..3, 5000);
+    expect_identical_replicas(&cluster, 0..3, 5000);
 }
 
 #[test]
-fn cluster_version_2_drops_unowned_keys_through_the_log() {
+fn at_cluster_version_2_unowned_keys_are_dropped_through_the_log() {
     let mut cluster = Cluster::on_loopback(3, 2, &[]);
     let (peers, first) = (cluster.peers(2), cluster.address(0));
     let old = Some(("QUORATE_SPEAKS", "2"));
@@ -118,7 +120,7 @@ fn cluster_version_2_drops_unowned_keys_through_the_log() {
     cluster.start(0, &bootstrap_args);
     cluster.start_with(1, &bootstrap_args, old);
     cluster.wait_for_all(2);
-    fill(&cluster, 5000);
+    write_keys_in_both_halves(&cluster, 5000);
     let leader = cluster.leader();
     cluster.start_with(2, &["--join", &first, "--join-as", "learner"], old);
     await_dbsize(&cluster, 2, |keys| keys == 10_000);
@@ -128,6 +130,6 @@ fn cluster_version_2_drops_unowned_keys_through_the_log() {
     for node in 0..3 {
         assert_eq!(cluster.raft_field(node, "raft_cluster_version"), "2");
     }
-    expect_agreement(&cluster, 0..2, 5000);
-    expect_agreement(&cluster, 2..3, 5000);
+    expect_identical_replicas(&cluster, 0..2, 5000);
+    expect_identical_replicas(&cluster, 2..3, 5000);
 }

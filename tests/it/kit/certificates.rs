@@ -36,7 +36,7 @@ impl Certificates {
         certificates
     }
 
-    /// Writes a new certificate and key, replacing any of that name.
+    /// Writes a new CA-signed certificate and its key to `{name}.pem` and `{name}.key`, replacing any existing files.
     pub fn issue(&self, name: &str) {
         let key = rcgen::KeyPair::generate().expect("a key");
         let names = vec!["127.0.0.1".to_string(), "localhost".to_string()];

@@ -17,8 +17,8 @@ impl ChildProgram {
     pub fn start(mut command: Command) -> ChildProgram {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("coreutils' timeout runs");
-        let input = child.stdin.take().expect("its input");
-        let output = BufReader::new(child.stdout.take().expect("its output"));
+        let input = child.stdin.take().expect("the child's stdin");
+        let output = BufReader::new(child.stdout.take().expect("the child's stdout"));
         ChildProgram {
             child,
             input,

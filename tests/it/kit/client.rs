@@ -33,7 +33,8 @@ impl TestClient {
         self.call(&words.split_whitespace().collect::<Vec<_>>())
     }
 
-    /// Runs each request, and asserts its reply as formatted by [`format_reply`](super::format_reply).
+    /// Runs the request of each `(request, expected reply)` pair, and asserts that the reply matches when formatted by
+    /// [`format_reply`](super::format_reply).
     #[track_caller]
     pub fn expect(&mut self, exchanges: &[(&str, &str)]) {
         for (request, expected) in exchanges {

@@ -1,9 +1,9 @@
 //! A test cluster of several node processes.
 //!
-//! There are two setups. Either all nodes share one private network namespace, or each node has its own namespace and a
-//! switch that the test controls connects them. If no namespace can be created, the first setup falls back to the
-//! machine's loopback. A node keeps its port and directory across restarts. A node is killed when the thread that
-//! started it exits, so that thread must outlive it.
+//! There are two network setups. Either all nodes share one private network namespace, or each node has its own
+//! namespace, and a simulated switch that the test controls connects the namespaces. If no namespace can be created,
+//! the first setup falls back to the machine's loopback interface. A node keeps its port and directory across restarts.
+//! A node is killed when the thread that started it exits, so that thread must outlive the node.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,11 +16,12 @@ use std::time::{Duration, Instant};
 use super::network::{Namespace, Network, host};
 use super::{Connection, Node, NodeExit, TEST_TIMEOUT, Value, field};
 
-/// Arguments for a short log, so that a node that was down for a while needs a checkpoint.
+/// Server arguments that keep the Raft log short, so that a node that was down for a while must catch up from a
+/// checkpoint.
 pub const SMALL_LOG: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
 
 /// Port of the first node in a private namespace.
-const PORT: u16 = 7001;
+const FIRST_NODE_PORT: u16 = 7001;
 
 /// A node's client address, with the network namespace to connect from.
 #[derive(Clone)]
@@ -42,7 +43,7 @@ impl NodeEndpoint {
         self.in_namespace(|| TcpStream::connect_timeout(&self.address, Duration::from_secs(1)))
     }
 
-    /// Another address in the node's namespace.
+    /// An endpoint for another address in the same network namespace.
     pub fn with_address(&self, address: SocketAddr) -> NodeEndpoint {
         NodeEndpoint {
             namespace: self.namespace.clone(),
@@ -84,24 +85,24 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares `count` nodes that share a loopback, without starting them.
+    /// Prepares `count` nodes that share a loopback interface, without starting them.
     pub fn on_loopback(count: usize, cores: usize, args: &[&str]) -> Cluster {
         let namespace = match Namespace::create() {
             Ok(namespace) => Some(Arc::new(namespace)),
             Err(error) => {
-                eprintln!("on the machine's loopback: no network namespace: {error}");
+                eprintln!("cannot create a network namespace, using the host's loopback: {error}");
                 None
             }
         };
         let port_of = |node: usize| match &namespace {
-            Some(_) => PORT + node as u16,
+            Some(_) => FIRST_NODE_PORT + node as u16,
             None => super::free_port(),
         };
         let members = (0..count).map(|node| ("127.0.0.1".into(), port_of(node), namespace.clone()));
         Cluster::from_members(members.collect(), None, cores, args)
     }
 
-    /// A running cluster of three single-core nodes that share a loopback.
+    /// Starts a cluster of three single-core nodes that share a loopback interface.
     pub fn start_three(args: &[&str]) -> Cluster {
         let mut cluster = Cluster::on_loopback(3, 1, args);
         cluster.bootstrap(3);
@@ -113,7 +114,7 @@ impl Cluster {
     pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
         match Network::create(count) {
             Ok(network) => {
-                let member = |node| (host(node), PORT, Some(network.namespace(node)));
+                let member = |node| (host(node), FIRST_NODE_PORT, Some(network.namespace(node)));
                 let members = (0..count).map(member).collect();
                 Some(Cluster::from_members(members, Some(network), cores, args))
             }
@@ -200,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the first `count` nodes as a cluster, and waits until all serve.
+    /// Starts the first `count` nodes as a new cluster, and waits until each is a voter and accepts writes.
     pub fn bootstrap(&mut self, count: usize) {
         let (peers, expected) = (self.peers(count), count.to_string());
         for node in 0..count {
@@ -251,7 +252,7 @@ impl Cluster {
         ));
     }
 
-    /// Starts a node that is expected to exit, and waits for that.
+    /// Starts a node that is expected to exit, and waits until it has exited.
     pub fn run_to_exit(&mut self, node: usize, args: &[&str]) -> NodeExit {
         self.start(node, args);
         self.take_node(node).wait_for_exit()
@@ -360,7 +361,7 @@ impl Cluster {
         member.node.as_ref().map(Node::output).unwrap_or_default()
     }
 
-    /// Waits until a node serves, and returns a connection to it.
+    /// Waits until a node replies to `PING`, and returns a connection to it.
     pub fn connect(&self, node: usize) -> Connection {
         let endpoint = self.endpoint(node);
         let started = Instant::now();
@@ -405,7 +406,7 @@ impl Cluster {
     pub fn shard_count(&self, node: usize) -> u64 {
         let number = |name| self.info_field(node, "server", name).parse::<u64>();
         let both = number("cores").and_then(|cores| Ok(cores - number("raft_core_dedicated")?));
-        both.expect("a node that answers")
+        both.expect("the node replies to INFO")
     }
 
     /// A numeric field of `INFO raft`; 0 if the node does not reply.
@@ -413,7 +414,7 @@ impl Cluster {
         self.raft_field(node, name).parse().unwrap_or(0)
     }
 
-    /// Waits for a leader with a quorum, and returns it.
+    /// Waits until a node is the leader and has a quorum, and returns its index.
     pub fn leader(&self) -> usize {
         self.await_some("a leader", |cluster| {
             let leads = |node: &usize| {
@@ -436,12 +437,12 @@ impl Cluster {
         found.expect("a running follower")
     }
 
-    /// Waits until each of the first `count` nodes is a voter and takes writes.
+    /// Waits until each of the first `count` nodes is a voter and accepts writes.
     pub fn wait_for_all(&self, count: usize) {
         for node in 0..count {
-            self.await_some(&format!("node {node} takes writes"), |cluster| {
+            self.await_some(&format!("node {node} accepts writes"), |cluster| {
                 let written = match cluster.try_run(node, "SET kit:alive 1") {
-                    // A redirect shows that the node knows where to write.
+                    // A `MOVED` redirect also counts: it shows that the node knows which node accepts the write.
                     Some(Value::Error(text)) => text.starts_with("MOVED "),
                     reply => reply == Some(super::ok()),
                 };
@@ -511,8 +512,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until the kernel releases a killed node's ports. That takes a moment, because io_uring instances are torn down
-/// asynchronously after their process exits.
+/// Waits until the kernel has released a killed node's ports. That takes a moment, because io_uring instances are torn
+/// down asynchronously after their process exits.
 fn await_ports_free(member: &Member) {
     let is_free = || super::port::is_free(member.port);
     super::eventually("the ports are free", || match &member.namespace {

@@ -152,7 +152,7 @@ impl Connection {
         }
     }
 
-    /// Reads more bytes, and returns their number; 0 at EOF.
+    /// Reads from the socket into the input buffer, and returns the number of bytes read; 0 at EOF.
     pub fn fill(&mut self) -> io::Result<usize> {
         let mut buffer = [0; 64 * 1024];
         loop {

@@ -41,13 +41,14 @@ pub use volume::Volume;
 
 use std::time::{Duration, Instant};
 
-/// Timeout of every wait; long enough for a debug build on two busy CPUs.
+/// The timeout for anything that a test waits for; long enough for a debug build on two busy CPUs.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Core counts that most tests run with: a single core, and four shards plus a Raft core.
+/// The core counts that most tests run with: 1 (a single core does everything) and 5 (four shard cores plus a dedicated
+/// Raft core).
 pub const CORE_COUNTS: [usize; 2] = [1, 5];
 
-/// Runs a test with each of [`CORE_COUNTS`].
+/// Runs `test` once for each of [`CORE_COUNTS`], on a new server with that many cores.
 pub fn for_each_core_count(test: impl Fn(Server)) {
     for cores in CORE_COUNTS {
         test(Server::start(cores, &[]));

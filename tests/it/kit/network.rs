@@ -1,9 +1,9 @@
 //! Private test networks: namespaces with their own addresses and ports, joined by a switch that can drop, delay and
 //! partition traffic.
 //!
-//! Namespaces and devices are held only by descriptors, so they vanish with the test process, however it ends. The
-//! switch is a thread that forwards packets between the namespaces' TUN devices. It needs only `CONFIG_TUN`, and can
-//! silently drop one direction, as a broken network does.
+//! Namespaces and devices are kept alive only by file descriptors, so they disappear when the test process ends,
+//! however it ends. The switch is a thread that forwards packets between the namespaces' TUN devices. It needs only the
+//! kernel option `CONFIG_TUN`, and can silently drop the traffic in one direction, as a broken network does.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -20,18 +20,18 @@ use std::time::{Duration, Instant};
 const PACKET_BYTES_MAX: usize = 1500;
 
 /// The maximum number of delayed packets in flight. Further packets are dropped, as a real switch would drop them.
-const IN_FLIGHT_MAX: usize = 10_000;
+const DELAYED_PACKETS_MAX: usize = 10_000;
 
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
 
-/// A network namespace with a loopback of its own.
+/// A network namespace with its own loopback interface.
 pub struct Namespace(File);
 
-fn thread_namespace() -> io::Result<File> {
+fn current_thread_namespace() -> io::Result<File> {
     File::open("/proc/thread-self/ns/net")
 }
 
-fn enter(namespace: RawFd) -> io::Result<()> {
+fn enter_namespace(namespace: RawFd) -> io::Result<()> {
     // SAFETY: setns takes a descriptor, and is allowed between fork and exec.
     match unsafe { libc::setns(namespace, libc::CLONE_NEWNET) } {
         0 => Ok(()),
@@ -39,7 +39,7 @@ fn enter(namespace: RawFd) -> io::Result<()> {
     }
 }
 
-/// Runs iproute2 in this thread's namespace.
+/// Runs the `ip` command with the space-separated arguments `words`, in this thread's network namespace.
 fn run_ip(words: &str) -> io::Result<()> {
     let status = Command::new("ip").args(words.split(' ')).status()?;
     match status.success() {
@@ -52,31 +52,31 @@ impl Namespace {
     /// # Errors
     /// If this process may not create namespaces.
     pub fn create() -> io::Result<Namespace> {
-        // On a short-lived thread, because `unshare` moves its caller into the namespace.
+        // Use a short-lived thread, because `unshare` moves the calling thread into the new namespace.
         let thread = std::thread::spawn(|| {
             // SAFETY: changes nothing but this thread's namespace.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
                 return Err(io::Error::last_os_error());
             }
             run_ip("link set lo up")?;
-            thread_namespace().map(Namespace)
+            current_thread_namespace().map(Namespace)
         });
-        thread.join().expect("nothing in it panics")
+        thread.join().expect("the thread does not panic")
     }
 
     /// Runs `action` in the namespace. Sockets created there stay in it.
     pub fn run_inside<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let before = thread_namespace()?;
-        enter(self.0.as_raw_fd())?;
+        let before = current_thread_namespace()?;
+        enter_namespace(self.0.as_raw_fd())?;
         let result = action();
-        enter(before.as_raw_fd()).expect("the previous namespace is restored");
+        enter_namespace(before.as_raw_fd()).expect("the previous namespace is restored");
         result
     }
 
     /// A `pre_exec` hook that moves the child into the namespace.
     pub fn enter_hook(&self) -> impl FnMut() -> io::Result<()> + Send + Sync + 'static {
         let namespace = self.0.as_raw_fd();
-        move || enter(namespace)
+        move || enter_namespace(namespace)
     }
 }
 
@@ -93,7 +93,7 @@ pub struct LinkFaults {
 
 /// State shared with the switch thread: the faults of each link, indexed by source and then destination node, and the
 /// packet sniffer.
-struct Links(Mutex<Vec<Vec<LinkFaults>>>, Mutex<Sniffer>);
+struct SharedSwitchState(Mutex<Vec<Vec<LinkFaults>>>, Mutex<Sniffer>);
 
 /// A text to search for in packets, and the number of packets that contained it.
 #[derive(Default)]
@@ -105,7 +105,7 @@ struct Sniffer {
 /// Namespaces that are joined by a switch.
 pub struct Network {
     namespaces: Vec<Arc<Namespace>>,
-    links: Arc<Links>,
+    links: Arc<SharedSwitchState>,
     stopping: Arc<AtomicBool>,
     switch: Option<JoinHandle<()>>,
 }
@@ -121,7 +121,7 @@ impl Network {
             devices.push(namespace.run_inside(|| create_tun_device(node))?);
             namespaces.push(Arc::new(namespace));
         }
-        let links = Arc::new(Links(
+        let links = Arc::new(SharedSwitchState(
             Mutex::new(vec![vec![LinkFaults::default(); count]; count]),
             Mutex::default(),
         ));
@@ -223,7 +223,7 @@ fn create_tun_device(node: usize) -> io::Result<File> {
 /// Forwards packets between the devices.
 struct Switch {
     devices: Vec<File>,
-    links: Arc<Links>,
+    links: Arc<SharedSwitchState>,
     /// Delayed packets, each with its destination node. The key is the delivery time and a sequence number that breaks
     /// ties.
     in_flight: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
@@ -253,7 +253,7 @@ impl Switch {
             for from in 0..self.devices.len() {
                 self.forward_from(from);
             }
-            self.deliver();
+            self.deliver_due_packets();
         }
     }
 
@@ -282,7 +282,7 @@ impl Switch {
         let faults = self.links.0.lock().unwrap()[from][to];
         let is_lost =
             faults.is_partitioned || self.random_below(1000) < faults.packet_loss_permille;
-        if is_lost || self.in_flight.len() >= IN_FLIGHT_MAX {
+        if is_lost || self.in_flight.len() >= DELAYED_PACKETS_MAX {
             return;
         }
         let jitter_us = self.random_below(faults.jitter.as_micros() as u64 + 1);
@@ -297,7 +297,7 @@ impl Switch {
         self.in_flight.insert(key, (to, packet.to_vec()));
     }
 
-    fn deliver(&mut self) {
+    fn deliver_due_packets(&mut self) {
         let now = Instant::now();
         while let Some(first) = self.in_flight.first_entry()
             && first.key().0 <= now

@@ -42,8 +42,8 @@ pub struct NodeExit {
 
 /// Builds the command for a binary, with its output redirected to a new file.
 fn build_command(program: &Path, args: &[String]) -> (Command, PathBuf) {
-    static OUTPUTS: AtomicU64 = AtomicU64::new(0);
-    let number = OUTPUTS.fetch_add(1, Ordering::Relaxed);
+    static NEXT_OUTPUT_NUMBER: AtomicU64 = AtomicU64::new(0);
+    let number = NEXT_OUTPUT_NUMBER.fetch_add(1, Ordering::Relaxed);
     let name = format!("quorate-it-{}-{number}", std::process::id());
     let output = std::env::temp_dir().join(name);
     let file = File::create(&output).expect("a file for the output");
@@ -62,9 +62,9 @@ fn build_command(program: &Path, args: &[String]) -> (Command, PathBuf) {
     (command, output)
 }
 
-/// Extra arguments that make log segments small. A node zero-fills a segment when it starts. At the default size, that
-/// delays the fsyncs of concurrent tests by more than an election timeout. A node on a volume of its own keeps the
-/// default size.
+/// Extra arguments that make log segments small. A node zero-fills a segment when it starts. At the default segment
+/// size, that delays the fsyncs of concurrent tests by more than an election timeout. A node whose directory is on a
+/// separate file system keeps the default size.
 fn segment_size_args(directory: &Path, args: &[&str]) -> &'static [&'static str] {
     let device = |path: &Path| Some(path.metadata().ok()?.dev());
     let shares_disk = directory.ancestors().find_map(device) == device(&std::env::temp_dir());
@@ -74,7 +74,7 @@ fn segment_size_args(directory: &Path, args: &[&str]) -> &'static [&'static str]
     }
 }
 
-fn arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
+fn node_arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
     let segment_size = segment_size_args(directory, args);
     let port = port.to_string();
     let directory = directory.to_str().expect("a directory in UTF-8");
@@ -90,18 +90,19 @@ fn arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
 /// # Panics
 /// If the process panics, or is still running at the timeout.
 pub fn run_to_exit(directory: &Path, port: u16, args: &[&str]) -> NodeExit {
-    let (command, output) = build_command(program(), &arguments(directory, port, args));
+    let (command, output) = build_command(program(), &node_arguments(directory, port, args));
     Node::spawn(command, port, output).wait_for_exit()
 }
 
 impl Node {
-    /// Starts a node on `directory` and a free port, with `args` after `--port` and `--dir`. Does not wait until it
-    /// serves.
+    /// Starts a node on `directory` and a free port, with `args` after `--port` and `--dir`. Does not wait until the
+    /// node accepts commands.
     pub fn start(directory: &Path, args: &[&str]) -> Node {
         Node::start_prepared(program(), directory, args, |_| {})
     }
 
-    /// Like [`Node::start`], with another binary; `prepare` can modify the command.
+    /// Like [`Node::start`], but runs the binary `program`, and lets `prepare` modify the `Command` before it is
+    /// spawned.
     pub fn start_prepared(
         program: &Path,
         directory: &Path,
@@ -109,7 +110,7 @@ impl Node {
         prepare: impl FnOnce(&mut Command),
     ) -> Node {
         let port = free_port();
-        let (mut command, output) = build_command(program, &arguments(directory, port, args));
+        let (mut command, output) = build_command(program, &node_arguments(directory, port, args));
         prepare(&mut command);
         Node::spawn(command, port, output)
     }
@@ -121,9 +122,9 @@ impl Node {
         directory: &Path,
         args: &[&str],
     ) -> Node {
-        // The file comes first, as in Redis.
+        // The configuration file must be the first argument, as in Redis.
         let file = file.map(|file| file.to_str().expect("a path in UTF-8").to_string());
-        let args = arguments(directory, port, args).into_iter();
+        let args = node_arguments(directory, port, args).into_iter();
         let (command, output) =
             build_command(program(), &file.into_iter().chain(args).collect::<Vec<_>>());
         Node::spawn(command, port, output)
@@ -137,7 +138,7 @@ impl Node {
         args: &[&str],
         prepare: impl FnOnce(&mut Command),
     ) -> Node {
-        let (mut command, output) = build_command(program, &arguments(directory, port, args));
+        let (mut command, output) = build_command(program, &node_arguments(directory, port, args));
         prepare(&mut command);
         Node::spawn(command, port, output)
     }
@@ -155,7 +156,7 @@ impl Node {
         self.child.id()
     }
 
-    /// Waits until the node serves, and returns a connection.
+    /// Waits until the node accepts commands, and returns a connection to it.
     ///
     /// # Panics
     /// If the node exits instead, or takes too long.
@@ -166,7 +167,8 @@ impl Node {
         }
     }
 
-    /// Waits until the node serves and returns a connection, or returns how it exited.
+    /// Waits until the node accepts commands, and returns a connection to it. If the node exits instead, returns its
+    /// exit status and output.
     ///
     /// # Panics
     /// On a timeout, or if the node has panicked.
@@ -213,7 +215,7 @@ impl Node {
             self.output()
         );
         self.child.kill().expect("a kill");
-        self.child.wait().expect("the end of the node");
+        self.child.wait().expect("the node exits");
         self.assert_no_panic();
     }
 
@@ -232,7 +234,7 @@ impl Node {
     /// When it does not stop cleanly.
     pub fn expect_stop(&mut self) -> String {
         let exit = self.wait_for_exit();
-        assert!(exit.status.success(), "a clean stop:\n{}", exit.output);
+        assert!(exit.status.success(), "unclean exit:\n{}", exit.output);
         exit.output
     }
 
@@ -240,7 +242,7 @@ impl Node {
         signal(&self.child, number);
     }
 
-    /// Sends SIGSTOP, and waits until all threads have stopped, which takes some ms on a busy machine.
+    /// Sends SIGSTOP, and waits until all threads have stopped, which takes a few milliseconds on a busy machine.
     pub fn pause(&self) {
         self.signal(libc::SIGSTOP);
         let (id, events) = (
@@ -253,7 +255,7 @@ impl Node {
             let mut info: libc::siginfo_t = std::mem::zeroed();
             libc::waitid(libc::P_PID, id, &mut info, events)
         };
-        assert_eq!(waited, 0, "a stop of the node");
+        assert_eq!(waited, 0, "waitid failed");
     }
 
     /// Waits until the node exits.
@@ -277,7 +279,7 @@ impl Node {
     fn assert_no_panic(&self) {
         let output = self.output();
         let defect = output.contains("panicked") || output.contains("defect");
-        assert!(!defect, "a panic:\n{output}");
+        assert!(!defect, "the node panicked:\n{output}");
     }
 }
 

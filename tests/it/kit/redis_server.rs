@@ -29,13 +29,14 @@ impl Redis {
     /// Starts a server on `directory`, and waits until it has loaded its data.
     pub fn start_on(directory: &Path, args: &[&str]) -> Redis {
         let redis = Redis::spawn(directory, args, |_| {});
-        eventually("redis-server has loaded", || {
+        eventually("redis-server has loaded its data", || {
             Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(replies_to_ping)
         });
         redis
     }
 
-    /// Starts the server that `scripts/install` installs under `name`. Skips the test if it is missing.
+    /// Starts the pinned Redis or Valkey version that `scripts/install` installs under `name`. If that is not
+    /// installed, reports the test as skipped and returns `None`.
     pub fn start_pinned(name: &str, directory: &Path, args: &[&str]) -> Option<Redis> {
         let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/servers");
         let program = servers.join(name).join("bin/redis-server");
@@ -46,7 +47,7 @@ impl Redis {
             return None;
         }
         let redis = Redis::spawn_program(Command::new(program), directory, args, |_| {});
-        eventually("redis-server has loaded", || {
+        eventually("redis-server has loaded its data", || {
             Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(replies_to_ping)
         });
         Some(redis)

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[derive(Clone)]
 pub struct SeededRng(u64);
 
-/// The seed in this environment variable, or a new one.
+/// The seed in the environment variable `variable`, or a clock-based seed if the variable is not set.
 pub fn seed_from_env(variable: &str) -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH);
     match std::env::var(variable) {
@@ -38,6 +38,7 @@ impl SeededRng {
         N::try_from(self.next() % bound).expect("less than the bound")
     }
 
+    /// Returns true with a probability of `1 / count`.
     pub fn one_in(&mut self, count: u64) -> bool {
         self.below(count) == 0
     }

@@ -96,7 +96,7 @@ impl Server {
         node.expect_stop();
     }
 
-    /// Adds arguments for later starts.
+    /// Adds command-line arguments, which take effect at the server's next start.
     pub fn add_arguments(&mut self, args: &[&str]) {
         self.args.extend(args.iter().map(ToString::to_string));
     }

@@ -1,11 +1,11 @@
-//! An ext4 file system on a loop device that a test can fill and stall.
+//! An ext4 file system on a loop device that a test can fill up or freeze.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// A mounted volume; thawed and unmounted when dropped. Drop it before the nodes that use it: a process that writes to
-/// a frozen file system cannot be killed.
+/// A mounted volume; unfrozen and unmounted when dropped. Drop it before the nodes that use it, because a process that
+/// writes to a frozen file system cannot be killed.
 pub struct Volume(tempfile::TempDir);
 
 impl Volume {

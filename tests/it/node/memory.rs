@@ -14,7 +14,7 @@ fn info_number(client: &mut TestClient, name: &str) -> u64 {
 }
 
 /// Sets `maxmemory` to `bytes` above the current usage, and returns the limit.
-fn set_headroom(client: &mut TestClient, bytes: u64, policy: &str) -> u64 {
+fn set_maxmemory_above_usage(client: &mut TestClient, bytes: u64, policy: &str) -> u64 {
     let limit = info_number(client, "used_memory") + bytes;
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy {policy}");
     assert_eq!(client.run(&line), ok());
@@ -22,7 +22,7 @@ fn set_headroom(client: &mut TestClient, bytes: u64, policy: &str) -> u64 {
 }
 
 /// Sets `count` keys of 200 bytes each, numbered from `first`. Returns how many writes failed with OOM.
-fn fill(client: &mut TestClient, first: usize, count: usize, options: &str) -> usize {
+fn write_keys(client: &mut TestClient, first: usize, count: usize, options: &str) -> usize {
     let value = "v".repeat(200);
     let mut refused = 0;
     for batch in (first..first + count).collect::<Vec<_>>().chunks(500) {
@@ -70,7 +70,7 @@ fn allocating_commands_are_rejected_at_maxmemory() {
         assert!(refused.is_error("OOM command not allowed"), "{refused:?}");
         let read = script("return redis.call('get', KEYS[1])");
         assert_eq!(read, bulk("old"));
-        // A script that has already written may continue.
+        // A script that has already written may continue to write, even above `maxmemory`.
         let after_write =
             script("redis.call('del', KEYS[1]) return redis.call('set', KEYS[1], 'x')");
         assert_eq!(after_write, ok());
@@ -99,11 +99,11 @@ fn a_new_maxmemory_applies_on_every_core_once_config_set_replies() {
 }
 
 #[test]
-fn lru_evicts_unused_keys() {
+fn allkeys_lru_keeps_recently_read_keys() {
     for_each_core_count(|server| {
         let mut client = server.client();
-        let limit = set_headroom(&mut client, 12_000_000, "allkeys-lru");
-        assert_eq!(fill(&mut client, 0, 30_000, ""), 0);
+        let limit = set_maxmemory_above_usage(&mut client, 12_000_000, "allkeys-lru");
+        assert_eq!(write_keys(&mut client, 0, 30_000, ""), 0);
         // The LRU clock has a resolution of one second.
         std::thread::sleep(std::time::Duration::from_millis(1100));
         let count_hot_keys = |client: &mut TestClient| {
@@ -114,7 +114,7 @@ fn lru_evicts_unused_keys() {
         let before = count_hot_keys(&mut client);
         let mut next = 30_000;
         while info_number(&mut client, "evicted_keys") < 10_000 {
-            assert_eq!(fill(&mut client, next, 2500, ""), 0);
+            assert_eq!(write_keys(&mut client, next, 2500, ""), 0);
             next += 2500;
             assert!(next < 200_000, "too few keys are evicted");
         }
@@ -135,15 +135,15 @@ fn lru_evicts_unused_keys() {
 }
 
 #[test]
-fn keys_without_an_expiry_stay_under_a_volatile_policy() {
+fn a_volatile_policy_never_evicts_keys_without_a_ttl() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
-    fill(&mut client, 0, 5000, "");
-    set_headroom(&mut client, 3_000_000, "volatile-ttl");
-    assert_eq!(fill(&mut client, 10_000, 20_000, " EX 1000"), 0);
+    write_keys(&mut client, 0, 5000, "");
+    set_maxmemory_above_usage(&mut client, 3_000_000, "volatile-ttl");
+    assert_eq!(write_keys(&mut client, 10_000, 20_000, " EX 1000"), 0);
     assert!(info_number(&mut client, "evicted_keys") > 1000);
     // Once all volatile keys are evicted, writes are rejected.
-    assert!(fill(&mut client, 50_000, 50_000, "") > 1000);
+    assert!(write_keys(&mut client, 50_000, 50_000, "") > 1000);
     let all: Vec<String> = (0..5000).map(|n| format!("EXISTS key:{n}\r\n")).collect();
     client.send(all.concat());
     assert!(all.iter().all(|_| client.reply() == integer(1)));

@@ -5,7 +5,7 @@ use crate::kit::{
 };
 
 /// Writes 24 MB of data, as 6,000 keys or as one hash: enough elements to be freed on a background thread.
-fn fill(connection: &mut Connection, is_hash: bool) {
+fn write_test_data(connection: &mut Connection, is_hash: bool) {
     let value = "v".repeat(4000);
     let command = if is_hash { "HSET big" } else { "SET" };
     for batch in 0..12 {
@@ -33,17 +33,17 @@ fn set_maxmemory_below_usage(connection: &mut Connection) {
     });
 }
 
-/// Fills the memory, then pipelines the command `release`, which frees memory, and the commands `write`. Asserts that
-/// the last reply is `expected`.
+/// Exceeds `maxmemory`, then sends one pipeline of the command `release`, which frees memory, followed by the commands
+/// `write`. Asserts that the last reply is `expected`.
 fn expect_write_after_free(
     connection: &mut Connection,
     release: &str,
     write: &[&str],
     expected: Value,
 ) {
-    fill(connection, release.ends_with("big"));
+    write_test_data(connection, release.ends_with("big"));
     set_maxmemory_below_usage(connection);
-    // Deleting one key frees too little.
+    // Deleting one key does not free enough memory to get below `maxmemory`.
     let replies = connection.pipeline(&["DEL 0:0", "SET a 1"]).unwrap();
     assert!(replies[1].is_error("OOM"), "{replies:?}");
     let replies = connection.pipeline(&[&[release], write].concat()).unwrap();

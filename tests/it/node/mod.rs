@@ -1,4 +1,4 @@
-//! The request path: ordering, shards, pauses, memory limits and durability.
+//! Tests of how a node executes requests: ordering, parallel shards, `CLIENT PAUSE`, memory limits and durability.
 
 mod memory;
 mod memory_freed;

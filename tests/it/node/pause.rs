@@ -9,13 +9,13 @@ use crate::kit::{
 /// A timeout for pauses that the test ends with `CLIENT UNPAUSE`.
 const LONG_PAUSE_MS: &str = "600000";
 
-fn blocked_count(client: &mut TestClient) -> String {
+fn blocked_client_count(client: &mut TestClient) -> String {
     let info = client.run("INFO clients").text();
     field(&info, "blocked_clients").unwrap().to_string()
 }
 
 #[test]
-fn a_pause_holds_back_writes_until_it_ends() {
+fn client_pause_write_blocks_writes_until_unpause() {
     for_each_core_count(|server| {
         let mut control = server.client();
         control.run("SET k old");
@@ -37,7 +37,7 @@ fn a_pause_holds_back_writes_until_it_ends() {
         let mut with_durability = server.client();
         with_durability.send("WITH DURABILITY low INCR n\r\n");
         eventually("ten blocked clients", || {
-            blocked_count(&mut control) == "10"
+            blocked_client_count(&mut control) == "10"
         });
         assert!(control.run("CLIENT LIST").text().contains(" flags=b "));
         assert_eq!(
@@ -48,11 +48,11 @@ fn a_pause_holds_back_writes_until_it_ends() {
         let mut disconnecting = server.client();
         disconnecting.send("INCR n\r\n");
         eventually("one more blocked client", || {
-            blocked_count(&mut control) == "11"
+            blocked_client_count(&mut control) == "11"
         });
         drop(disconnecting);
         eventually("the disconnected client to be removed", || {
-            blocked_count(&mut control) == "10"
+            blocked_client_count(&mut control) == "10"
         });
         assert_eq!(control.run("CLIENT UNPAUSE"), ok());
         assert_eq!(queued.reply(), Value::Array(vec![ok()]));
@@ -63,18 +63,18 @@ fn a_pause_holds_back_writes_until_it_ends() {
             assert_eq!(writer.reply(), Value::Simple("PONG".into()));
         }
         assert_eq!(control.run("GET n"), bulk("9"));
-        assert_eq!(blocked_count(&mut control), "0");
+        assert_eq!(blocked_client_count(&mut control), "0");
     });
 }
 
 #[test]
-fn pause_all_ends_at_its_timeout() {
+fn client_pause_all_ends_at_its_timeout() {
     for_each_core_count(|server| {
         let mut control = server.client();
         assert_eq!(control.run("CLIENT PAUSE 300"), ok());
         // As in Redis, no command is exempt from the pause: this `PING` is answered only after it ends.
         assert_eq!(server.client().run("PING"), Value::Simple("PONG".into()));
-        assert_eq!(blocked_count(&mut control), "0");
+        assert_eq!(blocked_client_count(&mut control), "0");
         let arity =
             "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.";
         for (request, text) in [
@@ -155,7 +155,7 @@ fn back_to_back_save_commands_each_write_a_checkpoint() {
         client.run("SET k v");
         let rewriting = Value::Simple("Background append only file rewriting started".into());
         assert_eq!(client.run("BGREWRITEAOF"), rewriting);
-        // Succeeds whether or not the rewrite has finished.
+        // `SAVE` succeeds whether or not the rewrite has finished.
         assert_eq!(client.run("SAVE"), ok());
         let started = client.run("BGSAVE SCHEDULE");
         assert!(matches!(started, Value::Simple(_)), "{started:?}");

@@ -1,4 +1,4 @@
-//! Random reads, pattern matching, hit and miss counters, and the slow log.
+//! Commands that return random elements, glob pattern matching, keyspace hit and miss counters, and the slow log.
 
 use std::collections::HashSet;
 
@@ -14,7 +14,7 @@ fn run_repeated(client: &mut TestClient, words: &str, count: usize) -> Vec<Value
 }
 
 #[test]
-fn random_reads_in_one_pipeline_differ() {
+fn repeated_random_element_commands_in_one_pipeline_return_different_elements() {
     for_each_core_count(|server| {
         let mut client = server.client();
         for number in 0..50 {
@@ -69,7 +69,7 @@ fn only_reads_count_as_hits_and_misses() {
 }
 
 #[test]
-fn a_pattern_that_takes_too_long_is_refused() {
+fn a_glob_pattern_that_takes_too_long_to_match_is_rejected() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
     let (key, class) = ("a".repeat(200_000), "bcdefghij".repeat(2000));

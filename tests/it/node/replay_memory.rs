@@ -1,4 +1,4 @@
-//! Replay of a log that is much larger than its dataset.
+//! Memory use and shutdown during the replay of a Raft log that is much larger than the dataset.
 
 use quorate::{Durability, Node};
 
@@ -47,7 +47,7 @@ fn log_replay_uses_bounded_memory() {
 }
 
 #[test]
-fn a_node_that_stops_under_back_pressure_releases_its_directory() {
+fn a_node_stopped_during_a_throttled_replay_releases_its_data_directory() {
     crate::api::embedded::register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let start = |cores| {

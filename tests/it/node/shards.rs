@@ -10,12 +10,12 @@ use crate::kit::{
     format_reply, integer, ok,
 };
 
-/// These keys cover at least three of four shards.
+/// With four shards, these keys are spread over at least three of them.
 const KEYS: [&str; 6] = ["a", "b", "x", "d", "e", "f"];
 
-/// A writer sets all keys to the same increasing number. Successive `GET`s must never see it decrease, and `MGET` must
-/// see equal values.
-fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
+/// Checks that multi-key writes are atomic. A writer repeatedly sets all keys to the same, increasing number.
+/// Successive `GET`s must never see the number decrease, and `MGET` must see equal values.
+fn expect_atomic_multi_key_writes(mut writer: Connection, readers: impl Fn() -> Connection) {
     let write = |number: usize| match number % 2 {
         0 => vec![format!(
             "MSET {}",
@@ -71,7 +71,7 @@ fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
 fn cross_shard_writes_are_atomic() {
     let server = Server::start(5, &[]);
     let connect = || Connection::open(server.port(), TEST_TIMEOUT).expect("a connection");
-    expect_atomic(connect(), connect);
+    expect_atomic_multi_key_writes(connect(), connect);
 }
 
 #[test]
@@ -79,12 +79,12 @@ fn cross_shard_writes_are_atomic_on_a_follower() {
     let mut cluster = Cluster::on_loopback(3, 4, &["--durability", "low"]);
     cluster.bootstrap(3);
     let follower = cluster.follower();
-    expect_atomic(cluster.connect(follower), || cluster.connect(follower));
+    expect_atomic_multi_key_writes(cluster.connect(follower), || cluster.connect(follower));
     cluster.expect_equal_digests();
 }
 
 #[test]
-fn a_cross_shard_command_is_reported_as_one_command() {
+fn a_cross_shard_command_appears_once_in_the_slow_log_and_command_stats() {
     for_each_core_count(|server| {
         let mut client = server.client();
         client.run("CONFIG SET slowlog-log-slower-than 0");
@@ -176,7 +176,7 @@ fn a_cross_shard_transaction_serves_blocked_clients_before_it_replies() {
 }
 
 #[test]
-fn notifications_list_the_keys_of_a_command_in_order() {
+fn keyspace_notifications_of_a_multi_key_command_follow_its_key_order() {
     let server = Server::start(5, &["--notify-keyspace-events", "E$"]);
     let (mut listener, mut client) = (server.client(), server.client());
     listener.run("SUBSCRIBE __keyevent@0__:set");
@@ -188,7 +188,8 @@ fn notifications_list_the_keys_of_a_command_in_order() {
     }
 }
 
-/// The script on `b` runs until it hits the work limit, seconds after the other scripts have replied.
+/// The endless script on key `b` runs until it hits the limit on script work, seconds after the other scripts have
+/// replied.
 #[test]
 fn a_single_slot_script_blocks_only_its_own_shard() {
     const SCRIPT: &str = "while ARGV[1] do end return redis.call('incr', KEYS[1])";
@@ -204,7 +205,7 @@ fn a_single_slot_script_blocks_only_its_own_shard() {
     for client in &mut clients {
         client.send(command(&["EVAL", SCRIPT, "1", "x"]));
     }
-    crate::kit::eventually("a script on the other shard", || {
+    crate::kit::eventually("a script on the other shard replies", || {
         clients
             .iter_mut()
             .any(|client| !client.is_silent_for(Duration::from_millis(1)))
@@ -232,9 +233,10 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
     }
 }
 
-/// If each command moved its keys to one shard and back, it would cost two messages for every other shard involved.
+/// If each command moved its keys to one shard and back, it would cost two inter-core messages for every other shard
+/// involved.
 #[test]
-fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
+fn cross_shard_writes_send_inter_core_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;
     let server = Server::start(4, &[]);
     let mut client = server.client();
@@ -258,7 +260,7 @@ fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
 /// Each command that needs all shards takes exclusive access to a shard as soon as the previous command releases it,
 /// which could starve the checkpoint.
 #[test]
-fn a_checkpoint_completes_under_continuous_all_shard_commands() {
+fn a_checkpoint_completes_under_a_stream_of_commands_that_need_all_shards() {
     let server = Server::start(3, &[]);
     let mut client = server.client();
     for index in 0..200 {
@@ -270,7 +272,7 @@ fn a_checkpoint_completes_under_continuous_all_shard_commands() {
         let mut load = server.client();
         load.send(request.repeat(400));
         assert!(!client.run("BGSAVE").is_error(""));
-        crate::kit::eventually("the checkpoint", || {
+        crate::kit::eventually("the checkpoint completes", || {
             load.send(request.repeat(200));
             load.replies(200);
             client.info_field("rdb_bgsave_in_progress") == "0"
@@ -280,7 +282,7 @@ fn a_checkpoint_completes_under_continuous_all_shard_commands() {
 }
 
 #[test]
-fn eviction_keeps_up_with_all_shard_scripts() {
+fn eviction_keeps_up_with_scripts_that_need_all_shards() {
     const SCRIPT: &str = "return redis.call('setrange', ARGV[1], 2000, 'x')";
     let limit = ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
     let server = Server::start(4, &limit);

@@ -1,4 +1,5 @@
-//! `packaging/alerts.yml`: its rules fire as intended, and a cluster serves the metrics that they read.
+//! The Prometheus alerting rules in `packaging/alerts.yml` fire as intended, and a cluster exports the metrics that
+//! they read.
 
 use std::path::Path;
 
@@ -22,8 +23,8 @@ fn every_rule_passes_its_promtool_test() {
     assert_eq!(Vec::from_iter(untested), [""; 0]);
 }
 
-/// The value of the first sample of a metric whose labels contain `label`.
-fn sample(client: &HttpClient, name: &str, label: &str) -> Option<f64> {
+/// The value of the first sample of the metric `name` whose labels contain `label`.
+fn metric_value(client: &HttpClient, name: &str, label: &str) -> Option<f64> {
     let text = client.request("GET /metrics").text();
     let mut samples = text.lines().filter_map(|line| line.strip_prefix(name));
     let sample = samples.find(|rest| rest.starts_with([' ', '{']) && rest.contains(label))?;
@@ -46,7 +47,7 @@ fn a_cluster_exports_every_metric_that_the_alert_rules_use() {
     let clients =
         [0, 1, 2].map(|node| HttpClient::in_namespace_of(&cluster.endpoint(node), ports[node]));
     let leader = |cluster: &Cluster, name: &str, label: &str| {
-        sample(&clients[cluster.leader()], name, label)
+        metric_value(&clients[cluster.leader()], name, label)
     };
     let words = RULES.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = Vec::from_iter(words.filter(|word| word.starts_with("quorate_")));
@@ -54,7 +55,7 @@ fn a_cluster_exports_every_metric_that_the_alert_rules_use() {
     for name in names {
         eventually(name, || leader(&cluster, name, "").is_some());
     }
-    let value = |name| sample(&clients[0], name, "").unwrap();
+    let value = |name| metric_value(&clients[0], name, "").unwrap();
     assert_eq!(value("quorate_backup_interval_seconds"), 86_400.0);
     assert_eq!(value("quorate_disk_writable"), 1.0);
     assert!(
@@ -81,6 +82,6 @@ fn a_cluster_exports_every_metric_that_the_alert_rules_use() {
     let last = cluster.follower();
     cluster.kill(3 - victim - last);
     eventually("there is no quorum", || {
-        sample(&clients[last], "quorate_raft_has_quorum", "") == Some(0.0)
+        metric_value(&clients[last], "quorate_raft_has_quorum", "") == Some(0.0)
     });
 }

@@ -44,7 +44,8 @@ impl BuildDir {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Runs cargo without optimization, and with one target directory so that the dependencies are built once.
+    /// Runs cargo without optimization. All runs share one target directory, so that the dependencies are built only
+    /// once.
     fn cargo(&self, args: &[&str]) -> String {
         let path = std::env::var("PATH").unwrap();
         let mut cargo = Command::new(env!("CARGO"));
@@ -61,8 +62,8 @@ impl BuildDir {
         self.run(cargo.env("CARGO_TARGET_DIR", self.join("target")))
     }
 
-    /// Runs `cargo install`, and checks that the server serves and counts its memory.
-    fn install(&self, root: &str, args: &[&str]) {
+    /// Runs `cargo install`, and checks that the installed server runs commands and reports a plausible `used_memory`.
+    fn install_and_check(&self, root: &str, args: &[&str]) {
         self.cargo(&[&["install", "--debug", "--root", root], args].concat());
         let (binary, data) = (
             self.join(root).join("bin/quorate"),
@@ -84,7 +85,7 @@ impl BuildDir {
 }
 
 /// The arguments of the README's `cargo install`.
-fn readme_arguments(url: &str) -> Vec<String> {
+fn readme_install_arguments(url: &str) -> Vec<String> {
     let readme = fs::read_to_string(Path::new(ROOT).join("README.md")).unwrap();
     let lines = readme.lines();
     let lines: Vec<_> = lines
@@ -100,14 +101,14 @@ fn readme_arguments(url: &str) -> Vec<String> {
 fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
     let build_dir = BuildDir::new();
     // This installs the last commit, not the working tree.
-    let args = readme_arguments(&format!("file://{ROOT}"));
-    build_dir.install("from-git", &Vec::from_iter(args.iter().map(String::as_str)));
+    let args = readme_install_arguments(&format!("file://{ROOT}"));
+    build_dir.install_and_check("from-git", &Vec::from_iter(args.iter().map(String::as_str)));
 
     let manifest = format!("--manifest-path={ROOT}/Cargo.toml");
     build_dir.cargo(&["package", "--no-verify", "--allow-dirty", &manifest]);
     let name = format!("quorate-{}", env!("CARGO_PKG_VERSION"));
     build_dir.run(Command::new("tar").args(["-xf", &format!("target/package/{name}.crate")]));
-    build_dir.install("from-package", &["--locked", "--path", &name]);
+    build_dir.install_and_check("from-package", &["--locked", "--path", &name]);
 
     fs::create_dir_all(build_dir.join("dependent/src")).unwrap();
     fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT_MAIN).unwrap();

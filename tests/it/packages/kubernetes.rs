@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::{can_isolate, root};
+use super::{can_create_namespaces, root};
 use crate::api::http::HttpClient;
 use crate::clients::run_program;
 use crate::kit::{
@@ -16,7 +16,7 @@ use crate::kit::{
 };
 
 /// The node's arguments in the manifest of an earlier release (commit `1286908`).
-const RELEASED_ARGS: &str = "--dir /var/lib/quorate --bind * --port 6379 --announce-address $(NAME).quorate-nodes:6379 \
+const OLD_MANIFEST_ARGS: &str = "--dir /var/lib/quorate --bind * --port 6379 --announce-address $(NAME).quorate-nodes:6379 \
                         --discover dns:quorate-nodes --expect 3 --http-port 8379 --http-bind *";
 
 const HTTP_PORT: u16 = 8379;
@@ -35,7 +35,7 @@ impl Manifest {
         serde_json::from_str(&run_program(Path::new("python3"), &args, None)).unwrap()
     }
 
-    /// The bind address options.
+    /// The manifest's bind address options, such as `--bind` and `--http-bind`, with their values.
     fn bind_args(&self) -> Vec<&str> {
         let options = self.args.chunk_by(|_, next| !next.starts_with("--"));
         let binds = options.filter(|words| words[0].ends_with("bind"));
@@ -61,8 +61,8 @@ fn set_up_pod_hostnames(cluster: &mut Cluster, folder: &Path) {
         hosts.display(),
         program().display()
     );
-    // Another process writes the script. If this one did, a parallel test's fork could inherit the descriptor, and
-    // executing the script would fail with `ETXTBSY`.
+    // Write the script from a subprocess. If this process wrote it, a child forked by a concurrent test could inherit
+    // the descriptor, and executing the script would fail with `ETXTBSY`.
     let write = [
         "-c",
         "printf %s \"$1\" >\"$0\"",
@@ -74,7 +74,7 @@ fn set_up_pod_hostnames(cluster: &mut Cluster, folder: &Path) {
     cluster.set_program(wrapper);
 }
 
-/// Starts a node with a manifest's arguments, but the directory and client port of the test.
+/// Starts a node with a manifest's arguments, substituting the test's data directory and client port.
 fn start_pod(cluster: &mut Cluster, node: usize, args: &[String]) {
     let address = cluster.address(node);
     let args = args.iter().map(|word| {
@@ -90,40 +90,40 @@ fn start_pod(cluster: &mut Cluster, node: usize, args: &[String]) {
     cluster.start(node, &Vec::from_iter(args.iter().map(String::as_str)));
 }
 
-fn query_eventual(cluster: &Cluster, node: usize, line: &str) -> Value {
+fn query_eventually_consistent_db(cluster: &Cluster, node: usize, line: &str) -> Value {
     let mut connection = cluster.connect(node);
     assert_eq!(connection.run("SELECT 15"), ok());
     connection.run(line)
 }
 
 #[test]
-fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_quorum() {
+fn a_rolling_update_from_an_earlier_manifest_works_and_pods_serve_without_a_quorum() {
     let manifest = Manifest::read();
     let cluster = Cluster::with_network(3, 1, &["--eventual-databases", "15"]);
-    let Some(mut cluster) = cluster.filter(|_| can_isolate()) else {
+    let Some(mut cluster) = cluster.filter(|_| can_create_namespaces()) else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
     set_up_pod_hostnames(&mut cluster, folder.path());
-    let released = Vec::from_iter(RELEASED_ARGS.split_whitespace().map(String::from));
+    let released = Vec::from_iter(OLD_MANIFEST_ARGS.split_whitespace().map(String::from));
     (0..3).for_each(|node| start_pod(&mut cluster, node, &released));
     cluster.wait_for_all(3);
     eventually("a write succeeds", || {
         cluster.try_run(0, "SET a 1") == Some(ok())
     });
     eventually("an eventually consistent write succeeds", || {
-        query_eventual(&cluster, 0, "SET session 1") == ok()
+        query_eventually_consistent_db(&cluster, 0, "SET session 1") == ok()
     });
     let await_session = |cluster: &Cluster, node| {
         eventually("the eventually consistent key is replicated", || {
-            query_eventual(cluster, node, "GET session") == bulk("1")
+            query_eventually_consistent_db(cluster, node, "GET session") == bulk("1")
         });
     };
     let voters = cluster.raft_field(0, "raft_voters");
     let http =
         |cluster: &Cluster, node| HttpClient::in_namespace_of(&cluster.endpoint(node), HTTP_PORT);
 
-    // Rolls as a StatefulSet does: in reverse order, waiting for each pod to become available.
+    // Update the pods as a StatefulSet does: in reverse order, waiting for each pod to become available.
     for node in (0..3).rev() {
         cluster.stop(node);
         start_pod(&mut cluster, node, &manifest.args);
@@ -132,7 +132,7 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
             let probe = || http(&cluster, node).request(&format!("GET {path}"));
             eventually(path, || probe().status == 200);
         }
-        // Waits for the eventually consistent database to sync. In Kubernetes, `minReadySeconds` leaves time for that.
+        // Wait for the eventually consistent database to sync. In Kubernetes, `minReadySeconds` leaves time for that.
         await_session(&cluster, node);
     }
     cluster.wait_for_all(3);
@@ -155,7 +155,7 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
     assert!((1..memory("total_system_memory")).contains(&memory("maxmemory")));
 
     // Without a quorum, the pod is not ready (so it leaves the Service `quorate`) but is still live (so it is not
-    // restarted). It serves the clients of the Service `quorate-any`.
+    // restarted). It still serves the clients of the Service `quorate-any`, which includes pods that are not ready.
     (1..3).for_each(|node| cluster.kill(node));
     let client = http(&cluster, 0);
     eventually("the pod is not ready", || {
@@ -166,7 +166,7 @@ fn a_rolling_update_from_the_released_manifest_works_and_pods_serve_without_a_qu
         client.request("GET /v1/keys/a?consistency=stale").text(),
         "1"
     );
-    assert_eq!(query_eventual(&cluster, 0, "SET session 2"), ok());
+    assert_eq!(query_eventually_consistent_db(&cluster, 0, "SET session 2"), ok());
 }
 
 #[test]

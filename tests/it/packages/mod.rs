@@ -36,7 +36,7 @@ fn build_package() -> (String, TempDir) {
 
 /// Whether this process can create the namespaces and mounts that isolate an installation. If not, reports the test as
 /// skipped. Being root is not enough in a chroot or a container.
-fn can_isolate() -> bool {
+fn can_create_namespaces() -> bool {
     let temp_dir = tempfile::tempdir().unwrap();
     let mounts = "mount -t tmpfs tmpfs \"$0\" && cd \"$0\" && mkdir upper work root && \
                   mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root";
@@ -51,8 +51,8 @@ fn can_isolate() -> bool {
 }
 
 #[test]
-fn the_debian_package_installs_and_its_unit_serves() {
-    if !can_isolate() {
+fn the_debian_package_installs_and_its_systemd_unit_starts_a_working_server() {
+    if !can_create_namespaces() {
         return;
     }
     let (package, _folder) = build_package();

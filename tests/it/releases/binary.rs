@@ -24,15 +24,15 @@ pub fn release_binary(commit: &str) -> PathBuf {
     if !path.exists() {
         let (archive, target) = (cache.join("source.tar"), cache.join("target"));
         let repository = env!("CARGO_MANIFEST_DIR");
-        run(Command::new("git")
+        run_checked(Command::new("git")
             .args(["-C", repository, "archive", commit, "-o"])
             .arg(&archive));
         // `-m` gives the files fresh modification times. Otherwise cargo would reuse another release's build.
-        run(Command::new("tar")
+        run_checked(Command::new("tar")
             .arg("-xmf")
             .arg(&archive)
             .current_dir(&source));
-        run(Command::new(env!("CARGO"))
+        run_checked(Command::new(env!("CARGO"))
             .args(["build", "--locked", "--bin", "quorate", "--target-dir"])
             .arg(&target)
             .current_dir(&source));
@@ -41,7 +41,7 @@ pub fn release_binary(commit: &str) -> PathBuf {
     path
 }
 
-pub(super) fn run(command: &mut Command) {
+pub(super) fn run_checked(command: &mut Command) {
     let output = command.output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let errors = String::from_utf8_lossy(&output.stderr);

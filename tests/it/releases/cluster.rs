@@ -1,16 +1,18 @@
-//! This build starts on the data directories that each release's clusters wrote. The nodes run in a network namespace,
-//! so that they can keep their recorded addresses.
+//! The current build must start on the data directories that the clusters of each earlier release wrote (the
+//! *fixtures*). The nodes run in a network namespace, so that they can keep their recorded addresses.
 
 use super::RELEASES;
-use super::fixture::{Fixture, write_probe};
+use super::fixture::{Fixture, write_probe_key};
 use crate::kit::{Cluster, Connection, Value, bulk, integer, ok, skip};
 
-/// The node numbers in the `cluster` fixture. The lagging node's log also has an uncommitted tail.
-const LAGGING: usize = 0;
-const CHECKPOINTED: usize = 1;
-const LOG_ONLY: usize = 2;
+/// The indexes of the three nodes in the `cluster` fixture: one lags behind and has an uncommitted log tail, one has a
+/// recent checkpoint, and one has the whole log and no checkpoint.
+const LAGGING_NODE: usize = 0;
+const CHECKPOINTED_NODE: usize = 1;
+const LOG_ONLY_NODE: usize = 2;
 
-/// A cluster of this build on a fixture's directories. If the fixture has three nodes, the fourth starts empty.
+/// A four-node cluster that runs the current build on a fixture's data directories. If the fixture has three nodes, the
+/// fourth starts empty.
 struct FixtureCluster {
     cluster: Cluster,
     fixture: Fixture,
@@ -47,7 +49,8 @@ impl FixtureCluster {
         }
     }
 
-    /// Connects once the node serves its own data, not the leader's.
+    /// Connects once the node has caught up, and so answers from its own data instead of forwarding requests to the
+    /// leader.
     fn connect(&self, node: usize) -> Connection {
         self.cluster.await_some("the node to catch up", |cluster| {
             let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
@@ -70,13 +73,14 @@ fn expect_convergence(leader: usize, last: usize) {
         let Some(mut nodes) = FixtureCluster::unpack(release, "cluster") else {
             return;
         };
-        // After a machine crash, a node votes only once it has heard from every voter.
-        nodes.fixture.undo_reboot();
-        nodes.start(&[LAGGING, leader]);
-        nodes.verify(&[LAGGING, leader]);
-        let snapshots = nodes.cluster.raft_number(LAGGING, "raft_snapshots_taken");
-        assert_eq!(snapshots > 0, leader == CHECKPOINTED);
-        write_probe(&mut nodes.connect(LAGGING));
+        // Avoid a detected reboot: after one, a node votes only once it has heard from every voter, and one voter stays
+        // down here.
+        nodes.fixture.use_current_boot_id();
+        nodes.start(&[LAGGING_NODE, leader]);
+        nodes.verify(&[LAGGING_NODE, leader]);
+        let snapshots = nodes.cluster.raft_number(LAGGING_NODE, "raft_snapshots_taken");
+        assert_eq!(snapshots > 0, leader == CHECKPOINTED_NODE);
+        write_probe_key(&mut nodes.connect(LAGGING_NODE));
         nodes.start(&[last, 3]);
         for node in 0..4 {
             assert_eq!(nodes.connect(node).run("GET probe"), bulk("new"));
@@ -89,34 +93,34 @@ fn expect_convergence(leader: usize, last: usize) {
 }
 
 #[test]
-fn a_lagging_node_catches_up_from_a_released_log() {
-    expect_convergence(LOG_ONLY, CHECKPOINTED);
+fn a_lagging_node_catches_up_from_a_log_written_by_an_earlier_release() {
+    expect_convergence(LOG_ONLY_NODE, CHECKPOINTED_NODE);
 }
 
 #[test]
-fn a_lagging_node_catches_up_from_a_released_checkpoint() {
-    expect_convergence(CHECKPOINTED, LOG_ONLY);
+fn a_lagging_node_catches_up_from_a_checkpoint_written_by_an_earlier_release() {
+    expect_convergence(CHECKPOINTED_NODE, LOG_ONLY_NODE);
 }
 
 #[test]
-fn one_node_recovers_a_lost_majority() {
+fn forced_recovery_works_on_the_data_of_an_earlier_release() {
     for release in RELEASES {
         let Some(mut nodes) = FixtureCluster::unpack(release, "cluster") else {
             return;
         };
         let args = [
-            nodes.fixture.settings(LOG_ONLY),
+            nodes.fixture.settings(LOG_ONLY_NODE),
             vec!["--cluster-recover", "--yes"],
         ];
-        let ended = nodes.cluster.run_to_exit(LOG_ONLY, &args.concat());
+        let ended = nodes.cluster.run_to_exit(LOG_ONLY_NODE, &args.concat());
         assert!(ended.status.success(), "{}", ended.output);
-        nodes.start(&[LOG_ONLY]);
-        nodes.verify(&[LOG_ONLY]);
+        nodes.start(&[LOG_ONLY_NODE]);
+        nodes.verify(&[LOG_ONLY_NODE]);
     }
 }
 
 #[test]
-fn a_cluster_with_zones_and_a_witness_opens() {
+fn an_earlier_releases_cluster_with_zones_and_a_witness_starts() {
     for release in &RELEASES[1..] {
         let Some(mut nodes) = FixtureCluster::unpack(release, "witness") else {
             return;
@@ -129,9 +133,9 @@ fn a_cluster_with_zones_and_a_witness_opens() {
     }
 }
 
-/// Starts the partitioned cluster of the fixture `name`. Checks that every node serves the keys of all groups, both
-/// before and after this build writes a checkpoint.
-fn expect_groups_open(name: &str) {
+/// Starts the cluster of the fixture `name`, whose slots are divided between several Raft groups. Checks that every
+/// node serves the keys of all groups, both before and after the current build writes a checkpoint.
+fn expect_multi_group_fixture_loads(name: &str) {
     for release in &RELEASES[2..] {
         let Some(mut nodes) = FixtureCluster::unpack(release, name) else {
             return;
@@ -139,7 +143,7 @@ fn expect_groups_open(name: &str) {
         let all: Vec<usize> = (0..nodes.fixture.expected.nodes.len()).collect();
         for _ in 0..2 {
             nodes.start(&all);
-            nodes.cluster.await_some("all groups", |cluster| {
+            nodes.cluster.await_some("every node knows a leader for every slot", |cluster| {
                 let is_ok = |info: Value| crate::groups::serves_all_slots(&info.text());
                 let knows =
                     |&node: &usize| cluster.try_run(node, "CLUSTER INFO").is_some_and(is_ok);
@@ -148,8 +152,8 @@ fn expect_groups_open(name: &str) {
             nodes.verify(&all);
             for &node in &all {
                 let mut client = nodes.connect(node);
-                nodes.fixture.verify_group(node, &mut client);
-                write_probe(&mut client);
+                nodes.fixture.verify_group_keys(node, &mut client);
+                write_probe_key(&mut client);
                 assert_eq!(client.run("GETDEL probe"), bulk("new"));
                 assert_eq!(client.run("SAVE"), ok());
             }
@@ -159,11 +163,11 @@ fn expect_groups_open(name: &str) {
 }
 
 #[test]
-fn a_split_cluster_opens() {
-    expect_groups_open("split");
+fn an_earlier_releases_cluster_that_was_split_into_groups_starts() {
+    expect_multi_group_fixture_loads("split");
 }
 
 #[test]
-fn a_cluster_that_started_partitioned_opens() {
-    expect_groups_open("groups");
+fn an_earlier_releases_cluster_bootstrapped_with_several_groups_starts() {
+    expect_multi_group_fixture_loads("groups");
 }

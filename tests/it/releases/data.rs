@@ -1,21 +1,21 @@
-//! This build reads the single-node data directories and `DUMP` payloads that each release wrote.
+//! The current build must read the single-node data directories and `DUMP` payloads that each earlier release wrote.
 
 use std::process::Command;
 
 use super::RELEASES;
-use super::fixture::{Fixture, write_probe};
+use super::fixture::{Fixture, write_probe_key};
 use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, integer, ok};
 
 #[allow(dead_code)]
 #[path = "../../releases/application.rs"]
 mod application;
 
-fn expect_fixture_opens(name: &str) {
+fn expect_fixture_loads(name: &str) {
     for release in RELEASES {
         let fixture = Fixture::unpack(release, name);
         let mut node = fixture.start(1);
         fixture.verify(&mut node.connect());
-        write_probe(&mut node.connect());
+        write_probe_key(&mut node.connect());
         node.kill();
 
         // The release's log entries and this build's are replayed together, with a different number of shards.
@@ -31,27 +31,27 @@ fn expect_fixture_opens(name: &str) {
 }
 
 #[test]
-fn a_segment_log_opens() {
-    expect_fixture_opens("segment-log");
+fn a_segment_log_from_each_release_loads() {
+    expect_fixture_loads("segment-log");
 }
 
 #[test]
-fn a_fjall_log_opens() {
-    expect_fixture_opens("fjall-log");
+fn a_fjall_log_from_each_release_loads() {
+    expect_fixture_loads("fjall-log");
 }
 
 #[test]
-fn a_checkpoint_with_a_segment_log_opens() {
-    expect_fixture_opens("segment-checkpoint");
+fn a_checkpoint_with_a_segment_log_from_each_release_loads() {
+    expect_fixture_loads("segment-checkpoint");
 }
 
 #[test]
-fn a_checkpoint_with_a_fjall_log_opens() {
-    expect_fixture_opens("fjall-checkpoint");
+fn a_checkpoint_with_a_fjall_log_from_each_release_loads() {
+    expect_fixture_loads("fjall-checkpoint");
 }
 
 #[test]
-fn an_embedded_directory_opens() {
+fn an_embedded_nodes_directory_from_an_earlier_release_loads() {
     const CHILD_ENV: &str = "QUORATE_RELEASE_APPLICATION";
     if let Ok(release) = std::env::var(CHILD_ENV) {
         let fixture = Fixture::unpack(&release, "application");
@@ -65,7 +65,7 @@ fn an_embedded_directory_opens() {
         // no custom commands.
         for release in &RELEASES[1..] {
             let mut child = Command::new(std::env::current_exe().unwrap());
-            child.args(["--exact", "releases::data::an_embedded_directory_opens"]);
+            child.args(["--exact", "releases::data::an_embedded_nodes_directory_from_an_earlier_release_loads"]);
             let output = child.env(CHILD_ENV, release).output().unwrap();
             let text = String::from_utf8_lossy(&output.stdout);
             assert!(text.contains("ok. 1 passed"), "{text}");
@@ -74,7 +74,7 @@ fn an_embedded_directory_opens() {
 }
 
 #[test]
-fn dump_payloads_are_restored() {
+fn dump_payloads_from_each_release_are_restored() {
     let mut server = Server::start(3, &[]);
     for release in RELEASES {
         let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
@@ -87,7 +87,7 @@ fn dump_payloads_are_restored() {
 }
 
 #[test]
-fn a_legacy_payload_is_accepted_in_each_form_of_restore_unless_damaged() {
+fn a_legacy_dump_payload_is_accepted_by_each_form_of_restore_unless_corrupt() {
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let server = Server::start(3, &[]);
     let mut client = server.client();

@@ -1,5 +1,5 @@
 //! Test fixtures: archives of each release's data directories and expected replies, written by
-//! `tests/releases/make.py`.
+//! `tests/releases/make.py`. Releases are named by commit hash.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
-use super::binary::run;
+use super::binary::run_checked;
 use crate::kit::{Connection, Node, Value, encode};
 
 /// The path of the file `name` among a release's fixtures.
@@ -36,7 +36,7 @@ pub struct ExpectedState {
     pub queries: Vec<Query>,
 }
 
-/// An unpacked archive.
+/// A fixture archive, unpacked into a temporary directory.
 pub struct Fixture {
     temp_dir: TempDir,
     archive: PathBuf,
@@ -44,11 +44,12 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Unpacks an archive. Its directories look as if the machine had rebooted, whichever machine recorded them.
+    /// Unpacks an archive. Sets a different boot id in its data directories, so that a node detects a machine reboot
+    /// whichever machine recorded the fixture.
     pub fn unpack(release: &str, name: &str) -> Fixture {
         let archive = fixture_path(release, &format!("{name}.tar.gz"));
         let temp_dir = tempfile::tempdir().unwrap();
-        run(Command::new("tar")
+        run_checked(Command::new("tar")
             .args(["--no-same-owner", "-xmzf"])
             .arg(&archive)
             .current_dir(&temp_dir));
@@ -64,8 +65,9 @@ impl Fixture {
         fixture
     }
 
-    /// Makes the directories look as if only their processes had died.
-    pub fn undo_reboot(&self) {
+    /// Sets the current boot id in the data directories, so that a node detects only a process crash, not a machine
+    /// reboot.
+    pub fn use_current_boot_id(&self) {
         let current = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
         self.set_boot_id(current.trim());
     }
@@ -104,7 +106,7 @@ impl Fixture {
     }
 
     /// Checks that a node of a partitioned cluster holds the keys of its group, and no others.
-    pub fn verify_group(&self, node: usize, client: &mut Connection) {
+    pub fn verify_group_keys(&self, node: usize, client: &mut Connection) {
         let queries = &self.expected.nodes[node].queries;
         assert!(!queries.is_empty());
         self.verify_queries(queries, client);
@@ -147,9 +149,9 @@ fn to_json(value: &Value) -> Json {
     }
 }
 
-/// Sets the key `probe` to `new` with `SET .. IFEQ`. Release `1d47c92` rejected that option, so the key would stay
-/// `old` if the entry were wrongly replayed with that release's behaviour.
-pub fn write_probe(client: &mut Connection) {
+/// Sets the key `probe` to `old`, and then to `new` with `SET .. IFEQ`. Release `1d47c92` rejected that option, so the
+/// key would stay `old` if the new log entry were wrongly replayed with that release's behaviour.
+pub fn write_probe_key(client: &mut Connection) {
     assert_eq!(client.run("SET probe old"), crate::kit::ok());
     assert_eq!(client.run("SET probe new IFEQ old"), crate::kit::ok());
 }

@@ -1,4 +1,5 @@
-//! Crashes and corruption while a data directory of release `1d47c92` (the *legacy* formats) is migrated.
+//! Crashes and corruption while a data directory of the first release, `1d47c92`, is migrated from that release's
+//! on-disk formats (the *legacy* formats) to the current ones.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -7,7 +8,8 @@ use quorate::catalog::version::NEWEST;
 use super::fixture::Fixture;
 use crate::kit::{Node, eventually, field, ok, program};
 
-/// The migration's failpoints, in the order in which they are reached. The second is reached only after a crash.
+/// The migration's failpoints, in the order in which they are reached. The second one is reached only after a crash has
+/// left a partial checkpoint.
 const FAILPOINTS: [&str; 7] = [
     "image-created",
     "partial-image-removed",
@@ -18,7 +20,7 @@ const FAILPOINTS: [&str; 7] = [
     "vote-saved",
 ];
 
-fn kill_at(fixture: &Fixture, step: &str) {
+fn run_until_killed_at_failpoint(fixture: &Fixture, step: &str) {
     let (directory, args) = (fixture.directory(0), fixture.settings(0));
     let mut node = Node::start_prepared(program(), &directory, &args, |command| {
         command.env("QUORATE_KILL_AT", step);
@@ -39,7 +41,7 @@ fn a_kill_at_any_migration_step_loses_nothing() {
         let fixture = Fixture::unpack("1d47c92", &format!("{backend}-checkpoint"));
         FAILPOINTS[steps]
             .iter()
-            .for_each(|step| kill_at(&fixture, step));
+            .for_each(|step| run_until_killed_at_failpoint(&fixture, step));
         // The second start reads what the first one migrated.
         fixture.start(1).connect();
         fixture.verify(&mut fixture.start(1).connect());
@@ -47,7 +49,7 @@ fn a_kill_at_any_migration_step_loses_nothing() {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_refused_and_kept() {
+fn a_corrupt_legacy_checkpoint_fails_startup_and_is_not_deleted() {
     let fixture = Fixture::unpack("1d47c92", "segment-checkpoint");
     let edit = |change: &mut dyn FnMut(&fjall::Keyspace)| {
         let path = fixture.directory(0).join("checkpoint");
@@ -76,7 +78,7 @@ fn a_damaged_checkpoint_is_refused_and_kept() {
 }
 
 #[test]
-fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
+fn at_cluster_version_1_the_version_file_is_written_only_after_legacy_log_entries_are_purged() {
     let fixture = Fixture::unpack("1d47c92", "segment-log");
     let file = fixture.directory(0).join("version");
     let start = || {
@@ -89,7 +91,7 @@ fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
     let mut client = node.connect();
     assert!(!file.exists());
     assert_eq!(client.run("SAVE"), ok());
-    eventually("a purged log", || {
+    eventually("the log is purged", || {
         let info = client.run("INFO raft").text();
         field(&info, "raft_purged_index").unwrap() != "0"
     });
@@ -98,10 +100,10 @@ fn at_version_1_the_version_file_appears_once_legacy_entries_are_purged() {
     assert!(file.exists());
 }
 
-/// Release `1286908` would replay the legacy log entries wrongly. It refuses a directory with a later cluster version,
-/// so recording the version prevents that.
+/// After a downgrade, release `1286908` would replay the legacy log entries wrongly. That release refuses to start on a
+/// directory that records a later cluster version, so recording the version prevents the wrong replay.
 #[test]
-fn the_version_is_recorded_while_legacy_entries_remain() {
+fn the_newest_cluster_version_is_recorded_while_legacy_log_entries_remain() {
     let fixture = Fixture::unpack("1d47c92", "segment-log");
     let mut node = fixture.start(1);
     node.connect();

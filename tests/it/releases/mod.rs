@@ -1,4 +1,5 @@
-//! Compatibility with every release: this build opens its data, and programs written for it keep working.
+//! Backward compatibility with every earlier release: the current build loads the data that the release wrote, and
+//! programs written for the release keep working.
 
 mod binary;
 mod cluster;

@@ -15,8 +15,8 @@ use crate::kit::{Cluster, eventually, free_port, integer, program};
 /// One key in each group. Nodes 0 to 2 form the first group, and nodes 3 to 5 the second.
 const KEYS: [&str; 2] = ["b", "a"];
 
-/// The log indexes of the first `count` increments in a node's change feed, from index `from` on.
-fn increment_indexes(client: &HttpClient, from: u64, count: usize) -> Vec<u64> {
+/// The log indexes of the first `count` `INCR` events in a node's change feed, starting at log index `from`.
+fn incr_log_indexes(client: &HttpClient, from: u64, count: usize) -> Vec<u64> {
     let mut events = EventStream::open(client, &format!("/v1/changes?from={from}"));
     let next = || Some(events.next());
     let found = std::iter::from_fn(next).filter(|(name, _, data)| {
@@ -35,7 +35,7 @@ fn subfolders(folder: &Path) -> BTreeSet<String> {
 
 #[test]
 #[ignore = "long: builds release d9f6588"]
-fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
+fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_release_d9f6588() {
     let old = release_binary("d9f6588");
     let mut cluster = Cluster::on_loopback(7, 1, &["--change-feed-size", "1mb"])
         .with_cores(&[1, 2, 1, 2, 1, 1, 1]);
@@ -61,7 +61,7 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
     [0, 3]
         .into_iter()
         .for_each(|node| restart(&mut cluster, node));
-    let positions = [0, 3].map(|node| increment_indexes(&clients[node], 1, 2));
+    let positions = [0, 3].map(|node| incr_log_indexes(&clients[node], 1, 2));
     let [before, after] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     back_up(&cluster, &old, before.path());
 
@@ -78,7 +78,7 @@ fn groups_of_d9f6588_keep_their_ids_feeds_and_backups_through_an_upgrade() {
             ["0", "8192"][node / 3]
         );
         let known = &positions[node / 3];
-        let resumed = increment_indexes(client, known[0], 8);
+        let resumed = incr_log_indexes(client, known[0], 8);
         assert!(
             resumed.starts_with(known) && resumed.is_sorted(),
             "{known:?} {resumed:?}"

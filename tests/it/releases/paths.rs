@@ -32,7 +32,7 @@ mod by_module {
 }
 
 #[test]
-fn signatures_name_the_released_types() {
+fn public_signatures_keep_the_types_of_earlier_releases() {
     let _: fn(Builder) -> Result<Node, Fatal> = Builder::start;
     let _: fn(Parts) -> Result<(Node, Running), Fatal> = start;
     let _: fn(Running) -> Result<(), Fatal> = Running::wait;
@@ -57,7 +57,7 @@ fn signatures_name_the_released_types() {
 
 /// The structs of a `ClusterView` are defined in internal modules, but applications read their fields.
 #[test]
-fn cluster_view_keeps_its_released_fields() {
+fn cluster_view_keeps_the_fields_of_earlier_releases() {
     let _ = |view: ClusterView| {
         let _: [u64; 4] = [
             view.node_id,

@@ -1,4 +1,5 @@
-//! Rolling upgrades under load from each release that supports them, with rollbacks and a final split.
+//! Rolling upgrades under write load, from each release that supports them (releases are named by commit hash). Each
+//! test also rolls nodes back, and finally splits the cluster into two Raft groups.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -15,8 +16,8 @@ use crate::kit::{
     free_port, ok, program,
 };
 
-/// Three nodes on the loopback, each with a binary of its own.
-struct MixedCluster {
+/// Three nodes on the loopback interface, each of which can run a different release's binary.
+struct MixedVersionCluster {
     nodes: [Option<Node>; 3],
     ports: [u16; 3],
     temp_dir: TempDir,
@@ -25,11 +26,11 @@ struct MixedCluster {
     ack_counts: Arc<[AtomicUsize; 3]>,
 }
 
-impl MixedCluster {
+impl MixedVersionCluster {
     fn start(&mut self, node: usize, binary: &Path) {
         let port = self.ports[node];
         let is_free = |port| TcpStream::connect(("127.0.0.1", port)).is_err();
-        eventually("free ports", || {
+        eventually("the node's ports are free", || {
             is_free(port) && is_free(port + PEER_OFFSET)
         });
         let peers = self.ports.map(|port| format!("127.0.0.1:{port}")).join(",");
@@ -48,21 +49,21 @@ impl MixedCluster {
         connection.call(&line.split(' ').collect::<Vec<_>>()).ok()
     }
 
-    fn info(&self, node: usize, name: &str) -> Option<String> {
+    fn raft_info(&self, node: usize, name: &str) -> Option<String> {
         field(&self.query(node, "INFO raft")?.text(), name).map(String::from)
     }
 
-    fn info_number(&self, node: usize, name: &str) -> u64 {
-        self.info(node, name)
+    fn raft_info_number(&self, node: usize, name: &str) -> u64 {
+        self.raft_info(node, name)
             .map_or(0, |text| text.parse().unwrap())
     }
 
-    fn running(&self) -> impl Iterator<Item = usize> {
+    fn running_nodes(&self) -> impl Iterator<Item = usize> {
         (0..3).filter(|node| self.nodes[*node].is_some())
     }
 
     fn await_writes(&self) {
-        for node in self.running() {
+        for node in self.running_nodes() {
             let count = || self.ack_counts[node].load(Ordering::Relaxed);
             let before = count();
             eventually("acknowledged writes", || count() >= before + 50);
@@ -73,26 +74,26 @@ impl MixedCluster {
     /// so that it needs a snapshot. Then makes it the leader.
     fn replace_binary(&mut self, node: usize, binary: &Path) {
         let output = self.nodes[node].take().unwrap().stop();
-        // Release `1286908` logs the second wording.
+        // These are two wordings of the log message about diverged replicas. Release `1286908` uses the second.
         for divergence in ["replica divergence detected", "do not hold the same"] {
             assert!(!output.contains(divergence), "{output}");
         }
         self.await_writes();
-        for other in self.running() {
-            let applied = self.info_number(other, "raft_applied_index");
-            eventually("a purged log", || {
-                self.info_number(other, "raft_purged_index") > applied
+        for other in self.running_nodes() {
+            let applied = self.raft_info_number(other, "raft_applied_index");
+            eventually("the log is purged past the stopped node", || {
+                self.raft_info_number(other, "raft_purged_index") > applied
             });
         }
         self.start(node, binary);
-        eventually("a snapshot", || {
-            self.info_number(node, "raft_snapshots_taken") > 0
+        eventually("the restarted node has installed a snapshot", || {
+            self.raft_info_number(node, "raft_snapshots_taken") > 0
         });
         self.await_writes();
-        let id = self.info(node, "raft_node_id").unwrap();
+        let id = self.raft_info(node, "raft_node_id").unwrap();
         eventually("a leadership transfer", || {
             self.query(node, &format!("RAFT TRANSFER {id}"));
-            self.info(node, "raft_role").as_deref() == Some("leader")
+            self.raft_info(node, "raft_role").as_deref() == Some("leader")
         });
         self.await_writes();
     }
@@ -110,11 +111,11 @@ impl MixedCluster {
             Node::start_prepared(program(), &directory, &args, |_| {})
         });
         let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
-        eventually("the split", || {
+        eventually("the split succeeds", || {
             self.query(1, &format!("RAFT SPLIT {addresses} SLOT 8192")) == Some(ok())
         });
         self.await_writes();
-        eventually("the drop of the other group's keys", || {
+        eventually("the other group's keys are dropped", || {
             self.query(0, "KEYS list:*").unwrap().elements().len() < 3
         });
         learners
@@ -153,18 +154,18 @@ impl MixedCluster {
 #[test]
 #[ignore = "long: builds release 1286908"]
 fn an_upgrade_from_1286908_with_rollbacks_and_a_split_keeps_every_write() {
-    upgrade_from("1286908");
+    check_rolling_upgrade_from("1286908");
 }
 
 #[test]
 #[ignore = "long: builds release d9f6588"]
 fn an_upgrade_from_d9f6588_with_rollbacks_and_a_split_keeps_every_write() {
-    upgrade_from("d9f6588");
+    check_rolling_upgrade_from("d9f6588");
 }
 
-fn upgrade_from(release: &str) {
+fn check_rolling_upgrade_from(release: &str) {
     let (old, new) = (&*release_binary(release), program());
-    let mut cluster = MixedCluster {
+    let mut cluster = MixedVersionCluster {
         nodes: [None, None, None],
         ports: [(); 3].map(|()| free_port()),
         temp_dir: tempfile::tempdir().unwrap(),
@@ -179,7 +180,7 @@ fn upgrade_from(release: &str) {
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let restore = [&b"RESTORE"[..], b"restored", b"0", payload, b"REPLACE"];
     let mut client = Connection::open(cluster.ports[0], TEST_TIMEOUT).unwrap();
-    eventually("RESTORE", || client.call(&restore).unwrap() == ok());
+    eventually("RESTORE succeeds", || client.call(&restore).unwrap() == ok());
     eventually("the restored value on an old node", || {
         cluster.query(2, "GET restored") == Some(bulk("v"))
     });
@@ -188,7 +189,7 @@ fn upgrade_from(release: &str) {
         cluster.replace_binary(node, binary);
     }
     eventually("the newest cluster version", || {
-        (0..3).all(|node| cluster.info_number(node, "raft_cluster_version") == u64::from(NEWEST))
+        (0..3).all(|node| cluster.raft_info_number(node, "raft_cluster_version") == u64::from(NEWEST))
     });
     let _learners = cluster.split();
     assert_eq!(cluster.query(0, "GET restored"), Some(bulk("v")));

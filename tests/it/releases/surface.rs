@@ -1,4 +1,4 @@
-//! Every released command, setting, flag, HTTP route and embedding API still exists.
+//! Every command, setting, command-line flag, HTTP route and embedding API of an earlier release still exists.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use super::fixture::fixture_path;
 use crate::api::http::{self, HttpResponse};
 use crate::kit::{Server, Value, program};
 
-// The released examples must still compile unchanged.
+// The example programs of earlier releases must still compile unchanged.
 #[rustfmt::skip]
 #[allow(warnings, clippy::all)]
 #[path = "../../releases/1d47c92/examples/mod.rs"]
@@ -23,9 +23,9 @@ mod examples_1286908;
 #[path = "../../releases/d9f6588/examples/mod.rs"]
 mod examples_d9f6588;
 
-/// Asserts that `exists` holds for each item of this kind in every release's `surface.txt`, which lists the release's
-/// public interface.
-fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
+/// Asserts that `exists` holds for each item of `kind` (`command`, `setting`, `flag` or `route`) in every release's
+/// `surface.txt`, which lists that release's public interface.
+fn expect_released_items_exist(kind: &str, mut exists: impl FnMut(&str) -> bool) {
     let read = |release| std::fs::read_to_string(fixture_path(release, "surface.txt")).unwrap();
     let text = RELEASES.map(read).concat();
     let items = text.lines().filter_map(|line| line.strip_prefix(kind));
@@ -37,10 +37,10 @@ fn expect_all(kind: &str, mut exists: impl FnMut(&str) -> bool) {
 }
 
 #[test]
-fn every_command_exists_and_accepts_its_arity() {
+fn every_released_command_exists_and_accepts_its_released_arity() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
-    expect_all("command", |item| {
+    expect_released_items_exist("command", |item| {
         let (name, arity) = item.split_once(' ').unwrap();
         let released: i64 = arity.parse().unwrap();
         match client.call(&["COMMAND", "INFO", name]).elements() {
@@ -54,28 +54,28 @@ fn every_command_exists_and_accepts_its_arity() {
 }
 
 #[test]
-fn every_setting_exists() {
+fn every_released_setting_still_exists() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
-    expect_all("setting", |name| {
+    expect_released_items_exist("setting", |name| {
         client.call(&["CONFIG", "GET", name]).elements().len() == 2
     });
 }
 
 #[test]
-fn every_flag_exists() {
+fn every_released_command_line_flag_still_exists() {
     let usage = Command::new(program()).arg("--help").output().unwrap();
     let usage = String::from_utf8(usage.stdout).unwrap();
-    expect_all("flag", |flag| {
+    expect_released_items_exist("flag", |flag| {
         usage.split_whitespace().any(|word| word == flag)
     });
 }
 
 #[test]
-fn every_http_route_answers() {
+fn every_released_http_route_still_responds_with_success() {
     let (server, client) = http::start_http_server(&["--change-feed-size", "1mb"]);
     let client = client.with_header("Content-Type", "application/json");
-    expect_all("route", |route| {
+    expect_released_items_exist("route", |route| {
         server.client().run("SET k v");
         let line = route
             .replace("{key}", "k")

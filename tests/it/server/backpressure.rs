@@ -1,4 +1,5 @@
-//! Backpressure on clients that send a lot and read late or never, and closing connections in mid-request.
+//! Backpressure on clients that send many requests but read the replies late or never, and connections that are closed
+//! in the middle of a request.
 
 use crate::kit::{
     Server, TestClient, Value, bulk, command, error, eventually, field, for_each_core_count, ok,
@@ -14,7 +15,7 @@ fn info_counter(client: &mut TestClient, section: &str, name: &str) -> u64 {
 
 /// Many client libraries write a whole pipeline before they read the first reply.
 #[test]
-fn a_client_may_write_everything_before_it_reads() {
+fn a_client_may_send_a_whole_large_pipeline_before_reading_any_reply() {
     for_each_core_count(|server| {
         let mut client = server.client();
         let value = "x".repeat(100_000);
@@ -60,8 +61,8 @@ fn a_client_that_never_reads_uses_bounded_memory() {
     });
 }
 
-/// A client that keeps sending without reading is disconnected by the per-client or the total limit, and its sends fail
-/// promptly.
+/// A client that keeps sending without reading is disconnected by the per-client buffer limit or by
+/// `maxmemory-clients`, and its sends then fail promptly.
 #[test]
 fn a_client_over_a_buffer_limit_is_disconnected() {
     for (limit, counter) in [
@@ -113,7 +114,7 @@ fn a_client_disconnected_while_sending_receives_the_error() {
                 String::from_utf8_lossy(expected)
             );
         }
-        // A client is killed with `CLIENT KILL` in the middle of a large request.
+        // Kill a client with `CLIENT KILL` in the middle of a large request.
         let mut client = server.client();
         let mut killed = server.client();
         killed.run("CLIENT SETNAME killed");
@@ -130,10 +131,10 @@ fn a_client_disconnected_while_sending_receives_the_error() {
     });
 }
 
-/// After a protocol error the socket lingers so that the client can read the error. The number of such sockets is
-/// limited.
+/// After a protocol error, the server keeps the socket open for a while (it *lingers*), so that the client can read the
+/// error. The number of lingering sockets is limited.
 #[test]
-fn lingering_connections_are_bounded() {
+fn the_number_of_sockets_lingering_after_protocol_errors_is_bounded() {
     let server = Server::start(1, &[]);
     let descriptors = || {
         let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid()));

@@ -1,4 +1,5 @@
-//! Config and ACL files of Redis and Valkey, settings that restrict access, and where settings differ from Redis.
+//! Loading the config and ACL files of Redis and Valkey, settings that restrict access, and settings that behave
+//! differently than in Redis.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -125,7 +126,7 @@ fn unixsocketgroup_sets_the_group_or_fails_startup() {
 }
 
 #[test]
-fn debug_can_be_disabled() {
+fn the_debug_command_can_be_disabled() {
     for (value, is_allowed) in [("no", false), ("local", true)] {
         let server = Server::start(1, &["--enable-debug-command", value]);
         let mut client = server.client();
@@ -154,7 +155,7 @@ fn slow_log_entries_are_truncated_as_configured() {
 }
 
 #[test]
-fn ports_and_databases_are_fixed_and_clients_have_default_limits() {
+fn ports_and_database_count_cannot_be_changed_and_client_buffers_have_default_limits() {
     let server = Server::start(1, &["--databases", "32"]);
     let mut client = server.client();
     for name in ["port", "tls-port"] {
@@ -177,7 +178,7 @@ fn ports_and_databases_are_fixed_and_clients_have_default_limits() {
 }
 
 #[test]
-fn a_transaction_refuses_auth_and_runs_config_set_after_commands_on_keys() {
+fn a_transaction_rejects_auth_and_applies_config_set_after_its_key_commands() {
     let server = Server::start(1, &[]);
     let mut client = server.client();
     client.send("MULTI\r\nAUTH default x\r\nEXEC\r\n");
@@ -194,7 +195,7 @@ fn a_transaction_refuses_auth_and_runs_config_set_after_commands_on_keys() {
 }
 
 #[test]
-fn sentinel_reports_the_plain_port_to_a_tls_client() {
+fn the_sentinel_command_reports_the_non_tls_port_even_to_a_tls_client() {
     let (certificates, port) = (Certificates::new(), free_port());
     let args = certificates.server_args(port);
     let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -206,7 +207,7 @@ fn sentinel_reports_the_plain_port_to_a_tls_client() {
 }
 
 #[test]
-fn shared_settings_reach_all_nodes_and_redirects_name_the_plain_port() {
+fn cluster_wide_settings_reach_all_nodes_and_redirects_name_the_non_tls_port() {
     let certificates = Certificates::new();
     let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "1000"]);
     let peers = cluster.peers(2);

@@ -9,14 +9,14 @@ fn pong() -> Value {
     Value::Simple("PONG".into())
 }
 
-/// Open descriptors of the server.
+/// The number of file descriptors that the server has open.
 fn descriptor_count(server: &Server) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", server.pid()))
         .unwrap()
         .count()
 }
 
-fn connected_count(client: &mut TestClient) -> u64 {
+fn connected_client_count(client: &mut TestClient) -> u64 {
     let info = client.run("INFO clients").text();
     let count = field(&info, "connected_clients");
     count.expect("connected_clients").parse().unwrap()
@@ -33,9 +33,9 @@ fn closed_connections_leak_no_descriptors() {
             for (number, client) in clients.iter_mut().enumerate() {
                 match (round + number) % 5 {
                     0 => drop(client.run("PING")),
-                    // Disconnects in the middle of a request.
+                    // This client will disconnect in the middle of a request.
                     1 => client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk"),
-                    // Disconnects with unread replies.
+                    // This client will disconnect with unread replies.
                     2 => client.send(command(&["INFO"])),
                     3 => client.send(command(&["SET", "k", "v"])),
                     _ => {}
@@ -46,7 +46,7 @@ fn closed_connections_leak_no_descriptors() {
             descriptor_count(&server) <= before
         });
         eventually("closed clients are no longer counted", || {
-            connected_count(&mut client) == 1
+            connected_client_count(&mut client) == 1
         });
         let listed = client.run("CLIENT LIST").text();
         assert_eq!(listed.lines().count(), 1, "{listed}");
@@ -67,7 +67,7 @@ fn a_thousand_concurrent_clients_are_served() {
         for client in &mut clients {
             assert_eq!(client.reply(), ok());
         }
-        assert_eq!(connected_count(&mut clients[0]), 1000);
+        assert_eq!(connected_client_count(&mut clients[0]), 1000);
         for (number, client) in clients.iter_mut().enumerate() {
             let read = client.run(&format!("GET many:{}", 999 - number));
             assert_eq!(read, bulk((999 - number).to_string()));
@@ -127,7 +127,7 @@ fn idle_clients_are_closed_after_the_timeout() {
 }
 
 #[test]
-fn a_client_that_never_reads_is_closed_at_its_limit() {
+fn a_client_that_never_reads_is_closed_at_its_output_buffer_limit() {
     for_each_core_count(|server| {
         let mut client = server.client();
         assert_eq!(
@@ -152,7 +152,7 @@ fn a_client_that_never_reads_is_closed_at_its_limit() {
             }
         }
         eventually("the non-reading client is closed", || {
-            connected_count(&mut client) == 1
+            connected_client_count(&mut client) == 1
         });
         assert!(non_reader.read_to_end().len() < 64 << 20);
         assert!(server.output().contains("client-output-buffer-limit"));
@@ -196,13 +196,13 @@ fn client_list_shows_ids_names_and_session_state() {
         let line = list
             .lines()
             .find(|line| line.contains(" name=one "))
-            .expect("one");
+            .expect("the first client is listed");
         assert!(line.contains("lib-name=mine lib-ver=1.2"), "{line}");
         assert!(line.contains("cmd=client|list"), "{line}");
         let other = list
             .lines()
             .find(|line| line.starts_with(&format!("id={} ", ids[1])))
-            .expect("two");
+            .expect("the second client is listed");
         assert!(
             other.contains(" db=3 ") && other.contains(" multi=1 "),
             "{other}"
@@ -272,13 +272,13 @@ fn client_kill_works_by_id_address_and_type() {
         );
         killer.expect_close();
         eventually("closed clients are no longer counted", || {
-            connected_count(&mut server.client()) == 1
+            connected_client_count(&mut server.client()) == 1
         });
     });
 }
 
 #[test]
-fn replies_can_be_turned_off() {
+fn client_reply_skip_and_off_suppress_replies() {
     for_each_core_count(|server| {
         let mut client = server.client();
         client.send(command(&["CLIENT", "REPLY", "SKIP"]));

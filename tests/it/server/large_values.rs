@@ -47,7 +47,7 @@ fn zero_copy_replies_stay_in_order() {
 
 #[test]
 fn a_slow_reader_gets_the_old_value_despite_later_writes() {
-    // More than the sockets' buffers hold.
+    // The value is larger than the kernel's socket buffers, so its reply cannot be sent at once.
     const BYTES: usize = 20 << 20;
     for_each_core_count(|server| {
         let (mut client, mut slow) = (server.client(), server.client());
@@ -71,7 +71,7 @@ fn a_slow_reader_gets_the_old_value_despite_later_writes() {
 
 /// The writes span two log segments, and the second segment has not been filled with zeros in advance.
 #[test]
-fn large_writes_survive_a_kill() {
+fn large_writes_survive_a_sigkill() {
     const COUNT: usize = 240;
     let bytes = |number: usize| 300_000 + number;
     for cores in CORE_COUNTS {

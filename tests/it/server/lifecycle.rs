@@ -45,22 +45,22 @@ fn populate(server: &Server) {
     client.run("SET elsewhere 5");
 }
 
-fn digest(server: &Server) -> Value {
+fn dataset_digest(server: &Server) -> Value {
     let value = server.client().run("DEBUG DIGEST");
     assert_eq!(value.text().len(), 40, "{value:?}");
     value
 }
 
 #[test]
-fn data_survives_a_stop_by_signal() {
+fn data_survives_a_shutdown_by_sigterm_or_sigint() {
     for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &[]);
         populate(&server);
-        let before = digest(&server);
+        let before = dataset_digest(&server);
         for signal in [libc::SIGTERM, libc::SIGINT] {
             server.stop(signal);
             server.launch();
-            assert_eq!(digest(&server), before);
+            assert_eq!(dataset_digest(&server), before);
         }
         let mut client = server.client();
         assert_eq!(client.run("DBSIZE"), integer(580));
@@ -79,13 +79,13 @@ fn data_survives_the_shutdown_command() {
         for word in ["SHUTDOWN", "SHUTDOWN NOSAVE", "SHUTDOWN SAVE"] {
             let mut server = Server::start(cores, &[]);
             populate(&server);
-            let before = digest(&server);
+            let before = dataset_digest(&server);
             let mut client = server.client();
             client.send(format!("{word}\r\n"));
             client.expect_close();
             server.expect_stop();
             server.launch();
-            assert_eq!(digest(&server), before);
+            assert_eq!(dataset_digest(&server), before);
         }
     }
 }
@@ -95,7 +95,7 @@ fn writer_key(writer: usize) -> String {
 }
 
 #[test]
-fn a_stop_under_load_keeps_acknowledged_writes() {
+fn a_shutdown_under_load_keeps_acknowledged_writes() {
     for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &[]);
         let port = server.port();
@@ -125,14 +125,14 @@ fn a_stop_under_load_keeps_acknowledged_writes() {
             let count = count.into_inner();
             let value = server.client().call(&["GET", &writer_key(writer)]).text();
             let value: u32 = value.parse().unwrap();
-            // The last write may have happened and its reply been lost.
+            // The last write may have been applied even though its reply was lost.
             assert!(value + 1 == count || value == count, "{value} of {count}");
         }
     }
 }
 
 #[test]
-fn a_stop_with_idle_and_stalled_clients_is_quick() {
+fn idle_and_stalled_clients_do_not_delay_a_shutdown() {
     for cores in CORE_COUNTS {
         let mut server = Server::start(cores, &[]);
         let mut idle: Vec<_> = (0..20).map(|_| server.client()).collect();
@@ -180,10 +180,10 @@ fn data_survives_a_restart_from_a_checkpoint() {
             client.run("SAVE") == ok()
         });
         client.run("SET after checkpoint");
-        let before = digest(&server);
+        let before = dataset_digest(&server);
         server.stop(libc::SIGTERM);
         server.launch();
-        assert_eq!(digest(&server), before);
+        assert_eq!(dataset_digest(&server), before);
         assert_eq!(server.client().run("GET after"), bulk("checkpoint"));
     }
 }
@@ -195,10 +195,10 @@ fn data_survives_a_restart_with_both_log_backends() {
             let mut server =
                 Server::start(2, &["--log-backend", backend, "--durability", durability]);
             populate(&server);
-            let before = digest(&server);
+            let before = dataset_digest(&server);
             server.stop(libc::SIGTERM);
             server.launch();
-            assert_eq!(digest(&server), before, "{backend} {durability}");
+            assert_eq!(dataset_digest(&server), before, "{backend} {durability}");
         }
     }
 }
@@ -207,11 +207,11 @@ fn data_survives_a_restart_with_both_log_backends() {
 fn data_survives_restarts_with_different_core_counts() {
     let mut server = Server::start(1, &[]);
     populate(&server);
-    let before = digest(&server);
+    let before = dataset_digest(&server);
     for cores in [4, 3, 8, 1] {
         server.stop(libc::SIGTERM);
         server.launch_with_cores(cores);
-        assert_eq!(digest(&server), before, "{cores} cores");
+        assert_eq!(dataset_digest(&server), before, "{cores} cores");
         let mut client = server.client();
         assert_eq!(client.run("DBSIZE"), integer(580));
         assert!(client.run("INCR restarts").int() > 0);

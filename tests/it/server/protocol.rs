@@ -135,7 +135,8 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
     });
 }
 
-/// The replies exceed the socket buffers: the server must wait, and neither drop nor accumulate them.
+/// The replies exceed the socket buffers. The server must wait for the client to read, without dropping replies or
+/// buffering all of them.
 #[test]
 fn large_replies_wait_for_a_client_that_reads_late() {
     for_each_core_count(|server| {
@@ -179,7 +180,7 @@ fn a_stalled_request_blocks_no_other_client() {
         let bytes = client.rss_bytes();
         assert!(
             bytes < 256 << 20,
-            "declared lengths reserved memory: {bytes}"
+            "memory was reserved for lengths that were only declared: {bytes}"
         );
         stalled[2].send(b"67890\r\n");
         assert_eq!(stalled[2].reply(), ok());
@@ -231,7 +232,7 @@ fn replies_arrive_if_the_client_half_closes_before_reading() {
 }
 
 #[test]
-fn malformed_input_gets_redis_error_and_a_close() {
+fn malformed_input_gets_the_same_error_as_in_redis_and_closes_the_connection() {
     let long_line = vec![b'x'; 70 * 1024];
     let long_count = [b"*".to_vec(), vec![b'1'; 70 * 1024]].concat();
     let long_length = [b"*1\r\n$".to_vec(), vec![b'1'; 70 * 1024]].concat();
@@ -296,7 +297,7 @@ fn unusual_input_is_handled_as_in_redis() {
 }
 
 #[test]
-fn inline_and_multibulk_commands_share_a_pipeline() {
+fn inline_and_multibulk_commands_can_be_mixed_in_one_pipeline() {
     for_each_core_count(|server| {
         let mut requests = Vec::new();
         for number in 0..50 {

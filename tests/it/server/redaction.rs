@@ -1,6 +1,8 @@
-//! No secret reaches the log at its most verbose level, a status reply or an error.
+//! No secret appears in the server's log output (even at the most verbose log level), in the reply to a status command,
+//! or in an error message.
 //!
-//! `src/base/config/redact_tests.rs` does the same for every line of a configuration file, without a process.
+//! `src/base/config/redact_tests.rs` checks the same for every line of a configuration file, without starting a
+//! process.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -12,7 +14,7 @@ use crate::api::http::HttpClient;
 use crate::kit::{Node, eventually, format_reply, free_port, ok, program, run_to_exit};
 
 /// A substring of every secret in these tests.
-const SECRET: &str = "s3cret";
+const SECRET_MARKER: &str = "s3cret";
 
 const S3_ERROR: &str = "<Error><Code>ExpiredToken</Code><Message>The token has expired.</Message>\
                         <Token-0>s3cret-session</Token-0></Error>";
@@ -34,12 +36,12 @@ fn start_failing_s3_mock() -> u16 {
 }
 
 fn expect_no_secret(text: &str) {
-    let leaks = Vec::from_iter(text.lines().filter(|line| line.contains(SECRET)));
+    let leaks = Vec::from_iter(text.lines().filter(|line| line.contains(SECRET_MARKER)));
     assert!(leaks.is_empty(), "{leaks:#?}");
 }
 
 #[test]
-fn a_running_node_shows_no_secret() {
+fn a_running_node_reveals_no_secret_in_its_log_replies_or_http_responses() {
     let folder = tempfile::tempdir().unwrap();
     let (closed, http) = (free_port(), free_port());
     let settings = format!(
@@ -93,7 +95,7 @@ fn a_running_node_shows_no_secret() {
     ] {
         eventually(&line, || node.output().contains(&line));
     }
-    // Passes a URL as the host. The slow log is disabled first, because it records arguments verbatim.
+    // Pass a URL as the host of `REPLICAOF`. Disable the slow log first, because it records arguments verbatim.
     assert_eq!(
         connection.run("CONFIG SET slowlog-log-slower-than -1"),
         ok()
@@ -130,7 +132,7 @@ fn a_running_node_shows_no_secret() {
 }
 
 #[test]
-fn an_invalid_discovery_source_is_not_quoted() {
+fn the_error_for_an_invalid_discovery_source_does_not_reveal_its_credentials() {
     for source in [
         "nats://me:s3cret@127.0.0.1",
         "nats://me:s3cret s3cret@127.0.0.1/a",

@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 
 use crate::kit::{Node, TEST_TIMEOUT, TestClient, Value, bulk, eventually, free_port, ok, program};
 
-/// Directives from the stock configuration files of Redis 2.8 to 7.2 that differ or are named differently in quorate.
-/// Starts with a byte order mark.
+/// Directives from the stock configuration files of Redis 2.8 to 7.2 that behave differently or have another name in
+/// quorate. The text starts with a byte order mark.
 const STOCK_CONFIG: &str = "\u{feff}tcp-backlog 511
 save 900 1
 slave-serve-stale-data yes
@@ -26,7 +26,7 @@ oom-score-adj-values 0 200 800
 proc-title-template \"{title} {listen-addr} {server-mode}\"
 ";
 
-fn run(args: &[&str]) -> Output {
+fn run_binary(args: &[&str]) -> Output {
     Command::new(program()).args(args).output().unwrap()
 }
 
@@ -60,7 +60,7 @@ fn a_stock_redis_config_starts_a_daemon() {
     let daemon = DaemonGuard(Path::new(&pid_file));
     let port = free_port();
     let (data, port_text) = (path("data"), port.to_string());
-    let started = run(&[
+    let started = run_binary(&[
         &file,
         "--port",
         &port_text,
@@ -103,7 +103,7 @@ fn a_stock_redis_config_starts_a_daemon() {
     assert_eq!(client.run("SETTINGS SET slave-priority 100"), ok());
     assert!(matches!(client.run("SETTINGS SET hz 99"), Value::Error(_)));
 
-    // Rotates the log file as logrotate does.
+    // Rotate the log file as logrotate does.
     std::fs::rename(&log, path("redis.log.1")).unwrap();
     client.send(b"*1\r\n$8\r\nSHUTDOWN\r\n");
     eventually("the daemon stops", || !Path::new(&pid_file).exists());
@@ -142,7 +142,7 @@ fn all_config_errors_are_reported_together() {
         "tls-key-file-pass s3cret x\nport 0x1\nhz 10\nrename-command nosuch x\nmaxclients 0\n";
     std::fs::write(&file, text).unwrap();
     let file = file.to_str().unwrap();
-    let refused = run(&[file, "--tls-port", "65536"]);
+    let refused = run_binary(&[file, "--tls-port", "65536"]);
     assert!(!refused.status.success());
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     for location in [":1: ", ":2: ", ":4: ", ":5: "] {
@@ -162,7 +162,7 @@ fn all_config_errors_are_reported_together() {
 
     // Errors that occur after daemonizing are reported too.
     let port = free_port().to_string();
-    let refused = run(&[
+    let refused = run_binary(&[
         "--port",
         &port,
         "--daemonize",

@@ -174,7 +174,7 @@ fn command_count_list_info_and_docs_are_consistent() {
 }
 
 #[test]
-fn scan_returns_every_stable_key_during_resizes() {
+fn scan_returns_every_key_that_exists_throughout_while_hash_tables_resize() {
     for_each_core_count(|server| {
         let mut client = server.client();
         for number in 0..3000 {
@@ -191,7 +191,7 @@ fn scan_returns_every_stable_key_during_resizes() {
                 while started.elapsed() < TEST_TIMEOUT
                     && !done.load(std::sync::atomic::Ordering::Relaxed)
                 {
-                    // Adds and deletes keys, so that the hash tables grow and shrink during the scan.
+                    // Add and delete keys, so that the hash tables grow and shrink during the scan.
                     for number in 0..2000 {
                         client.send(command(&["SET", &format!("comes:{round}:{number}"), "x"]));
                     }
@@ -249,7 +249,7 @@ fn scan_returns_every_stable_key_during_resizes() {
 }
 
 #[test]
-fn encoding_limits_change_in_log_order_for_all_clients() {
+fn config_set_of_an_encoding_limit_is_ordered_with_writes_and_seen_by_all_clients() {
     for_each_core_count(|server| {
         let mut client = server.client();
         let mut other = server.client();
@@ -306,7 +306,7 @@ fn encoding_limits_change_in_log_order_for_all_clients() {
 }
 
 #[test]
-fn cluster_settings_survive_a_restart_but_flags_win_on_a_standalone_node() {
+fn replicated_settings_survive_a_restart_but_the_command_line_overrides_them_on_a_standalone_node() {
     for cores in crate::kit::CORE_COUNTS {
         let mut server = Server::start(cores, &["--hash-max-listpack-entries", "4"]);
         let setting = |server: &Server, name: &str| {
@@ -321,7 +321,8 @@ fn cluster_settings_survive_a_restart_but_flags_win_on_a_standalone_node() {
         assert_eq!(client.run("CONFIG SET hash-max-listpack-entries 5"), ok());
         server.stop(libc::SIGTERM);
         server.launch();
-        // The three values come from the checkpoint, the log after it, and the command line.
+        // The three values come, in this order, from the checkpoint, from the log entries after it, and from the
+        // command line.
         assert_eq!(setting(&server, "set-max-intset-entries"), "9");
         assert_eq!(setting(&server, "zset-max-listpack-entries"), "8");
         assert_eq!(setting(&server, "hash-max-listpack-entries"), "4");

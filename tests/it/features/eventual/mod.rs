@@ -1,6 +1,6 @@
-//! Eventually consistent ("eventual") databases, whose writes bypass the Raft log, on real processes: rejected
-//! commands, single-node behaviour, and convergence after crashes and partitions. Includes cases in which KeyDB's nodes
-//! diverged.
+//! Tests of eventually consistent ("eventual") databases, whose writes bypass the Raft log, against real server
+//! processes: rejected commands, single-node behaviour, and convergence after crashes and partitions. Includes
+//! scenarios in which KeyDB's multi-master replication diverged.
 
 mod nodes;
 mod partitions;
@@ -17,7 +17,7 @@ use crate::kit::{
 pub const EVENTUAL_ARGS: [&str; 2] = ["--eventual-databases", "14 15"];
 
 /// Selects an eventual database and waits until it has loaded.
-fn select_eventual(mut connection: Connection) -> Connection {
+fn select_eventual_database(mut connection: Connection) -> Connection {
     assert_eq!(connection.run("SELECT 14"), ok());
     eventually("the node has its data", || {
         !connection.run("GET nothing").is_error("LOADING")
@@ -25,20 +25,20 @@ fn select_eventual(mut connection: Connection) -> Connection {
     connection
 }
 
-fn connect_eventual(server: &Server) -> Connection {
-    select_eventual(
+fn connect_to_eventual_database(server: &Server) -> Connection {
+    select_eventual_database(
         Connection::open(server.port(), crate::kit::TEST_TIMEOUT).expect("the server accepts"),
     )
 }
 
 #[test]
-fn flushall_empties_eventual_databases_when_flushdb_is_disabled() {
+fn flushall_empties_eventually_consistent_databases_when_flushdb_is_disabled() {
     for_each_core_count(|mut server| {
         server.stop(libc::SIGTERM);
         server.add_arguments(&EVENTUAL_ARGS);
         server.add_arguments(&["--rename-command", "flushdb", ""]);
         server.launch();
-        let mut connection = connect_eventual(&server);
+        let mut connection = connect_to_eventual_database(&server);
         assert_eq!(connection.run("SET k v"), ok());
         assert_eq!(connection.run("FLUSHALL"), ok());
         assert_eq!(connection.run("EXISTS k"), integer(0));
@@ -52,7 +52,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
         server.stop(libc::SIGTERM);
         server.add_arguments(&EVENTUAL_ARGS);
         server.launch();
-        let mut connection = connect_eventual(&server);
+        let mut connection = connect_to_eventual_database(&server);
         for line in [
             "APPEND k v",
             "INCRBYFLOAT k 1",
@@ -94,7 +94,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
         let large = vec![b'x'; 9 << 20];
         let reply = connection.call(&[b"SET", &b"k"[..], &large]).unwrap();
         assert!(reply.text().contains("has 8 MB at most"), "{reply:?}");
-        // Keys cannot move between eventual and replicated databases.
+        // Keys cannot move between eventually consistent and Raft-replicated databases.
         connection.run("SELECT 0");
         connection.run("SET here 1");
         for line in ["MOVE here 14", "COPY here there DB 14", "SWAPDB 0 14"] {
@@ -114,7 +114,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
 #[test]
 fn conditional_commands_work_and_increx_adds_up_across_nodes() {
     let cluster = Cluster::start_three(&EVENTUAL_ARGS);
-    let mut connections = [0, 1, 2].map(|node| select_eventual(cluster.connect(node)));
+    let mut connections = [0, 1, 2].map(|node| select_eventual_database(cluster.connect(node)));
     for (line, expected) in [
         ("MSETEX 2 {k}a hello {k}b 2 NX EX 1000", ":1"),
         ("DIGEST {k}a", "9555e8555c62dcfd"),
@@ -189,7 +189,7 @@ fn multi_key_commands_span_all_cores() {
         server.stop(libc::SIGTERM);
         server.add_arguments(&EVENTUAL_ARGS);
         server.launch();
-        let mut connection = connect_eventual(&server);
+        let mut connection = connect_to_eventual_database(&server);
         let keys: Vec<String> = (0..500).map(|n| format!("key:{n}")).collect();
         let pairs = keys.iter().map(|key| format!("{key} {key}"));
         let pairs: Vec<String> = pairs.collect();
@@ -259,7 +259,7 @@ fn multi_key_commands_span_all_cores() {
 fn maxmemory_evicts_the_oldest_keys_or_rejects_writes() {
     let args = [&EVENTUAL_ARGS[..], &["--maxmemory", "60mb"]].concat();
     let server = Server::start(1, &args);
-    let mut connection = connect_eventual(&server);
+    let mut connection = connect_to_eventual_database(&server);
     let value = "x".repeat(1000);
     let fill = |connection: &mut Connection, name: &str, count: usize| {
         let lines: Vec<String> = (0..count)
@@ -288,10 +288,10 @@ fn application_path(script: &str) -> PathBuf {
     root.join("tests/it/apps").join(script)
 }
 
-/// Runs a web application against one of three nodes, and kills the other two.
+/// Runs a web application against one of three nodes, kills the other two, and checks that the application still works.
 fn check_application_survives_quorum_loss(interpreter: &Path, script: &str) {
     let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
-    select_eventual(cluster.connect(0));
+    select_eventual_database(cluster.connect(0));
     let mut command = timed_command(interpreter);
     command
         .arg(application_path(script))
@@ -315,9 +315,9 @@ fn express_sessions_and_rate_limits_survive_quorum_loss() {
     check_application_survives_quorum_loss(Path::new("node"), "eventual_site.js");
 }
 
-/// Other tests run the same application on a replicated database.
+/// Other tests run the same application on a Raft-replicated database.
 #[test]
-fn django_redis_works_on_an_eventual_database() {
+fn django_redis_works_on_an_eventually_consistent_database() {
     let server = Server::start(4, &["--eventual-databases", "1"]);
     let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
     connection.run("SELECT 1");

@@ -2,7 +2,7 @@
 
 use crate::kit::{Cluster, Connection, Value, bulk, eventually, integer, ok};
 
-use super::{EVENTUAL_ARGS, select_eventual};
+use super::{EVENTUAL_ARGS, select_eventual_database};
 
 fn query_all(connections: &mut [Connection], line: &str) -> Vec<Value> {
     connections.iter_mut().map(|one| one.run(line)).collect()
@@ -21,7 +21,7 @@ fn writes_on_any_node_reach_the_others() {
     let mut cluster = cluster;
     cluster.bootstrap(3);
     let mut connections: Vec<Connection> = (0..3)
-        .map(|node| select_eventual(cluster.connect(node)))
+        .map(|node| select_eventual_database(cluster.connect(node)))
         .collect();
     assert_eq!(connections[0].run("SET from:0 a EX 1000"), ok());
     assert_eq!(connections[1].run("MSET from:1 b also:1 c"), ok());
@@ -74,17 +74,17 @@ fn writes_on_any_node_reach_the_others() {
     }
 }
 
-/// One node is enough for writes. A restarted node recovers the writes it missed, and its own earlier writes if a peer
-/// has them.
+/// A single running node can accept writes. A restarted node recovers the writes that it missed, and its own earlier
+/// writes if a peer has them.
 #[test]
 fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
     let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
-    let mut one = select_eventual(cluster.connect(0));
+    let mut one = select_eventual_database(cluster.connect(0));
     for n in 0..3000 {
         one.run(&format!("SET key:{n} old"));
     }
     let mut connections: Vec<Connection> = (0..3)
-        .map(|node| select_eventual(cluster.connect(node)))
+        .map(|node| select_eventual_database(cluster.connect(node)))
         .collect();
     await_reply_on_all(&mut connections, "DBSIZE", &integer(3000));
     cluster.kill(1);
@@ -97,9 +97,9 @@ fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
     for node in [1, 2] {
         cluster.start(node, &[]);
     }
-    // A node that is still loading must not report keys as missing.
+    // The restarted nodes must reply `LOADING` until they have resynced, rather than report keys as missing.
     let mut restarted: Vec<Connection> = [1, 2]
-        .map(|node| select_eventual(cluster.connect(node)))
+        .map(|node| select_eventual_database(cluster.connect(node)))
         .into();
     for connection in &mut restarted {
         assert_eq!(connection.run("GET key:5"), bulk("new"));

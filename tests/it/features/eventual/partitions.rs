@@ -4,13 +4,13 @@
 use crate::kit::{Cluster, Connection, Value, bulk, integer, ok};
 
 use super::nodes::await_reply_on_all;
-use super::{EVENTUAL_ARGS, select_eventual};
+use super::{EVENTUAL_ARGS, select_eventual_database};
 
 fn partitionable_cluster() -> Option<(Cluster, Vec<Connection>)> {
     let mut cluster = Cluster::with_network(3, 1, &EVENTUAL_ARGS)?;
     cluster.bootstrap(3);
     let all = (0..3)
-        .map(|node| select_eventual(cluster.connect(node)))
+        .map(|node| select_eventual_database(cluster.connect(node)))
         .collect();
     Some((cluster, all))
 }
@@ -42,7 +42,7 @@ fn deleted_keys_stay_deleted_when_a_node_rejoins() {
 /// In KeyDB (issues 247 and 366), two nodes that wrote the same key concurrently, or on both sides of a partition,
 /// ended up with different values.
 #[test]
-fn conflicting_writes_converge() {
+fn nodes_converge_after_conflicting_writes() {
     let Some((cluster, mut all)) = partitionable_cluster() else {
         return;
     };
@@ -69,7 +69,7 @@ fn conflicting_writes_converge() {
         all[0].run("INCRBY count 2");
         all[2].run("INCR count");
     }
-    // Waits for longer than any clock skew between the nodes, so that the next writes get later timestamps.
+    // Sleep for longer than any clock skew between the nodes, so that the next writes get later timestamps.
     std::thread::sleep(std::time::Duration::from_secs(2));
     (0..100).for_each(|n| drop(all[1].run(&format!("SET key:{n} new"))));
     cluster.network().heal();

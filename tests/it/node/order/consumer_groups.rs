@@ -1,10 +1,10 @@
-//! Concurrent consumers of a stream group: new entries are delivered in order, and each entry is acknowledged by
-//! exactly one consumer, even if it was claimed.
+//! Concurrent consumers in a stream's consumer group: new entries are delivered in order, and each entry is
+//! acknowledged by exactly one consumer, even if it was claimed.
 
 use std::collections::BTreeMap;
 use std::thread;
 
-use super::on_each_layout;
+use super::for_each_core_layout;
 use crate::kit::{SeededRng, Server, Value};
 
 const CONSUMERS: usize = 6;
@@ -35,7 +35,8 @@ fn produce(server: &Server) {
     }
 }
 
-/// Consumes until a read times out, and returns the entries it acknowledged. Leaves some pending, to be claimed.
+/// Consumes until a read times out, and returns the entries that this consumer acknowledged. Leaves about one in ten
+/// entries unacknowledged, so that they are claimed later.
 fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
     let (mut client, mut rng) = (server.client(), SeededRng::new(number as u64));
     let read = format!("XREADGROUP GROUP g c{number} COUNT 7 BLOCK 900 CLAIM 300 STREAMS jobs >");
@@ -49,7 +50,7 @@ fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
             if rng.below(10) == 0 {
                 continue;
             }
-            // Returns 0 if another consumer has claimed and acknowledged the entry meanwhile.
+            // `XACK` returns 0 if another consumer has claimed and acknowledged the entry meanwhile.
             if client.run(&format!("XACK jobs g {id}")).int() == 1 {
                 acked.push((id, deliveries));
             }
@@ -58,8 +59,8 @@ fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
 }
 
 #[test]
-fn each_entry_is_acknowledged_once() {
-    on_each_layout(&[], |server| {
+fn concurrent_consumers_acknowledge_each_stream_entry_exactly_once() {
+    for_each_core_layout(&[], |server| {
         let mut control = server.client();
         control.run("XGROUP CREATE jobs g 0 MKSTREAM");
         let acked: Vec<Vec<DeliveredEntry>> = thread::scope(|scope| {

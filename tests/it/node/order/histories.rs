@@ -1,10 +1,11 @@
-//! Checks with `adya` that concurrent cross-shard transactions are strictly serializable.
+//! Checks that concurrent cross-shard transactions are strictly serializable, by recording their history and passing it
+//! to the `adya` crate, a transactional anomaly checker.
 
 use std::time::{Duration, Instant};
 
 use adya::{Valid, Workload};
 
-use super::on_each_layout;
+use super::for_each_core_layout;
 use super::transaction::{Recorder, command, multi_key_command, with_result, with_results};
 use super::transaction::{expect_valid, random_transaction};
 use crate::history::{Event, EventKind, MicroOp, check};
@@ -15,7 +16,7 @@ const CONNECTIONS: u64 = 6;
 /// The number of transactions after which the workload moves on to a new set of keys, called a generation.
 const TRANSACTIONS_PER_GENERATION: u64 = 60;
 
-/// Limits the history's length, because adya's register analysis is quadratic in it.
+/// Limits the history's length, because adya's analysis of the register workload takes time quadratic in that length.
 const TRANSACTIONS_MAX: u64 = 2500;
 
 fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
@@ -33,7 +34,7 @@ fn run_transaction(
         let reply = client.run(&command(op));
         return Some(vec![with_result(op, &reply)]);
     }
-    // Sometimes runs the first read under `WATCH`, before `MULTI`.
+    // Sometimes run the first read under `WATCH`, before `MULTI`.
     let watched = match ops[0] {
         MicroOp::ReadList(key, _) if rng.below(3) == 0 => Some(key),
         _ => None,
@@ -103,7 +104,7 @@ fn record_history(server: &Server, workload: Workload, duration: Duration) -> Ve
 }
 
 /// The index of the invocation that belongs to the completion at `index`.
-fn invocation_of(events: &[Event], index: usize) -> usize {
+fn find_invocation_index(events: &[Event], index: usize) -> usize {
     let process = events[index].process;
     events[..index]
         .iter()
@@ -111,8 +112,8 @@ fn invocation_of(events: &[Event], index: usize) -> usize {
         .expect("every completion has an invocation")
 }
 
-/// Injects a stale read: removes the last element from a list read, although its append was acknowledged before the
-/// read was invoked.
+/// Returns a copy of the history with a stale read injected: a list read loses its last element, although the append of
+/// that element was acknowledged before the read was invoked.
 fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for index in (0..events.len()).rev() {
@@ -126,7 +127,7 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
             continue;
         };
         let append = MicroOp::Append(*key, *last);
-        let invoked_at = invocation_of(&events, index);
+        let invoked_at = find_invocation_index(&events, index);
         let known = events[..invoked_at]
             .iter()
             .any(|event| event.kind == EventKind::Ok && event.ops.contains(&append));
@@ -148,7 +149,8 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
     panic!("no read of a list after its last append");
 }
 
-/// Injects a torn `MSET`: a read sees one of its keys written and another still missing.
+/// Returns a copy of the history with a torn `MSET` injected: a read sees one of the `MSET`'s keys written and another
+/// still missing.
 fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for index in 0..events.len() {
@@ -184,11 +186,11 @@ fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
 }
 
 #[test]
-fn appends_and_reads_over_shards_are_strictly_serializable() {
-    on_each_layout(&[], |server| check_appends(server, Duration::from_secs(3)));
+fn cross_shard_list_appends_and_reads_are_strictly_serializable() {
+    for_each_core_layout(&[], |server| check_list_append_workload(server, Duration::from_secs(3)));
 }
 
-fn check_appends(server: &Server, duration: Duration) {
+fn check_list_append_workload(server: &Server, duration: Duration) {
     let events = record_history(server, Workload::ListAppend, duration);
     eprintln!("{} events", events.len());
     assert!(events.len() > 200);
@@ -201,13 +203,13 @@ fn check_appends(server: &Server, duration: Duration) {
 }
 
 #[test]
-fn mset_and_mget_over_shards_are_strictly_serializable() {
-    on_each_layout(&[], |server| {
-        check_registers(server, Duration::from_secs(3))
+fn cross_shard_mset_and_mget_are_strictly_serializable() {
+    for_each_core_layout(&[], |server| {
+        check_register_workload(server, Duration::from_secs(3))
     });
 }
 
-fn check_registers(server: &Server, duration: Duration) {
+fn check_register_workload(server: &Server, duration: Duration) {
     let events = record_history(server, Workload::RwRegister, duration);
     eprintln!("{} events", events.len());
     assert!(events.len() > 200);
@@ -215,17 +217,17 @@ fn check_registers(server: &Server, duration: Duration) {
     expect_anomaly(
         &with_a_torn_write(&events),
         Workload::RwRegister,
-        "half an MSET",
+        "a torn MSET",
     );
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn transactions_are_strictly_serializable_at_length() {
+fn transactions_are_strictly_serializable_in_a_long_run() {
     for durability in ["low", "high"] {
-        on_each_layout(&["--durability", durability], |server| {
-            check_appends(server, Duration::from_secs(20));
-            check_registers(server, Duration::from_secs(20));
+        for_each_core_layout(&["--durability", durability], |server| {
+            check_list_append_workload(server, Duration::from_secs(20));
+            check_register_workload(server, Duration::from_secs(20));
         });
     }
 }

@@ -1,4 +1,4 @@
-//! The `porcupine` model of one key that is used as a register, counter and lock.
+//! The model, for the `porcupine` linearizability checker, of one key that is used as a register, a counter and a lock.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -67,8 +67,8 @@ fn key_id(operation: &Operation<KeyModel>) -> KeyId {
     operation.metadata.expect("every operation has a key")
 }
 
-/// Returns a random command and its operation, without a result. `value` must be unique, and so far from all other
-/// values that incrementing one of them never reaches it.
+/// Returns a random command line and the matching operation, whose result is not filled in yet. `value` must be unique,
+/// and far enough from all other values that `INCR` on one of those never reaches it.
 pub fn random_op(rng: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyOp) {
     let key = format!("register:{}:{}", name.0, name.1);
     match rng.below(10) {
@@ -96,6 +96,7 @@ pub fn with_result(invoked: &KeyOp, reply: &Value) -> KeyOp {
     }
 }
 
+/// Runs the linearizability checker on `history`, with a timeout.
 pub fn check(history: &[Operation<KeyModel>]) -> CheckResult {
     check_operations_timeout(history, Duration::from_secs(60))
 }
@@ -123,7 +124,8 @@ pub fn expect_linearizable(history: &[Operation<KeyModel>]) {
     panic!("not linearizable");
 }
 
-/// Injects a stale read: it returns a value that was overwritten before the read was invoked.
+/// Returns a copy of the history with a stale read injected: a `GET` that returns a value that was overwritten before
+/// the `GET` was invoked.
 pub fn with_a_stale_read(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyModel>> {
     let mut history = history.to_vec();
     let set = |operation: &Operation<KeyModel>| match operation.op {

@@ -6,8 +6,8 @@
 //! - `consumer_groups`: each stream entry is acknowledged once, by one consumer of its group.
 //! - `histories`: cross-shard transactions under many connections are strictly serializable (checked by `adya`).
 //!
-//! `key` holds the workload and checker of `registers`, and `transaction` those of `histories`. The `cluster` tests
-//! reuse both under faults.
+//! The modules `key` and `transaction` hold the workloads and checkers of `registers` and `histories`, respectively.
+//! The `cluster` tests reuse both while they inject faults.
 //!
 //! `registers` and `histories` also verify their checkers, which must reject a history with an injected stale read or
 //! partial transaction.
@@ -23,9 +23,9 @@ pub mod transaction;
 
 use crate::kit::Server;
 
-/// Runs `test` on three layouts: one shard; three shards and a dedicated Raft core; four shards, one of which shares
-/// its core with Raft.
-fn on_each_layout(args: &[&str], test: impl Fn(&Server)) {
+/// Runs `test` on a server with each of three core layouts: one shard; three shards and a dedicated Raft core; four
+/// shards, one of which shares its core with Raft.
+fn for_each_core_layout(args: &[&str], test: impl Fn(&Server)) {
     for (cores, placement) in [(1, "auto"), (4, "dedicated"), (4, "shared")] {
         let mut args = args.to_vec();
         if placement != "auto" {

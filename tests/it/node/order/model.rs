@@ -1,4 +1,5 @@
-//! A minimal sequential model of a server with a single connection.
+//! A minimal sequential reference model of a server with a single connection. It computes the expected reply to each
+//! request.
 
 use std::collections::HashMap;
 
@@ -28,7 +29,7 @@ fn wrong_type() -> Value {
 }
 
 impl Model {
-    pub fn is_queueing(&self) -> bool {
+    pub fn is_in_multi(&self) -> bool {
         self.queued.is_some()
     }
 
@@ -75,20 +76,20 @@ impl Model {
         self.versions.get(db_key).copied().unwrap_or(0)
     }
 
-    fn touch(&mut self, db_key: &DbKey) {
+    fn bump_version(&mut self, db_key: &DbKey) {
         *self.versions.entry(db_key.clone()).or_default() += 1;
     }
 
     fn set(&mut self, key: &str, value: StoredValue) {
         let db_key = self.db_key(key);
-        self.touch(&db_key);
+        self.bump_version(&db_key);
         self.keys.insert(db_key, value);
     }
 
     fn remove(&mut self, key: &str) -> Option<StoredValue> {
         let db_key = self.db_key(key);
         let value = self.keys.remove(&db_key)?;
-        self.touch(&db_key);
+        self.bump_version(&db_key);
         Some(value)
     }
 
@@ -114,13 +115,13 @@ impl Model {
 
     fn execute(&mut self, words: &[String]) -> Value {
         let arg = |n: usize| words[n].as_str();
-        self.connection_command(words)
-            .or_else(|| self.list_command(arg, words))
-            .or_else(|| self.key_command(arg, words))
-            .unwrap_or_else(|| self.string_command(words).unwrap_or_else(|error| error))
+        self.run_connection_command(words)
+            .or_else(|| self.run_list_command(arg, words))
+            .or_else(|| self.run_key_command(arg, words))
+            .unwrap_or_else(|| self.run_string_command(words).unwrap_or_else(|error| error))
     }
 
-    fn connection_command(&mut self, words: &[String]) -> Option<Value> {
+    fn run_connection_command(&mut self, words: &[String]) -> Option<Value> {
         Some(match words[0].as_str() {
             "PING" => Value::Simple("PONG".into()),
             "ECHO" => bulk(&words[1]),
@@ -148,7 +149,7 @@ impl Model {
         })
     }
 
-    fn string_command(&mut self, words: &[String]) -> Result<Value, Value> {
+    fn run_string_command(&mut self, words: &[String]) -> Result<Value, Value> {
         let key = words.get(1).map_or("", String::as_str);
         Ok(match words[0].as_str() {
             "GET" => self.get_string(key)?.map_or(Value::Nil, bulk),
@@ -204,7 +205,7 @@ impl Model {
         })
     }
 
-    fn list_command<'w>(
+    fn run_list_command<'w>(
         &mut self,
         arg: impl Fn(usize) -> &'w str,
         words: &[String],
@@ -239,7 +240,7 @@ impl Model {
         run().unwrap_or_else(Some)
     }
 
-    fn key_command<'w>(
+    fn run_key_command<'w>(
         &mut self,
         arg: impl Fn(usize) -> &'w str,
         words: &[String],
@@ -284,7 +285,7 @@ impl Model {
                     .collect();
                 for db_key in flushed {
                     self.keys.remove(&db_key);
-                    self.touch(&db_key);
+                    self.bump_version(&db_key);
                 }
                 ok()
             }

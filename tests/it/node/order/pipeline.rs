@@ -1,11 +1,11 @@
 //! Compares the replies to deep random pipelines on one connection with a sequential model.
 
 use super::model::Model;
-use super::on_each_layout;
+use super::for_each_core_layout;
 use crate::kit::{SeededRng, Server, Value, command};
 
 /// Request templates: `k` is a key, `j` a destination key, `v` a value. There are few keys, so requests conflict.
-const REQUESTS: &[&str] = &[
+const REQUEST_TEMPLATES: &[&str] = &[
     "GET k",
     "GET k",
     "GET k",
@@ -44,12 +44,13 @@ const REQUESTS: &[&str] = &[
 
 fn random_request(rng: &mut SeededRng) -> Vec<String> {
     let key = |rng: &mut SeededRng, bound: usize| format!("key:{}", rng.below(bound));
-    let template = *rng.pick(REQUESTS);
+    let template = *rng.pick(REQUEST_TEMPLATES);
     template
         .split(' ')
         .map(|word| match word {
             "k" => key(rng, 9),
-            // Never the source key: the model does not cover `RENAME` or `COPY` onto itself.
+            // The destination is never the source key: the model does not cover `RENAME` or `COPY` of a key onto
+            // itself.
             "j" => format!("other:{}", rng.below(3)),
             "v" => match rng.below(3) {
                 0 => rng.below(100).to_string(),
@@ -64,7 +65,7 @@ fn random_request(rng: &mut SeededRng) -> Vec<String> {
 /// Generates the next request. Unlike [`random_request`], it may also be a transaction command or `SELECT`.
 fn next_request(rng: &mut SeededRng, model: &Model) -> Vec<String> {
     let one = |word: &str| vec![word.to_string()];
-    if model.is_queueing() {
+    if model.is_in_multi() {
         return match rng.below(8) {
             0 | 1 => one("EXEC"),
             2 if rng.below(4) == 0 => one("DISCARD"),
@@ -92,7 +93,7 @@ fn next_request(rng: &mut SeededRng, model: &Model) -> Vec<String> {
     }
 }
 
-fn run_seed(server: &Server, number: u64) {
+fn check_pipelines_with_seed(server: &Server, number: u64) {
     let mut rng = SeededRng::new(number);
     let mut client = server.client();
     client.run("FLUSHALL");
@@ -104,7 +105,7 @@ fn run_seed(server: &Server, number: u64) {
         for _ in 0..depth {
             let mut words = next_request(&mut rng, &model);
             // Do not queue a flush either, since it could also invalidate watches on missing keys.
-            if model.is_queueing() && words[0] == "FLUSHDB" {
+            if model.is_in_multi() && words[0] == "FLUSHDB" {
                 words = vec!["DBSIZE".to_string()];
             }
             expected.push(model.run(&words));
@@ -145,22 +146,22 @@ fn report_mismatch(
 
 #[test]
 fn pipelines_match_the_model() {
-    on_each_layout(&[], |server| {
-        (0..40).for_each(|seed| run_seed(server, seed))
+    for_each_core_layout(&[], |server| {
+        (0..40).for_each(|seed| check_pipelines_with_seed(server, seed))
     });
 }
 
 #[test]
 fn pipelines_match_the_model_with_high_durability() {
-    on_each_layout(&["--durability", "high"], |server| {
-        (100..110).for_each(|seed| run_seed(server, seed));
+    for_each_core_layout(&["--durability", "high"], |server| {
+        (100..110).for_each(|seed| check_pipelines_with_seed(server, seed));
     });
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn pipelines_match_the_model_at_length() {
-    on_each_layout(&[], |server| {
-        (1000..3000).for_each(|seed| run_seed(server, seed))
+fn pipelines_match_the_model_over_many_seeds() {
+    for_each_core_layout(&[], |server| {
+        (1000..3000).for_each(|seed| check_pipelines_with_seed(server, seed))
     });
 }

@@ -1,4 +1,4 @@
-//! Checks with `porcupine` that concurrent operations on single keys are linearizable.
+//! Checks that concurrent operations on single keys are linearizable, using the `porcupine` linearizability checker.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use porcupine_rs::{CheckResult, Operation};
 use super::key::{
     KeyId, KeyModel, KeyOp, check, expect_linearizable, random_op, with_a_stale_read, with_result,
 };
-use super::on_each_layout;
+use super::for_each_core_layout;
 use crate::kit::{SeededRng, Server};
 
 const CONNECTIONS: u64 = 6;
@@ -25,7 +25,7 @@ fn run_client(
     let mut done = Vec::new();
     while Instant::now() < end {
         let name = KeyId(0, rng.below(KEYS));
-        // Unique per connection and operation.
+        // The value is unique per connection and operation.
         let value = (number as i64) << 40 | (done.len() as i64) << 16;
         let (words, invoked) = random_op(&mut rng, name, value);
         let call_time = started.elapsed().as_nanos() as i64;
@@ -67,8 +67,8 @@ fn with_a_lost_increment(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyMo
     history
 }
 
-fn check_layouts(args: &[&str], duration: Duration) {
-    on_each_layout(args, |server| {
+fn check_linearizability_on_each_layout(args: &[&str], duration: Duration) {
+    for_each_core_layout(args, |server| {
         let history = record_history(server, duration);
         assert!(history.len() > 200, "only {} operations", history.len());
         eprintln!("{} operations", history.len());
@@ -80,14 +80,14 @@ fn check_layouts(args: &[&str], duration: Duration) {
 }
 
 #[test]
-fn a_key_is_linearizable() {
-    check_layouts(&[], Duration::from_secs(3));
+fn single_key_operations_are_linearizable() {
+    check_linearizability_on_each_layout(&[], Duration::from_secs(3));
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn a_key_is_linearizable_at_length() {
+fn single_key_operations_are_linearizable_in_a_long_run() {
     for durability in ["low", "high"] {
-        check_layouts(&["--durability", durability], Duration::from_secs(20));
+        check_linearizability_on_each_layout(&["--durability", durability], Duration::from_secs(20));
     }
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::on_each_layout;
+use super::for_each_core_layout;
 use crate::kit::{Server, Value, bulk, command, error, eventually, integer, ok};
 
 /// The forbidden commands include those that set their own durability or suppress a reply.
 #[test]
 fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
-    on_each_layout(&[], |server| {
+    for_each_core_layout(&[], |server| {
         let mut client = server.client();
         for line in ["WITH DURABILITY low SET k v", "CLIENT REPLY SKIP", "SAVE"] {
             assert_eq!(client.run("MULTI"), ok());
@@ -28,7 +28,7 @@ fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
 
 #[test]
 fn nested_multi_or_watch_fails_without_aborting_the_transaction() {
-    on_each_layout(&[], |server| {
+    for_each_core_layout(&[], |server| {
         let mut client = server.client();
         for line in ["MULTI", "WATCH k"] {
             client.run("MULTI");
@@ -41,7 +41,7 @@ fn nested_multi_or_watch_fails_without_aborting_the_transaction() {
 
 #[test]
 fn a_queued_unwatch_does_not_prevent_an_abort() {
-    on_each_layout(&[], |server| {
+    for_each_core_layout(&[], |server| {
         let (mut client, mut other) = (server.client(), server.client());
         client.run("WATCH k");
         other.run("SET k other");
@@ -56,7 +56,7 @@ fn a_queued_unwatch_does_not_prevent_an_abort() {
 /// In a pipeline, `UNWATCH` arrives while the watched keys' versions are still being fetched.
 #[test]
 fn unwatch_and_discard_cancel_an_in_flight_watch() {
-    on_each_layout(&[], |server| {
+    for_each_core_layout(&[], |server| {
         let (mut client, mut other) = (server.client(), server.client());
         for cancel in [&["UNWATCH"][..], &["MULTI", "DISCARD"]] {
             let mut bytes = command(&["WATCH", "a", "b", "c", "k"]);
@@ -74,8 +74,8 @@ fn unwatch_and_discard_cancel_an_in_flight_watch() {
 }
 
 #[test]
-fn a_discarded_transaction_selects_no_database() {
-    on_each_layout(&[], |server| {
+fn select_in_a_discarded_transaction_has_no_effect() {
+    for_each_core_layout(&[], |server| {
         let mut client = server.client();
         client.run("SET k zero");
         client.run("MULTI");
@@ -117,7 +117,8 @@ fn the_first_read_after_a_restart_sees_the_last_write() {
     }
 }
 
-/// Keys that expired in a checkpoint while the node was down are actively removed as soon as the node serves.
+/// Keys in a checkpoint whose TTL passed while the node was down are removed by active expiry as soon as the node
+/// serves.
 #[test]
 fn keys_that_expired_during_downtime_are_removed() {
     for cores in [1, 4] {

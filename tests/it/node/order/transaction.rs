@@ -11,8 +11,8 @@ use crate::kit::{SeededRng, Value};
 /// that lists stay short.
 const KEYS: u64 = 6;
 
-/// The operations of a random transaction, on distinct keys of `generation`. `process` and the counter `values` make
-/// every written value unique.
+/// The operations of a random transaction, on distinct keys of `generation`. Every written value is unique, because it
+/// combines `process` (the client's id in the history) with that client's counter `values`.
 pub fn random_transaction(
     rng: &mut SeededRng,
     workload: Workload,
