@@ -7,20 +7,21 @@ use quorate::rt::sim;
 use quorate::rt::sim::storage::{Device, Health};
 
 use crate::cluster::Cluster;
-use crate::nemesis::{Fault, all_are_voters, sleep_random_ms, transfer_leadership};
+use crate::nemesis::{Fault, all_nodes_are_voters, sleep_random_ms, transfer_leadership};
 use crate::outages;
 use crate::run::Plan;
 use crate::workload::Worker;
 
-/// Simulated time within which every node has to serve again.
+/// Simulated time within which every node has to serve a write and a read again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Stalls or fills all stores (log, votes and checkpoints) of one machine, then restarts the leader while that disk is
-/// still degraded.
+/// still degraded. `client` creates a client for a machine. Returns `None` if the cluster's state does not allow the
+/// scenario.
 pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Option<()> {
     let leader = || cluster.machines.iter().find(|machine| machine.is_leader());
     let victim = [leader()?, cluster.random_machine()][sim::below(2) as usize];
-    if !all_are_voters(cluster) {
+    if !all_nodes_are_voters(cluster) {
         return None;
     }
     let health = [Health::Stalled, Health::Full][sim::below(2) as usize];
@@ -34,14 +35,14 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
         device.set(victim.number, health);
     }
     let condition = format!("disk {} is {health:?}", victim.number);
-    expect_service(cluster, client, &condition).await;
+    expect_all_nodes_serve(cluster, client, &condition).await;
     sleep_random_ms(5000, 5500).await;
-    expect_service(cluster, client, &condition).await;
+    expect_all_nodes_serve(cluster, client, &condition).await;
     match leader().filter(|leader| leader.number != victim.number) {
         Some(leader) => {
             cluster.kill(leader);
             cluster.start(leader);
-            expect_service(cluster, client, &condition).await;
+            expect_all_nodes_serve(cluster, client, &condition).await;
         }
         None => cluster.report_violation(format!("{condition} and no other node leads")),
     }
@@ -49,11 +50,12 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
         // The backlog that builds up during a long disk outage must not prevent the node's recovery.
         sleep_random_ms(60_000, 90_000).await;
     }
-    outages::end_all(victim);
+    outages::end_outages(victim);
     Some(())
 }
 
-async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, condition: &str) {
+/// Reports a violation unless every data node serves a write and a read within [`RECOVERY_TIMEOUT`].
+async fn expect_all_nodes_serve(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, condition: &str) {
     let started = Instant::now();
     for machine in cluster.data_machines() {
         loop {
@@ -75,7 +77,7 @@ async fn expect_service(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, 
 }
 
 #[test]
-fn a_cluster_with_one_bad_disk_elects_and_serves() {
+fn a_cluster_with_one_full_or_stalled_disk_elects_a_leader_and_serves_clients() {
     for seed in 0..60 {
         let mut plan = Plan::three_nodes(seed, &[Fault::BadDisk]);
         plan.setup.has_witness = seed % 3 == 1;

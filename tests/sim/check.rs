@@ -10,7 +10,8 @@ use crate::history::{Event, EventKind, check, to_json_lines};
 use crate::pipelines;
 use crate::record::{History, KeyOp, KeyRequest, PopResult, StreamDelivery};
 
-/// The model of one key: a string, or a queue represented by its concatenated elements.
+/// The sequential specification of one key, for the linearizability checker. The state is a string; for a queue, it is
+/// the concatenation of the elements, each of which ends in `;`.
 #[derive(Clone, Debug)]
 struct KeyModel;
 
@@ -46,9 +47,10 @@ impl Model for KeyModel {
     }
 }
 
-/// Builds a stricter history that is much faster to check: a write with an unknown outcome ends with the first reply
-/// that observes it, and is dropped if none does.
-fn narrowed_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
+/// Builds a stricter history that is much faster to check: a write with an unknown outcome is taken to have completed
+/// by the first reply that observes its value, and is dropped if no reply does. If this history is linearizable, so is
+/// the original.
+fn stricter_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
     let shows = |request: &KeyRequest, value: &str| match &request.op {
         KeyOp::Get(Some(text)) | KeyOp::Pop(PopResult::Element(text)) => {
             let mut shown = text.split_inclusive(';');
@@ -57,11 +59,11 @@ fn narrowed_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
         _ => false,
     };
     let narrowed = |request: &&KeyRequest| match &request.op {
-        KeyOp::Set(value) | KeyOp::Append(value, _) if request.ended == u64::MAX => {
+        KeyOp::Set(value) | KeyOp::Append(value, _) if request.ended_ns == u64::MAX => {
             let showing = ops.iter().filter(|other| shows(other, value));
-            let ended = showing.map(|other| other.ended).min()?.max(request.started);
+            let ended_ns = showing.map(|other| other.ended_ns).min()?.max(request.started_ns);
             Some(KeyRequest {
-                ended,
+                ended_ns,
                 ..(*request).clone()
             })
         }
@@ -70,15 +72,15 @@ fn narrowed_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
     ops.iter().filter_map(narrowed).collect()
 }
 
-fn check_key(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
+fn check_key_linearizable(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
     let operation = |request: &&KeyRequest| Operation::<KeyModel> {
         client_id: Some(request.client as u32),
-        call_time: request.started as i64,
-        return_time: request.ended.min(i64::MAX as u64) as i64,
+        call_time: request.started_ns as i64,
+        return_time: request.ended_ns.min(i64::MAX as u64) as i64,
         op: request.op.clone(),
         metadata: None,
     };
-    let likely = narrowed_history(ops);
+    let likely = stricter_history(ops);
     let history: Vec<_> = likely.iter().map(|request| operation(&request)).collect();
     if check_operations_timeout(&history, Duration::from_secs(10)) == CheckResult::Ok {
         return Ok(());
@@ -88,15 +90,15 @@ fn check_key(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
         CheckResult::Ok => Ok(()),
         CheckResult::Illegal => {
             let mut lines: Vec<&&KeyRequest> = ops.iter().collect();
-            lines.sort_by_key(|request| request.started);
+            lines.sort_by_key(|request| request.started_ns);
             let lines = lines.iter().map(|request| {
                 format!(
                     "{:>12} {:>12} client {} {:?}",
-                    request.started / 1000,
-                    if request.ended == u64::MAX {
+                    request.started_ns / 1000,
+                    if request.ended_ns == u64::MAX {
                         0
                     } else {
-                        request.ended / 1000
+                        request.ended_ns / 1000
                     },
                     request.client,
                     request.op
@@ -108,7 +110,7 @@ fn check_key(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
                 lines.join("\n")
             ))
         }
-        CheckResult::Unknown => Err(format!("key {key}: not decided in time")),
+        CheckResult::Unknown => Err(format!("key {key}: the linearizability check timed out")),
     }
 }
 
@@ -117,16 +119,16 @@ pub fn check_linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
     let mut keys: BTreeMap<u64, Vec<&KeyRequest>> = BTreeMap::new();
     for request in ops {
         // A read without a reply constrains nothing.
-        if request.ended != u64::MAX || !matches!(request.op, KeyOp::Get(_)) {
+        if request.ended_ns != u64::MAX || !matches!(request.op, KeyOp::Get(_)) {
             keys.entry(request.key).or_default().push(request);
         }
     }
     for (key, ops) in keys {
-        // Drop a read whose interval contains an equal read: both can linearize at the same point, and each one kept
-        // would double the search.
+        // Drop a read if another read with the same result lies within its time interval: both can linearize at the
+        // same point, and each extra read would double the search space.
         let is_implied = |read: &KeyRequest| {
             let is_within =
-                |request: &KeyRequest| read.started < request.started && request.ended < read.ended;
+                |request: &KeyRequest| read.started_ns < request.started_ns && request.ended_ns < read.ended_ns;
             matches!(read.op, KeyOp::Get(_))
                 && ops
                     .iter()
@@ -137,7 +139,7 @@ pub fn check_linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
             .copied()
             .filter(|request| !is_implied(request))
             .collect();
-        check_key(key, &needed)?;
+        check_key_linearizable(key, &needed)?;
     }
     Ok(())
 }
@@ -157,7 +159,7 @@ fn check_serializable(events: &[Event], workload: Workload) -> Result<(), String
     }
 }
 
-/// Checks that each stream entry went to one consumer of its group, and was not redelivered after `XACK`.
+/// Checks that each stream entry went to only one consumer of the consumer group, and was not redelivered after `XACK`.
 pub fn check_stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
     let mut owners: BTreeMap<(u64, &str), u64> = BTreeMap::new();
     for delivery in deliveries {
@@ -173,21 +175,22 @@ pub fn check_stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), Stri
     Ok(())
 }
 
-/// Checks only the pipelined requests. Unlike [`all`], this is fast even if the run ended with requests in flight.
-pub fn pipelined(history: &History) -> Result<(), String> {
+/// Checks only the pipelined requests. Unlike [`check_all`], this is fast even if the simulation ended with requests in
+/// flight.
+pub fn check_pipelined(history: &History) -> Result<(), String> {
     pipelines::check(
-        &history.pipelined.borrow(),
-        &history.pipelined_values.borrow(),
+        &history.pipelined_ops.borrow(),
+        &history.final_pipelined_reads.borrow(),
     )
 }
 
 /// Runs every checker on the history.
-pub fn all(history: &History) -> Result<(), String> {
-    pipelined(history)?;
-    check_linearizable_keys(&history.registers.borrow())?;
-    check_linearizable_keys(&history.queues.borrow())
+pub fn check_all(history: &History) -> Result<(), String> {
+    check_pipelined(history)?;
+    check_linearizable_keys(&history.register_requests.borrow())?;
+    check_linearizable_keys(&history.queue_requests.borrow())
         .map_err(|reason| format!("a queue: {reason}"))?;
-    check_stream_deliveries(&history.deliveries.borrow())?;
-    check_serializable(&history.lists.borrow(), Workload::ListAppend)?;
-    check_serializable(&history.strings.borrow(), Workload::RwRegister)
+    check_stream_deliveries(&history.stream_deliveries.borrow())?;
+    check_serializable(&history.list_transactions.borrow(), Workload::ListAppend)?;
+    check_serializable(&history.string_transactions.borrow(), Workload::RwRegister)
 }

@@ -1,4 +1,5 @@
-//! Simulated client connections. Their requests enter a core's engine as those from a socket do.
+//! Simulated client connections. Their requests are dispatched to a core's command engine in the same way as requests
+//! read from a socket.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,14 +17,14 @@ use quorate::node::simulated::SimulatedFront;
 
 use crate::reply::Reply;
 
-/// The connections of one core of one process.
+/// The client connections of one core (event loop) of a simulated server process.
 #[derive(Default)]
 pub struct SimConnections {
     connections: BTreeMap<u64, Connection>,
-    last_id: u64,
-    is_open: bool,
-    /// The wait handles of connections that closed while blocked, for the engine to cancel.
-    abandoned_waits: Vec<WaitHandle>,
+    last_connection_id: u64,
+    is_serving: bool,
+    /// The waits of clients that disconnected during a blocking command. The engine still has to cancel them.
+    cancelled_waits: Vec<WaitHandle>,
 }
 
 #[derive(Default)]
@@ -42,16 +43,16 @@ impl SimConnections {
 
     /// Opens a connection and returns its id.
     pub fn connect(&mut self) -> u64 {
-        self.last_id += 1;
+        self.last_connection_id += 1;
         let mut connection = Connection::default();
-        connection.client.session.id = self.last_id;
-        self.connections.insert(self.last_id, connection);
-        self.last_id
+        connection.client.session.id = self.last_connection_id;
+        self.connections.insert(self.last_connection_id, connection);
+        self.last_connection_id
     }
 
     pub fn close(&mut self, id: u64) {
         if let Some(mut connection) = self.connections.remove(&id) {
-            self.abandoned_waits
+            self.cancelled_waits
                 .extend(connection.client.blocking.cancel());
         }
     }
@@ -75,7 +76,7 @@ impl SimConnections {
 }
 
 /// Decodes an inline command with the real decoder, and passes its arguments to `run`.
-fn with_args<R>(request: &str, run: impl FnOnce(Args<'_>) -> R) -> R {
+fn with_decoded_args<R>(request: &str, run: impl FnOnce(Args<'_>) -> R) -> R {
     let mut decoder = Decoder::default();
     let decoded = decoder.decode(request.as_bytes());
     assert!(matches!(decoded, Ok(Decoded::Inline(_))), "{request}");
@@ -109,7 +110,7 @@ impl Clients for SimConnections {
     }
 
     fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
-        std::mem::take(&mut self.abandoned_waits)
+        std::mem::take(&mut self.cancelled_waits)
     }
 
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
@@ -117,19 +118,19 @@ impl Clients for SimConnections {
 
 impl SimulatedFront for SimConnections {
     fn open(&mut self) {
-        self.is_open = true;
+        self.is_serving = true;
     }
 
     fn resume(&mut self, engine: &mut Engine) -> bool {
         let mut made_progress = false;
-        if !self.is_open {
+        if !self.is_serving {
             return false;
         }
         for (id, connection) in &mut self.connections {
             while engine.has_capacity()
                 && let Some(request) = connection.requests.front()
             {
-                let flow = with_args(request, |args| {
+                let flow = with_decoded_args(request, |args| {
                     let resolved = engine.resolve(&connection.client, args);
                     engine.dispatch(&mut connection.client, *id, &resolved, args)
                 });

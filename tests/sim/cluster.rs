@@ -1,4 +1,9 @@
 //! The simulated machines: starting and killing their nodes, and connecting to them.
+//!
+//! A cluster may have several Raft groups, each of which owns a range of hash slots. In a *split*, three new machines
+//! join an existing group (the parent) as learners, and then form a new group with some of its slots. A *cohort* is a
+//! set of machines that join together: the bootstrap nodes are cohort 0, the learners of the first split are cohort 1,
+//! and so on. A *forced recovery* rebuilds a group that has lost its quorum from one surviving node.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -25,20 +30,21 @@ use crate::reply::Reply;
 
 /// The cluster configuration of a simulation run.
 #[derive(Debug, Clone)]
-pub struct Setup {
+pub struct ClusterSetup {
     /// The number of machines: the bootstrap nodes, then three for each split.
     pub nodes: u64,
-    /// The number of groups at bootstrap.
+    /// The number of Raft groups at bootstrap.
     pub groups: u64,
-    /// For each split, the cohort whose group it splits. A cohort is a set of machines that join together: the
-    /// bootstrap nodes are cohort 0, the first split's learners cohort 1, and so on.
-    pub splits: &'static [usize],
+    /// One element per planned split: the cohort whose Raft group is the parent.
+    pub split_parent_cohorts: &'static [usize],
     pub cores: usize,
     pub has_dedicated_raft_core: bool,
+    /// The nodes' `durability` setting: `low`, `medium`, `high` or `all`.
     pub durability: &'static str,
+    /// A deliberate bug: Raft votes are not synced to disk.
     pub skips_vote_sync: bool,
-    pub reads_by_lease: bool,
-    /// `maxmemory` counts as reached from the start, so writes evict keys with a TTL.
+    pub uses_lease_reads: bool,
+    /// The nodes behave as if `maxmemory` were reached from the start, so writes evict keys that have a TTL.
     pub is_memory_full: bool,
     /// The last bootstrap node is a witness: it votes, but stores no keys.
     pub has_witness: bool,
@@ -48,25 +54,25 @@ pub struct Setup {
     pub has_eventually_consistent_db: bool,
     /// How many synced entries the log keeps in memory.
     pub log_cache_entries: usize,
-    /// Some writes ask for a higher level than `durability`.
+    /// Some writes request durability `high` or `all`, regardless of `durability`.
     pub mixes_durability_levels: bool,
-    /// Whether acknowledgements are checked against the disks. Off only to test that the history checkers find a bug by
-    /// themselves.
-    pub checks_disks: bool,
+    /// Whether every acknowledgement is checked against the contents of the simulated disks. Disabled only to test that
+    /// the history checkers detect a bug without this check.
+    pub checks_acks_against_disks: bool,
 }
 
-impl Setup {
+impl ClusterSetup {
     /// Whether every write is synced before it is acknowledged.
     pub fn is_durable(&self) -> bool {
         matches!(self.durability, "high" | "all")
     }
 
-    pub fn is_partitioned(&self) -> bool {
-        self.groups > 1 || !self.splits.is_empty()
+    pub fn has_multiple_groups(&self) -> bool {
+        self.groups > 1 || !self.split_parent_cohorts.is_empty()
     }
 
-    fn bootstrap_nodes(&self) -> u64 {
-        self.nodes - 3 * self.splits.len() as u64
+    fn bootstrap_node_count(&self) -> u64 {
+        self.nodes - 3 * self.split_parent_cohorts.len() as u64
     }
 }
 
@@ -85,78 +91,80 @@ pub fn machine_number(address: &str) -> u64 {
 /// A simulated machine with its disks and, while it is up, its node's process.
 pub struct Machine {
     pub number: u64,
-    /// The set of machines that this one joins with: 0 for the bootstrap nodes, n for the learners of the nth split.
+    /// The machine's cohort: 0 for a bootstrap node, n for a learner of the nth split.
     pub cohort: usize,
-    /// The machine is not started until its split is due.
+    /// While set, the machine's node is not started. The learners of a split are spares until that split begins.
     pub is_spare: Cell<bool>,
     /// The id of the Raft group in which the machine's node was last seen.
-    pub group: Cell<u16>,
+    pub group_id: Cell<u16>,
     pub disk: Rc<Disk>,
     checkpoint_db: RefCell<Arc<CheckpointDb>>,
+    /// The disk of the metadata store, which holds the Raft vote.
     meta: Rc<MetaDisk>,
     process: Cell<Option<Process>>,
-    running: RefCell<Option<Rc<Running>>>,
+    running_node: RefCell<Option<Rc<Running>>>,
+    /// The client connections of each core.
     connections: RefCell<Vec<Rc<RefCell<SimConnections>>>>,
     pub start_count: Cell<u64>,
     /// The node joins an existing cluster instead of bootstrapping one.
     pub should_join: Cell<bool>,
     /// Command-line options that replace the default ones for bootstrapping or joining.
-    pub options: RefCell<Option<String>>,
+    pub option_overrides: RefCell<Option<String>>,
     /// A forced recovery has superseded this machine's data, so its node may stop and refuse to start.
     pub is_superseded: Cell<bool>,
     /// The node has stopped or refused to start, because its split was aborted or a forced recovery excluded it.
     pub is_fenced: Cell<bool>,
     /// The node runs a temporary standalone cluster, as `quorate restore` does. The checkers ignore it.
     pub is_restoring: Cell<bool>,
-    /// The number of aborted splits that included this machine, as of its last wipe. A higher current count means that
-    /// it has to be wiped again.
-    pub aborts_seen: Cell<usize>,
+    /// How many splits that included this machine had been aborted when it was last wiped. If more have been aborted
+    /// since, the machine has to be wiped again.
+    pub split_aborts_at_last_wipe: Cell<usize>,
     pub is_witness: bool,
     pub is_powered_off: Cell<bool>,
-    /// How often its process was suspended.
+    /// How many times the machine's process has been suspended.
     pub pause_count: Cell<u64>,
     /// The position of the newest checkpoint that a wipe of this machine has erased.
     wiped_checkpoint: Cell<Option<Position>>,
 }
 
 pub struct Cluster {
-    pub setup: Setup,
+    pub setup: ClusterSetup,
     pub machines: Vec<Rc<Machine>>,
-    /// Membership changes that are in flight or were interrupted.
+    /// The number of membership changes that are in flight or were interrupted.
     pub pending_membership_changes: Cell<u64>,
-    /// Some machine may not have been a voter for the whole run.
+    /// A voter was demoted or wiped, so the set of voters may have changed during the simulation.
     pub has_changed_voters: Cell<bool>,
-    pub entries: Rc<EntryTracker>,
+    pub entry_tracker: Rc<EntryTracker>,
     /// The first invariant violation, which fails the run.
     pub violation: RefCell<Option<String>>,
 }
 
 impl Cluster {
-    pub fn new(setup: Setup) -> Rc<Cluster> {
-        let entries = Rc::new(EntryTracker::default());
+    pub fn new(setup: ClusterSetup) -> Rc<Cluster> {
+        let entry_tracker = Rc::new(EntryTracker::default());
         let machine = |number: u64| {
-            let disk = Disk::new(entries.clone(), setup.log_cache_entries);
+            let disk = Disk::new(entry_tracker.clone(), setup.log_cache_entries);
             let meta = Rc::new(MetaDisk::default());
             meta.skips_vote_sync.set(setup.skips_vote_sync);
             Rc::new(Machine {
                 number,
-                cohort: number.saturating_sub(setup.bootstrap_nodes()).div_ceil(3) as usize,
-                is_spare: Cell::new(number > setup.bootstrap_nodes()),
-                group: Cell::new(0),
+                cohort: number.saturating_sub(setup.bootstrap_node_count()).div_ceil(3) as usize,
+                is_spare: Cell::new(number > setup.bootstrap_node_count()),
+                group_id: Cell::new(0),
                 disk,
                 checkpoint_db: RefCell::default(),
                 meta,
                 process: Cell::new(None),
-                running: RefCell::new(None),
+                running_node: RefCell::new(None),
                 connections: RefCell::default(),
                 start_count: Cell::new(0),
                 should_join: Cell::new(false),
-                options: RefCell::new(None),
+                option_overrides: RefCell::new(None),
                 is_superseded: Cell::new(false),
                 is_fenced: Cell::new(false),
                 is_restoring: Cell::new(false),
-                aborts_seen: Cell::new(0),
-                is_witness: setup.has_witness && number == setup.bootstrap_nodes(),
+                split_aborts_at_last_wipe: Cell::new(0),
+                is_witness: setup.has_witness && number == setup.bootstrap_node_count(),
                 is_powered_off: Cell::new(false),
                 pause_count: Cell::new(0),
                 wiped_checkpoint: Cell::new(None),
@@ -167,7 +175,7 @@ impl Cluster {
             setup,
             pending_membership_changes: Cell::new(0),
             has_changed_voters: Cell::new(false),
-            entries,
+            entry_tracker,
             violation: RefCell::new(None),
         })
     }
@@ -198,23 +206,23 @@ impl Cluster {
     pub fn group_voters(&self, machine: &Machine) -> Vec<Rc<Machine>> {
         let mut voters = self.cohort(machine.cohort);
         if self.setup.groups > 1 {
-            let group = |other: &Machine| self.entries.splits.destination(other.number);
+            let group = |other: &Machine| self.entry_tracker.splits.new_group_of(other.number);
             voters.retain(|other| group(other) == group(machine));
         }
         voters
     }
 
     /// The [voters](Cluster::group_voters) of a random group.
-    pub fn random_group(&self) -> Vec<Rc<Machine>> {
-        match self.setup.is_partitioned() {
+    pub fn random_group_voters(&self) -> Vec<Rc<Machine>> {
+        match self.setup.has_multiple_groups() {
             true => self.group_voters(self.random_machine()),
             false => self.machines.clone(),
         }
     }
 
-    /// Whether `machine` has joined for a split, and its new group has not started yet.
-    pub fn is_learner(&self, machine: &Machine) -> bool {
-        machine.cohort > 0 && !self.entries.splits.has_forked(machine.number)
+    /// Whether `machine` is one of a split's learners, and their new Raft group has not started yet.
+    pub fn is_split_learner(&self, machine: &Machine) -> bool {
+        machine.cohort > 0 && !self.entry_tracker.splits.is_in_fork_entry(machine.number)
     }
 
     pub fn report_violation(&self, reason: String) {
@@ -225,7 +233,7 @@ impl Cluster {
     /// `is_fenced`.
     fn is_expected_fencing(&self, machine: &Machine, reason: &str) -> bool {
         let is_aborted =
-            self.entries.splits.abort_count(machine.number) > machine.aborts_seen.get();
+            self.entry_tracker.splits.aborted_split_count(machine.number) > machine.split_aborts_at_last_wipe.get();
         // A learner of an aborted split may learn of the next attempt before it learns of the abort.
         let is_expected = reason.contains("was aborted") && is_aborted
             || reason.contains("without this node") && (is_aborted || machine.is_superseded.get());
@@ -234,12 +242,12 @@ impl Cluster {
     }
 
     fn config(&self, machine: &Machine) -> Config {
-        let all: Vec<String> = (1..=self.setup.bootstrap_nodes()).map(address).collect();
+        let all: Vec<String> = (1..=self.setup.bootstrap_node_count()).map(address).collect();
         let mut line = format!(
             "--dir /nowhere --port 7000 --bind 10.0.0.{} --cluster-secret known --durability {}",
             machine.number, self.setup.durability
         );
-        if self.setup.reads_by_lease {
+        if self.setup.uses_lease_reads {
             line += " --read-lease yes";
         }
         if self.setup.is_memory_full {
@@ -252,17 +260,17 @@ impl Cluster {
             line += " --witness yes";
         }
         if self.setup.has_zones {
-            let is_large = machine.number <= self.setup.bootstrap_nodes() / 2 + 1;
+            let is_large = machine.number <= self.setup.bootstrap_node_count() / 2 + 1;
             line += if is_large {
                 " --zone large"
             } else {
                 " --zone small"
             };
         }
-        if let Some(options) = &*machine.options.borrow() {
-            line += options;
+        if let Some(option_overrides) = &*machine.option_overrides.borrow() {
+            line += option_overrides;
         } else if machine.cohort > 0 {
-            let parent = self.cohort(self.setup.splits[machine.cohort - 1]);
+            let parent = self.cohort(self.setup.split_parent_cohorts[machine.cohort - 1]);
             let members: Vec<String> = parent.iter().map(|member| address(member.number)).collect();
             line += &format!(" --join {} --join-as learner", members.join(","));
         } else if machine.should_join.get() {
@@ -300,7 +308,7 @@ impl Cluster {
             match Running::start(config, layout, disks, |core| core_connections[core].clone()).await
             {
                 Ok(running) if machine.start_count.get() == start => {
-                    *machine.running.borrow_mut() = Some(Rc::new(running));
+                    *machine.running_node.borrow_mut() = Some(Rc::new(running));
                 }
                 Ok(_) => {}
                 Err(error) if cluster.is_expected_fencing(&machine, &error.to_string()) => {}
@@ -317,8 +325,8 @@ impl Cluster {
     /// The recovery failed, or its process was killed.
     pub async fn recover(&self, machine: &Rc<Machine>, recovery: Recovery) -> Result<(), String> {
         assert!(machine.process.get().is_none());
-        self.entries.is_recovering.set(true);
-        // Invalidates existing sessions.
+        self.entry_tracker.is_recovering.set(true);
+        // A new start count invalidates the existing client sessions.
         machine.start_count.set(machine.start_count.get() + 1);
         let (sender, outcome) = oneshot::channel();
         let (config, survivor) = (self.config(machine), machine.clone());
@@ -350,17 +358,17 @@ impl Cluster {
         }
     }
 
-    /// Simulates a power failure.
+    /// Simulates a power failure: kills the node, and may lose the machine's unsynced writes.
     pub fn crash(&self, machine: &Machine) {
         if self.end_process(machine, true) {
             machine.is_powered_off.set(true);
         }
         machine.disk.on_power_loss();
         machine.meta.crash();
-        if self.setup.is_durable() && machine.disk.may_have_lost() {
+        if self.setup.is_durable() && machine.disk.may_have_lost_acked_entries() {
             let number = machine.number;
             self.report_violation(format!(
-                "node {number} acknowledged an unsynced entry, though no client wrote below high"
+                "node {number} acknowledged an unsynced entry, though all writes had durability high or all"
             ));
         }
     }
@@ -372,12 +380,14 @@ impl Cluster {
         }
     }
 
+    /// Kills the machine's process, and returns whether there was one. If `silently`, its sockets are not closed, as in
+    /// a power failure.
     fn end_process(&self, machine: &Machine, silently: bool) -> bool {
         self.check_invariants(machine);
         let Some(process) = machine.process.take() else {
             return false;
         };
-        let running = machine.running.take();
+        let running = machine.running_node.take();
         let core_connections = machine.connections.take();
         sim::kill(process, silently);
         drop((running, core_connections));
@@ -400,7 +410,7 @@ impl Cluster {
 
     /// Reports a violation if the machine's node has failed or breaks an invariant.
     pub fn check_invariants(&self, machine: &Machine) {
-        let Some(running) = machine.running() else {
+        let Some(running) = machine.running_node() else {
             return;
         };
         if running
@@ -408,14 +418,14 @@ impl Cluster {
             .is_some_and(|reason| self.is_expected_fencing(machine, &reason))
         {
             // A real node would exit now, so end its process.
-            drop(machine.running.take());
+            drop(machine.running_node.take());
             return self.kill(machine);
         }
-        machine.group.update(|seen| seen.max(running.group_id()));
+        machine.group_id.update(|seen| seen.max(running.group_id()));
         let failure = running.state().failure;
         let failure = failure.filter(|_| !machine.disk.has_failed());
-        let disks = durability::check_disks(self, machine).err();
-        let disks = disks.filter(|_| self.setup.checks_disks);
+        let disks = durability::check_disk_invariants(self, machine).err();
+        let disks = disks.filter(|_| self.setup.checks_acks_against_disks);
         if let Some(reason) = running.fault().or(failure).or(disks) {
             self.report_violation(format!("node {}: {reason}", machine.number));
         }
@@ -428,19 +438,19 @@ impl Machine {
         let log_write_done = Rc::new(Cell::new(false));
         Disks {
             log: DiskLog::open(&self.disk, log_write_done.clone()),
-            may_have_lost_entries: self.disk.may_have_lost(),
+            may_have_lost_entries: self.disk.may_have_lost_acked_entries(),
             meta: self.meta.clone(),
             checkpoint_db: self.checkpoint_db.borrow().clone(),
             log_write_done,
         }
     }
 
-    /// The last entry on the machine's disks.
+    /// The position of the last log entry on the machine's disks, in its log or its checkpoint.
     pub fn last_position(&self) -> Option<Position> {
         self.disk.last_position().max(self.checkpoint_position())
     }
 
-    /// The last entry that would survive a power failure.
+    /// The position of the last log entry that would survive a power failure.
     pub fn last_synced_position(&self) -> Option<Position> {
         self.disk
             .last_synced_position()
@@ -456,15 +466,17 @@ impl Machine {
         })
     }
 
-    /// Whether the machine's log or checkpoint has the entry. For `synced`, see [`Disk::has_entry`].
+    /// Whether the log entry at `position` is in the machine's log or covered by its checkpoint. If `synced` is set, an
+    /// entry that is only in the page cache does not count.
     pub fn has_entry(&self, position: Position, synced: bool) -> bool {
-        let covers = |end: Position| self.disk.entries.is_covered(position, end);
+        let covers = |end: Position| self.disk.entry_tracker.is_covered_by_checkpoint(position, end);
         self.disk.has_entry(position, synced)
             || self.checkpoint_position().is_some_and(covers)
             || self.wiped_checkpoint.get().is_some_and(covers)
     }
 
-    /// The index of the newest checkpoint, unless it was received from another node.
+    /// The log index of the newest checkpoint, unless that checkpoint may be ahead of the log, for example because it
+    /// was received from another node.
     pub fn local_checkpoint_index(&self) -> Option<u64> {
         let newest = Store::with_database(self.checkpoint_db.borrow().clone()).newest()?;
         (!newest.is_ahead_of_log).then_some(newest.origin.index)
@@ -483,30 +495,31 @@ impl Machine {
         self.process.get().is_some()
     }
 
-    pub fn running(&self) -> Option<Rc<Running>> {
-        self.running.borrow().clone()
+    pub fn running_node(&self) -> Option<Rc<Running>> {
+        self.running_node.borrow().clone()
     }
 
     /// The node's Raft id, or 0 while the node is down.
     pub fn node_id(&self) -> u64 {
-        self.running().map_or(0, |running| running.state().node_id)
+        self.running_node().map_or(0, |running| running.state().node_id)
     }
 
     pub fn is_leader(&self) -> bool {
-        let running = self.running();
+        let running = self.running_node();
         running.is_some_and(|running| running.state().role == Role::Leader)
     }
 
-    /// Whether the node runs and may vote, which implies that it has lost no acknowledged entry.
+    /// Whether the node is running and is allowed to vote. A node that may have lost acknowledged entries is not
+    /// allowed to.
     pub fn is_healthy_voter(&self) -> bool {
-        self.running().is_some_and(|running| {
+        self.running_node().is_some_and(|running| {
             let state = running.state();
             state.is_voting && state.voters.iter().any(|voter| voter.id == self.node_id())
         })
     }
 
     /// Connects to a random core. Returns `None` if the node is down or serves no clients.
-    pub fn connect(self: &Rc<Self>) -> Option<Session> {
+    pub fn connect(self: &Rc<Self>) -> Option<ClientSession> {
         self.process
             .get()
             .filter(|_| !self.is_witness && !self.is_fenced.get() && !self.is_restoring.get())?;
@@ -517,7 +530,7 @@ impl Machine {
         let core = sim::below(core_connections.len() as u64) as usize;
         let connections = core_connections.get(core)?.clone();
         let id = connections.borrow_mut().connect();
-        Some(Session {
+        Some(ClientSession {
             machine: self.clone(),
             start_count: self.start_count.get(),
             core,
@@ -527,8 +540,8 @@ impl Machine {
     }
 }
 
-/// A client's connection to a process.
-pub struct Session {
+/// A client's connection to one core of a simulated server process.
+pub struct ClientSession {
     pub machine: Rc<Machine>,
     start_count: u64,
     core: usize,
@@ -536,7 +549,7 @@ pub struct Session {
     id: u64,
 }
 
-impl Drop for Session {
+impl Drop for ClientSession {
     fn drop(&mut self) {
         if let Some(connections) = self.connections.upgrade() {
             connections.borrow_mut().close(self.id);
@@ -544,7 +557,7 @@ impl Drop for Session {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Whether the process that accepted this connection still runs.
     pub fn is_alive(&self) -> bool {
         self.machine.is_up()
@@ -556,7 +569,7 @@ impl Session {
     ///
     /// # Errors
     /// The connection was closed, or the timeout passed.
-    pub async fn request_all(
+    pub async fn send_and_await_last_reply(
         &self,
         requests: &[String],
         timeout: Duration,
@@ -573,14 +586,15 @@ impl Session {
         let send = |request: &String| connections.borrow_mut().send(self.id, request);
         let replies = requests.iter().map(send).collect();
         if self.machine.start_count.get() == self.start_count
-            && let Some(running) = self.machine.running()
+            && let Some(running) = self.machine.running_node()
         {
             running.wake(self.core);
         }
         replies
     }
 
-    /// The next unsolicited message, such as a subscriber gets. Messages that arrived before this call are dropped.
+    /// A receiver for the next unsolicited message, such as a Pub/Sub message. Messages that arrived before this call
+    /// are dropped.
     pub fn next_message(&self) -> oneshot::Receiver<Reply> {
         let connections = self.connections.upgrade();
         connections.map_or(oneshot::channel().1, |connections| {
@@ -588,7 +602,7 @@ impl Session {
         })
     }
 
-    /// Waits for one of the replies to [`Session::send`].
+    /// Waits for one of the replies to [`ClientSession::send`].
     ///
     /// # Errors
     /// The connection was closed, or the timeout passed.
@@ -598,7 +612,7 @@ impl Session {
         timeout: Duration,
     ) -> Result<Reply, String> {
         let closed = || "the connection was closed".to_string();
-        // The timeout restarts if the process was suspended meanwhile.
+        // The timeout restarts if the server's process was suspended in the meantime.
         let timer = std::pin::pin!(async {
             let mut pauses = None;
             while pauses.replace(self.machine.pause_count.get()) != pauses {

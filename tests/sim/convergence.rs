@@ -1,4 +1,5 @@
-//! The end of a run: once all faults are healed, the cluster must converge and serve.
+//! The final phase of a simulation: once all faults are healed, the nodes must converge on the same data and serve
+//! clients.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -9,12 +10,12 @@ use std::time::{Duration, Instant};
 use quorate::data::value::Digest;
 use quorate::rt;
 
-use crate::cluster::{Cluster, Machine, Session};
+use crate::cluster::{Cluster, Machine, ClientSession};
 use crate::history::EventKind;
 use crate::nemesis;
 use crate::outages;
 use crate::pipelines;
-use crate::record::Generations;
+use crate::record::KeyGenerations;
 use crate::splitting;
 use crate::workload::{RequestError, Worker};
 
@@ -28,22 +29,22 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// Nodes diverge, do not converge in time, or have violated an invariant.
-pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String, String> {
-    nemesis::heal_all(cluster);
+pub async fn heal_and_converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String, String> {
+    nemesis::reset_all_links(cluster);
     for machine in &cluster.machines {
         machine.disk.sync_us_max.set(2000);
         machine.disk.is_stalled.set(false);
-        outages::end_all(machine);
+        outages::end_outages(machine);
     }
     let (mut groups, mut complete) = (BTreeMap::new(), Ok(()));
     let started = Instant::now();
     while started.elapsed() < CONVERGE_TIMEOUT {
         rt::sleep(RETRY_INTERVAL).await;
-        start_all(cluster)?;
-        let digest = |one: &Rc<Machine>| one.running()?.digest();
+        restart_stopped_nodes(cluster)?;
+        let digest = |one: &Rc<Machine>| one.running_node()?.digest();
         groups.clear();
         for machine in cluster.data_machines() {
-            let digests: &mut Vec<_> = groups.entry(machine.group.get()).or_default();
+            let digests: &mut Vec<_> = groups.entry(machine.group_id.get()).or_default();
             digests.push(digest(machine));
         }
         let witnesses = cluster.machines.iter().filter(|one| one.is_witness);
@@ -52,8 +53,8 @@ pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<Stri
                 return Err(format!("a witness has keys: {witness:?}"));
             }
         }
-        if cluster.setup.is_partitioned() {
-            complete = splitting::check_complete(cluster);
+        if cluster.setup.has_multiple_groups() {
+            complete = splitting::check_splits_complete(cluster);
         }
         let is_caught_up = |digests: &Vec<Option<(u64, Digest)>>| {
             let index = |one: &Option<(u64, _)>| one.as_ref().map_or(0, |one| one.0);
@@ -73,13 +74,13 @@ pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<Stri
         return Ok(sum.to_string());
     }
     Err(format!(
-        "no agreement {CONVERGE_TIMEOUT:?} after all was healed, {} clients wait: {complete:?} {groups:?}\n{}",
+        "no agreement {CONVERGE_TIMEOUT:?} after all faults were healed, {} clients are still running: {complete:?} {groups:?}\n{}",
         clients.get(),
-        format_states(cluster)
+        format_node_states(cluster)
     ))
 }
 
-fn start_all(cluster: &Rc<Cluster>) -> Result<(), String> {
+fn restart_stopped_nodes(cluster: &Rc<Cluster>) -> Result<(), String> {
     for machine in &cluster.machines {
         cluster.check_invariants(machine);
         if machine.disk.is_broken.replace(false) {
@@ -94,9 +95,9 @@ fn start_all(cluster: &Rc<Cluster>) -> Result<(), String> {
 }
 
 /// The state of every node, one per line.
-fn format_states(cluster: &Cluster) -> String {
+fn format_node_states(cluster: &Cluster) -> String {
     let state = |machine: &Rc<Machine>| {
-        let state = machine.running().map(|running| running.state());
+        let state = machine.running_node().map(|running| running.state());
         format!("{}: {state:?}", machine.number)
     };
     let states: Vec<String> = cluster.machines.iter().map(state).collect();
@@ -107,38 +108,39 @@ fn format_states(cluster: &Cluster) -> String {
 #[derive(Debug, Clone, Copy)]
 enum FinalRequest {
     Write,
-    Register(u64),
-    List(u64),
-    Strings(u64),
-    Queue(u64),
-    Pipelined(u64),
+    ReadRegister(u64),
+    ReadList(u64),
+    ReadStrings(u64),
+    ReadQueue(u64),
+    ReadPipelined(u64),
 }
 
 impl FinalRequest {
-    /// One write, then a read of every key that was ever in use.
-    fn all(generations: Generations, has_pipelines: bool) -> impl Iterator<Item = FinalRequest> {
-        let registers = (0..=generations.registers).flat_map(Generations::keys);
-        let lists = (0..=generations.lists).flat_map(Generations::keys);
+    /// One write, then a read of every key that the workload has used. The workload moves to a fresh set (generation)
+    /// of keys at intervals; `generations` has the latest of each kind.
+    fn all(generations: KeyGenerations, has_pipelines: bool) -> impl Iterator<Item = FinalRequest> {
+        let registers = (0..=generations.registers).flat_map(KeyGenerations::keys);
+        let lists = (0..=generations.lists).flat_map(KeyGenerations::keys);
         let texts = 0..=generations.strings;
-        let queues = (0..=generations.queues).flat_map(Generations::keys);
+        let queues = (0..=generations.queues).flat_map(KeyGenerations::keys);
         let reads = registers
-            .map(FinalRequest::Register)
-            .chain(lists.map(FinalRequest::List));
-        let reads = reads.chain(texts.map(FinalRequest::Strings));
-        let reads = reads.chain(queues.map(FinalRequest::Queue));
-        let pipelined = (0..pipelines::KEYS).filter(move |_| has_pipelines);
-        let reads = pipelined.map(FinalRequest::Pipelined).chain(reads);
+            .map(FinalRequest::ReadRegister)
+            .chain(lists.map(FinalRequest::ReadList));
+        let reads = reads.chain(texts.map(FinalRequest::ReadStrings));
+        let reads = reads.chain(queues.map(FinalRequest::ReadQueue));
+        let pipelined = (0..pipelines::KEY_COUNT).filter(move |_| has_pipelines);
+        let reads = pipelined.map(FinalRequest::ReadPipelined).chain(reads);
         std::iter::once(FinalRequest::Write).chain(reads)
     }
 
-    async fn send(self, worker: &Worker, session: &Session) -> Result<(), RequestError> {
+    async fn send(self, worker: &Worker, session: &ClientSession) -> Result<(), RequestError> {
         match self {
             FinalRequest::Write => worker.final_write(session).await,
-            FinalRequest::Register(key) => worker.read_register(session, key).await,
-            FinalRequest::List(key) => worker.read_list(session, key).await,
-            FinalRequest::Strings(generation) => worker.read_strings(session, generation).await,
-            FinalRequest::Queue(key) => worker.read_queue(session, key).await,
-            FinalRequest::Pipelined(key) => worker.read_pipelined(session, key).await,
+            FinalRequest::ReadRegister(key) => worker.read_register(session, key).await,
+            FinalRequest::ReadList(key) => worker.read_list(session, key).await,
+            FinalRequest::ReadStrings(generation) => worker.read_strings(session, generation).await,
+            FinalRequest::ReadQueue(key) => worker.read_queue(session, key).await,
+            FinalRequest::ReadPipelined(key) => worker.read_pipelined(session, key).await,
         }
     }
 }
@@ -147,26 +149,27 @@ impl fmt::Display for FinalRequest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FinalRequest::Write => write!(out, "a write"),
-            FinalRequest::Register(key) => write!(out, "a read of k{key}"),
-            FinalRequest::List(key) => write!(out, "a read of l{key}"),
-            FinalRequest::Strings(generation) => {
+            FinalRequest::ReadRegister(key) => write!(out, "a read of k{key}"),
+            FinalRequest::ReadList(key) => write!(out, "a read of l{key}"),
+            FinalRequest::ReadStrings(generation) => {
                 write!(out, "a read of strings, generation {generation}")
             }
-            FinalRequest::Queue(key) => write!(out, "a read of q{key}"),
-            FinalRequest::Pipelined(key) => write!(out, "a read of p{key}"),
+            FinalRequest::ReadQueue(key) => write!(out, "a read of q{key}"),
+            FinalRequest::ReadPipelined(key) => write!(out, "a read of p{key}"),
         }
     }
 }
 
-/// Sends the final requests to every node, each through its own worker. If the cluster did not converge, or once a node
-/// has failed to serve, requests are not retried; the history checkers still use the replies.
+/// Sends the final requests to every data node, each through its own client. If the cluster did not converge, or once a
+/// node has failed to serve, requests are still sent but not retried, because the history checkers can use their
+/// replies.
 ///
 /// # Errors
 /// The cluster did not converge, or a request did not succeed in time.
-pub async fn check_service(
+pub async fn check_all_nodes_serve(
     cluster: &Rc<Cluster>,
     worker: impl Fn(u64) -> Worker,
-    generations: Generations,
+    generations: KeyGenerations,
     converged: Result<(), String>,
 ) -> Result<(), String> {
     let mut served = converged;
@@ -183,21 +186,21 @@ pub async fn check_service(
 async fn check_machine_serves(
     machine: &Rc<Machine>,
     mut worker: Worker,
-    generations: Generations,
+    generations: KeyGenerations,
     retries: bool,
 ) -> Result<(), String> {
     let cluster = worker.cluster.clone();
     let started = Instant::now();
     let mut session = machine.connect();
-    for request in FinalRequest::all(generations, cluster.setup.is_partitioned()) {
-        let mut reason = "no node runs there".to_string();
+    for request in FinalRequest::all(generations, cluster.setup.has_multiple_groups()) {
+        let mut reason = "the node is down".to_string();
         loop {
             if let Some(open) = &session {
                 let Err(error) = request.send(&worker, open).await else {
                     break;
                 };
                 if error.kind == EventKind::Info {
-                    worker.take_new_id();
+                    worker.switch_to_new_client_id();
                 }
                 reason = error.reason;
             }
@@ -205,11 +208,11 @@ async fn check_machine_serves(
                 let number = machine.number;
                 return Err(format!(
                     "node {number} does not serve within {CONVERGE_TIMEOUT:?}: {request}: {reason}\n{}",
-                    format_states(&cluster)
+                    format_node_states(&cluster)
                 ));
             }
             rt::sleep(RETRY_INTERVAL).await;
-            start_all(&cluster)?;
+            restart_stopped_nodes(&cluster)?;
             session = machine.connect();
         }
     }

@@ -1,9 +1,10 @@
-//! Simulation runs in which a cluster is split into three Raft groups, and then one group loses its quorum or all its
-//! disks and is recovered by force. A cohort is the three machines of one group, numbered in the order of joining.
+//! Simulations in which a cluster is split into three Raft groups, and then one group loses its quorum or all its
+//! disks. A forced recovery then rebuilds that group from a single node. A cohort is the three machines of one group;
+//! cohorts are numbered from 0 in the order in which they join.
 //!
-//! Acknowledged writes may be lost, so no history is checked. The checks are instead that a slot has one owner at every
-//! acknowledgement, that nodes excluded by the recovery stop, and that in the end all groups serve and have the same
-//! ACL users.
+//! Acknowledged writes may be lost, so the client history is not checked. The checks are instead that a hash slot has
+//! only one owning group whenever a write is acknowledged, that nodes excluded by the recovery stop, and that in the
+//! end all groups serve clients and have the same ACL users.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,30 +17,30 @@ use quorate::base::slot::SlotRange;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
-use crate::cluster::{Cluster, Machine, Setup, address};
+use crate::cluster::{Cluster, Machine, ClusterSetup, address};
 use crate::durability;
 use crate::global_clients::GlobalClients;
-use crate::nemesis::{heal_cuts, isolate, restart_later, sleep_random_ms};
+use crate::nemesis::{heal_partitions, isolate, restart_later, sleep_random_ms};
 use crate::record::History;
-use crate::run::{Outcome, Plan};
-use crate::seeds::{env_number, run_all};
-use crate::splitting::Splitter;
+use crate::run::{RunStats, Plan};
+use crate::seeds::{env_number, run_seeds_in_parallel};
+use crate::splitting::SplitDriver;
 use crate::workload::Worker;
 
 /// The number of seeds in a default test run.
-const SEEDS: u64 = 8;
+const DEFAULT_SEED_COUNT: u64 = 8;
 
-/// Virtual time allowed for any step that needs no operator.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// Virtual time allowed for each wait, such as for a split to complete or for a group to become stable.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy)]
 pub struct Disaster {
     /// The cohort whose group fails: 0 or 1.
-    cohort: usize,
-    /// One voter survives. It is killed once this many splits are complete, and so misses the later ones. `None` if all
-    /// disks are lost.
+    failed_cohort: usize,
+    /// `Some(n)`: one voter keeps its disk. It is killed once `n` splits are complete, and so misses the later ones.
+    /// `None`: all the group's disks are lost.
     splits_seen_by_survivor: Option<usize>,
-    /// The other voters come back with their data after the recovery.
+    /// The group's other two voters restart with their old data after the recovery.
     old_voters_return: bool,
     /// The last cohort is down during the recovery.
     has_offline_cohort: bool,
@@ -50,10 +51,10 @@ pub fn plan(seed: u64) -> Plan {
     let bit = |at: u64| (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (40 + at)) & 1 == 1;
     let cohort = (seed / 4 % 2) as usize;
     plan.setup.nodes = 9;
-    plan.setup.splits = if bit(0) { &[0, 0] } else { &[0, 1] };
-    (plan.setup.cores, plan.setup.reads_by_lease) = (if bit(1) { 3 } else { 1 }, bit(2));
+    plan.setup.split_parent_cohorts = if bit(0) { &[0, 0] } else { &[0, 1] };
+    (plan.setup.cores, plan.setup.uses_lease_reads) = (if bit(1) { 3 } else { 1 }, bit(2));
     plan.disaster = Some(Disaster {
-        cohort,
+        failed_cohort: cohort,
         splits_seen_by_survivor: [Some(0), Some(1), Some(2), None][seed as usize % 4]
             .map(|seen| seen.max(cohort)),
         old_voters_return: bit(3),
@@ -77,7 +78,7 @@ async fn wait_until(
             return Err(reason);
         }
         match check() {
-            Err(reason) if started.elapsed() > TIMEOUT => return Err(reason),
+            Err(reason) if started.elapsed() > WAIT_TIMEOUT => return Err(reason),
             Err(_) => sleep_random_ms(20, 80).await,
             Ok(()) => return Ok(()),
         }
@@ -93,14 +94,14 @@ async fn run_for(cluster: &Cluster, seconds: u64) -> Result<(), String> {
     .await
 }
 
-/// The slots that a cohort owns. Fails unless its running nodes agree on them, hold no keys of other slots, and see
-/// three voters with a quorum.
-fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String> {
+/// The hash slots that a cohort's group owns. Fails unless its running nodes agree on the slots, hold no keys of other
+/// slots, and report three voters and a quorum.
+fn stable_slots_of_cohort(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String> {
     let mut all = Vec::new();
     for running in cluster
         .cohort(cohort)
         .iter()
-        .filter_map(|machine| machine.running())
+        .filter_map(|machine| machine.running_node())
     {
         let state = running.state();
         if !state.has_quorum || state.voters.len() != 3 || state.members.len() != 3 {
@@ -115,6 +116,7 @@ fn converged_slots(cluster: &Cluster, cohort: usize) -> Result<SlotRange, String
     }
 }
 
+/// Keeps writing unique values (markers), whose acknowledgements are checked for slot ownership.
 async fn write_markers(worker: Worker) {
     while !worker.stop.get() {
         if let Some(session) = worker.cluster.machine(worker.home_machine).connect() {
@@ -129,9 +131,9 @@ impl Disaster {
     ///
     /// # Errors
     /// The check that failed.
-    pub async fn run(self, setup: Setup, history: Rc<History>) -> Result<Outcome, String> {
+    pub async fn run(self, setup: ClusterSetup, history: Rc<History>) -> Result<RunStats, String> {
         let (cluster, stop) = (Cluster::new(setup), Rc::new(Cell::new(false)));
-        cluster.entries.allows_data_loss.set(true);
+        cluster.entry_tracker.allows_data_loss.set(true);
         durability::install_checks(&cluster);
         cluster
             .machines
@@ -152,7 +154,7 @@ impl Disaster {
                 .iter()
                 .map(|machine| write_markers(worker(machine.number))),
         );
-        let splitter = Rc::new(Splitter {
+        let splitter = Rc::new(SplitDriver {
             cluster: cluster.clone(),
             faults: Vec::new(),
             stop: stop.clone(),
@@ -168,31 +170,31 @@ impl Disaster {
         join(scenario, join(writers, global_clients.clone().run()))
             .await
             .0?;
-        global_clients.check().await?;
+        global_clients.check_convergence().await?;
         cluster.violation.take().map_or(Ok(()), Err)?;
-        Ok(Outcome {
+        Ok(RunStats {
             steps: sim::steps(),
-            virtual_ms: History::now() / 1_000_000,
-            requests: history.counts.get(),
+            virtual_ms: History::now_ns() / 1_000_000,
+            requests: history.request_counts.get(),
             digest: String::new(),
-            elections: 0,
-            scenarios: 1,
-            splits: 2,
-            aborts: 0,
+            highest_term: 0,
+            completed_scenarios: 1,
+            completed_splits: 2,
+            aborted_splits: 0,
         })
     }
 
-    async fn run_scenario(self, splitter: &Rc<Splitter>) -> Result<(), String> {
+    async fn run_scenario(self, splitter: &Rc<SplitDriver>) -> Result<(), String> {
         let cluster = &splitter.cluster;
         let all = || {
             (0..3)
-                .map(|cohort| converged_slots(cluster, cohort))
+                .map(|cohort| stable_slots_of_cohort(cluster, cohort))
                 .collect::<Result<Vec<_>, _>>()
         };
-        let victims = cluster.cohort(self.cohort);
+        let victims = cluster.cohort(self.failed_cohort);
         for seen in 0..3 {
             wait_until(cluster, || {
-                (0..=seen).try_for_each(|cohort| converged_slots(cluster, cohort).map(drop))
+                (0..=seen).try_for_each(|cohort| stable_slots_of_cohort(cluster, cohort).map(drop))
             })
             .await?;
             run_for(cluster, 1).await?;
@@ -201,8 +203,8 @@ impl Disaster {
             }
             if seen < 2 {
                 let split =
-                    rt::net::with_timeout(TIMEOUT, splitter.clone().run_operator(seen + 1)).await;
-                split.ok_or("a split does not end")?;
+                    rt::net::with_timeout(WAIT_TIMEOUT, splitter.clone().run_operator(seen + 1)).await;
+                split.ok_or("a split did not complete in time")?;
             }
         }
         // Gives all groups time to learn of each other and to acknowledge some writes.
@@ -210,7 +212,7 @@ impl Disaster {
         let before = all()?;
         self.fail_and_recover(splitter, &victims, &before).await?;
         wait_until(cluster, || all().map(drop)).await?;
-        splitter.global_clients.may_lose_users.set(false);
+        splitter.global_clients.may_lose_user_changes.set(false);
         run_for(cluster, 3).await?;
         match all()? {
             after if after == before => Ok(()),
@@ -223,7 +225,7 @@ impl Disaster {
     /// Injects the disaster, then recovers as an operator would.
     async fn fail_and_recover(
         self,
-        splitter: &Splitter,
+        splitter: &SplitDriver,
         victims: &[Rc<Machine>],
         slots: &[SlotRange],
     ) -> Result<(), String> {
@@ -239,12 +241,12 @@ impl Disaster {
             .down
             .extend(offline.first().map(|_| slots[2].start));
         victims.iter().for_each(|one| cluster.kill(one));
-        if self.has_offline_cohort && self.cohort == 0 {
-            // A user change may have reached only the offline cohort.
-            splitter.global_clients.allow_user_loss();
+        if self.has_offline_cohort && self.failed_cohort == 0 {
+            // A change of ACL users may have reached only the offline cohort.
+            splitter.global_clients.allow_loss_of_user_changes();
         }
         if self.splits_seen_by_survivor.is_none() {
-            recovery.as_group = Some(slots[self.cohort].start);
+            recovery.as_group = Some(slots[self.failed_cohort].start);
             self.lose_all_disks(cluster, victims).await?;
         }
         cluster.recover(first, recovery).await?;
@@ -270,15 +272,15 @@ impl Disaster {
         for machine in &victims[1..] {
             cluster.wipe(machine);
             machine
-                .options
+                .option_overrides
                 .replace(Some(format!(" --join {}", address(first.number))));
             restart_later(cluster, machine, 500);
         }
         run_for(cluster, 1).await
     }
 
-    /// Wipes the group and checks that its empty nodes do not become members. Then prepares the first node as
-    /// `quorate restore` would.
+    /// Wipes the disks of all `victims`, and checks that their empty nodes do not become members when restarted. Then
+    /// prepares the first node as `quorate restore` would.
     async fn lose_all_disks(
         self,
         cluster: &Rc<Cluster>,
@@ -292,7 +294,7 @@ impl Disaster {
         }
         run_for(cluster, 3).await?;
         if let Some(one) = victims.iter().find(|one| {
-            one.running()
+            one.running_node()
                 .is_some_and(|it| !it.state().members.is_empty())
         }) {
             return Err(format!("the empty node {} has become a member", one.number));
@@ -300,15 +302,15 @@ impl Disaster {
         victims.iter().for_each(|one| cluster.wipe(one));
         let first = &victims[0];
         first.is_restoring.set(true);
-        first.options.replace(Some(String::new()));
+        first.option_overrides.replace(Some(String::new()));
         isolate(cluster, first.number);
         restart_later(cluster, first, 100);
         run_for(cluster, 1).await?;
         cluster.kill(first);
-        heal_cuts(cluster);
-        let live_node = &cluster.cohort(1 - self.cohort)[0];
+        heal_partitions(cluster);
+        let live_node = &cluster.cohort(1 - self.failed_cohort)[0];
         first
-            .options
+            .option_overrides
             .replace(Some(format!(" --join {}", address(live_node.number))));
         Ok(())
     }
@@ -316,8 +318,8 @@ impl Disaster {
 
 #[test]
 fn disaster_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", SEEDS);
-    let (_, requests) = run_all(0..seeds, u64::MAX, plan, Ok);
+    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, Ok);
     assert!(
         requests.acknowledged > 500 * seeds,
         "too little load: {requests:?}"
@@ -328,7 +330,7 @@ fn disaster_seeds_pass() {
 #[ignore = "runs for a quarter of QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
 fn disasters_at_length() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
-    run_all(
+    run_seeds_in_parallel(
         first..u64::MAX,
         env_number("QUORATE_SIM_STEPS", 20_000_000) / 4,
         plan,
@@ -337,7 +339,7 @@ fn disasters_at_length() {
 }
 
 #[test]
-fn finds_a_forced_recovery_that_does_not_query_the_other_groups() {
+fn checkers_detect_a_forced_recovery_that_does_not_query_the_other_groups() {
     let mut plan = plan(0);
     plan.bug = Some(Bug::RecoverWithoutSurvey);
     let reason = plan.run().unwrap_err();

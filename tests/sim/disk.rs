@@ -1,4 +1,5 @@
-//! A model of the log on disk: the guarantees of `log::Log`, and what survives a crash.
+//! A simulated disk for the Raft log. It implements the guarantees of the `Log` trait, and models what survives a
+//! killed process or a power failure.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,7 +27,7 @@ struct LogContent {
 }
 
 #[derive(Clone)]
-enum Change {
+enum LogChange {
     Append(Vec<Record>),
     Truncate(Option<Position>),
     Purge(Position),
@@ -38,9 +39,9 @@ impl LogContent {
         last.or(self.purged)
     }
 
-    fn apply(&mut self, change: &Change) {
+    fn apply(&mut self, change: &LogChange) {
         match change {
-            Change::Append(records) => {
+            LogChange::Append(records) => {
                 for record in records {
                     if let Some(last) = self.last() {
                         assert_eq!(record.position.index, last.index + 1, "a hole in the log");
@@ -48,11 +49,11 @@ impl LogContent {
                     self.records.push_back(record.clone());
                 }
             }
-            Change::Truncate(last) => {
+            LogChange::Truncate(last) => {
                 let keep = last.map_or(0, |last| last.index + 1);
                 self.records.retain(|record| record.position.index < keep);
             }
-            Change::Purge(through) => {
+            LogChange::Purge(through) => {
                 if self.purged.is_none_or(|old| old.index < through.index) {
                     self.purged = Some(*through);
                     let is_retained = |record: &Record| record.position.index > through.index;
@@ -65,7 +66,7 @@ impl LogContent {
 
 /// A log change that is not durable yet.
 struct UnsyncedChange {
-    change: Change,
+    change: LogChange,
     /// The change is in the page cache, so only a power failure can lose it.
     is_in_page_cache: bool,
 }
@@ -73,13 +74,14 @@ struct UnsyncedChange {
 /// A machine's disk. It outlives processes.
 #[derive(Default)]
 pub struct Disk {
-    durable: RefCell<LogContent>,
-    unsynced: RefCell<VecDeque<UnsyncedChange>>,
-    /// Models the log's shutdown marker file, which records that entries were recently acknowledged without a sync.
+    durable_content: RefCell<LogContent>,
+    unsynced_changes: RefCell<VecDeque<UnsyncedChange>>,
+    /// Whether entries were recently acknowledged without a sync. The real log records this in its shutdown marker
+    /// file, so that it can detect a possible loss after a power failure.
     has_unsynced_acks: Cell<bool>,
-    /// Acknowledged records may have been lost, and no process has persisted that fact yet.
-    may_have_lost: Cell<bool>,
-    /// How long a sync takes at most, in us.
+    /// A power failure may have lost acknowledged records, and no process has called `acknowledge_loss` yet.
+    may_have_lost_acked_entries: Cell<bool>,
+    /// The maximum latency of a sync, in microseconds.
     pub sync_us_max: Cell<u64>,
     /// While set, no sync completes.
     pub is_stalled: Cell<bool>,
@@ -87,75 +89,77 @@ pub struct Disk {
     pub is_broken: Cell<bool>,
     /// A write has failed since the last start.
     has_failed: Cell<bool>,
-    /// Entries that were written and not truncated, and whether they were synced. Entries removed by a purge, crash or
-    /// wipe stay here, because their acknowledgements may still be in flight.
-    stored: RefCell<BTreeMap<Position, bool>>,
-    truncated: RefCell<BTreeSet<Position>>,
-    pub entries: Rc<EntryTracker>,
+    /// For each entry that was written and not truncated, whether it was synced. Entries removed by a purge, power
+    /// failure or wipe stay in this map, because their acknowledgements may still be in flight.
+    written_entries: RefCell<BTreeMap<Position, bool>>,
+    truncated_entries: RefCell<BTreeSet<Position>>,
+    pub entry_tracker: Rc<EntryTracker>,
     /// How many written entries a log keeps in memory; older ones are read from disk.
-    cache_entries: usize,
+    cached_entries_max: usize,
 }
 
 impl Disk {
-    pub fn new(entries: Rc<EntryTracker>, cache_entries: usize) -> Rc<Disk> {
+    pub fn new(entry_tracker: Rc<EntryTracker>, cached_entries_max: usize) -> Rc<Disk> {
         let disk = Disk {
-            entries,
-            cache_entries,
+            entry_tracker,
+            cached_entries_max,
             ..Disk::default()
         };
         disk.sync_us_max.set(2000);
         Rc::new(disk)
     }
 
-    /// Whether the entry reached the operating system or, with `synced`, the disk itself.
+    /// Whether the entry has reached the page cache or, if `synced` is set, the disk itself.
     pub fn has_entry(&self, position: Position, synced: bool) -> bool {
-        self.stored.borrow().get(&position) >= Some(&synced)
+        self.written_entries.borrow().get(&position) >= Some(&synced)
     }
 
     /// Whether the entry reached the disk and was truncated later.
-    pub fn has_truncated(&self, position: Position) -> bool {
-        self.truncated.borrow().contains(&position)
+    pub fn has_truncated_entry(&self, position: Position) -> bool {
+        self.truncated_entries.borrow().contains(&position)
     }
 
-    fn track(&self, change: &Change, synced: bool) {
-        let mut stored = self.stored.borrow_mut();
+    /// Updates `written_entries` and `truncated_entries` for a change that has reached the page cache or, if `synced`
+    /// is set, the disk.
+    fn track_written_entries(&self, change: &LogChange, synced: bool) {
+        let mut written_entries = self.written_entries.borrow_mut();
         match change {
-            Change::Append(records) => {
+            LogChange::Append(records) => {
                 for record in records {
-                    *stored.entry(record.position).or_default() |= synced;
+                    *written_entries.entry(record.position).or_default() |= synced;
                 }
             }
-            Change::Truncate(last) => {
+            LogChange::Truncate(last) => {
                 let keep = last.map_or(0, |last| last.index + 1);
-                for record in &self.durable.borrow().records {
+                for record in &self.durable_content.borrow().records {
                     if record.position.index >= keep {
-                        stored.remove(&record.position);
-                        self.truncated.borrow_mut().insert(record.position);
+                        written_entries.remove(&record.position);
+                        self.truncated_entries.borrow_mut().insert(record.position);
                     }
                 }
             }
-            Change::Purge(_) => {}
+            LogChange::Purge(_) => {}
         }
     }
 
-    fn persist(&self, change: &Change) {
-        self.track(change, true);
-        self.durable.borrow_mut().apply(change);
+    fn persist(&self, change: &LogChange) {
+        self.track_written_entries(change, true);
+        self.durable_content.borrow_mut().apply(change);
     }
 
     /// Models a killed process: a random suffix of the changes that had not reached the page cache is lost.
     pub fn on_process_kill(&self) {
-        let unsynced = self.unsynced.take();
-        let written_count = unsynced
+        let unsynced_changes = self.unsynced_changes.take();
+        let written_count = unsynced_changes
             .iter()
             .rposition(|pending| pending.is_in_page_cache);
         let written_count = written_count.map_or(0, |last| last + 1);
-        let kept = written_count + sim::below((unsynced.len() - written_count) as u64 + 1) as usize;
-        let mut changes = Vec::from(unsynced);
+        let kept = written_count + sim::below((unsynced_changes.len() - written_count) as u64 + 1) as usize;
+        let mut changes = Vec::from(unsynced_changes);
         let torn = changes.split_off(kept);
         let mut kept: VecDeque<UnsyncedChange> = changes.into();
         if let Some(UnsyncedChange {
-            change: Change::Append(records),
+            change: LogChange::Append(records),
             ..
         }) = torn.into_iter().next()
         {
@@ -163,7 +167,7 @@ impl Disk {
         }
         kept.iter_mut()
             .for_each(|pending| pending.is_in_page_cache = true);
-        *self.unsynced.borrow_mut() = kept;
+        *self.unsynced_changes.borrow_mut() = kept;
     }
 
     /// The last position that a newly opened log would have.
@@ -173,27 +177,27 @@ impl Disk {
 
     /// The last position that would survive a power failure.
     pub fn last_synced_position(&self) -> Option<Position> {
-        self.durable.borrow().last()
+        self.durable_content.borrow().last()
     }
 
     /// Models a power failure: a random suffix of the unsynced changes is lost.
     pub fn on_power_loss(&self) {
-        let unsynced = self.unsynced.take();
-        let kept = sim::below(unsynced.len() as u64 + 1) as usize;
-        for (index, pending) in unsynced.into_iter().enumerate() {
+        let unsynced_changes = self.unsynced_changes.take();
+        let kept = sim::below(unsynced_changes.len() as u64 + 1) as usize;
+        for (index, pending) in unsynced_changes.into_iter().enumerate() {
             if index < kept {
                 self.persist(&pending.change);
-            } else if let (true, Change::Append(records)) = (index == kept, pending.change) {
+            } else if let (true, LogChange::Append(records)) = (index == kept, pending.change) {
                 self.persist(&torn_append(records).change);
             }
         }
-        self.may_have_lost
-            .set(self.may_have_lost.get() | self.has_unsynced_acks.replace(false));
+        self.may_have_lost_acked_entries
+            .set(self.may_have_lost_acked_entries.get() | self.has_unsynced_acks.replace(false));
     }
 
     /// Whether a newly opened log reports that acknowledged records may be lost.
-    pub fn may_have_lost(&self) -> bool {
-        self.may_have_lost.get()
+    pub fn may_have_lost_acked_entries(&self) -> bool {
+        self.may_have_lost_acked_entries.get()
     }
 
     /// Whether a write has failed since the last start.
@@ -203,15 +207,15 @@ impl Disk {
 
     /// Erases the log.
     pub fn wipe(&self) {
-        self.durable.take();
-        self.unsynced.take();
+        self.durable_content.take();
+        self.unsynced_changes.take();
         self.has_unsynced_acks.set(false);
-        self.may_have_lost.set(false);
+        self.may_have_lost_acked_entries.set(false);
     }
 
     fn content_with_unsynced(&self) -> LogContent {
-        let mut content = self.durable.borrow().clone();
-        for pending in &*self.unsynced.borrow() {
+        let mut content = self.durable_content.borrow().clone();
+        for pending in &*self.unsynced_changes.borrow() {
             content.apply(&pending.change);
         }
         content
@@ -222,28 +226,30 @@ impl Disk {
 fn torn_append(mut records: Vec<Record>) -> UnsyncedChange {
     records.truncate(sim::below(records.len() as u64 + 1) as usize);
     UnsyncedChange {
-        change: Change::Append(records),
+        change: LogChange::Append(records),
         is_in_page_cache: true,
     }
 }
 
 /// The log that one process has open on a [`Disk`].
-pub struct DiskLog(Rc<Inner>);
+pub struct DiskLog(Rc<DiskLogState>);
 
-struct Inner {
+struct DiskLogState {
     disk: Rc<Disk>,
     /// The content that readers see, including unsynced changes.
-    visible: RefCell<LogContent>,
-    /// Callbacks that wait for a given number of changes to be synced.
+    visible_content: RefCell<LogContent>,
+    /// Callbacks that run once `synced_change_count` reaches their `change_count`.
     sync_waiters: RefCell<VecDeque<SyncWaiter>>,
     change_count: Cell<u64>,
-    synced_changes: Cell<u64>,
+    synced_change_count: Cell<u64>,
     synced_index: Cell<u64>,
-    sync_target: Cell<u64>,
+    /// The writer task keeps syncing until `synced_change_count` reaches this count.
+    sync_target_count: Cell<u64>,
     /// The first index that this process appended. Earlier entries count as read from disk, not from the cache.
-    cache_start: Cell<u64>,
+    first_cached_index: Cell<u64>,
     is_full: Cell<bool>,
-    writer: RefCell<Option<Waker>>,
+    writer_waker: RefCell<Option<Waker>>,
+    /// The error of a failed write. Once it is set, all later writes fail with it.
     poison: RefCell<Option<String>>,
     log_write_done: Rc<Cell<bool>>,
 }
@@ -257,23 +263,23 @@ impl DiskLog {
     /// Opens the log on `disk`. `log_write_done` is set whenever a sync completes.
     pub fn open(disk: &Rc<Disk>, log_write_done: Rc<Cell<bool>>) -> Rc<DiskLog> {
         let content = disk.content_with_unsynced();
-        // Recovery makes everything that it finds durable.
-        for pending in disk.unsynced.take() {
+        // Like the real log, opening syncs all records that it finds.
+        for pending in disk.unsynced_changes.take() {
             disk.persist(&pending.change);
         }
         disk.has_unsynced_acks.set(false);
         disk.has_failed.set(false);
-        let inner = Rc::new(Inner {
+        let inner = Rc::new(DiskLogState {
             disk: disk.clone(),
             synced_index: Cell::new(content.last().map_or(0, |last| last.index)),
-            visible: RefCell::new(content),
+            visible_content: RefCell::new(content),
             sync_waiters: RefCell::default(),
             change_count: Cell::new(0),
-            synced_changes: Cell::new(0),
-            sync_target: Cell::new(0),
-            cache_start: Cell::new(u64::MAX),
+            synced_change_count: Cell::new(0),
+            sync_target_count: Cell::new(0),
+            first_cached_index: Cell::new(u64::MAX),
             is_full: Cell::new(false),
-            writer: RefCell::new(None),
+            writer_waker: RefCell::new(None),
             poison: RefCell::new(None),
             log_write_done,
         });
@@ -282,7 +288,7 @@ impl DiskLog {
     }
 }
 
-impl Inner {
+impl DiskLogState {
     fn poison_error(&self) -> Option<io::Error> {
         let poison = self.poison.borrow();
         poison
@@ -290,13 +296,13 @@ impl Inner {
             .map(|reason| io::Error::other(reason.clone()))
     }
 
-    fn push(&self, change: Change, is_in_page_cache: bool) {
-        self.visible.borrow_mut().apply(&change);
+    fn push_change(&self, change: LogChange, is_in_page_cache: bool) {
+        self.visible_content.borrow_mut().apply(&change);
         if is_in_page_cache {
-            self.disk.track(&change, false);
+            self.disk.track_written_entries(&change, false);
         }
-        let mut unsynced = self.disk.unsynced.borrow_mut();
-        unsynced.push_back(UnsyncedChange {
+        let mut unsynced_changes = self.disk.unsynced_changes.borrow_mut();
+        unsynced_changes.push_back(UnsyncedChange {
             change,
             is_in_page_cache,
         });
@@ -308,9 +314,9 @@ impl Inner {
         self.sync_waiters
             .borrow_mut()
             .push_back(SyncWaiter { change_count, done });
-        self.sync_target.set(change_count);
-        if let Some(writer) = self.writer.take() {
-            writer.wake();
+        self.sync_target_count.set(change_count);
+        if let Some(writer_waker) = self.writer_waker.take() {
+            writer_waker.wake();
         }
     }
 
@@ -318,10 +324,10 @@ impl Inner {
     async fn run_writer(self: Rc<Self>) {
         loop {
             poll_fn(|context| {
-                if self.sync_target.get() > self.synced_changes.get() {
+                if self.sync_target_count.get() > self.synced_change_count.get() {
                     return Poll::Ready(());
                 }
-                *self.writer.borrow_mut() = Some(context.waker().clone());
+                *self.writer_waker.borrow_mut() = Some(context.waker().clone());
                 Poll::Pending
             })
             .await;
@@ -349,13 +355,13 @@ impl Inner {
     }
 
     fn complete_sync(&self, change_count: u64) {
-        for _ in self.synced_changes.get()..change_count {
-            let pending = self.disk.unsynced.borrow_mut().pop_front();
-            let pending = pending.expect("every change is there until it is synced");
+        for _ in self.synced_change_count.get()..change_count {
+            let pending = self.disk.unsynced_changes.borrow_mut().pop_front();
+            let pending = pending.expect("a change stays in the queue until it is synced");
             self.disk.persist(&pending.change);
         }
-        self.synced_changes.set(change_count);
-        let last = self.disk.durable.borrow().last();
+        self.synced_change_count.set(change_count);
+        let last = self.disk.durable_content.borrow().last();
         self.synced_index.set(last.map_or(0, |last| last.index));
         self.log_write_done.set(true);
         loop {
@@ -371,14 +377,14 @@ impl Inner {
         }
     }
 
-    fn push_and_sync(&self, change: Option<Change>) -> LocalBoxFuture<'static, io::Result<()>> {
+    fn push_and_sync(&self, change: Option<LogChange>) -> LocalBoxFuture<'static, io::Result<()>> {
         if let Some(error) = self.poison_error() {
             return Box::pin(async { Err(error) });
         }
         if let Some(change) = change {
-            self.push(change, false);
+            self.push_change(change, false);
         }
-        if self.synced_changes.get() == self.change_count.get() {
+        if self.synced_change_count.get() == self.change_count.get() {
             return Box::pin(async { Ok(()) });
         }
         let (sender, receiver) = oneshot::channel();
@@ -401,12 +407,12 @@ impl Log for DiskLog {
             return done(Err(error));
         }
         let sync = records.iter().any(|record| record.sync);
-        log.disk.entries.record_append(self.last(), &records);
-        log.cache_start
+        log.disk.entry_tracker.record_append(self.last(), &records);
+        log.first_cached_index
             .update(|start| start.min(records[0].position.index));
         let acks_immediately =
             !sync && log.sync_waiters.borrow().is_empty() && Device::Log.health() != Health::Full;
-        log.push(Change::Append(records), acks_immediately);
+        log.push_change(LogChange::Append(records), acks_immediately);
         if acks_immediately {
             log.disk.has_unsynced_acks.set(true);
             return done(Ok(()));
@@ -415,11 +421,11 @@ impl Log for DiskLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.0.push_and_sync(Some(Change::Truncate(last)))
+        self.0.push_and_sync(Some(LogChange::Truncate(last)))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
-        self.0.push_and_sync(Some(Change::Purge(through)))
+        self.0.push_and_sync(Some(LogChange::Purge(through)))
     }
 
     fn read(
@@ -427,21 +433,21 @@ impl Log for DiskLog {
         range: Range<u64>,
         bytes_max: usize,
     ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>> {
-        let visible = self.0.visible.borrow();
-        let first = visible.records.front().map_or(0, |one| one.position.index);
+        let visible_content = self.0.visible_content.borrow();
+        let first = visible_content.records.front().map_or(0, |one| one.position.index);
         let skip = range.start.saturating_sub(first) as usize;
-        let evicted = (self.synced() + 1).saturating_sub(self.0.disk.cache_entries as u64);
-        let cache_start = self.0.cache_start.get().max(evicted);
+        let evicted = (self.synced() + 1).saturating_sub(self.0.disk.cached_entries_max as u64);
+        let first_cached_index = self.0.first_cached_index.get().max(evicted);
         let (mut bytes, mut read) = (0, Vec::new());
-        for record in visible.records.iter().skip(skip) {
+        for record in visible_content.records.iter().skip(skip) {
             bytes += record.payload.len();
             let past = record.position.index >= range.end;
             if past || (bytes > bytes_max && !read.is_empty()) {
                 break;
             }
-            // As in both real log backends, the disk does not store the sync flag. An entry that is read from disk has
-            // it set, unless the planted bug is active.
-            let sync = match record.position.index < cache_start {
+            // As in both real log backends, the disk does not store a record's `sync` flag. An entry that is read from
+            // disk therefore has the flag set, unless the test has injected the bug of leaving it clear.
+            let sync = match record.position.index < first_cached_index {
                 true => !sim::has_bug(sim::Bug::ColdEntriesUnsynced),
                 false => record.sync,
             };
@@ -459,11 +465,11 @@ impl Log for DiskLog {
     }
 
     fn last(&self) -> Option<Position> {
-        self.0.visible.borrow().last()
+        self.0.visible_content.borrow().last()
     }
 
     fn purged(&self) -> Option<Position> {
-        self.0.visible.borrow().purged
+        self.0.visible_content.borrow().purged
     }
 
     fn synced(&self) -> u64 {
@@ -474,10 +480,10 @@ impl Log for DiskLog {
         self.0.push_and_sync(None)
     }
 
-    /// Clears the shutdown marker at once. The real log first waits for a period without unsynced writes, which only
-    /// widens the window in which a crash counts as a possible loss.
+    /// Clears `has_unsynced_acks` as soon as everything is synced. The real log first waits for a period without
+    /// unsynced writes, which only lengthens the time in which a power failure counts as a possible loss.
     fn report_synced(&self) {
-        if self.0.disk.unsynced.borrow().is_empty() {
+        if self.0.disk.unsynced_changes.borrow().is_empty() {
             self.0.disk.has_unsynced_acks.set(false);
         }
     }
@@ -488,13 +494,13 @@ impl Log for DiskLog {
     }
 
     fn acknowledge_loss(&self) -> io::Result<()> {
-        self.0.disk.may_have_lost.set(false);
+        self.0.disk.may_have_lost_acked_entries.set(false);
         Ok(())
     }
 
     fn bytes(&self) -> u64 {
-        let visible = self.0.visible.borrow();
-        let bytes = visible
+        let visible_content = self.0.visible_content.borrow();
+        let bytes = visible_content
             .records
             .iter()
             .map(|record| record.payload.len() as u64);

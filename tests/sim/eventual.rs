@@ -1,5 +1,5 @@
-//! Eventually consistent databases under faults: writes on all sides of partitions, a clock that is an hour off and
-//! jumps, nodes that are unreachable for longer than tombstones are retained, and wiped nodes.
+//! Eventually consistent databases under faults: writes on all sides of network partitions, a clock that is an hour off
+//! and jumps, nodes that are unreachable for longer than tombstones are retained, and nodes whose disks are wiped.
 //!
 //! Once all faults are healed, the nodes must converge: each key has its last write, each counter the sum of all
 //! acknowledged `INCR`s, and no deleted key reappears.
@@ -13,17 +13,20 @@ use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::cluster::{Cluster, Machine};
-use crate::nemesis::{heal_all, isolate, sleep_random_ms};
+use crate::nemesis::{reset_all_links, isolate, sleep_random_ms};
 use crate::reply::Reply;
 use crate::run::Plan;
 
-/// How long a reply may take, and how long nodes may take to agree once all is healed.
+/// How long a reply may take.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long the nodes may take to agree once all faults are healed.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The maximum error of the shared clock that timestamps writes. A write that is later by more than this must win.
+/// The maximum error of the cluster-wide clock that timestamps writes. If one write starts more than this long after
+/// another has completed, the later write must win.
 const CLOCK_ERROR_MS: u64 = 1000;
 
+/// The number of string keys, of counters, and of keys that each round deletes.
 const KEYS_PER_KIND: u64 = 6;
 
 /// An acknowledged `SET`.
@@ -33,18 +36,20 @@ struct AckedWrite {
     ended: Instant,
 }
 
+/// The acknowledged writes, from which the expected final values follow.
 #[derive(Default)]
 struct Oracle {
-    values: RefCell<BTreeMap<String, Vec<AckedWrite>>>,
-    sums: RefCell<BTreeMap<String, i64>>,
-    deleted: RefCell<Vec<String>>,
+    acked_sets: RefCell<BTreeMap<String, Vec<AckedWrite>>>,
+    counter_sums: RefCell<BTreeMap<String, i64>>,
+    deleted_keys: RefCell<Vec<String>>,
     last_value: Cell<u64>,
 }
 
+/// Sends `request` to database 14, which is eventually consistent, over a new connection.
 async fn send(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
     let session = machine.connect().ok_or("the node is down")?;
     let requests = ["SELECT 14".to_string(), request.to_string()];
-    session.request_all(&requests, REPLY_TIMEOUT).await
+    session.send_and_await_last_reply(&requests, REPLY_TIMEOUT).await
 }
 
 /// Retries on errors, such as while the node is loading.
@@ -78,7 +83,7 @@ impl Oracle {
             match send(&machine, &request).await {
                 Ok(Reply::Int(_)) if is_count => {
                     *self
-                        .sums
+                        .counter_sums
                         .borrow_mut()
                         .entry(format!("count{key}"))
                         .or_default() += 1;
@@ -90,7 +95,7 @@ impl Oracle {
                         started,
                         ended,
                     };
-                    let mut values = self.values.borrow_mut();
+                    let mut values = self.acked_sets.borrow_mut();
                     values.entry(format!("key{key}")).or_default().push(written);
                 }
                 other => panic!("{request}: {other:?}"),
@@ -100,9 +105,9 @@ impl Oracle {
     }
 
     /// Waits until all nodes agree, and returns the value of each key.
-    async fn converge(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
+    async fn await_agreement(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
         let keys = (0..KEYS_PER_KIND).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
-        let keys: Vec<String> = keys.chain(self.deleted.borrow().iter().cloned()).collect();
+        let keys: Vec<String> = keys.chain(self.deleted_keys.borrow().iter().cloned()).collect();
         let (started, mut all, mut since) = (Instant::now(), Vec::new(), Instant::now());
         while started.elapsed() < CONVERGE_TIMEOUT {
             let mut now = Vec::new();
@@ -126,7 +131,7 @@ impl Oracle {
     }
 
     fn check(&self, found: &BTreeMap<String, Reply>) -> Result<(), String> {
-        for key in self.deleted.borrow().iter() {
+        for key in self.deleted_keys.borrow().iter() {
             if found[key] != Reply::Nil {
                 return Err(format!(
                     "{key} was deleted, but reappeared: {:?}",
@@ -134,12 +139,12 @@ impl Oracle {
                 ));
             }
         }
-        for (key, sum) in self.sums.borrow().iter() {
+        for (key, sum) in self.counter_sums.borrow().iter() {
             if found[key] != Reply::Text(sum.to_string()) {
-                return Err(format!("{key} is {:?}, and {sum} were counted", found[key]));
+                return Err(format!("{key} is {:?}, but {sum} increments were acknowledged", found[key]));
             }
         }
-        for (key, all) in self.values.borrow().iter() {
+        for (key, all) in self.acked_sets.borrow().iter() {
             let is_found = |one: &&AckedWrite| found[key] == Reply::Text(one.value.clone());
             let Some(winner) = all.iter().find(is_found) else {
                 return Err(format!("{key} is {:?}, which nobody wrote", found[key]));
@@ -159,8 +164,8 @@ impl Oracle {
 
 /// The fault that a round injects.
 #[derive(Clone, Copy, PartialEq)]
-enum Round {
-    /// Nodes are partitioned, and all keep taking writes.
+enum RoundFault {
+    /// The network is partitioned, and all nodes keep accepting writes.
     Partition,
     /// One node is unreachable for longer than tombstones are retained.
     LongOutage,
@@ -168,7 +173,7 @@ enum Round {
     Crash,
 }
 
-async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
+async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), String> {
     let mut setup = Plan::three_nodes(seed, &[]).setup;
     (setup.has_eventually_consistent_db, setup.cores) = (true, [1, 3][seed as usize % 2]);
     let cluster = Cluster::new(setup);
@@ -178,7 +183,8 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         send_with_retries(machine, "GET nothing").await?;
     }
     for (number, round) in rounds.iter().enumerate() {
-        // Only one clock is skewed, because two of three would outvote the third on the time that the nodes share.
+        // Only one clock is skewed. The cluster-wide time is the median of the nodes' clocks, so two skewed clocks of
+        // three would move it.
         let off_ms = [0, 3_600_000, -3_600_000, 5000][sim::below(4) as usize];
         sim::set_clock(1 + seed % 3, off_ms);
         let doomed: Vec<String> = (0..KEYS_PER_KIND)
@@ -202,23 +208,23 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         for key in (0..KEYS_PER_KIND).map(|n| format!("count{n}")) {
             if sim::below(2) == 0 {
                 send_with_retries(cluster.random_machine(), &format!("DEL {key}")).await?;
-                oracle.sums.borrow_mut().remove(&key);
+                oracle.counter_sums.borrow_mut().remove(&key);
             }
         }
         // Waits until all increments have replicated, so that a crash loses none.
-        oracle.converge(&cluster).await?;
+        oracle.await_agreement(&cluster).await?;
         let victim = cluster.random_machine().clone();
         match round {
-            Round::Crash if sim::below(2) == 0 => cluster.wipe(&victim),
-            Round::Crash => cluster.kill(&victim),
-            Round::Partition if sim::below(3) == 0 => {
+            RoundFault::Crash if sim::below(2) == 0 => cluster.wipe(&victim),
+            RoundFault::Crash => cluster.kill(&victim),
+            RoundFault::Partition if sim::below(3) == 0 => {
                 (1..=3).for_each(|one| isolate(&cluster, one))
             }
             _ => isolate(&cluster, victim.number),
         }
         let stop = Rc::new(Cell::new(false));
         for machine in &cluster.machines {
-            if machine.number != victim.number || *round == Round::Partition {
+            if machine.number != victim.number || *round == RoundFault::Partition {
                 let writing = oracle.clone().run_writer(machine.clone(), stop.clone());
                 rt::spawn(writing);
             }
@@ -230,16 +236,16 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         let other = others.last().expect("three machines").clone();
         for key in doomed {
             send(&other, &format!("DEL {key}")).await?;
-            oracle.deleted.borrow_mut().push(key);
+            oracle.deleted_keys.borrow_mut().push(key);
         }
         match round {
-            Round::LongOutage => sleep_random_ms(14_000, 16_000).await,
+            RoundFault::LongOutage => sleep_random_ms(14_000, 16_000).await,
             _ => sleep_random_ms(1000, 5000).await,
         }
         let jumps_ms = [0, 3_600_000, -3_600_000][sim::below(3) as usize];
         sim::set_clock(1 + seed % 3, jumps_ms);
         sleep_random_ms(500, 1000).await;
-        heal_all(&cluster);
+        reset_all_links(&cluster);
         cluster.power_up(&victim);
         if !victim.is_up() {
             cluster.start(&victim);
@@ -247,7 +253,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         sleep_random_ms(100, 1000).await;
         stop.set(true);
         rt::sleep(Duration::from_secs(1)).await;
-        let found = oracle.converge(&cluster).await?;
+        let found = oracle.await_agreement(&cluster).await?;
         oracle
             .check(&found)
             .map_err(|reason| format!("round {number}: {reason}"))?;
@@ -255,7 +261,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
     cluster.violation.take().map_or(Ok(()), Err)
 }
 
-fn run(seed: u64, rounds: &'static [Round], bug: Option<Bug>) -> Result<(), String> {
+fn run(seed: u64, rounds: &'static [RoundFault], bug: Option<Bug>) -> Result<(), String> {
     let thread = std::thread::Builder::new().stack_size(16 * 1024 * 1024);
     let running = thread.spawn(move || {
         sim::run(seed, async move {
@@ -268,15 +274,15 @@ fn run(seed: u64, rounds: &'static [Round], bug: Option<Bug>) -> Result<(), Stri
 }
 
 #[test]
-fn eventual_databases_converge_under_faults() {
+fn eventually_consistent_databases_converge_under_faults() {
     for seed in 0..3 {
         let result = run(
             seed,
             &[
-                Round::Partition,
-                Round::LongOutage,
-                Round::Crash,
-                Round::Partition,
+                RoundFault::Partition,
+                RoundFault::LongOutage,
+                RoundFault::Crash,
+                RoundFault::Partition,
             ],
             None,
         );
@@ -284,11 +290,11 @@ fn eventual_databases_converge_under_faults() {
     }
 }
 
-/// Plants the bug to show that the checks can fail.
+/// Injects a bug to show that the checks can fail.
 #[test]
-fn premature_tombstone_collection_is_found() {
+fn checkers_detect_tombstones_that_are_purged_too_early() {
     let found = (0..10)
-        .find_map(|seed| run(seed, &[Round::Partition], Some(Bug::PurgeTombstonesEarly)).err());
+        .find_map(|seed| run(seed, &[RoundFault::Partition], Some(Bug::PurgeTombstonesEarly)).err());
     assert!(
         found
             .as_ref()

@@ -9,24 +9,24 @@ use futures::future::{join, join_all, join3};
 
 use quorate::rt::{self, sim};
 
-use crate::cluster::{Machine, Session};
+use crate::cluster::{Machine, ClientSession};
 use crate::nemesis::sleep_random_ms;
 use crate::record::History;
 use crate::reply::Reply;
 use crate::workload::Worker;
 
-/// How long the groups may take to agree once all is healed.
+/// How long the Raft groups may take to agree once all faults are healed.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often a subscriber checks whether the run has ended.
+/// How often a subscriber checks whether the simulation has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct GlobalClients {
     worker: Worker,
-    /// Whether each user exists. Only users whose last change was acknowledged are listed.
+    /// For each ACL user name, whether that user must exist. Only users whose last change was acknowledged are listed.
     users: RefCell<BTreeMap<String, bool>>,
-    /// While set, acknowledged changes of users may be lost, and so are not recorded.
-    pub may_lose_users: Cell<bool>,
+    /// While set, acknowledged changes to ACL users may be lost, and so are not recorded.
+    pub may_lose_user_changes: Cell<bool>,
 }
 
 impl GlobalClients {
@@ -34,11 +34,11 @@ impl GlobalClients {
         Rc::new(GlobalClients {
             worker,
             users: RefCell::default(),
-            may_lose_users: Cell::new(false),
+            may_lose_user_changes: Cell::new(false),
         })
     }
 
-    /// Runs all these clients until the run stops.
+    /// Runs the user, publisher, subscriber and `WAIT` clients until the workload is stopped.
     pub async fn run(self: Rc<Self>) {
         let subscribers = self
             .worker
@@ -46,14 +46,14 @@ impl GlobalClients {
             .data_machines()
             .map(|machine| self.subscribe(machine));
         let clients = join3(
-            self.repeat(Self::change_user),
-            self.repeat(Self::publish),
-            self.repeat(Self::check_wait),
+            self.repeat_on_random_nodes(Self::change_user),
+            self.repeat_on_random_nodes(Self::publish),
+            self.repeat_on_random_nodes(Self::check_wait),
         );
         join(clients, join_all(subscribers)).await;
     }
 
-    async fn repeat(&self, once: impl AsyncFn(&Self, &Session) -> Option<()>) {
+    async fn repeat_on_random_nodes(&self, once: impl AsyncFn(&Self, &ClientSession) -> Option<()>) {
         while !self.worker.stop.get() {
             if let Some(session) = self.worker.cluster.random_machine().connect() {
                 once(self, &session).await;
@@ -62,12 +62,12 @@ impl GlobalClients {
         }
     }
 
-    async fn request(&self, session: &Session, request: String) -> Option<Reply> {
+    async fn request(&self, session: &ClientSession, request: String) -> Option<Reply> {
         self.worker.request(session, &[request]).await.ok()
     }
 
     /// Creates or deletes a user. Names are never reused, because a change with an unknown outcome may apply late.
-    async fn change_user(&self, session: &Session) -> Option<()> {
+    async fn change_user(&self, session: &ClientSession) -> Option<()> {
         let existing = self
             .users
             .borrow()
@@ -76,31 +76,33 @@ impl GlobalClients {
             .map(|(name, _)| name.clone());
         let (name, exists) = match existing.filter(|_| sim::below(2) == 0) {
             Some(name) => (name, false),
-            None => (format!("u{}", self.worker.history.next_unique()), true),
+            None => (format!("u{}", self.worker.history.next_unique_id()), true),
         };
         self.users.borrow_mut().remove(&name);
         let verb = if exists { "SETUSER" } else { "DELUSER" };
         self.request(session, format!("ACL {verb} {name}")).await?;
-        if !self.may_lose_users.get() {
+        if !self.may_lose_user_changes.get() {
             self.users.borrow_mut().insert(name, exists);
         }
         Some(())
     }
 
-    /// Tolerates the loss of all user changes so far, and of those until `may_lose_users` is cleared.
-    pub fn allow_user_loss(&self) {
-        self.may_lose_users.set(true);
+    /// Tolerates the loss of all ACL user changes so far, and of all further ones until `may_lose_user_changes` is
+    /// cleared.
+    pub fn allow_loss_of_user_changes(&self) {
+        self.may_lose_user_changes.set(true);
         self.users.take();
     }
 
-    async fn publish(&self, session: &Session) -> Option<()> {
-        let message = self.worker.history.next_unique();
+    async fn publish(&self, session: &ClientSession) -> Option<()> {
+        let message = self.worker.history.next_unique_id();
         self.request(session, format!("PUBLISH news {message}"))
             .await
             .map(drop)
     }
 
-    /// Checks that no message arrives twice.
+    /// Subscribes on `machine` until the workload is stopped, and checks that no message arrives twice on one
+    /// connection.
     async fn subscribe(&self, machine: &Rc<Machine>) {
         while !self.worker.stop.get() {
             sleep_random_ms(50, 300).await;
@@ -128,12 +130,12 @@ impl GlobalClients {
     }
 
     /// Checks that `WAIT` counts no more replicas than have the write.
-    async fn check_wait(&self, session: &Session) -> Option<()> {
+    async fn check_wait(&self, session: &ClientSession) -> Option<()> {
         let (cluster, marker) = (
             &self.worker.cluster,
-            format!("<waited:{}>", self.worker.history.next_unique()),
+            format!("<waited:{}>", self.worker.history.next_unique_id()),
         );
-        let sent_at = History::now();
+        let sent_at = History::now_ns();
         self.request(session, format!("SET waited{} {marker}", sim::below(8)))
             .await?;
         let Reply::Int(replicas) = self.request(session, "WAIT 2 200".into()).await? else {
@@ -142,15 +144,16 @@ impl GlobalClients {
         // Below durability `high`, or after a membership change, a replica may have lost the write since it was
         // counted.
         let is_checkable = cluster.setup.is_durable()
-            && cluster.setup.checks_disks
+            && cluster.setup.checks_acks_against_disks
             && !cluster.has_changed_voters.get();
-        let position = is_checkable.then(|| cluster.entries.find_marker(&marker, sent_at))??;
+        let position = is_checkable.then(|| cluster.entry_tracker.find_marker(&marker, sent_at))??;
         let holders = cluster
             .machines
             .iter()
             .filter(|machine| machine.has_entry(position, false))
             .count();
-        // The leader's own append may still be in flight.
+        // `WAIT` does not count the leader, but `holders` need not exceed `replicas`: the leader's own append may still
+        // be in flight.
         if (holders as i64) < replicas {
             cluster.report_violation(format!(
                 "WAIT counted {replicas} replicas, but {holders} nodes have {position:?}"
@@ -164,18 +167,18 @@ impl GlobalClients {
     ///
     /// # Errors
     /// The check that still fails after [`CONVERGE_TIMEOUT`].
-    pub async fn check(&self) -> Result<(), String> {
+    pub async fn check_convergence(&self) -> Result<(), String> {
         let (started, cluster) = (Instant::now(), &self.worker.cluster);
         loop {
-            let sessions: Vec<Session> = cluster
+            let sessions: Vec<ClientSession> = cluster
                 .data_machines()
                 .filter_map(Machine::connect)
                 .collect();
             let checked = match sessions.len() == cluster.data_machines().count() {
                 true => self
-                    .check_users(&sessions)
+                    .check_users_agree(&sessions)
                     .await
-                    .and(self.check_messages(&sessions).await),
+                    .and(self.check_message_reaches_all_nodes(&sessions).await),
                 false => Err("a node is down".into()),
             };
             if checked.is_ok() || started.elapsed() > CONVERGE_TIMEOUT {
@@ -185,14 +188,14 @@ impl GlobalClients {
         }
     }
 
-    async fn check_users(&self, sessions: &[Session]) -> Result<(), String> {
+    async fn check_users_agree(&self, sessions: &[ClientSession]) -> Result<(), String> {
         let chosen = &sessions[sim::below(sessions.len() as u64) as usize];
         self.change_user(chosen)
             .await
             .ok_or("users cannot be changed")?;
         let mut lists = Vec::new();
         for session in sessions {
-            // After a read, the node has applied all that its group has acknowledged.
+            // A linearizable read first makes the node apply all writes that its Raft group has acknowledged.
             self.request(session, "DBSIZE".into()).await;
             lists.push(self.request(session, "ACL USERS".into()).await);
         }
@@ -212,7 +215,7 @@ impl GlobalClients {
         }
     }
 
-    async fn check_messages(&self, sessions: &[Session]) -> Result<(), String> {
+    async fn check_message_reaches_all_nodes(&self, sessions: &[ClientSession]) -> Result<(), String> {
         let mut messages = Vec::new();
         for session in sessions {
             self.request(session, "SUBSCRIBE last".into()).await;

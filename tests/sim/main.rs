@@ -5,28 +5,30 @@
 //! injector) partitions, slows and kills nodes and fills their disks. A seed always gives the same run, down to the
 //! order in which tasks are polled. At the end all faults are healed, and these properties must hold:
 //!
-//! - every node answers one write and a read of every key, and a running node has replied to every request, if only
-//!   with an unknown outcome;
+//! - every node serves one write and a read of every key, and a running node has replied to every request, even if the
+//!   reply only says that the outcome is unknown;
 //! - single keys are linearizable (`porcupine`), including the final reads on every node;
-//! - so are queues: no element is lost, popped twice or popped out of order, and a pop finds nothing only if the queue
-//!   was empty at some time during it;
+//! - queues are linearizable: no element is lost, popped twice or popped out of order, and a pop returns nothing only
+//!   if the queue was empty at some time during the pop;
 //! - transactions over several keys are strictly serializable (`adya`);
 //! - every node has the same dataset at the same log index;
 //! - therefore no acknowledged write was lost, within the guarantee of its durability level.
 //!
-//! During the run, `durability` checks every acknowledgement against the disks, and `ownership` checks that every
-//! command runs in the Raft group that owns its slot. `disasters` has separate runs, with forced recoveries of groups.
+//! During the run, the module `durability` checks every acknowledgement against the simulated disks, and `ownership`
+//! checks that every command runs in the Raft group that owns its hash slot. `disasters` has separate runs, in which a
+//! group loses its quorum and is recovered by force.
 //!
 //! `cargo test --features sim --test sim` runs the default seeds. For a long run, starting at `QUORATE_SIM_SEED`:
 //! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored at_length`.
 //! For one seed with the nodes' logs:
 //! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`.
-//! Add `QUORATE_SIM_SWARM=1` for a seed of `swarm`, `QUORATE_SIM_SPLITS=1` for one of `splits`, or
-//! `QUORATE_SIM_DISASTERS=1` for one of `disasters`.
+//! Add `QUORATE_SIM_SWARM=1`, `QUORATE_SIM_SPLITS=1` or `QUORATE_SIM_DISASTERS=1` to run the seed as the module
+//! `swarm`, `splits` or `disasters` does.
 //!
-//! Real code that does not run here: the log's files and fjall (`disk` models their guarantees), the kernel's TCP
-//! (replaced by `rt::sim::net`), and the event loop's I/O on io_uring or epoll and client sockets (replaced by
-//! `src/node/event_loop/simulated.rs` and `client`). There are no threads: all cores share one.
+//! Some real code does not run here: the log's files and the fjall storage engine (the module `disk` models their
+//! guarantees), the kernel's TCP (replaced by `rt::sim::net`), and the event loop's I/O on io_uring or epoll and client
+//! sockets (replaced by `src/node/event_loop/simulated.rs` and the module `client`). All simulated cores share one
+//! thread.
 
 mod bad_disk;
 mod check;

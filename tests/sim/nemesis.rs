@@ -1,4 +1,5 @@
-//! Fault injection.
+//! The nemesis (Jepsen's term for a fault injector): it injects random network, process, disk and membership faults
+//! into the simulated cluster.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,11 +15,11 @@ use crate::cluster::{Cluster, Machine};
 use crate::workload::Worker;
 use crate::{bad_disk, outages, scenarios};
 
-/// A kind of fault.
+/// A kind of fault. `QUORATE_SIM_FAULTS` selects faults by the names of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A temporary network partition: an isolated machine, a one-way cut, a cut between just two machines, or two
-    /// halves.
+    /// A temporary network partition: one machine is cut off in one or both directions, two machines cannot reach each
+    /// other, or the cluster is divided into two halves.
     Partition,
     /// A link becomes slow or lossy.
     SlowLink,
@@ -30,11 +31,11 @@ pub enum Fault {
     Stop,
     /// A power failure of a minority or, with durability `high`, of all machines.
     Crash,
-    /// A disk is slow, or fails until the next start.
+    /// A disk becomes slow, or fails all writes until its node is restarted.
     Disk,
     /// A wall clock jumps.
     Clock,
-    /// A checkpoint, which lets the log be purged.
+    /// A node writes a checkpoint, which lets it purge its log.
     Checkpoint,
     /// A leadership transfer.
     Transfer,
@@ -46,11 +47,12 @@ pub enum Fault {
     ForgottenVote,
     /// A follower loses acknowledged entries in a power failure, and restarts repeatedly before it has caught up.
     ForgottenTail,
-    /// With durability `high`, any subset of machines loses power, and only a majority returns.
+    /// With durability `high`, two or all three machines lose power, and one of them stays down. The other two must
+    /// elect a leader.
     PowerLoss,
     /// A deposed leader gets a delayed response from before the election, while it is serving reads.
     LateResponse,
-    /// A majority loses its disks permanently, and the most up-to-date node runs a forced recovery.
+    /// A majority of the nodes is lost, and a forced recovery rebuilds the cluster from the most up-to-date node.
     LostMajority,
     /// One disk stays full or stalled, and the cluster must keep serving.
     BadDisk,
@@ -60,14 +62,14 @@ pub enum Fault {
     Full(Device),
     /// Processes are suspended for a while.
     Pause,
-    /// Links drop one direction for a while.
+    /// Some network links drop all traffic in one direction for a while.
     OneWayCut,
-    /// Processes are out of descriptors for a while.
+    /// Processes run out of file descriptors for a while.
     OutOfDescriptors,
 }
 
 /// Faults that continue in the background. The most important are listed twice, so that they are drawn more often.
-pub const OUTAGES: &[Fault] = &[
+pub const BACKGROUND_FAULTS: &[Fault] = &[
     Fault::Stall(Device::Log),
     Fault::Stall(Device::Log),
     Fault::Stall(Device::Votes),
@@ -82,7 +84,8 @@ pub const OUTAGES: &[Fault] = &[
     Fault::OutOfDescriptors,
 ];
 
-pub const ALL: &[Fault] = &[
+/// The faults from which the default seeds draw.
+pub const BASIC_FAULTS: &[Fault] = &[
     Fault::Partition,
     Fault::SlowLink,
     Fault::ConnectionReset,
@@ -98,7 +101,7 @@ pub const ALL: &[Fault] = &[
 ];
 
 /// Scripted multi-step faults for three nodes, which have their own tests.
-pub const SCENARIOS: &[Fault] = &[
+pub const SCRIPTED_SCENARIOS: &[Fault] = &[
     Fault::ForgottenVote,
     Fault::ForgottenTail,
     Fault::PowerLoss,
@@ -107,8 +110,8 @@ pub const SCENARIOS: &[Fault] = &[
     Fault::BadDisk,
 ];
 
-/// Injects random faults until `stop`, and finishes the current one. Returns the number of completed scenarios.
-/// `reader` creates the client that a scenario uses on a given machine.
+/// Injects random `faults` until `stop` is set, and finishes the fault in progress. Returns the number of scripted
+/// scenarios that ran to completion. `reader` creates the client that a scenario uses on a given machine.
 pub async fn inject_faults(
     cluster: &Rc<Cluster>,
     faults: &[Fault],
@@ -126,9 +129,9 @@ pub async fn inject_faults(
         match fault {
             Fault::Partition => partition(cluster).await,
             Fault::SlowLink => degrade_link(cluster),
-            Fault::ConnectionReset => break_connections(cluster),
+            Fault::ConnectionReset => reset_random_connections(cluster),
             Fault::Kill => kill(cluster),
-            Fault::Stop => stop_one(cluster),
+            Fault::Stop => stop_node_gracefully(cluster),
             Fault::Crash => crash(cluster),
             Fault::Disk => degrade_disk(cluster),
             Fault::Clock => skew_clock(cluster),
@@ -136,11 +139,11 @@ pub async fn inject_faults(
             Fault::Transfer => transfer_leadership(cluster),
             Fault::DemoteAndPromote => demote_and_promote(cluster).await,
             Fault::Wipe => wipe(cluster),
-            Fault::Stall(device) => outages::degrade(cluster, device, Health::Stalled),
-            Fault::Full(device) => outages::degrade(cluster, device, Health::Full),
+            Fault::Stall(device) => outages::degrade_device(cluster, device, Health::Stalled),
+            Fault::Full(device) => outages::degrade_device(cluster, device, Health::Full),
             Fault::Pause => outages::suspend(cluster),
             Fault::OneWayCut => outages::cut_one_way(cluster),
-            Fault::OutOfDescriptors => outages::exhaust_descriptors(cluster),
+            Fault::OutOfDescriptors => outages::exhaust_file_descriptors(cluster),
             Fault::BadDisk => count(bad_disk::scenario(cluster, &reader).await),
             Fault::ForgottenTail => count(scenarios::forgotten_tail(cluster).await),
             Fault::ForgottenVote => count(scenarios::forgotten_vote(cluster).await),
@@ -187,7 +190,8 @@ pub fn isolate(cluster: &Cluster, machine: u64) {
     }
 }
 
-pub fn heal_all(cluster: &Cluster) {
+/// Resets every network link to its default, which ends partitions, extra delay and packet loss.
+pub fn reset_all_links(cluster: &Cluster) {
     for from in 1..=cluster.setup.nodes {
         for to in 1..=cluster.setup.nodes {
             net::set_net_link(from, to, NetLink::default());
@@ -195,7 +199,8 @@ pub fn heal_all(cluster: &Cluster) {
     }
 }
 
-pub fn heal_cuts(cluster: &Cluster) {
+/// Ends all network partitions, but keeps the links' delay and packet loss.
+pub fn heal_partitions(cluster: &Cluster) {
     for from in 1..=cluster.setup.nodes {
         for to in 1..=cluster.setup.nodes {
             heal_link(from, to);
@@ -231,7 +236,7 @@ async fn partition(cluster: &Cluster) {
         }
     }
     sleep_random_ms(50, 2500).await;
-    heal_cuts(cluster);
+    heal_partitions(cluster);
 }
 
 fn degrade_link(cluster: &Cluster) {
@@ -244,7 +249,7 @@ fn degrade_link(cluster: &Cluster) {
     });
 }
 
-fn break_connections(cluster: &Cluster) {
+fn reset_random_connections(cluster: &Cluster) {
     let (first, second) = (
         cluster.random_machine().number,
         cluster.random_machine().number,
@@ -252,7 +257,8 @@ fn break_connections(cluster: &Cluster) {
     net::reset_between(first, second);
 }
 
-/// Restarts the machine's node after a random delay, whatever happens meanwhile.
+/// After a random delay of up to `ms_max`, restores the machine's power and disk, and starts its node if it is still
+/// down.
 pub fn restart_later(cluster: &Rc<Cluster>, machine: &Rc<Machine>, ms_max: u64) {
     let (cluster, machine) = (cluster.clone(), machine.clone());
     rt::spawn(async move {
@@ -283,8 +289,8 @@ fn kill(cluster: &Rc<Cluster>) {
 }
 
 /// Shuts a node down gracefully, usually the leader.
-fn stop_one(cluster: &Rc<Cluster>) {
-    let group = cluster.random_group();
+fn stop_node_gracefully(cluster: &Rc<Cluster>) {
+    let group = cluster.random_group_voters();
     let leader = group.iter().find(|one| one.is_leader());
     let machine = match leader {
         Some(leader) if sim::below(4) > 0 => leader,
@@ -305,10 +311,11 @@ fn stop_one(cluster: &Rc<Cluster>) {
     });
 }
 
-/// Whether `victim` may safely lose its unsynced writes, because none was acknowledged or the other voters have them.
-pub fn may_crash(cluster: &Cluster, victim: &Machine) -> bool {
+/// Whether `victim` may safely lose its unsynced writes, because none of them was acknowledged or the other voters have
+/// them.
+pub fn may_safely_lose_power(cluster: &Cluster, victim: &Machine) -> bool {
     cluster.setup.is_durable()
-        || cluster.is_learner(victim)
+        || cluster.is_split_learner(victim)
         || cluster
             .group_voters(victim)
             .iter()
@@ -323,7 +330,7 @@ fn crash(cluster: &Rc<Cluster>) {
         false => vec![cluster.random_machine().clone()],
     };
     for machine in machines.iter().filter(|one| one.is_up()) {
-        if may_crash(cluster, machine) {
+        if may_safely_lose_power(cluster, machine) {
             cluster.crash(machine);
             restart_later(cluster, machine, 3000);
         }
@@ -360,7 +367,7 @@ pub fn spawn_on_node<F>(
 ) where
     F: Future<Output = ()> + 'static,
 {
-    if let (Some(process), Some(running)) = (machine.process(), machine.running()) {
+    if let (Some(process), Some(running)) = (machine.process(), machine.running_node()) {
         sim::spawn_in(process, task(running));
     }
 }
@@ -381,9 +388,9 @@ pub fn transfer_leadership(cluster: &Cluster) {
 }
 
 async fn demote_and_promote(cluster: &Rc<Cluster>) {
-    // Two voters tolerate no failure, so membership changes must not overlap.
-    let group = cluster.random_group();
-    if !are_voters(&group) || cluster.pending_membership_changes.get() > 0 {
+    // A demotion may leave only two voters, which tolerate no further failure, so membership changes must not overlap.
+    let group = cluster.random_group_voters();
+    if !are_healthy_voters(&group) || cluster.pending_membership_changes.get() > 0 {
         return;
     }
     cluster
@@ -398,7 +405,7 @@ async fn demote_and_promote(cluster: &Rc<Cluster>) {
         let _ = running.change(&format!("DEMOTE {id}")).await;
         sleep_random_ms(100, 2000).await;
         let promoted = running.change(&format!("PROMOTE {id}")).await;
-        // After a failure, the state of the change is unknown.
+        // If the promotion failed, its outcome is unknown, so the membership change stays counted as pending.
         if promoted.is_ok() {
             shared
                 .pending_membership_changes
@@ -410,10 +417,11 @@ async fn demote_and_promote(cluster: &Rc<Cluster>) {
 fn wipe(cluster: &Rc<Cluster>) {
     let victim = cluster.random_machine().clone();
     let group = cluster.group_voters(&victim);
-    if !victim.is_up() || !are_voters(&group) || cluster.pending_membership_changes.get() > 0 {
+    if !victim.is_up() || !are_healthy_voters(&group) || cluster.pending_membership_changes.get() > 0 {
         return;
     }
-    // With a witness, another data node must have everything that is on this disk.
+    // A witness stores no keys, so in a cluster with one, another data node must have synced every entry that is on
+    // this disk.
     let mut others = group
         .iter()
         .filter(|one| !one.is_witness && one.number != victim.number);
@@ -427,13 +435,13 @@ fn wipe(cluster: &Rc<Cluster>) {
 }
 
 /// Whether every node runs and is a voter according to a leader that has a quorum.
-pub fn all_are_voters(cluster: &Cluster) -> bool {
-    are_voters(&cluster.machines)
+pub fn all_nodes_are_voters(cluster: &Cluster) -> bool {
+    are_healthy_voters(&cluster.machines)
 }
 
-fn are_voters(machines: &[Rc<Machine>]) -> bool {
+fn are_healthy_voters(machines: &[Rc<Machine>]) -> bool {
     let leader = machines.iter().find(|one| one.is_leader());
-    let Some(running) = leader.and_then(|leader| leader.running()) else {
+    let Some(running) = leader.and_then(|leader| leader.running_node()) else {
         return false;
     };
     let state = running.state();

@@ -1,5 +1,5 @@
-//! Faults that last for a while in the background, so that they overlap with each other and with the nemesis' other
-//! faults.
+//! Faults that last for a while in the background, so that they overlap with each other and with the other faults that
+//! the nemesis (fault injector) causes.
 
 use std::rc::Rc;
 
@@ -21,9 +21,9 @@ fn pick_victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
     cluster.machines.iter().filter(is_victim).cloned().collect()
 }
 
-/// Calls `end` after a random delay: shorter than an election timeout, several timeouts long, or long enough for a
-/// stall to be detected.
-pub fn schedule_end(end: impl FnOnce() + 'static) {
+/// Calls `end` after a random delay, which is shorter than an election timeout, several election timeouts long, or long
+/// enough for a node to detect a stalled disk.
+pub fn schedule_fault_end(end: impl FnOnce() + 'static) {
     rt::spawn(async move {
         let (ms_min, ms_max) =
             [(5, 300), (300, 2000), (300, 2000), (2000, 4500)][sim::below(4) as usize];
@@ -33,10 +33,10 @@ pub fn schedule_end(end: impl FnOnce() + 'static) {
 }
 
 /// Stalls or fills `device` on some machines. Each recovers independently.
-pub fn degrade(cluster: &Cluster, device: Device, health: Health) {
+pub fn degrade_device(cluster: &Cluster, device: Device, health: Health) {
     for machine in pick_victims(cluster) {
         device.set(machine.number, health);
-        schedule_end(move || device.set(machine.number, Health::Healthy));
+        schedule_fault_end(move || device.set(machine.number, Health::Healthy));
     }
 }
 
@@ -46,7 +46,7 @@ pub fn suspend(cluster: &Cluster) {
         if let Some(process) = machine.process() {
             machine.pause_count.update(|count| count + 1);
             sim::suspend(process);
-            schedule_end(move || sim::resume(process));
+            schedule_fault_end(move || sim::resume(process));
         }
     }
 }
@@ -66,22 +66,22 @@ pub fn cut_one_way(cluster: &Cluster) {
         };
         let links: Vec<(u64, u64)> = others.map(link).collect();
         links.iter().for_each(|(from, to)| cut_link(*from, *to));
-        schedule_end(move || links.iter().for_each(|(from, to)| heal_link(*from, *to)));
+        schedule_fault_end(move || links.iter().for_each(|(from, to)| heal_link(*from, *to)));
     }
 }
 
-/// Makes some machines run out of descriptors, and resets some of their connections so that they need new sockets.
-pub fn exhaust_descriptors(cluster: &Cluster) {
+/// Makes some machines run out of file descriptors, and resets some of their connections so that they need new sockets.
+pub fn exhaust_file_descriptors(cluster: &Cluster) {
     for machine in pick_victims(cluster) {
         let number = machine.number;
         sim::net::set_out_of_descriptors(number, true);
         sim::net::reset_between(number, cluster.random_machine().number);
-        schedule_end(move || sim::net::set_out_of_descriptors(number, false));
+        schedule_fault_end(move || sim::net::set_out_of_descriptors(number, false));
     }
 }
 
-/// Ends the pause, the descriptor shortage and the disk faults of `machine`.
-pub fn end_all(machine: &Machine) {
+/// Resumes the process of `machine`, and ends its shortage of file descriptors and its disk faults.
+pub fn end_outages(machine: &Machine) {
     sim::net::set_out_of_descriptors(machine.number, false);
     for device in Device::ALL {
         device.set(machine.number, Health::Healthy);

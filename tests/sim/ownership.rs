@@ -1,11 +1,14 @@
-//! Checks, for every command that any shard runs, that its slot has a single owning Raft group.
+//! Checks, for every command that any node runs, that exactly one Raft group owns the command's hash slot.
 //!
 //! A split moves slots and nodes from a parent group to a new one. The parent logs a *split entry*, the leaving nodes
-//! start the new group's log with a *fork entry*, and the parent then logs its *decision*: commit or abort.
+//! start the new group's log with a *fork entry*, and the parent then logs its *decision*: commit or abort. A group's
+//! id is its first slot. Its *epoch* distinguishes the logs that have used that id: a retried split or a forced
+//! recovery starts a higher one.
 //!
-//! The simulator keeps its own record of the splits and their decisions, from the logs and from the commits of the
-//! nodes that stay in the parent. A shard may run a command on a slot only if that record gives the slot to its group
-//! at its position in the log. [`Owners`] needs no such record, so its check also holds across forced recoveries.
+//! The simulator keeps its own record of the splits and their decisions, built from the entries that nodes append and
+//! from those that the parent's remaining nodes commit. A node may run a command on a slot only if, according to that
+//! record, its group owns the slot at the node's applied log index. [`SlotOwnerChecker`] needs no such record, so its
+//! check also holds across forced recoveries.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,15 +30,17 @@ use crate::record::History;
 pub struct Split {
     /// The position of the split entry.
     pub position: Position,
+    /// The id of the new group, which is its first slot.
     pub group: u16,
     /// The numbers of the machines that move to the new group.
     pub leaving: Vec<u64>,
-    /// The epoch of this split attempt. `None` if the split needs no later decision.
+    /// The new group's epoch in this attempt to split. `None` if the split is final without a decision, as at
+    /// bootstrap.
     epoch: Option<u32>,
     /// The first decision in the parent's committed log, with its index.
     decision: Option<(SplitDecision, u64)>,
     /// The index up to which the parent's log has been searched for the decision.
-    searched_index: u64,
+    decision_search_index: u64,
 }
 
 impl Split {
@@ -53,26 +58,27 @@ impl Split {
     }
 }
 
-/// The stages of a split at which a fault does most harm.
+/// The stages of a split, at which the simulation injects faults because they do most harm there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SplitStage {
-    Proposed,
-    Committed,
-    Forked,
-    Decided,
+    SplitEntryAppended,
+    SplitEntryCommitted,
+    ForkEntryAppended,
+    DecisionCommitted,
     /// The parent group is about to remove a node that has left.
-    LeaverRemoved,
+    RemovingMovedNode,
 }
 
-/// The stage that a split has reached, the number of the machine where it did, and the split.
+/// The stage that a split has reached, the number of the machine on which it reached that stage, and the split.
 pub type SplitEvent = (SplitStage, u64, Split);
 
 #[derive(Default)]
 pub struct SplitTracker {
     /// Every split that any leader has appended.
     proposed: RefCell<Vec<Split>>,
-    /// Splits whose entry the parent group has neither committed nor overwritten yet.
+    /// Splits whose split entry the parent group has neither committed nor overwritten yet.
     pending: RefCell<Vec<Split>>,
+    /// Splits whose split entry is committed in the parent group. They may still be aborted.
     committed: RefCell<Vec<Split>>,
     /// Machines that are voters in some fork entry.
     forked_machines: RefCell<Vec<u64>>,
@@ -106,11 +112,11 @@ impl SplitTracker {
                 leaving,
                 epoch,
                 decision: None,
-                searched_index: position.index,
+                decision_search_index: position.index,
             };
             self.proposed.borrow_mut().push(split.clone());
             self.pending.borrow_mut().push(split.clone());
-            return self.notify_listener(SplitStage::Proposed, &split);
+            return self.notify_listener(SplitStage::SplitEntryAppended, &split);
         }
         let proposed = self.proposed.borrow();
         let split = proposed
@@ -119,9 +125,9 @@ impl SplitTracker {
         let split = split.expect("only a split entry marks nodes as leaving");
         if group_of(position.term) == group && group_of(previous.term) != group {
             self.forked_machines.borrow_mut().extend(&split.leaving);
-            self.notify_listener(SplitStage::Forked, split);
+            self.notify_listener(SplitStage::ForkEntryAppended, split);
         } else if after.leaving.len() < before.leaving.len() {
-            self.notify_listener(SplitStage::LeaverRemoved, split);
+            self.notify_listener(SplitStage::RemovingMovedNode, split);
         }
     }
 
@@ -140,7 +146,7 @@ impl SplitTracker {
         };
         for split in self.pending.borrow_mut().extract_if(.., is_decided) {
             if at_index(split.position.index) == split.position {
-                self.notify_listener(SplitStage::Committed, &split);
+                self.notify_listener(SplitStage::SplitEntryCommitted, &split);
                 self.committed.borrow_mut().push(split);
             }
         }
@@ -149,7 +155,7 @@ impl SplitTracker {
                 && group_epoch_of(last.term) == group_epoch_of(split.position.term);
             let Some(epoch) = split
                 .epoch
-                .filter(|_| is_open && last.index > split.searched_index)
+                .filter(|_| is_open && last.index > split.decision_search_index)
             else {
                 continue;
             };
@@ -157,26 +163,26 @@ impl SplitTracker {
                 group: split.group,
                 epoch,
             };
-            let mut found = decisions(split.searched_index).into_iter();
+            let mut found = decisions(split.decision_search_index).into_iter();
             split.decision = found
                 .find(|(_, of, _)| *of == handover)
                 .map(|(index, _, decision)| (decision, index));
-            split.searched_index = last.index;
+            split.decision_search_index = last.index;
             if split.decision.is_some() {
-                self.notify_listener(SplitStage::Decided, split);
+                self.notify_listener(SplitStage::DecisionCommitted, split);
             }
         }
     }
 
     fn notify_listener(&self, stage: SplitStage, split: &Split) {
         if let Some(listener) = &*self.listener.borrow() {
-            // The receiver is dropped once fault injection has ended.
+            // Sending fails once fault injection has ended and the receiver is dropped.
             drop(listener.unbounded_send((stage, sim::current().machine, split.clone())));
         }
     }
 
     /// The splits that are final: the new group owns the slots.
-    pub fn completed(&self) -> Vec<Split> {
+    pub fn completed_splits(&self) -> Vec<Split> {
         let committed = self.committed.borrow();
         committed
             .iter()
@@ -186,7 +192,7 @@ impl SplitTracker {
     }
 
     /// The group to which a completed split has moved `machine`.
-    pub fn destination(&self, machine: u64) -> Option<u16> {
+    pub fn new_group_of(&self, machine: u64) -> Option<u16> {
         let committed = self.committed.borrow();
         let split = committed
             .iter()
@@ -195,26 +201,26 @@ impl SplitTracker {
     }
 
     /// How many aborted splits would have moved `machine`.
-    pub fn abort_count(&self, machine: u64) -> usize {
+    pub fn aborted_split_count(&self, machine: u64) -> usize {
         let committed = self.committed.borrow();
         let is_aborted =
             |split: &&Split| split.is_aborted_as_of(u64::MAX) && split.leaving.contains(&machine);
         committed.iter().filter(is_aborted).count()
     }
 
-    pub fn has_forked(&self, machine: u64) -> bool {
+    pub fn is_in_fork_entry(&self, machine: u64) -> bool {
         self.forked_machines.borrow().contains(&machine)
     }
 
     /// Forgets that `machine` was in a fork entry. Call it when the machine has been wiped after an abort.
-    pub fn clear_fork(&self, machine: u64) {
+    pub fn forget_fork_entry(&self, machine: u64) {
         self.forked_machines
             .borrow_mut()
             .retain(|one| *one != machine);
     }
 
     /// The slots of `group` once its log is applied up to `index`. `None` if there is no such group by then.
-    pub fn slots(&self, group: u16, index: u64) -> Option<Range<u16>> {
+    pub fn slots_of_group(&self, group: u16, index: u64) -> Option<Range<u16>> {
         let committed = self.committed.borrow();
         let applied = committed
             .iter()
@@ -223,7 +229,7 @@ impl SplitTracker {
             .clone()
             .find(|one| one.group == group && one.is_final())
         {
-            Some(birth) => self.slots(birth.parent(), birth.position.index - 1)?.end,
+            Some(birth) => self.slots_of_group(birth.parent(), birth.position.index - 1)?.end,
             None if group == 0 => SlotRange::ALL.end,
             None => return None,
         };
@@ -231,8 +237,8 @@ impl SplitTracker {
         Some(group..children.map(|one| one.group).fold(first_end, u16::min))
     }
 
-    /// Checks that a shard of `machine`, having applied the log up to `index`, may serve `slot` for `group`.
-    pub fn check(&self, machine: u64, group: u16, slot: u16, index: u64) -> Result<(), String> {
+    /// Checks that `machine`, having applied the log of `group` up to `index`, may run a command on `slot`.
+    pub fn check_may_serve_slot(&self, machine: u64, group: u16, slot: u16, index: u64) -> Result<(), String> {
         let committed = self.committed.borrow();
         let has_left = |one: &&Split| {
             one.is_final()
@@ -240,7 +246,7 @@ impl SplitTracker {
                 && one.position.index < index
                 && one.leaving.contains(&machine)
         };
-        let reason = match (self.slots(group, index), committed.iter().find(has_left)) {
+        let reason = match (self.slots_of_group(group, index), committed.iter().find(has_left)) {
             (None, _) => "which no split has given slots to".to_string(),
             (Some(slots), _) if !slots.contains(&slot) => format!("which owns {slots:?}"),
             (_, Some(split)) => format!("which it left by {split:?}"),
@@ -252,16 +258,17 @@ impl SplitTracker {
     }
 }
 
-/// The virtual time at which each log (a group and epoch) first acknowledged a write.
+/// Detects two owners of a slot from acknowledged writes alone. Holds the virtual time at which each log, identified by
+/// group and epoch, first acknowledged a write.
 #[derive(Default)]
-pub struct Owners(RefCell<BTreeMap<GroupEpoch, u64>>);
+pub struct SlotOwnerChecker(RefCell<BTreeMap<GroupEpoch, u64>>);
 
-impl Owners {
+impl SlotOwnerChecker {
     /// Records that the log `owner` acknowledged a write to `slot`, sent at `sent_at`. Fails if the slot had been taken
     /// over before then, by a group split off from `owner` or by a later epoch of the same group.
-    pub fn acknowledge(&self, owner: GroupEpoch, slot: u16, sent_at: u64) -> Result<(), String> {
+    pub fn check_acknowledgement(&self, owner: GroupEpoch, slot: u16, sent_at: u64) -> Result<(), String> {
         let mut first = self.0.borrow_mut();
-        first.entry(owner).or_insert_with(History::now);
+        first.entry(owner).or_insert_with(History::now_ns);
         let mut others = first.iter();
         match others.find(|(other, since)| **other > owner && other.0 <= slot && **since < sent_at)
         {

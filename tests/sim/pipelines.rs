@@ -1,22 +1,23 @@
-//! Clients that pipeline `APPEND` and `STRLEN` over keys of all groups.
+//! Clients that pipeline `APPEND` and `STRLEN` over keys of all Raft groups.
 //!
-//! Values are unique and never removed, so a key's final value gives the order of its writes, and every reply is an
-//! offset into it. This makes long histories fast to check, including the order within a connection.
+//! Appended values are unique and never removed, so a key's final value gives the order of its writes, and every reply
+//! (a length) is an offset into that value. This makes long histories fast to check, including the order of commands
+//! within a pipeline.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate::rt::sim;
 
-use crate::cluster::Session;
+use crate::cluster::ClientSession;
 use crate::history::EventKind;
 use crate::nemesis::sleep_random_ms;
 use crate::record::History;
 use crate::reply::Reply;
-use crate::workload::{REPLY_TIMEOUT, RequestError, Worker, classify};
+use crate::workload::{REPLY_TIMEOUT, RequestError, Worker, classify_reply};
 
-/// The number of keys, named `p0`, `p1` and so on. Each quarter of the slots has at least one.
-pub const KEYS: u64 = 12;
+/// The number of keys, named `p0`, `p1` and so on. Each quarter of the hash slot range has at least one of them.
+pub const KEY_COUNT: u64 = 12;
 
 /// One recorded command.
 #[derive(Debug, Clone)]
@@ -24,20 +25,22 @@ pub struct PipelinedOp {
     key: u64,
     /// The appended value; `None` for a read.
     value: Option<String>,
-    /// Identifies the pipeline. Its commands are recorded in order.
+    /// Identifies the pipeline that the command was sent in. A pipeline's commands are recorded in order.
     pipeline_id: u64,
-    started: u64,
-    ended: u64,
-    /// The key's length after the command.
+    started_ns: u64,
+    ended_ns: u64,
+    /// The length of the key's value after the command, or whether the command failed (`Fail`) or has an unknown
+    /// outcome (`Info`).
     length: Result<usize, EventKind>,
 }
 
 impl Worker {
-    /// Sends up to `count` pipelines to the worker's node, with pauses below `think_ms`, until the run stops.
+    /// Sends up to `count` pipelines to the client's home machine, or fewer if the workload is stopped. Pauses for less
+    /// than `think_ms` after each.
     pub async fn run_pipelines(self: Rc<Self>, count: u64, think_ms: u64) {
         let mut session = None;
         for _ in (0..count).take_while(|_| !self.stop.get()) {
-            let open = session.take().filter(Session::is_alive);
+            let open = session.take().filter(ClientSession::is_alive);
             session = open.or_else(|| self.cluster.machine(self.home_machine).connect());
             if let Some(session) = &session {
                 self.send_pipeline(session).await;
@@ -46,12 +49,12 @@ impl Worker {
         }
     }
 
-    async fn send_pipeline(&self, session: &Session) {
-        let (pipeline_id, started, first) =
-            (self.history.next_unique(), History::now(), sim::below(KEYS));
+    async fn send_pipeline(&self, session: &ClientSession) {
+        let (pipeline_id, started_ns, first) =
+            (self.history.next_unique_id(), History::now_ns(), sim::below(KEY_COUNT));
         let random_command = |_| {
-            let value = (sim::below(3) > 0).then(|| format!("{};", self.history.next_unique()));
-            ((first + sim::below(3)) % KEYS, value)
+            let value = (sim::below(3) > 0).then(|| format!("{};", self.history.next_unique_id()));
+            ((first + sim::below(3)) % KEY_COUNT, value)
         };
         let commands: Vec<(u64, Option<String>)> =
             (0..1 + sim::below(8)).map(random_command).collect();
@@ -64,41 +67,41 @@ impl Worker {
         for (((key, value), request), reply) in commands.into_iter().zip(&requests).zip(replies) {
             let reply = session.receive(reply, REPLY_TIMEOUT).await;
             self.expect_reply(session, request, &reply);
-            let length = match classify(&self.cluster, reply, request) {
+            let length = match classify_reply(&self.cluster, reply, request) {
                 Ok(Reply::Int(length)) => Ok(length as usize),
                 Ok(other) => panic!("{request}: {other:?}"),
                 Err(error) => Err(error.kind),
             };
             self.history
                 .count_outcome(length.err().unwrap_or(EventKind::Ok));
-            self.history.pipelined.borrow_mut().push(PipelinedOp {
+            self.history.pipelined_ops.borrow_mut().push(PipelinedOp {
                 key,
                 value,
                 pipeline_id,
-                started,
-                ended: History::now(),
+                started_ns,
+                ended_ns: History::now_ns(),
                 length,
             });
         }
     }
 
     /// Reads a key's final value, and records it with the number of commands that had completed before the read.
-    pub async fn read_pipelined(&self, session: &Session, key: u64) -> Result<(), RequestError> {
-        let known = self.history.pipelined.borrow().len();
+    pub async fn read_pipelined(&self, session: &ClientSession, key: u64) -> Result<(), RequestError> {
+        let known = self.history.pipelined_ops.borrow().len();
         let text = match self.request(session, &[format!("GET p{key}")]).await? {
             Reply::Nil => String::new(),
             reply => reply.text().to_string(),
         };
         self.history
-            .pipelined_values
+            .final_pipelined_reads
             .borrow_mut()
             .push((key, known, text));
         Ok(())
     }
 }
 
-/// Checks that the commands are consistent with each final read in `texts`: its key, the number of commands that
-/// completed before it, and its value.
+/// Checks that `ops` are consistent with each final read in `texts`. A final read is given as its key, the number of
+/// `ops` that completed before it, and the value that it returned.
 pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), String> {
     let mut texts = texts.to_vec();
     texts.sort();
@@ -106,11 +109,11 @@ pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), 
     texts.iter().try_for_each(|(key, known, text)| {
         let commands: Vec<&PipelinedOp> =
             ops[..*known].iter().filter(|op| op.key == *key).collect();
-        check_key(&commands, text).map_err(|reason| format!("p{key} is not linearizable: {reason}"))
+        check_key_linearizable(&commands, text).map_err(|reason| format!("p{key} is not linearizable: {reason}"))
     })
 }
 
-fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
+fn check_key_linearizable(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
     let (mut ends, mut end) = (BTreeMap::new(), 0);
     for value in text.split_inclusive(';') {
         end += value.len();
@@ -122,13 +125,13 @@ fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
         let found = op.value.as_deref().map(|value| ends.get(value).copied());
         let end_offset = match (op.length, found) {
             (Ok(length), Some(found)) if found != Some(length) => {
-                return Err(format!("{op:?} was acknowledged, and ends at {found:?}"));
+                return Err(format!("{op:?} was acknowledged, but its value ends at offset {found:?}"));
             }
             (Ok(length), None) if length > text.len() => {
-                return Err(format!("{op:?} has read what is lost"));
+                return Err(format!("{op:?} has read data that was later lost"));
             }
             (Err(EventKind::Fail), Some(Some(_))) => {
-                return Err(format!("{op:?} was refused, and applied"));
+                return Err(format!("{op:?} was refused, but applied"));
             }
             (Ok(end_offset), _) | (Err(_), Some(Some(end_offset))) => end_offset,
             (Err(_), _) => continue,
@@ -136,7 +139,7 @@ fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
         let start = end_offset - op.value.as_ref().map_or(0, String::len);
         // Commands are recorded on completion, so every predecessor has a lower index.
         let precedes =
-            |other: &PipelinedOp| other.ended < op.started || other.pipeline_id == op.pipeline_id;
+            |other: &PipelinedOp| other.ended_ns < op.started_ns || other.pipeline_id == op.pipeline_id;
         let is_later = |other: &PipelinedOp| other.length.is_ok_and(|length| length > start);
         let mut earlier = commands[..index].iter();
         if let Some(other) = earlier.find(|other| precedes(other) && is_later(other)) {
@@ -147,13 +150,13 @@ fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_corrupt_history_is_rejected() {
+fn the_pipeline_checker_rejects_duplicated_lost_and_reordered_commands() {
     let command = |value: Option<&str>, pipeline_id, length| PipelinedOp {
         key: 0,
         value: value.map(str::to_string),
         pipeline_id,
-        started: pipeline_id * 10,
-        ended: pipeline_id * 10 + 5,
+        started_ns: pipeline_id * 10,
+        ended_ns: pipeline_id * 10 + 5,
         length,
     };
     let first = command(Some("1;"), 1, Ok(2));
@@ -169,9 +172,9 @@ fn a_corrupt_history_is_rejected() {
         ),
         (command(None, 1, Ok(0)), "1;", "overtaken"),
         (command(None, 2, Ok(0)), "1;", "overtaken"),
-        (command(None, 2, Ok(4)), "1;", "what is lost"),
+        (command(None, 2, Ok(4)), "1;", "later lost"),
     ] {
-        let reason = check_key(&[&first, &second], text).err();
+        let reason = check_key_linearizable(&[&first, &second], text).err();
         let reason = reason.unwrap_or_default();
         let is_expected = reason.contains(symptom) && reason.is_empty() == symptom.is_empty();
         assert!(is_expected, "{second:?} in {text}: {reason}");

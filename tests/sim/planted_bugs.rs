@@ -1,4 +1,4 @@
-//! Deliberately planted bugs, each of which the checkers must detect.
+//! Tests of the simulation's checkers: each test injects a deliberate bug into the server, which they must detect.
 
 use quorate::rt::sim::Bug;
 
@@ -6,20 +6,21 @@ use crate::nemesis::Fault;
 use crate::run::Plan;
 
 /// A bug must be detected within this many seeds.
-const SEEDS: u64 = 40;
+const SEEDS_TO_DETECT_MAX: u64 = 40;
 
 /// Runs seeds until one exposes the bug. The same seed must pass without the bug.
 ///
-/// `is_symptom` selects which failures count: an inconsistent history is stronger evidence than a failure to converge.
-fn expect_found(
+/// `is_symptom` selects which failure messages count as detecting the bug. An inconsistent history, for example, is
+/// stronger evidence than a failure to converge.
+fn expect_bug_detected(
     what: &str,
     plan: impl Fn(u64) -> Plan,
     is_symptom: impl Fn(&str) -> bool,
     without_bug: impl Fn(Plan) -> Plan,
 ) {
-    for seed in 0..SEEDS {
+    for seed in 0..SEEDS_TO_DETECT_MAX {
         let mut broken = plan(seed);
-        broken.setup.checks_disks = false;
+        broken.setup.checks_acks_against_disks = false;
         let Err(reason) = broken.run() else { continue };
         if !is_symptom(&reason) {
             continue;
@@ -30,7 +31,7 @@ fn expect_found(
         assert!(outcome.is_ok(), "without the defect: {outcome:?}");
         return;
     }
-    panic!("{what}: not found by {SEEDS} seeds");
+    panic!("{what}: not found by {SEEDS_TO_DETECT_MAX} seeds");
 }
 
 fn is_history_violation(reason: &str) -> bool {
@@ -38,14 +39,14 @@ fn is_history_violation(reason: &str) -> bool {
 }
 
 #[test]
-fn acknowledging_before_the_commit_is_found() {
+fn checkers_detect_a_follower_that_acknowledges_before_appending() {
     let faults = [Fault::Kill];
     let broken = |seed| Plan {
         bug: Some(Bug::AcknowledgeBeforeAppend),
         ..Plan::three_nodes(seed, &faults)
     };
-    expect_found(
-        "acknowledged before commit",
+    expect_bug_detected(
+        "acknowledged before the append",
         broken,
         is_history_violation,
         |plan| Plan { bug: None, ..plan },
@@ -53,13 +54,13 @@ fn acknowledging_before_the_commit_is_found() {
 }
 
 #[test]
-fn reading_without_a_read_index_is_found() {
+fn checkers_detect_reads_without_a_read_index() {
     let faults = [Fault::Partition, Fault::SlowLink];
     let broken = |seed| Plan {
         bug: Some(Bug::ReadWithoutIndex),
         ..Plan::three_nodes(seed, &faults)
     };
-    expect_found(
+    expect_bug_detected(
         "read without a read index",
         broken,
         is_history_violation,
@@ -69,27 +70,27 @@ fn reading_without_a_read_index_is_found() {
 
 /// A liveness bug: the nodes converge and lose nothing, but serve no reads.
 #[test]
-fn stalled_reads_after_an_election_are_found() {
+fn checkers_detect_stalled_reads_after_an_election() {
     let broken = |seed| Plan {
         bug: Some(Bug::NoReadsAfterElection),
         ..Plan::three_nodes(seed, &[Fault::Kill])
     };
     let is_symptom = |reason: &str| reason.contains("does not serve");
-    expect_found("no reads after an election", broken, is_symptom, |plan| {
+    expect_bug_detected("no reads after an election", broken, is_symptom, |plan| {
         Plan { bug: None, ..plan }
     });
 }
 
 #[test]
-fn a_read_confirmed_by_a_stale_response_is_found() {
-    for reads_by_lease in [false, true] {
+fn checkers_detect_a_read_confirmed_by_a_stale_response() {
+    for uses_lease_reads in [false, true] {
         let broken = |seed| {
             let mut plan = Plan::three_nodes(seed, &[Fault::LateResponse]);
-            plan.setup.reads_by_lease = reads_by_lease;
+            plan.setup.uses_lease_reads = uses_lease_reads;
             plan.bug = Some(Bug::TrustStaleResponses);
             plan
         };
-        expect_found(
+        expect_bug_detected(
             "a read confirmed by a stale response",
             broken,
             is_history_violation,
@@ -99,7 +100,7 @@ fn a_read_confirmed_by_a_stale_response_is_found() {
 }
 
 #[test]
-fn a_vote_that_is_not_synced_is_found() {
+fn checkers_detect_a_vote_that_is_not_synced() {
     let broken = |seed| {
         let mut plan = Plan::three_nodes(seed, &[Fault::ForgottenVote]);
         plan.setup.skips_vote_sync = true;
@@ -108,7 +109,7 @@ fn a_vote_that_is_not_synced_is_found() {
     // Two leaders then overwrite each other's committed entries, which can make openraft panic.
     let is_symptom =
         |reason: &str| is_history_violation(reason) || reason.contains("the raft core panicked");
-    expect_found(
+    expect_bug_detected(
         "a vote that was not synced",
         broken,
         is_symptom,

@@ -9,22 +9,24 @@ use quorate::rt::sim;
 use crate::history::{Event, EventKind};
 use crate::pipelines::PipelinedOp;
 
-/// Keys of each kind in use at a time. After `OPS_PER_GENERATION` requests, a new generation of keys replaces them.
-pub const KEYS: u64 = 3;
+/// The number of keys of each kind (register, list, string, queue) that are in use at a time. After
+/// `OPS_PER_GENERATION` requests, a fresh set (generation) of keys replaces them, which keeps each key's history short
+/// enough to check.
+pub const KEYS_PER_GENERATION: u64 = 3;
 const OPS_PER_GENERATION: usize = 40;
 
 /// The current generation for each kind of key.
 #[derive(Clone, Copy, Debug)]
-pub struct Generations {
+pub struct KeyGenerations {
     pub registers: u64,
     pub lists: u64,
     pub strings: u64,
     pub queues: u64,
 }
 
-impl Generations {
+impl KeyGenerations {
     pub fn keys(generation: u64) -> std::ops::Range<u64> {
-        generation * KEYS..(generation + 1) * KEYS
+        generation * KEYS_PER_GENERATION..(generation + 1) * KEYS_PER_GENERATION
     }
 }
 
@@ -47,13 +49,13 @@ pub enum PopResult {
     Unknown,
 }
 
-/// One request on one key. `ended` is `u64::MAX` if the outcome is unknown.
+/// One request on one key, with its virtual start and end times. `ended_ns` is `u64::MAX` if the outcome is unknown.
 #[derive(Clone, Debug)]
 pub struct KeyRequest {
     pub client: u64,
     pub key: u64,
-    pub started: u64,
-    pub ended: u64,
+    pub started_ns: u64,
+    pub ended_ns: u64,
     pub op: KeyOp,
 }
 
@@ -63,7 +65,7 @@ pub struct StreamDelivery {
     pub key: u64,
     pub id: String,
     pub client: u64,
-    /// The entry had already been acknowledged.
+    /// A consumer had already acknowledged the entry with `XACK`.
     pub was_acked: bool,
 }
 
@@ -78,8 +80,8 @@ pub struct RequestCounts {
 }
 
 impl RequestCounts {
-    /// Whether any requests were acknowledged, and at least `percent` of all.
-    pub fn has_acknowledged(&self, percent: u64) -> bool {
+    /// Whether at least one request, and at least `percent` percent of all requests, were acknowledged.
+    pub fn has_acknowledged_percent(&self, percent: u64) -> bool {
         let total = self.acknowledged + self.refused + self.uncertain;
         self.acknowledged > 0 && self.acknowledged * 100 >= total * percent
     }
@@ -92,24 +94,27 @@ impl RequestCounts {
     }
 }
 
-/// All client operations of a run, by kind of key.
+/// All client operations of a simulation, by kind of key.
 #[derive(Default)]
 pub struct History {
-    pub registers: RefCell<Vec<KeyRequest>>,
-    pub lists: RefCell<Vec<Event>>,
-    pub strings: RefCell<Vec<Event>>,
+    pub register_requests: RefCell<Vec<KeyRequest>>,
+    pub list_transactions: RefCell<Vec<Event>>,
+    pub string_transactions: RefCell<Vec<Event>>,
     /// Operations on lists that clients pop from, possibly blocking.
-    pub queues: RefCell<Vec<KeyRequest>>,
-    /// Stream deliveries, and the keys and ids that consumers have acknowledged.
-    pub deliveries: RefCell<Vec<StreamDelivery>>,
+    pub queue_requests: RefCell<Vec<KeyRequest>>,
+    /// Every delivery of a stream entry to a consumer.
+    pub stream_deliveries: RefCell<Vec<StreamDelivery>>,
+    /// The key and entry id of each stream entry that a consumer has acknowledged.
     pub acked_stream_entries: RefCell<BTreeSet<(u64, String)>>,
-    /// The numbers of the evictable keys whose writes were acknowledged.
-    pub evictable_keys: RefCell<Vec<u64>>,
-    /// The commands of the clients in `pipelines`, and the final values of their keys.
-    pub pipelined: RefCell<Vec<PipelinedOp>>,
-    pub pipelined_values: RefCell<Vec<(u64, usize, String)>>,
-    pub counts: Cell<RequestCounts>,
-    last_unique: Cell<u64>,
+    /// The ids of the batches of evictable keys (keys with a TTL) whose writes were acknowledged.
+    pub evictable_batch_ids: RefCell<Vec<u64>>,
+    /// The commands of the pipelining clients (see the module `pipelines`).
+    pub pipelined_ops: RefCell<Vec<PipelinedOp>>,
+    /// The final reads of those clients' keys: the key, the number of commands that completed before the read, and the
+    /// value.
+    pub final_pipelined_reads: RefCell<Vec<(u64, usize, String)>>,
+    pub request_counts: Cell<RequestCounts>,
+    last_unique_id: Cell<u64>,
 }
 
 impl History {
@@ -117,40 +122,40 @@ impl History {
         Rc::default()
     }
 
-    /// Returns a number that is unique in this run.
-    pub fn next_unique(&self) -> u64 {
-        self.last_unique.set(self.last_unique.get() + 1);
-        self.last_unique.get()
+    /// Returns a number that is unique in this simulation.
+    pub fn next_unique_id(&self) -> u64 {
+        self.last_unique_id.set(self.last_unique_id.get() + 1);
+        self.last_unique_id.get()
     }
 
-    pub fn generations(&self) -> Generations {
+    pub fn generations(&self) -> KeyGenerations {
         // Each transaction records two events: its invocation and its completion.
         let transactions = |events: &RefCell<Vec<Event>>| events.borrow().len() / 2;
-        Generations {
-            registers: (self.registers.borrow().len() / OPS_PER_GENERATION) as u64,
-            lists: (transactions(&self.lists) / OPS_PER_GENERATION) as u64,
-            strings: (transactions(&self.strings) / OPS_PER_GENERATION) as u64,
-            queues: (self.queues.borrow().len() / OPS_PER_GENERATION) as u64,
+        KeyGenerations {
+            registers: (self.register_requests.borrow().len() / OPS_PER_GENERATION) as u64,
+            lists: (transactions(&self.list_transactions) / OPS_PER_GENERATION) as u64,
+            strings: (transactions(&self.string_transactions) / OPS_PER_GENERATION) as u64,
+            queues: (self.queue_requests.borrow().len() / OPS_PER_GENERATION) as u64,
         }
     }
 
-    pub fn now() -> u64 {
+    pub fn now_ns() -> u64 {
         sim::now_ns().unwrap_or(0)
     }
 
     pub fn record_eviction(&self) {
-        let mut counts = self.counts.get();
+        let mut counts = self.request_counts.get();
         counts.evicted += 1;
-        self.counts.set(counts);
+        self.request_counts.set(counts);
     }
 
     pub fn count_outcome(&self, kind: EventKind) {
-        let mut counts = self.counts.get();
+        let mut counts = self.request_counts.get();
         match kind {
             EventKind::Ok => counts.acknowledged += 1,
             EventKind::Fail => counts.refused += 1,
             EventKind::Info | EventKind::Invoke => counts.uncertain += 1,
         }
-        self.counts.set(counts);
+        self.request_counts.set(counts);
     }
 }

@@ -1,4 +1,4 @@
-//! Replies as clients read them (RESP2).
+//! A minimal RESP2 reply parser for the simulated clients.
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
@@ -40,7 +40,7 @@ impl Reply {
                 }
                 Reply::Array(elements)
             }
-            other => panic!("no reply begins with {other}"),
+            other => panic!("unknown RESP type byte {other}"),
         };
         Some((reply, consumed))
     }
@@ -48,14 +48,14 @@ impl Reply {
     pub fn text(&self) -> &str {
         match self {
             Reply::Text(text) => text,
-            other => panic!("no text: {other:?}"),
+            other => panic!("expected a string, got {other:?}"),
         }
     }
 
     pub fn elements(&self) -> &[Reply] {
         match self {
             Reply::Array(elements) => elements,
-            other => panic!("no array: {other:?}"),
+            other => panic!("expected an array, got {other:?}"),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! One run of a seed: its cluster, clients, faults and final checks.
+//! One simulation run for one seed: sets up the cluster, runs the clients and the faults, and performs the final
+//! checks.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,48 +12,53 @@ use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::check;
-use crate::cluster::{Cluster, Setup};
+use crate::cluster::{Cluster, ClusterSetup};
 use crate::convergence;
 use crate::disasters::Disaster;
 use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::nemesis::{self, Fault};
 use crate::record::{History, RequestCounts};
-use crate::splitting::{SplitFault, Splitter};
+use crate::splitting::{SplitFault, SplitDriver};
 use crate::workload::Worker;
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub seed: u64,
-    pub setup: Setup,
+    pub setup: ClusterSetup,
     pub faults: Vec<Fault>,
-    /// Faults that are injected when a Raft group's split reaches one of its stages.
+    /// Faults that are injected at specific stages of a split of a Raft group.
     pub split_faults: Vec<SplitFault>,
-    /// Each node also has a read-only client, because on a deposed leader the other clients soon block in a write.
-    pub has_readers: bool,
+    /// Each node also gets a read-only client. This keeps reads arriving at a deposed leader, where the other clients
+    /// are soon stuck in a write.
+    pub has_read_only_clients: bool,
     /// The number of concurrent fault injectors (nemeses), each of which draws from `faults`.
-    pub nemeses: usize,
+    pub nemesis_count: usize,
     /// Virtual time under load and faults.
     pub duration: Duration,
+    /// A deliberate bug to inject into the server, to test that the checkers detect it.
     pub bug: Option<Bug>,
-    /// If set, this scenario runs instead of the usual clients and faults.
+    /// If set, this scenario (the loss and forced recovery of a Raft group) runs instead of the usual clients and
+    /// faults.
     pub disaster: Option<Disaster>,
 }
 
 /// Statistics of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct RunStats {
+    /// The number of task polls.
     pub steps: u64,
     pub virtual_ms: u64,
-    /// Request counts, excluding the final requests.
+    /// Request counts, excluding the reads and writes of the final checks.
     pub requests: RequestCounts,
+    /// The digest of the final dataset.
     pub digest: String,
-    pub elections: u64,
+    pub highest_term: u64,
     /// The number of scripted scenarios that ran to completion.
-    pub scenarios: u64,
-    pub splits: usize,
-    pub aborts: usize,
+    pub completed_scenarios: u64,
+    pub completed_splits: usize,
+    pub aborted_splits: usize,
 }
 
 impl Plan {
@@ -67,24 +73,24 @@ impl Plan {
         };
         let (cores, has_dedicated_raft_core) =
             [(1, false), (1, false), (3, false), (4, true)][below(4) as usize];
-        let setup = Setup {
+        let setup = ClusterSetup {
             nodes: [3, 3, 3, 5][below(4) as usize],
             groups: 1,
-            splits: &[],
+            split_parent_cohorts: &[],
             cores,
             has_dedicated_raft_core,
             durability: ["high", "high", "low", "medium"][below(4) as usize],
             skips_vote_sync: false,
-            reads_by_lease: false,
+            uses_lease_reads: false,
             is_memory_full: seed % 3 == 0,
             has_witness: false,
             has_zones: false,
             has_eventually_consistent_db: false,
             log_cache_entries: usize::MAX,
             mixes_durability_levels: false,
-            checks_disks: true,
+            checks_acks_against_disks: true,
         };
-        let mut faults: Vec<Fault> = nemesis::ALL.to_vec();
+        let mut faults: Vec<Fault> = nemesis::BASIC_FAULTS.to_vec();
         faults.retain(|_| below(2) == 0);
         if faults.is_empty() {
             faults.push(Fault::Kill);
@@ -94,8 +100,8 @@ impl Plan {
             setup,
             faults,
             split_faults: Vec::new(),
-            has_readers: false,
-            nemeses: 1,
+            has_read_only_clients: false,
+            nemesis_count: 1,
             duration: Duration::from_secs(5),
             bug: None,
             disaster: None,
@@ -106,27 +112,27 @@ impl Plan {
     pub fn three_nodes(seed: u64, faults: &[Fault]) -> Plan {
         Plan {
             seed,
-            setup: Setup {
+            setup: ClusterSetup {
                 nodes: 3,
                 groups: 1,
-                splits: &[],
+                split_parent_cohorts: &[],
                 cores: 1,
                 has_dedicated_raft_core: false,
                 durability: "high",
                 skips_vote_sync: false,
-                reads_by_lease: false,
+                uses_lease_reads: false,
                 is_memory_full: false,
                 has_witness: false,
                 has_zones: false,
                 has_eventually_consistent_db: false,
                 log_cache_entries: usize::MAX,
                 mixes_durability_levels: false,
-                checks_disks: true,
+                checks_acks_against_disks: true,
             },
             faults: faults.to_vec(),
             split_faults: Vec::new(),
-            has_readers: false,
-            nemeses: 1,
+            has_read_only_clients: false,
+            nemesis_count: 1,
             duration: Duration::from_secs(8),
             bug: None,
             disaster: None,
@@ -137,7 +143,7 @@ impl Plan {
     ///
     /// # Errors
     /// The check that failed.
-    pub fn run(&self) -> Result<Outcome, String> {
+    pub fn run(&self) -> Result<RunStats, String> {
         let plan = self.clone();
         let thread = std::thread::Builder::new()
             .name(format!("seed {}", self.seed))
@@ -155,7 +161,7 @@ impl Plan {
         }
     }
 
-    fn run_on_this_thread(&self) -> Result<Outcome, String> {
+    fn run_on_this_thread(&self) -> Result<RunStats, String> {
         let plan = self.clone();
         let slot = Rc::new(RefCell::new(None));
         let shared_slot = slot.clone();
@@ -170,9 +176,9 @@ impl Plan {
         });
         let history = slot.take();
         // History violations are reported first, because they are more informative.
-        let check = match result.is_err() && self.setup.is_partitioned() {
-            true => check::pipelined,
-            false => check::all,
+        let check = match result.is_err() && self.setup.has_multiple_groups() {
+            true => check::check_pipelined,
+            false => check::check_all,
         };
         match (history.map(|history| check(&history)), result) {
             (Some(Err(reason)), Err(other)) => Err(format!(
@@ -184,7 +190,7 @@ and: {other}"
         }
     }
 
-    async fn simulate(self, history: Rc<History>) -> Result<Outcome, String> {
+    async fn simulate(self, history: Rc<History>) -> Result<RunStats, String> {
         let cluster = Cluster::new(self.setup.clone());
         durability::install_checks(&cluster);
         let stop = Rc::new(Cell::new(false));
@@ -200,11 +206,11 @@ and: {other}"
             id,
         };
         let clients = Rc::new(Cell::new(0));
-        let writers = match self.setup.is_partitioned() {
+        let writers = match self.setup.has_multiple_groups() {
             true => 1,
             false => 2,
         };
-        for id in 1..=(writers + u64::from(self.has_readers)) * self.setup.nodes {
+        for id in 1..=(writers + u64::from(self.has_read_only_clients)) * self.setup.nodes {
             let is_reader = id > writers * self.setup.nodes;
             let worker = worker(1 + id % self.setup.nodes, id);
             let clients = clients.clone();
@@ -218,9 +224,9 @@ and: {other}"
             });
         }
         let global_clients = GlobalClients::new(worker(1, 0));
-        if self.setup.is_partitioned() {
+        if self.setup.has_multiple_groups() {
             let worker = worker.clone();
-            let splitter = Splitter {
+            let splitter = SplitDriver {
                 cluster: cluster.clone(),
                 faults: self.split_faults.clone(),
                 stop: stop.clone(),
@@ -230,8 +236,8 @@ and: {other}"
             };
             Rc::new(splitter).start();
         }
-        // Lets the cluster bootstrap before faults start. With several groups the wait is shorter, so that faults also
-        // hit the initial split.
+        // Lets the cluster bootstrap before faults start. With several Raft groups the wait is shorter, so that faults
+        // also hit the splits that create those groups at bootstrap.
         let warmup_ms = if self.setup.groups > 1 { 400 } else { 1500 };
         rt::sleep(Duration::from_millis(warmup_ms)).await;
         let watched = async {
@@ -245,35 +251,35 @@ and: {other}"
             }
             stop.set(true);
         };
-        let reader = |home_machine| worker(home_machine, 1000 + history.next_unique());
+        let reader = |home_machine| worker(home_machine, 1000 + history.next_unique_id());
         let run_nemesis = |_| nemesis::inject_faults(&cluster, &self.faults, &stop, &reader);
-        // Healing waits until the last fault has finished.
-        let (scenarios, ()) = join(join_all((0..self.nemeses).map(run_nemesis)), watched).await;
-        let converged = convergence::converge(&cluster, &clients).await;
-        let (requests, generations) = (history.counts.get(), history.generations());
+        // Waits until every fault injector has finished its last fault, before the faults are healed.
+        let (scenarios, ()) = join(join_all((0..self.nemesis_count).map(run_nemesis)), watched).await;
+        let converged = convergence::heal_and_converge(&cluster, &clients).await;
+        let (requests, generations) = (history.request_counts.get(), history.generations());
         let last = |number| worker(number, 500 + number);
-        convergence::check_service(&cluster, last, generations, converged.map(drop)).await?;
-        if self.setup.is_partitioned() {
-            global_clients.check().await?;
+        convergence::check_all_nodes_serve(&cluster, last, generations, converged.map(drop)).await?;
+        if self.setup.has_multiple_groups() {
+            global_clients.check_convergence().await?;
         }
         // The final writes must reach every node too.
-        let digest = convergence::converge(&cluster, &clients).await?;
-        let terms = cluster.machines.iter().filter_map(|one| one.running());
-        Ok(Outcome {
+        let digest = convergence::heal_and_converge(&cluster, &clients).await?;
+        let terms = cluster.machines.iter().filter_map(|one| one.running_node());
+        Ok(RunStats {
             steps: sim::steps(),
-            virtual_ms: History::now() / 1_000_000,
+            virtual_ms: History::now_ns() / 1_000_000,
             requests,
             digest,
-            elections: terms
+            highest_term: terms
                 .map(|one| display_term(one.state().term))
                 .max()
                 .unwrap_or(0),
-            scenarios: scenarios.iter().sum(),
-            splits: cluster.entries.splits.completed().len(),
-            aborts: cluster
+            completed_scenarios: scenarios.iter().sum(),
+            completed_splits: cluster.entry_tracker.splits.completed_splits().len(),
+            aborted_splits: cluster
                 .machines
                 .iter()
-                .map(|one| one.aborts_seen.get())
+                .map(|one| one.split_aborts_at_last_wipe.get())
                 .sum::<usize>()
                 / 3,
         })

@@ -1,4 +1,5 @@
-//! Scripted fault sequences for three nodes. Each returns `None` if the cluster's state did not allow it.
+//! Scripted fault sequences for three nodes. Each function returns `None` if the cluster was not in a state in which
+//! its sequence could run to completion.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -8,13 +9,13 @@ use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{
-    all_are_voters, cut_between, cut_link, heal_between, heal_cuts, heal_link, isolate,
+    all_nodes_are_voters, cut_between, cut_link, heal_between, heal_partitions, heal_link, isolate,
     restart_later, sleep_random_ms,
 };
 use crate::workload::Worker;
 
-/// One node votes for a second, which is then isolated. The voter loses power at once, and after its restart can reach
-/// only the third node. Finally the second node returns. A voter that forgot its vote could elect a second leader.
+/// Node A votes for node B, which is then isolated. A loses power at once, and after its restart can reach only node C.
+/// Finally B is reconnected. If A had forgotten its vote, it could elect C as a second leader in the same term.
 pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let voter = cluster.machine(1 + leader.number % 3).clone();
@@ -48,7 +49,7 @@ pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
         completed = Some(());
         break;
     }
-    heal_cuts(cluster);
+    heal_partitions(cluster);
     sleep_random_ms(500, 2000).await;
     completed
 }
@@ -59,17 +60,17 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let holder = cluster.machine(1 + leader.number % 3).clone();
     let third = cluster.machine(1 + holder.number % 3).clone();
-    if !all_are_voters(cluster) {
+    if !all_nodes_are_voters(cluster) {
         return None;
     }
     isolate(cluster, third.number);
     sleep_random_ms(300, 900).await;
     isolate(cluster, leader.number);
     cluster.crash(&holder);
-    let completed = holder.disk.may_have_lost().then_some(());
+    let completed = holder.disk.may_have_lost_acked_entries().then_some(());
     heal_between(holder.number, third.number);
     for _ in 0..3 {
-        // Some restarts are killed just as the node records that it may have lost entries.
+        // The very short delay kills the restarted node just as it records that it may have lost entries.
         match sim::below(2) {
             0 => rt::sleep(Duration::from_micros(sim::below(3000))).await,
             _ => sleep_random_ms(20, 100).await,
@@ -81,14 +82,14 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
         cluster.start(&holder);
     }
     sleep_random_ms(2000, 4000).await;
-    heal_cuts(cluster);
+    heal_partitions(cluster);
     sleep_random_ms(500, 1500).await;
     completed
 }
 
-/// Reboots a random subset while one node stays down: the other two must elect a leader.
+/// Cuts the power of one node, which stays down, and reboots one or both of the others. Those two must elect a leader.
 pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
-    if !all_are_voters(cluster) {
+    if !all_nodes_are_voters(cluster) {
         return None;
     }
     let down = cluster.random_machine().clone();
@@ -99,7 +100,7 @@ pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
         cluster.crash(machine);
         restart_later(cluster, machine, 500);
     }
-    let has_quorum = |one: &Rc<Machine>| one.running().is_some_and(|it| it.state().has_quorum);
+    let has_quorum = |one: &Rc<Machine>| one.running_node().is_some_and(|it| it.state().has_quorum);
     let deadline = Instant::now() + Duration::from_secs(20);
     while !(rest().all(has_quorum) && rest().any(|one| one.is_leader())) {
         if Instant::now() > deadline {
@@ -112,12 +113,12 @@ pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
     Some(())
 }
 
-/// Stalls the leader's sync of an entry and delays one follower's response to it, until a new leader has accepted
-/// writes. Then the sync completes, so the old leader commits the entry and announces that. Finally the delayed
-/// response arrives. Reads on the old leader must not return stale values.
+/// Stalls the leader's fsync of a log entry and delays one follower's acknowledgement of it, until a new leader has
+/// accepted writes. Then the fsync completes, so the old leader commits the entry and announces the commit. Finally the
+/// delayed acknowledgement arrives. Reads on the old leader must not return stale values.
 pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worker) -> Option<()> {
     let leader = leader(cluster)?;
-    if !all_are_voters(cluster) {
+    if !all_nodes_are_voters(cluster) {
         return None;
     }
     let late = cluster
@@ -142,15 +143,15 @@ pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worke
     sleep_random_ms(2, 10).await;
     heal_link(late.number, leader.number);
     sleep_random_ms(5, 30).await;
-    heal_cuts(cluster);
+    heal_partitions(cluster);
     sleep_random_ms(300, 1000).await;
     completed
 }
 
-/// Kills all nodes and wipes all but two. The most up-to-date node runs a forced recovery. The other survivor returns
-/// with its old data, and must not influence the new cluster.
+/// Kills all nodes, and wipes the disks of all but two. A forced recovery makes the most up-to-date node the only voter
+/// of a new cluster. The other survivor returns with its old data, and must not influence the new cluster.
 pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
-    if !all_are_voters(cluster) {
+    if !all_nodes_are_voters(cluster) {
         return None;
     }
     cluster.machines.iter().for_each(|one| cluster.kill(one));
@@ -172,7 +173,7 @@ pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     }
     let restart = |one: &Rc<Machine>| restart_later(cluster, one, 1000);
     lost.into_iter().for_each(restart);
-    // Recovery is refused if another node came back early, so that the two formed a majority.
+    // The forced recovery is refused if another node restarted early and formed a majority with the survivor.
     recovered.ok()?;
     sleep_random_ms(1000, 4000).await;
     if old.is_leader() {
@@ -192,7 +193,7 @@ fn leader(cluster: &Cluster) -> Option<Rc<Machine>> {
 /// Reads the most recently used keys, each over its own connection.
 fn read_recent_keys(machine: &Rc<Machine>, reader: &impl Fn(u64) -> Worker) {
     let history = reader(machine.number).history;
-    let registers = history.registers.borrow();
+    let registers = history.register_requests.borrow();
     let keys: BTreeSet<u64> = registers.iter().rev().map(|one| one.key).take(8).collect();
     for key in keys {
         let Some(session) = machine.connect() else {

@@ -1,4 +1,5 @@
-//! The default seeds, regression seeds, and long runs.
+//! Tests that run the simulation with one fault at a time: the default range of seeds, fixed seeds for the scripted
+//! scenarios, and long runs.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,29 +10,29 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::nemesis::{ALL, Fault, OUTAGES, SCENARIOS};
+use crate::nemesis::{BASIC_FAULTS, Fault, BACKGROUND_FAULTS, SCRIPTED_SCENARIOS};
 use crate::record::RequestCounts;
-use crate::run::{Outcome, Plan};
+use crate::run::{RunStats, Plan};
 use crate::{disasters, splits, swarm};
 
 /// The number of seeds in a default test run.
-const SEEDS: u64 = 200;
+const DEFAULT_SEED_COUNT: u64 = 200;
 
 /// The number of seeds with lease reads.
-const LEASE_SEEDS: u64 = 30;
+const LEASE_SEED_COUNT: u64 = 30;
 
 /// The number of seeds with a witness or with zones.
-const WITNESS_SEEDS: u64 = 40;
+const WITNESS_SEED_COUNT: u64 = 40;
 
-/// The minimum share of acknowledged requests over all seeds. The default seeds reach 98.9 %.
-const ACKNOWLEDGED_PERCENT: u64 = 95;
+/// The minimum percentage of acknowledged requests over all seeds together. The default seeds reach 98.9 %.
+const OVERALL_ACKNOWLEDGED_PERCENT_MIN: u64 = 95;
 
-/// The minimum share and number of acknowledged requests per seed. The number matters because clients of an unavailable
-/// cluster mostly wait rather than fail. The lowest values in 545 seeds were 90 % and 169 requests.
-const SEED_ACKNOWLEDGED_PERCENT: u64 = 75;
-const SEED_ACKNOWLEDGED_MIN: u64 = 50;
+/// The minimum percentage and number of acknowledged requests for each seed. The number matters because clients of an
+/// unavailable cluster mostly wait rather than fail. The lowest values in 545 seeds were 90 % and 169 requests.
+const PER_SEED_ACKNOWLEDGED_PERCENT_MIN: u64 = 75;
+const PER_SEED_ACKNOWLEDGED_REQUESTS_MIN: u64 = 50;
 
-fn describe(plan: &Plan) -> String {
+fn describe_plan(plan: &Plan) -> String {
     let (seed, setup) = (plan.seed, &plan.setup);
     format!(
         "seed {seed}: {setup:?}, {:?}, {:?}, {:?}",
@@ -48,12 +49,12 @@ fn plan(seed: u64) -> Plan {
 pub fn with_env_overrides(mut plan: Plan) -> Plan {
     if let Ok(names) = std::env::var("QUORATE_SIM_FAULTS") {
         let fault = |name: &str| {
-            let mut all = ALL.iter().chain(OUTAGES).chain(SCENARIOS);
+            let mut all = BASIC_FAULTS.iter().chain(BACKGROUND_FAULTS).chain(SCRIPTED_SCENARIOS);
             let found = all.find(|fault| name == format!("{fault:?}"));
             *found.unwrap_or_else(|| panic!("no fault is named `{name}`"))
         };
         plan.faults = names.split(',').map(fault).collect();
-        if plan.faults.iter().any(|fault| SCENARIOS.contains(fault)) {
+        if plan.faults.iter().any(|fault| SCRIPTED_SCENARIOS.contains(fault)) {
             plan.setup.nodes = 3;
         }
     }
@@ -62,16 +63,16 @@ pub fn with_env_overrides(mut plan: Plan) -> Plan {
         let found = levels.into_iter().find(|one| *one == level);
         plan.setup.durability = found.expect("a level");
     }
-    plan.setup.reads_by_lease |= env_number("QUORATE_SIM_LEASE", 0) > 0;
+    plan.setup.uses_lease_reads |= env_number("QUORATE_SIM_LEASE", 0) > 0;
     plan
 }
 
 /// Runs seeds on all CPUs; each must pass. Also checks overall availability, unless there are too few seeds or the
 /// environment selects the faults.
-fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
-    let (passed, requests) = run_all(seeds, steps_max, plan, check_availability);
-    let is_significant = passed >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
-    let is_available = requests.has_acknowledged(ACKNOWLEDGED_PERCENT);
+fn run_seeds_and_check_availability(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
+    let (passed, requests) = run_seeds_in_parallel(seeds, steps_max, plan, check_availability);
+    let is_significant = passed >= LEASE_SEED_COUNT && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
+    let is_available = requests.has_acknowledged_percent(OVERALL_ACKNOWLEDGED_PERCENT_MIN);
     assert!(
         is_available || !is_significant,
         "too few acknowledged: {requests:?}"
@@ -82,12 +83,13 @@ fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> 
     );
 }
 
-/// Runs seeds on all CPUs; each must pass, and satisfy `judge`. Returns their number and request counts.
-pub fn run_all(
+/// Runs `seeds` on all CPUs, and starts no more once they have used `steps_max` task polls in total. Each must pass and
+/// satisfy `judge`. Returns the number of seeds that ran, and their total request counts.
+pub fn run_seeds_in_parallel(
     seeds: std::ops::Range<u64>,
     steps_max: u64,
     plan: impl Fn(u64) -> Plan + Sync,
-    judge: fn(Outcome) -> Result<Outcome, String>,
+    judge: fn(RunStats) -> Result<RunStats, String>,
 ) -> (u64, RequestCounts) {
     let (next, steps) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
     let requests = Mutex::new(RequestCounts::default());
@@ -108,11 +110,11 @@ pub fn run_all(
                             requests.lock().unwrap().add(outcome.requests);
                             passed.fetch_add(1, Ordering::Relaxed);
                             if std::env::var_os("QUORATE_SIM_SHOW").is_some() {
-                                eprintln!("{}: {outcome:?}", describe(&plan));
+                                eprintln!("{}: {outcome:?}", describe_plan(&plan));
                             }
                         }
                         Err(reason) => {
-                            eprintln!("{}: {reason}", describe(&plan));
+                            eprintln!("{}: {reason}", describe_plan(&plan));
                             failures.fetch_add(1, Ordering::Relaxed);
                         }
                     }
@@ -128,10 +130,10 @@ pub fn run_all(
 }
 
 /// Faults may delay requests, but most must still succeed.
-fn check_availability(outcome: Outcome) -> Result<Outcome, String> {
+fn check_availability(outcome: RunStats) -> Result<RunStats, String> {
     let requests = outcome.requests;
-    let is_available = requests.has_acknowledged(SEED_ACKNOWLEDGED_PERCENT)
-        && requests.acknowledged >= SEED_ACKNOWLEDGED_MIN;
+    let is_available = requests.has_acknowledged_percent(PER_SEED_ACKNOWLEDGED_PERCENT_MIN)
+        && requests.acknowledged >= PER_SEED_ACKNOWLEDGED_REQUESTS_MIN;
     match is_available {
         true => Ok(outcome),
         false => Err(format!("too few acknowledged: {outcome:?}")),
@@ -145,20 +147,20 @@ pub fn env_number(name: &str, default: u64) -> u64 {
 
 #[test]
 fn default_seeds_pass() {
-    run_seeds(0..env_number("QUORATE_SIM_SEEDS", SEEDS), u64::MAX, plan);
+    run_seeds_and_check_availability(0..env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT), u64::MAX, plan);
 }
 
-/// Leaders serve reads without contacting a quorum. Wall clocks may jump, but the clocks that leases use all run at the
-/// same rate.
+/// With leases, leaders serve reads without contacting a quorum. Wall clocks may jump, but the monotonic clocks that
+/// leases use all run at the same rate.
 #[test]
 fn seeds_pass_with_leases() {
     let by_lease = |seed| {
         let mut plan = plan(seed);
-        plan.setup.reads_by_lease = true;
+        plan.setup.uses_lease_reads = true;
         plan
     };
-    let seeds = 0..env_number("QUORATE_SIM_SEEDS", LEASE_SEEDS);
-    run_seeds(seeds, u64::MAX, by_lease);
+    let seeds = 0..env_number("QUORATE_SIM_SEEDS", LEASE_SEED_COUNT);
+    run_seeds_and_check_availability(seeds, u64::MAX, by_lease);
 }
 
 /// Even seeds have a witness (a voter that stores no keys) and two or four data nodes. Odd seeds have two zones.
@@ -173,30 +175,31 @@ fn seeds_pass_with_a_witness_or_zones() {
         }
         plan
     };
-    let seeds = 0..env_number("QUORATE_SIM_SEEDS", WITNESS_SEEDS);
-    run_seeds(seeds, u64::MAX, with_topology);
+    let seeds = 0..env_number("QUORATE_SIM_SEEDS", WITNESS_SEED_COUNT);
+    run_seeds_and_check_availability(seeds, u64::MAX, with_topology);
 }
 
-/// Runs a plan, which must pass and complete its scenario at least once.
+/// Runs `plan`, which must pass and must complete its scripted scenario at least once.
 pub fn expect_scenario_passes(plan: &Plan) {
     let outcome = plan.run();
-    let completed = outcome.as_ref().is_ok_and(|outcome| outcome.scenarios > 0);
-    assert!(completed, "{}: {outcome:?}", describe(plan));
+    let completed = outcome.as_ref().is_ok_and(|outcome| outcome.completed_scenarios > 0);
+    assert!(completed, "{}: {outcome:?}", describe_plan(plan));
 }
 
 /// A deposed leader must not count a response from before the election towards the quorum that confirms a read.
 #[test]
-fn a_late_response_confirms_no_read() {
-    for (seed, reads_by_lease) in [(5, false), (6, false), (13, false), (0, true), (15, true)] {
+fn a_deposed_leader_does_not_confirm_a_read_with_a_delayed_response() {
+    for (seed, uses_lease_reads) in [(5, false), (6, false), (13, false), (0, true), (15, true)] {
         let mut plan = Plan::three_nodes(seed, &[Fault::LateResponse]);
-        plan.setup.reads_by_lease = reads_by_lease;
+        plan.setup.uses_lease_reads = uses_lease_reads;
         expect_scenario_passes(&plan);
     }
 }
 
-/// A node that lost entries it had acknowledged below durability `high` restarts three times.
+/// At durability `low`, a node loses acknowledged entries in a power failure and then restarts three times. It must not
+/// help elect a leader that lacks those entries.
 #[test]
-fn a_lost_log_tail_is_remembered_across_restarts() {
+fn a_node_remembers_across_restarts_that_it_lost_acknowledged_entries() {
     for seed in 0..20 {
         let mut plan = Plan::three_nodes(seed, &[Fault::ForgottenTail]);
         plan.setup.durability = "low";
@@ -242,7 +245,7 @@ fn forced_recovery_restores_a_cluster_that_lost_its_majority() {
 fn a_seed_runs_deterministically() {
     let plans = (1..=3).flat_map(|seed| [Plan::from_seed(seed), swarm::plan(seed)]);
     for plan in plans.chain([splits::plan(1)]) {
-        assert_eq!(plan.run(), plan.run(), "{}", describe(&plan));
+        assert_eq!(plan.run(), plan.run(), "{}", describe_plan(&plan));
     }
 }
 
@@ -251,12 +254,12 @@ fn a_seed_runs_deterministically() {
 fn seeds_at_length() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
-    run_seeds(first..u64::MAX, steps_max, plan);
+    run_seeds_and_check_availability(first..u64::MAX, steps_max, plan);
 }
 
 #[test]
 #[ignore = "one seed, with the nodes' logs: QUORATE_SIM_SEED, QUORATE_SIM_LOG"]
-fn one_seed() {
+fn replay_one_seed() {
     if let Ok(filter) = std::env::var("QUORATE_SIM_LOG") {
         let lines = tracing_subscriber::fmt::layer()
             .with_writer(std::io::stderr)
@@ -273,7 +276,7 @@ fn one_seed() {
         0 => plan(seed),
         _ => swarm::plan(seed),
     };
-    eprintln!("{}", describe(&plan));
+    eprintln!("{}", describe_plan(&plan));
     let outcome = plan.run().unwrap_or_else(|reason| panic!("{reason}"));
     eprintln!("{outcome:?}");
 }

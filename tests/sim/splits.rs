@@ -1,4 +1,5 @@
-//! Simulation runs in which a cluster is split into up to four Raft groups, under load and all faults of `swarm`.
+//! Simulations in which a cluster is split into up to four Raft groups, under load and with the overlapping random
+//! faults of the module `swarm`.
 
 use std::time::Duration;
 
@@ -7,18 +8,18 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::run::Plan;
-use crate::seeds::{env_number, run_all};
+use crate::seeds::{env_number, run_seeds_in_parallel};
 use crate::splitting::{SPLIT_FAULTS, SplitFault};
 use crate::swarm;
 
 /// The number of seeds in a default test run.
-const SEEDS: u64 = 12;
+const DEFAULT_SEED_COUNT: u64 = 12;
 
-/// A planted bug must be detected within this many seeds.
-const BUG_SEEDS: u64 = 20;
+/// An injected bug must be detected within this many seeds.
+const SEEDS_TO_DETECT_MAX: u64 = 20;
 
-/// Each topology is the number of groups at bootstrap, and the later splits as in
-/// [`Setup::splits`](crate::cluster::Setup::splits).
+/// Each topology is the number of Raft groups at bootstrap, and for each later split, which group it divides; see
+/// [`ClusterSetup::split_parent_cohorts`](crate::cluster::ClusterSetup::split_parent_cohorts).
 const TOPOLOGIES: &[(u64, &[usize])] = &[
     (1, &[0]),
     (1, &[0, 1]),
@@ -34,21 +35,21 @@ const TOPOLOGIES: &[(u64, &[usize])] = &[
 pub fn plan(seed: u64) -> Plan {
     let (mut plan, mut rng) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
     let setup = &mut plan.setup;
-    (setup.groups, setup.splits) = TOPOLOGIES[seed as usize % TOPOLOGIES.len()];
+    (setup.groups, setup.split_parent_cohorts) = TOPOLOGIES[seed as usize % TOPOLOGIES.len()];
     if setup.groups > 1 {
         (setup.nodes, setup.has_witness) = (3 * setup.groups, false);
     }
-    setup.nodes += 3 * setup.splits.len() as u64;
+    setup.nodes += 3 * setup.split_parent_cohorts.len() as u64;
     let fault = |_| SPLIT_FAULTS[rng.random_range(0..SPLIT_FAULTS.len())];
     plan.split_faults = (0..1 + seed % 3).map(fault).collect();
-    plan.duration = Duration::from_secs(4 + 2 * setup.splits.len() as u64);
+    plan.duration = Duration::from_secs(4 + 2 * setup.split_parent_cohorts.len() as u64);
     plan
 }
 
 #[test]
 fn split_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", SEEDS);
-    let (_, requests) = run_all(0..seeds, u64::MAX, plan, Ok);
+    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, Ok);
     assert!(
         requests.acknowledged > 300 * seeds,
         "too little load: {requests:?}"
@@ -60,36 +61,37 @@ fn split_seeds_pass() {
 fn splits_at_length() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
-    run_all(first..u64::MAX, steps_max, plan, Ok);
+    run_seeds_in_parallel(first..u64::MAX, steps_max, plan, Ok);
 }
 
 /// A plan in which a group of three nodes is split once, with no faults other than `split_faults`.
-fn one_split(seed: u64, split_faults: &[SplitFault]) -> Plan {
+fn plan_with_one_split(seed: u64, split_faults: &[SplitFault]) -> Plan {
     let mut plan = Plan::three_nodes(seed, &[]);
-    (plan.setup.nodes, plan.setup.splits) = (6, &[0]);
-    (plan.nemeses, plan.duration) = (0, Duration::from_secs(3));
+    (plan.setup.nodes, plan.setup.split_parent_cohorts) = (6, &[0]);
+    (plan.nemesis_count, plan.duration) = (0, Duration::from_secs(3));
     plan.split_faults = split_faults.to_vec();
     plan
 }
 
 /// Without faults, no request fails during a split, except that blocking commands get `MOVED`.
 #[test]
-fn a_fault_free_split_leaves_no_request_uncertain() {
+fn no_request_has_an_unknown_outcome_during_a_fault_free_split() {
     for seed in 0..3 {
-        let outcome = one_split(seed, &[]).run().unwrap();
+        let outcome = plan_with_one_split(seed, &[]).run().unwrap();
         assert_eq!(outcome.requests.uncertain, 0, "seed {seed}: {outcome:?}");
     }
 }
 
-/// Some seed must expose `bug` with `symptom`, with disk checks off, and must pass without the bug.
-fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
-    let found = (0..BUG_SEEDS).find_map(|seed| {
+/// Asserts that with `bug`, some seed fails with a message that contains `symptom`, even though acknowledgements are
+/// not checked against the disks. The same seed must pass without the bug.
+fn expect_bug_detected(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
+    let found = (0..SEEDS_TO_DETECT_MAX).find_map(|seed| {
         let mut plan = plan(seed);
-        (plan.bug, plan.setup.checks_disks) = (Some(bug), false);
+        (plan.bug, plan.setup.checks_acks_against_disks) = (Some(bug), false);
         let reason = plan.run().err().filter(|reason| reason.contains(symptom))?;
         Some((seed, reason))
     });
-    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {BUG_SEEDS} seeds"));
+    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS_TO_DETECT_MAX} seeds"));
     let first = reason.lines().next().unwrap_or_default();
     eprintln!("{bug:?}: found by seed {seed}: {first}");
     let outcome = plan(seed).run();
@@ -97,14 +99,15 @@ fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
 }
 
 #[test]
-fn finds_a_group_that_serves_before_its_split_is_committed() {
-    // Only a split at bootstrap is final immediately: any other new group waits for the parent's decision.
+fn checkers_detect_a_group_that_serves_before_its_split_is_committed() {
+    // Uses a split at bootstrap, because only then does the new group serve at once. After any other split, it first
+    // waits for the old group's decision to commit or abort.
     let plan = |seed| {
-        let mut plan = one_split(seed, &[SplitFault::ReachesOnlyLeavers]);
-        (plan.setup.groups, plan.setup.splits) = (2, &[]);
+        let mut plan = plan_with_one_split(seed, &[SplitFault::EntryReachesOnlyLeavingNodes]);
+        (plan.setup.groups, plan.setup.split_parent_cohorts) = (2, &[]);
         plan
     };
-    expect_found(
+    expect_bug_detected(
         Bug::ForkBeforeCommit,
         plan,
         "which no split has given slots to",
@@ -112,9 +115,9 @@ fn finds_a_group_that_serves_before_its_split_is_committed() {
 }
 
 #[test]
-fn finds_a_group_that_serves_after_its_split_was_aborted() {
-    let plan = |seed| one_split(seed, &[SplitFault::Abort]);
-    expect_found(
+fn checkers_detect_a_group_that_serves_after_its_split_was_aborted() {
+    let plan = |seed| plan_with_one_split(seed, &[SplitFault::Abort]);
+    expect_bug_detected(
         Bug::ServeSlotsBeforeSplitCommits,
         plan,
         "which no split has given slots to",
@@ -123,17 +126,17 @@ fn finds_a_group_that_serves_after_its_split_was_aborted() {
 
 #[test]
 fn an_aborted_split_is_retried() {
-    for fault in [SplitFault::Abort, SplitFault::LeaversDown] {
-        let mut outcomes = (0..BUG_SEEDS).map(|seed| one_split(seed, &[fault]).run().unwrap());
-        assert!(outcomes.any(|outcome| outcome.aborts > 0), "{fault:?}");
+    for fault in [SplitFault::Abort, SplitFault::LeavingNodesDown] {
+        let mut outcomes = (0..SEEDS_TO_DETECT_MAX).map(|seed| plan_with_one_split(seed, &[fault]).run().unwrap());
+        assert!(outcomes.any(|outcome| outcome.aborted_splits > 0), "{fault:?}");
     }
 }
 
 #[test]
-fn finds_a_write_of_a_leaving_node_applied_twice() {
-    expect_found(
+fn checkers_detect_a_write_applied_twice_when_its_node_moves_to_the_new_group() {
+    expect_bug_detected(
         Bug::AcceptBatchesFromLeavingNode,
-        |seed| one_split(seed, &[]),
+        |seed| plan_with_one_split(seed, &[]),
         "was applied twice",
     );
 }

@@ -1,6 +1,6 @@
-//! Splits of Raft groups during a run: the simulated operators that request them, faults aimed at them, and the check
-//! of the result. A cohort is a set of machines that join together: the bootstrap nodes, or the three learners that one
-//! split moves to a new group.
+//! Splits of Raft groups during a simulation: the simulated operators that request them, the faults aimed at them, and
+//! the check of the result. A split moves three learners (the leaving nodes) and some hash slots from a parent group to
+//! a new group. A cohort is a set of machines that join together: the bootstrap nodes, or the learners of one split.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use quorate::rt::{self, sim};
 use crate::cluster::{Cluster, Machine, address};
 use crate::global_clients::GlobalClients;
 use crate::nemesis::{self, cut_link, heal_link, restart_later, sleep_random_ms, spawn_on_node};
-use crate::outages::schedule_end;
+use crate::outages::schedule_fault_end;
 use crate::ownership::{SplitEvent, SplitStage};
 use crate::workload::Worker;
 
@@ -28,17 +28,17 @@ pub enum SplitFault {
     Stall(Device),
     Pause,
     Checkpoint,
-    Transfer,
+    TransferLeadership,
     /// A node that is moving to the new group loses its disk.
-    Wipe,
-    /// The leader's split entry reaches only the nodes that move to the new group.
-    ReachesOnlyLeavers,
+    WipeLeavingNode,
+    /// The log entry that starts the split reaches only the nodes that move to the new group.
+    EntryReachesOnlyLeavingNodes,
     /// An operator aborts the split.
     Abort,
     /// The nodes that move to the new group are down for longer than the old group waits for them.
-    LeaversDown,
+    LeavingNodesDown,
     /// An operator removes a node that is moving to the new group.
-    Remove,
+    RemoveLeavingNode,
 }
 
 pub const SPLIT_FAULTS: &[SplitFault] = &[
@@ -49,32 +49,32 @@ pub const SPLIT_FAULTS: &[SplitFault] = &[
     SplitFault::Stall(Device::Votes),
     SplitFault::Pause,
     SplitFault::Checkpoint,
-    SplitFault::Transfer,
-    SplitFault::Wipe,
-    SplitFault::ReachesOnlyLeavers,
+    SplitFault::TransferLeadership,
+    SplitFault::WipeLeavingNode,
+    SplitFault::EntryReachesOnlyLeavingNodes,
     SplitFault::Abort,
     SplitFault::Abort,
-    SplitFault::LeaversDown,
-    SplitFault::Remove,
+    SplitFault::LeavingNodesDown,
+    SplitFault::RemoveLeavingNode,
 ];
 
-/// State shared by this module's tasks.
-pub struct Splitter {
+/// Drives the splits of a simulation, and injects faults into them. Its tasks share this state.
+pub struct SplitDriver {
     pub cluster: Rc<Cluster>,
     pub faults: Vec<SplitFault>,
     pub stop: Rc<Cell<bool>>,
-    /// Counts the tasks that the end of a run waits for.
+    /// The number of running tasks. The simulation's final checks wait until it is zero.
     pub active_tasks: Rc<Cell<u64>>,
     /// Creates a client for a machine.
     pub new_worker: Box<dyn Fn(u64) -> Worker>,
     pub global_clients: Rc<GlobalClients>,
 }
 
-impl Splitter {
-    /// Starts an operator for each split, the fault injector, the global clients, and a pipelining client on each
-    /// machine.
+impl SplitDriver {
+    /// Starts an operator for each split, the fault injector, the clients whose commands concern all groups, and a
+    /// pipelining client on each data node.
     pub fn start(self: Rc<Self>) {
-        for cohort in 1..=self.cluster.setup.splits.len() {
+        for cohort in 1..=self.cluster.setup.split_parent_cohorts.len() {
             self.spawn(self.clone().run_operator(cohort));
         }
         for machine in self.cluster.data_machines() {
@@ -82,7 +82,7 @@ impl Splitter {
         }
         self.spawn(self.global_clients.clone().run());
         let (listener, mut events) = mpsc::unbounded();
-        self.cluster.entries.splits.listener.replace(Some(listener));
+        self.cluster.entry_tracker.splits.listener.replace(Some(listener));
         rt::spawn(async move {
             while let Some(event) = events.next().await.filter(|_| !self.stop.get()) {
                 self.spawn(self.clone().maybe_inject_fault(event));
@@ -107,10 +107,10 @@ impl Splitter {
     /// slots.
     pub async fn run_operator(self: Rc<Self>, cohort: usize) {
         let cluster = &self.cluster;
-        let splits = &cluster.entries.splits;
-        let (leaving, parent) = (cluster.cohort(cohort), cluster.setup.splits[cohort - 1]);
+        let splits = &cluster.entry_tracker.splits;
+        let (leaving, parent) = (cluster.cohort(cohort), cluster.setup.split_parent_cohorts[cohort - 1]);
         let staying = cluster.cohort(parent);
-        let has_left = |one: &Rc<Machine>| splits.destination(one.number) == Some(one.group.get());
+        let has_left = |one: &Rc<Machine>| splits.new_group_of(one.number) == Some(one.group_id.get());
         while parent > 0 && !staying.iter().all(has_left) {
             sleep_random_ms(50, 100).await;
         }
@@ -121,12 +121,12 @@ impl Splitter {
         }
         sleep_random_ms(300, 1800).await;
         let addresses: Vec<String> = leaving.iter().map(|one| address(one.number)).collect();
-        while splits.destination(leaving[0].number).is_none() {
-            if splits.abort_count(leaving[0].number) > leaving[0].aborts_seen.get() {
+        while splits.new_group_of(leaving[0].number).is_none() {
+            if splits.aborted_split_count(leaving[0].number) > leaving[0].split_aborts_at_last_wipe.get() {
                 wipe_and_rejoin(cluster, &leaving).await;
             }
             let mut change = format!("SPLIT {}", addresses.join(" "));
-            let slots = splits.slots(staying[0].group.get(), u64::MAX);
+            let slots = splits.slots_of_group(staying[0].group_id.get(), u64::MAX);
             if let Some(slots) = slots.filter(|_| sim::below(2) == 0) {
                 let quarter = slots.len() as u64 / 4;
                 let slot = u64::from(slots.start) + quarter + sim::below(2 * quarter);
@@ -142,7 +142,7 @@ impl Splitter {
                 drop(sender.send(running.change(&format!("{change} FORCE")).await));
             });
             match outcome.await {
-                Ok(Ok(())) if splits.destination(leaving[0].number).is_none() => {
+                Ok(Ok(())) if splits.new_group_of(leaving[0].number).is_none() => {
                     cluster.report_violation(
                         "ownership: RAFT SPLIT answered OK before the new group owned the slots"
                             .into(),
@@ -159,7 +159,7 @@ impl Splitter {
 
     async fn maybe_inject_fault(self: Rc<Self>, (stage, origin, split): SplitEvent) {
         let cluster = &self.cluster;
-        if stage != SplitStage::LeaverRemoved {
+        if stage != SplitStage::RemovingMovedNode {
             for machine in &split.leaving {
                 self.spawn_pipelines(*machine, 6, 4);
             }
@@ -170,7 +170,7 @@ impl Splitter {
         let Some(fault) = fault.copied().filter(|_| sim::below(2) == 0) else {
             return;
         };
-        if fault != SplitFault::ReachesOnlyLeavers && sim::below(3) > 0 {
+        if fault != SplitFault::EntryReachesOnlyLeavingNodes && sim::below(3) > 0 {
             let us_max = [500, 3000, 20_000][sim::below(3) as usize];
             rt::sleep(std::time::Duration::from_micros(sim::below(us_max))).await;
         }
@@ -184,13 +184,13 @@ impl Splitter {
         let cohort = cluster.machine(one).cohort;
         let parent = cohort
             .checked_sub(1)
-            .map_or(0, |origin| cluster.setup.splits[origin]);
+            .map_or(0, |origin| cluster.setup.split_parent_cohorts[origin]);
         let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
         let is_victim = |machine: &&Rc<Machine>| match (fault, kind) {
-            (SplitFault::ReachesOnlyLeavers, _) => machine.number != origin && !leaves(machine),
+            (SplitFault::EntryReachesOnlyLeavingNodes, _) => machine.number != origin && !leaves(machine),
             (SplitFault::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
-            (SplitFault::LeaversDown, _) => leaves(machine),
-            (SplitFault::Wipe | SplitFault::Remove, _) | (_, 0) => machine.number == one,
+            (SplitFault::LeavingNodesDown, _) => leaves(machine),
+            (SplitFault::WipeLeavingNode | SplitFault::RemoveLeavingNode, _) | (_, 0) => machine.number == one,
             (_, 1) => leaves(machine) && machine.number != one,
             (_, 2) => leaves(machine),
             (_, 3) => machine.number == origin,
@@ -201,7 +201,7 @@ impl Splitter {
         let numbers: Vec<u64> = victims.iter().map(|one| one.number).collect();
         tracing::info!("split fault: {fault:?} of {numbers:?}, {stage:?} on {origin}: {split:?}");
         for victim in victims {
-            inject(cluster, fault, victim, origin);
+            inject_fault(cluster, fault, victim, origin);
         }
     }
 }
@@ -209,54 +209,55 @@ impl Splitter {
 /// Lets the nodes of an aborted split run for a while, then wipes them and has them rejoin.
 async fn wipe_and_rejoin(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
     sleep_random_ms(0, 3000).await;
-    let splits = &cluster.entries.splits;
+    let splits = &cluster.entry_tracker.splits;
     for machine in cohort {
         cluster.wipe(machine);
         machine.should_join.set(false);
-        machine.group.set(0);
-        machine.aborts_seen.set(splits.abort_count(machine.number));
-        splits.clear_fork(machine.number);
+        machine.group_id.set(0);
+        machine.split_aborts_at_last_wipe.set(splits.aborted_split_count(machine.number));
+        splits.forget_fork_entry(machine.number);
         restart_later(cluster, machine, 300);
     }
     sleep_random_ms(300, 1000).await;
 }
 
 /// Injects `fault` on `victim`. `origin` is the machine on which the split reached its stage.
-fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin: u64) {
+fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin: u64) {
     let (number, Some(process)) = (victim.number, victim.process()) else {
         return;
     };
     let cut_for_a_while = |links: Vec<(u64, u64)>| {
         links.iter().for_each(|(from, to)| cut_link(*from, *to));
-        schedule_end(move || links.iter().for_each(|(from, to)| heal_link(*from, *to)));
+        schedule_fault_end(move || links.iter().for_each(|(from, to)| heal_link(*from, *to)));
     };
     match fault {
         SplitFault::Kill => cluster.kill(victim),
-        SplitFault::Crash if nemesis::may_crash(cluster, victim) => cluster.crash(victim),
-        SplitFault::Wipe if may_wipe(cluster, victim) => cluster.wipe(victim),
-        SplitFault::Crash | SplitFault::Wipe => {}
+        SplitFault::Crash if nemesis::may_safely_lose_power(cluster, victim) => cluster.crash(victim),
+        SplitFault::WipeLeavingNode if may_wipe(cluster, victim) => cluster.wipe(victim),
+        SplitFault::Crash | SplitFault::WipeLeavingNode => {}
         SplitFault::Partition => {
             let others = (1..=cluster.setup.nodes).filter(|other| *other != number);
             let directions = [0..1, 1..2, 0..2][sim::below(3) as usize].clone();
             let links = |other| [(number, other), (other, number)][directions.clone()].to_vec();
             cut_for_a_while(others.flat_map(links).collect());
         }
-        SplitFault::ReachesOnlyLeavers => cut_for_a_while(vec![(origin, number), (number, origin)]),
+        SplitFault::EntryReachesOnlyLeavingNodes => cut_for_a_while(vec![(origin, number), (number, origin)]),
         SplitFault::Stall(device) => {
             device.set(number, Health::Stalled);
-            schedule_end(move || device.set(number, Health::Healthy));
+            schedule_fault_end(move || device.set(number, Health::Healthy));
         }
         SplitFault::Pause => {
             victim.pause_count.update(|count| count + 1);
             sim::suspend(process);
-            schedule_end(move || sim::resume(process));
+            schedule_fault_end(move || sim::resume(process));
         }
         SplitFault::Abort => spawn_on_node(victim, |running| async move {
             drop(running.change("SPLIT ABORT").await);
         }),
-        SplitFault::LeaversDown => {
+        SplitFault::LeavingNodesDown => {
             cluster.kill(victim);
-            // Marking the machine as a spare keeps it down, even at the end of the run.
+            // Marking the machine as a spare keeps it down, even when all nodes are restarted at the end of the
+            // simulation.
             victim.is_spare.set(true);
             let (cluster, victim) = (cluster.clone(), victim.clone());
             return rt::spawn(async move {
@@ -265,9 +266,9 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin
                 restart_later(&cluster, &victim, 100);
             });
         }
-        // Tried only while the leader has the node marked as leaving, when it must be rejected. Otherwise it would be
-        // an ordinary removal, and succeed.
-        SplitFault::Remove => {
+        // The removal is tried only while the leader has the node marked as leaving, in which case it must be rejected.
+        // At any other time it would be an ordinary removal, and would succeed.
+        SplitFault::RemoveLeavingNode => {
             let (cluster, id) = (cluster.clone(), victim.node_id());
             spawn_on_node(
                 &cluster.machine(origin).clone(),
@@ -291,7 +292,7 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin
         SplitFault::Checkpoint => spawn_on_node(victim, |running| async move {
             drop(running.checkpoint().await);
         }),
-        SplitFault::Transfer => spawn_on_node(victim, |running| async move {
+        SplitFault::TransferLeadership => spawn_on_node(victim, |running| async move {
             drop(running.transfer().await);
         }),
     }
@@ -306,17 +307,17 @@ fn may_wipe(cluster: &Cluster, victim: &Machine) -> bool {
         .group_voters(victim)
         .iter()
         .all(|one| !one.should_join.get());
-    cluster.setup.is_durable() && is_first && cluster.is_learner(victim)
+    cluster.setup.is_durable() && is_first && cluster.is_split_learner(victim)
 }
 
 /// Checks that every split has completed: each node is a member of its group, serves that group's slots, and has no
 /// keys of other slots. The groups' slot ranges must cover all slots without overlap.
-pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
-    let splits = &cluster.entries.splits;
+pub fn check_splits_complete(cluster: &Cluster) -> Result<(), String> {
+    let splits = &cluster.entry_tracker.splits;
     let mut served = Vec::new();
     for machine in &cluster.machines {
-        let (number, group) = (machine.number, splits.destination(machine.number));
-        let running = machine.running().ok_or(format!("node {number} is down"))?;
+        let (number, group) = (machine.number, splits.new_group_of(machine.number));
+        let running = machine.running_node().ok_or(format!("node {number} is down"))?;
         let (state, group) = (running.state(), group.unwrap_or(0));
         let is_member = state
             .members
@@ -329,7 +330,7 @@ pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
         if running.group_id() != group || !is_member || is_splitting || !state.has_quorum {
             return Err(format!("node {number} has not settled in group {group}"));
         }
-        let expected = splits.slots(group, u64::MAX);
+        let expected = splits.slots_of_group(group, u64::MAX);
         for slots in running.converged_slots() {
             let slots = slots.map(|slots| slots.start..slots.end);
             if slots != expected && !machine.is_witness {
@@ -341,7 +342,7 @@ pub fn check_complete(cluster: &Cluster) -> Result<(), String> {
     served.sort_by_key(|slots| slots.start);
     served.dedup();
     let tile = |end, slots: &std::ops::Range<u16>| (slots.start == end).then_some(slots.end);
-    let count = cluster.setup.groups as usize + cluster.setup.splits.len();
+    let count = cluster.setup.groups as usize + cluster.setup.split_parent_cohorts.len();
     match served.iter().try_fold(0, tile) == Some(16384) && served.len() == count {
         true => Ok(()),
         false => Err(format!("{count} groups are expected, not {served:?}")),

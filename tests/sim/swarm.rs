@@ -9,24 +9,24 @@ use quorate::rt::sim::Bug;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::Setup;
-use crate::nemesis::{ALL, Fault, OUTAGES};
+use crate::cluster::ClusterSetup;
+use crate::nemesis::{BASIC_FAULTS, Fault, BACKGROUND_FAULTS};
 use crate::run::Plan;
-use crate::seeds::{env_number, run_all, with_env_overrides};
+use crate::seeds::{env_number, run_seeds_in_parallel, with_env_overrides};
 
 /// The number of seeds in a default test run.
-const SEEDS: u64 = 200;
+const DEFAULT_SEED_COUNT: u64 = 200;
 
 /// Derives a plan from `seed`.
 pub fn plan(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed);
     let (shards, has_dedicated_raft_core) = (rng.random_range(1..=4), rng.random_ratio(1, 3));
-    let setup = Setup {
+    let setup = ClusterSetup {
         nodes: [3, 3, 3, 5][rng.random_range(0..4)],
         cores: shards + usize::from(has_dedicated_raft_core),
         has_dedicated_raft_core,
         durability: ["low", "medium", "high", "high", "high", "all"][rng.random_range(0..6)],
-        reads_by_lease: rng.random_ratio(1, 3),
+        uses_lease_reads: rng.random_ratio(1, 3),
         is_memory_full: rng.random_ratio(1, 4),
         has_witness: rng.random_ratio(1, 4),
         has_zones: rng.random_ratio(1, 4),
@@ -36,7 +36,7 @@ pub fn plan(seed: u64) -> Plan {
     };
     // Sampled with replacement: a fault that is drawn twice is injected twice as often.
     let mut faults = vec![Fault::Checkpoint; rng.random_range(0..3)];
-    for kinds in [ALL, OUTAGES] {
+    for kinds in [BASIC_FAULTS, BACKGROUND_FAULTS] {
         for _ in 0..rng.random_range(1..=4) {
             faults.push(kinds[rng.random_range(0..kinds.len())]);
         }
@@ -46,8 +46,8 @@ pub fn plan(seed: u64) -> Plan {
         setup,
         faults,
         split_faults: Vec::new(),
-        has_readers: true,
-        nemeses: rng.random_range(1..=2),
+        has_read_only_clients: true,
+        nemesis_count: rng.random_range(1..=2),
         duration: Duration::from_secs(8),
         bug: None,
         disaster: None,
@@ -56,8 +56,8 @@ pub fn plan(seed: u64) -> Plan {
 
 #[test]
 fn swarm_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", SEEDS);
-    let (_, requests) = run_all(0..seeds, u64::MAX, plan, Ok);
+    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, Ok);
     assert!(
         requests.acknowledged > 100 * seeds,
         "too little load: {requests:?}"
@@ -69,18 +69,19 @@ fn swarm_seeds_pass() {
 fn swarm_at_length() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
-    run_all(first..u64::MAX, steps_max, plan, Ok);
+    run_seeds_in_parallel(first..u64::MAX, steps_max, plan, Ok);
 }
 
-/// One of the seeds of `swarm_seeds_pass` must expose `bug` with one of `symptoms`.
-fn expect_found(bug: Bug, symptoms: &[&str]) {
-    let found = (0..SEEDS).find_map(|seed| {
+/// Asserts that with `bug`, one of the seeds of `swarm_seeds_pass` fails with a message that contains one of
+/// `symptoms`.
+fn expect_bug_detected(bug: Bug, symptoms: &[&str]) {
+    let found = (0..DEFAULT_SEED_COUNT).find_map(|seed| {
         let bug = Some(bug);
         let reason = Plan { bug, ..plan(seed) }.run().err()?;
         let is_symptom = symptoms.iter().any(|symptom| reason.contains(symptom));
         is_symptom.then_some((seed, reason))
     });
-    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS} seeds"));
+    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {DEFAULT_SEED_COUNT} seeds"));
     eprintln!(
         "{bug:?}: found by seed {seed}: {}",
         reason.lines().next().unwrap()
@@ -88,52 +89,52 @@ fn expect_found(bug: Bug, symptoms: &[&str]) {
 }
 
 #[test]
-fn finds_a_vote_that_overtakes_appends() {
-    expect_found(Bug::VoteOvertakesAppends, &["is not on its disk"]);
+fn checkers_detect_a_vote_saved_before_earlier_appends_are_on_disk() {
+    expect_bug_detected(Bug::VoteOvertakesAppends, &["is not on its disk"]);
 }
 
 #[test]
-fn finds_a_lost_sync_flag() {
-    expect_found(Bug::ColdEntriesUnsynced, &["is not on its disk"]);
+fn checkers_detect_entries_replicated_without_their_fsync_flag() {
+    expect_bug_detected(Bug::ColdEntriesUnsynced, &["is not on its disk"]);
 }
 
 #[test]
-fn finds_a_leader_that_counts_its_pending_append() {
-    expect_found(Bug::LeaderCountsPendingAppend, &["is only on disks"]);
+fn checkers_detect_a_leader_that_counts_its_unfinished_append_towards_the_quorum() {
+    expect_bug_detected(Bug::LeaderCountsPendingAppend, &["is only on disks"]);
 }
 
 #[test]
-fn finds_a_vote_granted_before_it_is_saved() {
-    expect_found(Bug::VoteSavedInBackground, &["before saving it"]);
+fn checkers_detect_a_vote_granted_before_it_is_saved() {
+    expect_bug_detected(Bug::VoteSavedInBackground, &["before saving it"]);
 }
 
 #[test]
-fn finds_a_vote_for_a_shorter_log() {
+fn checkers_detect_a_vote_for_a_candidate_with_a_shorter_log() {
     let symptoms = [
         "over the committed",
         "not linearizable",
         "raft core panicked",
     ];
-    expect_found(Bug::VoteForShorterLog, &symptoms);
+    expect_bug_detected(Bug::VoteForShorterLog, &symptoms);
 }
 
 #[test]
-fn finds_a_checkpoint_acknowledged_before_it_is_installed() {
-    expect_found(Bug::InstallInBackground, &["is not on its disk"]);
+fn checkers_detect_a_checkpoint_acknowledged_before_it_is_installed() {
+    expect_bug_detected(Bug::InstallInBackground, &["is not on its disk"]);
 }
 
 #[test]
-fn finds_a_lease_that_never_expires() {
+fn checkers_detect_a_lease_that_never_expires() {
     let symptoms = ["stale read index", "not linearizable"];
-    expect_found(Bug::LeaseNeverExpires, &symptoms);
+    expect_bug_detected(Bug::LeaseNeverExpires, &symptoms);
 }
 
 #[test]
-fn finds_a_checkpoint_ahead_of_the_log() {
-    expect_found(Bug::CheckpointAheadOfLog, &["is ahead of the log"]);
+fn checkers_detect_a_checkpoint_ahead_of_the_log() {
+    expect_bug_detected(Bug::CheckpointAheadOfLog, &["is ahead of the log"]);
 }
 
 #[test]
-fn finds_a_witness_ahead_of_the_data_nodes() {
-    expect_found(Bug::WitnessAheadOfData, &["only the witness has"]);
+fn checkers_detect_a_witness_ahead_of_the_data_nodes() {
+    expect_bug_detected(Bug::WitnessAheadOfData, &["only the witness has"]);
 }

@@ -1,6 +1,6 @@
 //! Routes `std`'s clocks and randomness to the simulation.
 //!
-//! These definitions override libc's in this binary. A thread that runs no simulation falls through to the kernel.
+//! These functions override libc's in this binary. On a thread that runs no simulation, they make the real system call.
 
 use quorate::rt::sim;
 
@@ -11,7 +11,7 @@ fn timespec(ns: u64) -> libc::timespec {
     }
 }
 
-/// As clock_gettime(2).
+/// Replaces clock_gettime(2): returns the simulated monotonic or wall-clock time.
 #[unsafe(no_mangle)]
 extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let ns = match clock {
@@ -30,7 +30,7 @@ extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -
     }
 }
 
-/// As getrandom(2).
+/// Replaces getrandom(2): returns bytes from the simulation's seeded generator.
 #[unsafe(no_mangle)]
 extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_uint) -> isize {
     if sim::now_ns().is_none() {

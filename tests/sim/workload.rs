@@ -1,4 +1,5 @@
-//! The clients' random requests, and how their replies are recorded.
+//! The simulated clients' random requests, and how they are recorded in the history for the consistency checkers. A
+//! register is a string key that is read and written on its own.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,16 +7,16 @@ use std::time::Duration;
 
 use quorate::rt::{self, sim};
 
-use crate::cluster::{Cluster, Session};
+use crate::cluster::{Cluster, ClientSession};
 use crate::durability;
 use crate::history::{Event, EventKind, MicroOp};
-use crate::record::{Generations, History, KEYS, KeyOp, KeyRequest, PopResult, StreamDelivery};
+use crate::record::{KeyGenerations, History, KEYS_PER_GENERATION, KeyOp, KeyRequest, PopResult, StreamDelivery};
 use crate::reply::Reply;
 
-/// A running node must reply within this time, if only with `UNCERTAIN`.
+/// A running node must reply within this time, even if only with `UNCERTAIN` (the outcome is unknown).
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A client that sends requests until `stop`, mostly to `home_machine`.
+/// A simulated client that sends requests until `stop` is set, mostly to `home_machine`.
 pub struct Worker {
     pub cluster: Rc<Cluster>,
     pub history: Rc<History>,
@@ -41,7 +42,7 @@ impl RequestError {
 }
 
 /// Classifies a reply as success, definite failure or unknown outcome. An unexpected error fails the run.
-pub fn classify(
+pub fn classify_reply(
     cluster: &Cluster,
     reply: Result<Reply, String>,
     request: &str,
@@ -58,7 +59,7 @@ pub fn classify(
                 "UNCERTAIN" => refused(EventKind::Info, error),
                 "CLUSTERDOWN" | "LOADING" | "BUSY" | "SHUTDOWN" | "MISCONF" | "TRYAGAIN"
                 | "NOREPLICAS" | "EXECABORT" => refused(EventKind::Fail, error),
-                "MOVED" if cluster.setup.is_partitioned() && is_blocking(request) => {
+                "MOVED" if cluster.setup.has_multiple_groups() && is_blocking(request) => {
                     refused(EventKind::Fail, error)
                 }
                 _ => {
@@ -106,14 +107,14 @@ impl Worker {
                     self.sleep_think_time().await;
                 }
                 if !is_outcome_known {
-                    self.take_new_id();
+                    self.switch_to_new_client_id();
                 }
             }
             self.sleep_think_time().await;
         }
     }
 
-    /// Sends reads to its home machine at random intervals, without waiting for earlier replies.
+    /// Sends reads to `home_machine` at random intervals, without waiting for earlier replies.
     pub async fn run_read_workload(self) {
         let reader = Rc::new(self);
         while !reader.stop.get() {
@@ -131,9 +132,10 @@ impl Worker {
         }
     }
 
-    /// Takes a new id, because a client whose request has an unknown outcome may not issue another in the history.
-    pub fn take_new_id(&mut self) {
-        self.id = 1000 + self.history.next_unique();
+    /// Switches to a new client id. The checkers require this after a request with an unknown outcome: that request
+    /// never completes, and a client may have only one request in progress.
+    pub fn switch_to_new_client_id(&mut self) {
+        self.id = 1000 + self.history.next_unique_id();
     }
 
     async fn sleep_think_time(&self) {
@@ -148,17 +150,17 @@ impl Worker {
     /// Sends `requests` and classifies the last reply.
     pub async fn request(
         &self,
-        session: &Session,
+        session: &ClientSession,
         requests: &[String],
     ) -> Result<Reply, RequestError> {
         let request = requests.last().map_or("", String::as_str);
-        let reply = session.request_all(requests, REPLY_TIMEOUT).await;
+        let reply = session.send_and_await_last_reply(requests, REPLY_TIMEOUT).await;
         self.expect_reply(session, request, &reply);
-        classify(&self.cluster, reply, request)
+        classify_reply(&self.cluster, reply, request)
     }
 
     /// Fails the run if a running node did not reply.
-    pub fn expect_reply(&self, session: &Session, request: &str, reply: &Result<Reply, String>) {
+    pub fn expect_reply(&self, session: &ClientSession, request: &str, reply: &Result<Reply, String>) {
         if let Err(reason) = reply
             && session.is_alive()
         {
@@ -168,32 +170,33 @@ impl Worker {
         }
     }
 
-    /// The name of a key for multi-key commands. With several Raft groups, a hash tag puts the keys of one generation
-    /// (see [`Generations`]) in the same slot.
+    /// The name of a key for multi-key commands; `kind` is its prefix. With several Raft groups, a hash tag puts all
+    /// keys that are in use at the same time (one generation, see [`KeyGenerations`]) in the same slot.
     fn key_name(&self, kind: char, key: u64) -> String {
-        match self.cluster.setup.is_partitioned() {
-            true => format!("{kind}{key}{{{kind}{}}}", key / KEYS),
+        match self.cluster.setup.has_multiple_groups() {
+            true => format!("{kind}{key}{{{kind}{}}}", key / KEYS_PER_GENERATION),
             false => format!("{kind}{key}"),
         }
     }
 
-    async fn random_request(&self, session: &Session) -> Result<(), RequestError> {
+    async fn random_request(&self, session: &ClientSession) -> Result<(), RequestError> {
         match sim::below(17) {
             15.. => self.write_marker(session).await,
-            0..5 => self.register_op(session).await,
-            14 => self.cache_op(session).await,
-            5..8 => self.list_transaction(session).await,
-            8..10 => self.queue_op(session).await,
-            10..12 => self.stream_op(session).await,
-            _ => self.string_transaction(session).await,
+            0..5 => self.random_register_op(session).await,
+            14 => self.random_evictable_key_op(session).await,
+            5..8 => self.random_list_transaction(session).await,
+            8..10 => self.random_queue_op(session).await,
+            10..12 => self.random_stream_op(session).await,
+            _ => self.random_string_transaction(session).await,
         }
     }
 
-    /// Writes a marker, a unique value that can be found in the log, and checks the disks when the reply comes.
-    pub async fn write_marker(&self, session: &Session) -> Result<(), RequestError> {
+    /// Writes a marker: a unique value that can be found in the Raft log. When the write is acknowledged, checks that
+    /// enough disks have its log entry.
+    pub async fn write_marker(&self, session: &ClientSession) -> Result<(), RequestError> {
         let setup = &self.cluster.setup;
-        let marker = format!("<marker:{}>", self.history.next_unique());
-        let key = match setup.is_partitioned() {
+        let marker = format!("<marker:{}>", self.history.next_unique_id());
+        let key = match setup.has_multiple_groups() {
             true => format!("marker{}", sim::below(8)),
             false => "marker".to_string(),
         };
@@ -202,71 +205,71 @@ impl Worker {
             level = ["high", "high", "all"][sim::below(3) as usize];
             request = format!("WITH DURABILITY {level} {request}");
         }
-        let sent = History::now();
+        let sent = History::now_ns();
         let reply = self.request(session, &[request]).await;
         self.history.count_outcome(outcome_kind(&reply));
-        if reply.is_ok() && setup.checks_disks {
-            durability::check_reply(&self.cluster, &key, &marker, level, sent);
+        if reply.is_ok() && setup.checks_acks_against_disks {
+            durability::check_acknowledged_write(&self.cluster, &key, &marker, level, sent);
         }
         reply.map(drop)
     }
 
     /// A random key of `generation`.
     fn random_key(generation: u64) -> u64 {
-        generation * KEYS + sim::below(KEYS)
+        generation * KEYS_PER_GENERATION + sim::below(KEYS_PER_GENERATION)
     }
 
-    async fn register_op(&self, session: &Session) -> Result<(), RequestError> {
+    async fn random_register_op(&self, session: &ClientSession) -> Result<(), RequestError> {
         let key = Self::random_key(self.history.generations().registers);
-        let value = format!("{};", self.history.next_unique());
+        let value = format!("{};", self.history.next_unique_id());
         let (request, op) = match sim::below(10) {
             0..3 => (format!("SET k{key} {value}"), KeyOp::Set(value)),
             3..5 => (format!("APPEND k{key} {value}"), KeyOp::Append(value, None)),
             _ => (format!("GET k{key}"), KeyOp::Get(None)),
         };
-        self.record_register(session, key, &request, op).await
+        self.run_register_request(session, key, &request, op).await
     }
 
     /// Sends a single-key request and records it.
-    pub async fn record_register(
+    pub async fn run_register_request(
         &self,
-        session: &Session,
+        session: &ClientSession,
         key: u64,
         request: &str,
         op: KeyOp,
     ) -> Result<(), RequestError> {
-        let started = History::now();
+        let started_ns = History::now_ns();
         let reply = self.request(session, &[request.to_string()]).await;
         self.history.count_outcome(outcome_kind(&reply));
-        let (op, ended, result) = match (reply, op) {
+        let (op, ended_ns, result) = match (reply, op) {
             (Err(failure), _) if failure.kind == EventKind::Fail => return Err(failure),
             (Err(failure), op) => (op, u64::MAX, Err(failure)),
             (Ok(Reply::Int(length)), KeyOp::Append(value, _)) => {
-                (KeyOp::Append(value, Some(length)), History::now(), Ok(()))
+                (KeyOp::Append(value, Some(length)), History::now_ns(), Ok(()))
             }
             (Ok(Reply::Text(text)), KeyOp::Get(_)) => {
-                (KeyOp::Get(Some(text)), History::now(), Ok(()))
+                (KeyOp::Get(Some(text)), History::now_ns(), Ok(()))
             }
-            (Ok(_), op) => (op, History::now(), Ok(())),
+            (Ok(_), op) => (op, History::now_ns(), Ok(())),
         };
-        self.history.registers.borrow_mut().push(KeyRequest {
+        self.history.register_requests.borrow_mut().push(KeyRequest {
             client: self.id,
             key,
-            started,
-            ended,
+            started_ns,
+            ended_ns,
             op,
         });
         result
     }
 
-    async fn list_transaction(&self, session: &Session) -> Result<(), RequestError> {
+    async fn random_list_transaction(&self, session: &ClientSession) -> Result<(), RequestError> {
         let generation = self.history.generations().lists;
         let count = 1 + sim::below(3);
         let ops: Vec<MicroOp> = (0..count)
             .map(|_| {
                 let key = Self::random_key(generation);
                 match sim::below(2) {
-                    0 => MicroOp::Append(key, self.history.next_unique()),
+                    0 => MicroOp::Append(key, self.history.next_unique_id()),
                     _ => MicroOp::ReadList(key, Vec::new()),
                 }
             })
@@ -285,18 +288,18 @@ impl Worker {
         let mut requests: Vec<String> = ops.iter().map(words).collect();
         if let [request] = &mut requests[..] {
             if sim::below(3) == 0 {
-                let is_confined = sim::below(2) == 0 || self.cluster.setup.is_partitioned();
-                *request = as_script(request, is_confined);
+                let declares_key = sim::below(2) == 0 || self.cluster.setup.has_multiple_groups();
+                *request = wrap_in_script(request, declares_key);
             }
             return self
-                .record_transaction(false, session, &requests, &ops, |reply| {
+                .run_transaction(false, session, &requests, &ops, |reply| {
                     Some(vec![with_result(&ops[0], reply)])
                 })
                 .await;
         }
         requests.insert(0, "MULTI".to_string());
         requests.push("EXEC".to_string());
-        self.record_transaction(false, session, &requests, &ops, |reply| match reply {
+        self.run_transaction(false, session, &requests, &ops, |reply| match reply {
             Reply::Nil => None,
             reply => {
                 let replies = ops.iter().zip(reply.elements());
@@ -311,16 +314,16 @@ impl Worker {
     }
 
     /// Pushes to a queue, or pops with `BLPOP`.
-    async fn queue_op(&self, session: &Session) -> Result<(), RequestError> {
+    async fn random_queue_op(&self, session: &ClientSession) -> Result<(), RequestError> {
         let generation = self.history.generations().queues;
         let (one, other) = (Self::random_key(generation), Self::random_key(generation));
         if sim::below(2) == 0 {
-            let values = (0..1 + sim::below(2)).map(|_| format!("{};", self.history.next_unique()));
+            let values = (0..1 + sim::below(2)).map(|_| format!("{};", self.history.next_unique_id()));
             let values: Vec<String> = values.collect();
             let request = format!("RPUSH {} {}", self.key_name('q', one), values.join(" "));
             let op = KeyOp::Append(values.concat(), None);
             let pushed = self
-                .record_queue(session, &[one], &request, |_| op.clone())
+                .run_queue_request(session, &[one], &request, |_| op.clone())
                 .await;
             return pushed;
         }
@@ -331,7 +334,7 @@ impl Worker {
         let names: Vec<String> = keys.iter().map(|key| self.key_name('q', *key)).collect();
         let ms = 1 + sim::below(500);
         let request = format!("BLPOP {} {}", names.join(" "), ms as f64 / 1000.0);
-        self.record_queue(session, &keys, &request, |reply| {
+        self.run_queue_request(session, &keys, &request, |reply| {
             KeyOp::Pop(match reply {
                 None => PopResult::Unknown,
                 Some(Reply::Nil) => PopResult::Nothing,
@@ -342,20 +345,20 @@ impl Worker {
     }
 
     /// Sends a queue request. Records it for the key that the reply names, or else for all `keys`.
-    async fn record_queue(
+    async fn run_queue_request(
         &self,
-        session: &Session,
+        session: &ClientSession,
         keys: &[u64],
         request: &str,
         op: impl Fn(Option<&Reply>) -> KeyOp,
     ) -> Result<(), RequestError> {
-        let started = History::now();
+        let started_ns = History::now_ns();
         let reply = self.request(session, &[request.to_string()]).await;
         self.history.count_outcome(outcome_kind(&reply));
-        let ended = match &reply {
+        let ended_ns = match &reply {
             Err(failure) if failure.kind == EventKind::Fail => return reply.map(drop),
             Err(_) => u64::MAX,
-            Ok(_) => History::now(),
+            Ok(_) => History::now_ns(),
         };
         let replied_key = match &reply {
             Ok(Reply::Array(parts)) => {
@@ -368,23 +371,23 @@ impl Worker {
             replied_key.is_none_or(|replied_key| replied_key == self.key_name('q', **key))
         };
         for key in keys.iter().filter(is_affected) {
-            self.history.queues.borrow_mut().push(KeyRequest {
+            self.history.queue_requests.borrow_mut().push(KeyRequest {
                 client: self.id,
                 key: *key,
-                started,
-                ended,
+                started_ns,
+                ended_ns,
                 op: op(reply.as_ref().ok()),
             });
         }
         reply.map(drop)
     }
 
-    /// Adds to a stream, or reads new or pending entries as this client's consumer in the group.
-    async fn stream_op(&self, session: &Session) -> Result<(), RequestError> {
-        let key = sim::below(KEYS);
+    /// Adds an entry to a stream, or reads new or pending entries as a member of the stream's consumer group.
+    async fn random_stream_op(&self, session: &ClientSession) -> Result<(), RequestError> {
+        let key = sim::below(KEYS_PER_GENERATION);
         let consumer = format!("GROUP g c{}", self.id);
         let request = match sim::below(5) {
-            0..2 => format!("XADD x{key} * v {}", self.history.next_unique()),
+            0..2 => format!("XADD x{key} * v {}", self.history.next_unique_id()),
             2 => format!("XREADGROUP {consumer} STREAMS x{key} 0"),
             _ => {
                 let ms = 1 + sim::below(300);
@@ -407,7 +410,7 @@ impl Worker {
                 .acked_stream_entries
                 .borrow()
                 .contains(&entry_id);
-            self.history.deliveries.borrow_mut().push(StreamDelivery {
+            self.history.stream_deliveries.borrow_mut().push(StreamDelivery {
                 key,
                 id: id.clone(),
                 client: self.id,
@@ -425,35 +428,35 @@ impl Worker {
         Ok(())
     }
 
-    /// The name of key `index` in batch `number`. Only the reply to a batch's last `SET` is checked. With several Raft
-    /// groups, it confirms the earlier `SET`s only if all keys share a slot, hence the hash tag.
-    fn cache_key(&self, number: u64, index: u64) -> String {
-        match self.cluster.setup.is_partitioned() {
+    /// The name of the evictable key `index` in batch `number`. Only the reply to a batch's last `SET` is checked. With
+    /// several Raft groups, that reply confirms the earlier `SET`s only if all keys share a slot, hence the hash tag.
+    fn evictable_key_name(&self, number: u64, index: u64) -> String {
+        match self.cluster.setup.has_multiple_groups() {
             true => format!("{{c{number}}}:{index}"),
             false => format!("c{number}:{index}"),
         }
     }
 
-    /// Sets evictable keys, or reads one that was set.
-    async fn cache_op(&self, session: &Session) -> Result<(), RequestError> {
-        let cached = self.history.evictable_keys.borrow().last().copied();
+    /// Sets a batch of evictable keys (keys with a TTL), or reads a key of the latest acknowledged batch.
+    async fn random_evictable_key_op(&self, session: &ClientSession) -> Result<(), RequestError> {
+        let cached = self.history.evictable_batch_ids.borrow().last().copied();
         let (Some(number), true) = (cached, sim::below(2) == 0) else {
-            let number = self.history.next_unique();
+            let number = self.history.next_unique_id();
             let requests: Vec<String> = (0..20)
                 .map(|part| {
                     format!(
                         "SET {} {number} EX 1000000000",
-                        self.cache_key(number, part)
+                        self.evictable_key_name(number, part)
                     )
                 })
                 .collect();
             let reply = self.request(session, &requests).await;
             self.history.count_outcome(outcome_kind(&reply));
             reply?;
-            self.history.evictable_keys.borrow_mut().push(number);
+            self.history.evictable_batch_ids.borrow_mut().push(number);
             return Ok(());
         };
-        let request = format!("GET {}", self.cache_key(number, sim::below(20)));
+        let request = format!("GET {}", self.evictable_key_name(number, sim::below(20)));
         let reply = self.request(session, &[request.clone()]).await;
         self.history.count_outcome(outcome_kind(&reply));
         match reply? {
@@ -468,21 +471,21 @@ impl Worker {
         Ok(())
     }
 
-    async fn string_transaction(&self, session: &Session) -> Result<(), RequestError> {
+    async fn random_string_transaction(&self, session: &ClientSession) -> Result<(), RequestError> {
         let generation = self.history.generations().strings;
-        let (writes, first) = (sim::below(2) == 0, sim::below(KEYS));
-        let keys = (0..1 + sim::below(KEYS)).map(|n| generation * KEYS + (first + n) % KEYS);
+        let (writes, first) = (sim::below(2) == 0, sim::below(KEYS_PER_GENERATION));
+        let keys = (0..1 + sim::below(KEYS_PER_GENERATION)).map(|n| generation * KEYS_PER_GENERATION + (first + n) % KEYS_PER_GENERATION);
         let part = |key| match writes {
-            true => MicroOp::Write(key, self.history.next_unique()),
+            true => MicroOp::Write(key, self.history.next_unique_id()),
             false => MicroOp::Read(key, None),
         };
-        self.record_strings(session, keys.map(part).collect()).await
+        self.run_string_transaction(session, keys.map(part).collect()).await
     }
 
     /// Sends one `MSET` or `MGET` and records it.
-    async fn record_strings(
+    async fn run_string_transaction(
         &self,
-        session: &Session,
+        session: &ClientSession,
         ops: Vec<MicroOp>,
     ) -> Result<(), RequestError> {
         let writes = matches!(ops[..], [MicroOp::Write(..), ..]);
@@ -507,21 +510,21 @@ impl Worker {
             };
             Some(ops.iter().zip(reply.elements()).map(read).collect())
         };
-        self.record_transaction(true, session, &[request], &ops, with_result)
+        self.run_transaction(true, session, &[request], &ops, with_result)
             .await
     }
 
-    async fn record_transaction(
+    async fn run_transaction(
         &self,
         is_strings: bool,
-        session: &Session,
+        session: &ClientSession,
         requests: &[String],
         ops: &[MicroOp],
         with_result: impl Fn(&Reply) -> Option<Vec<MicroOp>>,
     ) -> Result<(), RequestError> {
         let events = match is_strings {
-            true => &self.history.strings,
-            false => &self.history.lists,
+            true => &self.history.string_transactions,
+            false => &self.history.list_transactions,
         };
         let record = |kind, ops: &[MicroOp]| {
             events.borrow_mut().push(Event {
@@ -543,58 +546,58 @@ impl Worker {
         done.map(drop)
     }
 
-    /// Writes a key that will be read at the end.
-    pub async fn final_write(&self, session: &Session) -> Result<(), RequestError> {
-        let value = format!("{};", self.history.next_unique());
+    /// Appends to register 0, which the final checks read afterwards.
+    pub async fn final_write(&self, session: &ClientSession) -> Result<(), RequestError> {
+        let value = format!("{};", self.history.next_unique_id());
         let request = format!("APPEND k0 {value}");
-        self.record_register(session, 0, &request, KeyOp::Append(value, None))
+        self.run_register_request(session, 0, &request, KeyOp::Append(value, None))
             .await
     }
 
-    pub async fn read_register(&self, session: &Session, key: u64) -> Result<(), RequestError> {
+    pub async fn read_register(&self, session: &ClientSession, key: u64) -> Result<(), RequestError> {
         let request = format!("GET k{key}");
-        self.record_register(session, key, &request, KeyOp::Get(None))
+        self.run_register_request(session, key, &request, KeyOp::Get(None))
             .await
     }
 
     /// Reads a queue's remaining elements.
-    pub async fn read_queue(&self, session: &Session, key: u64) -> Result<(), RequestError> {
+    pub async fn read_queue(&self, session: &ClientSession, key: u64) -> Result<(), RequestError> {
         let request = format!("LRANGE {} 0 -1", self.key_name('q', key));
-        self.record_queue(session, &[key], &request, |reply| {
+        self.run_queue_request(session, &[key], &request, |reply| {
             let elements = reply.map(|reply| reply.elements().iter().map(Reply::text).collect());
             KeyOp::Get(elements.filter(|text: &String| !text.is_empty()))
         })
         .await
     }
 
-    pub async fn read_list(&self, session: &Session, key: u64) -> Result<(), RequestError> {
+    pub async fn read_list(&self, session: &ClientSession, key: u64) -> Result<(), RequestError> {
         let with_result = |reply: &Reply| {
             let values = reply.elements().iter().map(parse_number).collect();
             Some(vec![MicroOp::ReadList(key, values)])
         };
         let request = format!("LRANGE {} 0 -1", self.key_name('l', key));
         let parts = [MicroOp::ReadList(key, Vec::new())];
-        self.record_transaction(false, session, &[request], &parts, with_result)
+        self.run_transaction(false, session, &[request], &parts, with_result)
             .await
     }
 
     /// Reads all string keys of one generation.
     pub async fn read_strings(
         &self,
-        session: &Session,
+        session: &ClientSession,
         generation: u64,
     ) -> Result<(), RequestError> {
-        let keys = Generations::keys(generation);
+        let keys = KeyGenerations::keys(generation);
         let parts = keys.map(|key| MicroOp::Read(key, None)).collect();
-        self.record_strings(session, parts).await
+        self.run_string_transaction(session, parts).await
     }
 }
 
-/// Wraps a command in a script. With `is_confined`, the script declares its key and so runs on one shard. Otherwise it
-/// needs all shards.
-fn as_script(request: &str, is_confined: bool) -> String {
+/// Wraps a command in a script. If `declares_key` is set, the script lists its key in `KEYS`, and so runs on only that
+/// key's shard (keyspace partition). Otherwise it needs all shards.
+fn wrap_in_script(request: &str, declares_key: bool) -> String {
     let (name, rest) = request.split_once(' ').expect("a command with a key");
-    match is_confined {
+    match declares_key {
         true => format!(r#"EVAL "return redis.call('{name}',KEYS[1],unpack(ARGV))" 1 {rest}"#),
         false => format!(r#"EVAL "return redis.call('{name}',unpack(ARGV))" 0 {rest}"#),
     }

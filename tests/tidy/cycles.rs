@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::source::{SourceFile, assert_no_violations, sources};
 
 /// Maps each file or subfolder of one folder to the siblings that it imports.
-type Graph = BTreeMap<String, BTreeSet<String>>;
+type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
 /// The module path of a file below `src/`. A folder's module file has the folder's path.
 fn module_path(file: &SourceFile) -> Vec<String> {
@@ -18,7 +18,7 @@ fn module_path(file: &SourceFile) -> Vec<String> {
     parts
 }
 
-/// The paths that a file refers to, from the crate root, with `{..}` groups expanded.
+/// The `crate::` and `super::` paths in a file, made relative to the crate root, with `{..}` import lists expanded.
 fn referenced_paths(file: &SourceFile) -> Vec<Vec<String>> {
     let module = module_path(file);
     let text: Vec<&str> = file
@@ -43,7 +43,7 @@ fn referenced_paths(file: &SourceFile) -> Vec<Vec<String>> {
             let base = &module[..module.len().saturating_sub(up)];
             let base = if up == usize::MAX { &[][..] } else { base };
             found.extend(
-                expand_group(rest)
+                expand_import_list(rest)
                     .into_iter()
                     .map(|end| [base, &end].concat()),
             );
@@ -53,7 +53,7 @@ fn referenced_paths(file: &SourceFile) -> Vec<Vec<String>> {
 }
 
 /// Expands `a::b::{C, d::E}` to `a::b::C` and `a::b::d`.
-fn expand_group(rest: &str) -> Vec<Vec<String>> {
+fn expand_import_list(rest: &str) -> Vec<Vec<String>> {
     let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
     let path = &rest[..end.unwrap_or(rest.len())];
     let parts: Vec<String> = path
@@ -79,7 +79,7 @@ fn reexports(folder: &SourceFile) -> BTreeMap<String, String> {
     let mut from = BTreeMap::new();
     for (at, uses) in text.match_indices("use ") {
         let rest = &text[at + uses.len()..];
-        for end in expand_group(rest) {
+        for end in expand_import_list(rest) {
             if let [module, .., name] = &end[..] {
                 from.insert(name.clone(), module.clone());
             }
@@ -89,7 +89,7 @@ fn reexports(folder: &SourceFile) -> BTreeMap<String, String> {
 }
 
 /// Whether the edge from `from` to `to` is part of a cycle.
-fn is_cycle(graph: &Graph, from: &str, to: &str) -> bool {
+fn is_edge_in_cycle(graph: &ImportGraph, from: &str, to: &str) -> bool {
     let (mut seen, mut open) = (BTreeSet::new(), vec![to]);
     while let Some(at) = open.pop() {
         if at == from {
@@ -115,7 +115,7 @@ fn no_import_cycle_crosses_a_folder() {
         let inside = |file: &&SourceFile| module_path(file).starts_with(folder);
         let mod_file = files.iter().find(|file| module_path(file) == *folder);
         let origins = mod_file.map(reexports).unwrap_or_default();
-        let mut graph = Graph::new();
+        let mut graph = ImportGraph::new();
         for file in files.iter().filter(inside).filter(|file| !file.is_test()) {
             let Some(from) = module_path(file).get(folder.len()).cloned() else {
                 continue;
@@ -138,8 +138,8 @@ fn no_import_cycle_crosses_a_folder() {
                 folders.contains(&[&folder[..], std::slice::from_ref(name)].concat())
             };
             for to in all.iter().filter(|to| is_folder(from) || is_folder(to)) {
-                if is_cycle(&graph, from, to) {
-                    violations.push(format!("{}: {from} names {to}", folder.join("/")));
+                if is_edge_in_cycle(&graph, from, to) {
+                    violations.push(format!("{}: {from} imports {to}", folder.join("/")));
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! The documents' links and paths resolve, the README lists every page, and word limits hold.
+//! Checks of the Markdown documentation: links and file paths resolve, the README lists every page, and no document
+//! exceeds its word limit.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -17,22 +18,22 @@ const OTHER_DOCUMENTS: &[&str] = &[
 const WORDS_MAX: &[(&str, usize)] = &[("README.md", 1000), ("ARCHITECTURE.md", 1799)];
 
 /// Extensions of the repository files that documents mention.
-const EXTENSIONS: &[&str] = &[".rs", ".md", ".toml", ".py"];
+const FILE_EXTENSIONS: &[&str] = &[".rs", ".md", ".toml", ".py"];
 
-fn root() -> &'static Path {
+fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 fn read(path: impl AsRef<Path>) -> String {
-    std::fs::read_to_string(root().join(path)).unwrap()
+    std::fs::read_to_string(repository_root().join(path)).unwrap()
 }
 
 /// Every Markdown file below a folder, by its path from the root.
 fn markdown_files(folder: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(root().join(folder)).unwrap() {
+    for entry in std::fs::read_dir(repository_root().join(folder)).unwrap() {
         let path = format!("{folder}/{}", entry.unwrap().file_name().display());
-        if root().join(&path).is_dir() {
+        if repository_root().join(&path).is_dir() {
             found.extend(markdown_files(&path));
         } else if path.ends_with(".md") {
             found.push(path);
@@ -50,10 +51,10 @@ fn documents() -> impl Iterator<Item = String> {
 fn files_named_in_documents_exist() {
     let mut violations = Vec::new();
     for document in documents() {
-        let folder = root().join(&document).with_file_name("");
-        let bases = [root().to_path_buf(), folder];
+        let folder = repository_root().join(&document).with_file_name("");
+        let bases = [repository_root().to_path_buf(), folder];
         for (line_number, line) in prose_lines(&read(&document)) {
-            for path in code_spans(line).filter(|word| is_path(word, &bases)) {
+            for path in code_spans(line).filter(|word| looks_like_repository_path(word, &bases)) {
                 if !bases.iter().any(|base| base.join(path).exists()) {
                     violations.push(format!("{document}:{line_number}: {path}"));
                 }
@@ -64,11 +65,11 @@ fn files_named_in_documents_exist() {
 }
 
 #[test]
-fn links_resolve() {
+fn links_in_documents_resolve() {
     let mut violations = Vec::new();
     for document in documents() {
         for (line_number, line) in prose_lines(&read(&document)) {
-            for link in link_targets(line).filter(|link| !resolves(&document, link)) {
+            for link in link_targets(line).filter(|link| !link_resolves(&document, link)) {
                 violations.push(format!("{document}:{line_number}: {link}"));
             }
         }
@@ -87,7 +88,7 @@ fn the_readme_lists_every_page() {
 }
 
 #[test]
-fn documents_keep_their_word_limits() {
+fn documents_are_within_their_word_limits() {
     let mut violations = Vec::new();
     for (document, limit) in WORDS_MAX {
         let words = read(document).split_whitespace().count();
@@ -105,13 +106,13 @@ fn anchors_are_derived_as_on_github() {
 }
 
 #[test]
-fn a_link_is_relative_to_its_page_and_needs_its_heading() {
+fn a_link_resolves_relative_to_its_page_and_only_if_its_anchor_exists() {
     let line = "[a](a.md#b) `[c](d)` [`e`](#f) [g](https://example.com)";
     assert_eq!(link_targets(line).collect::<Vec<_>>(), ["a.md#b", "#f"]);
-    assert!(resolves("docs/install.md", "../README.md#license"));
-    assert!(resolves("README.md", "#license"));
-    assert!(!resolves("docs/install.md", "README.md"));
-    assert!(!resolves("docs/install.md", "../README.md#nothing"));
+    assert!(link_resolves("docs/install.md", "../README.md#license"));
+    assert!(link_resolves("README.md", "#license"));
+    assert!(!link_resolves("docs/install.md", "README.md"));
+    assert!(!link_resolves("docs/install.md", "../README.md#nothing"));
 }
 
 #[test]
@@ -119,7 +120,7 @@ fn files_named_in_comments_exist() {
     let mut violations = Vec::new();
     for folder in ["src", "tests", "perf"] {
         for file in sources(folder) {
-            let file_path = root().join(&file.path);
+            let file_path = repository_root().join(&file.path);
             let bases: Vec<PathBuf> = file_path
                 .ancestors()
                 .skip(1)
@@ -145,7 +146,7 @@ fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
-/// The lines outside fenced code, with their numbers from 1.
+/// The lines outside fenced code blocks, with their 1-based line numbers.
 fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_code = false;
     (1..).zip(text.lines()).filter(move |(_, line)| {
@@ -165,11 +166,11 @@ fn link_targets(line: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether a link in `document` leads to a file, and to a heading of it if it has an anchor.
-fn resolves(document: &str, link: &str) -> bool {
+fn link_resolves(document: &str, link: &str) -> bool {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = match path {
-        "" => root().join(document),
-        _ => root().join(document).with_file_name("").join(path),
+        "" => repository_root().join(document),
+        _ => repository_root().join(document).with_file_name("").join(path),
     };
     let has_heading = || anchors(&read(&target)).iter().any(|one| one == anchor);
     match anchor {
@@ -201,15 +202,15 @@ fn anchors(text: &str) -> Vec<String> {
 }
 
 /// Whether a word looks like a repository path, by its extension or its first folder.
-fn is_path(word: &str, bases: &[PathBuf]) -> bool {
+fn looks_like_repository_path(word: &str, bases: &[PathBuf]) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
     let Some((folder, _)) = word.split_once('/') else {
         return word.chars().all(is_plain)
-            && EXTENSIONS.iter().any(|extension| word.ends_with(extension));
+            && FILE_EXTENSIONS.iter().any(|extension| word.ends_with(extension));
     };
     let is_in_repository = !folder.is_empty()
         && !folder.starts_with('.')
         && bases.iter().any(|base| base.join(folder).is_dir());
     word.chars().all(is_plain)
-        && (is_in_repository || EXTENSIONS.iter().any(|extension| word.ends_with(extension)))
+        && (is_in_repository || FILE_EXTENSIONS.iter().any(|extension| word.ends_with(extension)))
 }

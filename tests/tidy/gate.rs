@@ -1,10 +1,12 @@
-//! Tests how `scripts/test` counts passes, failures and skips.
+//! Tests of the step runner (`scripts/lib/steps.sh`) that `scripts/test` uses: how it counts passes, failures and
+//! skips, and runs queued steps. A step is one named command with a timeout.
 
 use std::process::Command;
 
 use crate::source::{assert_no_violations, sources};
 
-/// Runs `steps` as `scripts/test` does. Returns whether the run passed, and its summary.
+/// Runs the shell code `steps` as `scripts/test` does, with the environment variable `CI` set to `ci`. Returns whether
+/// the run passed, and its summary.
 fn run_steps(ci: &str, steps: &str) -> (bool, String) {
     let script = format!(
         "set -uo pipefail; source scripts/lib/steps.sh; steps_begin; {{ {steps}; }} >&2; steps_end"
@@ -22,7 +24,7 @@ const STEP_WITH_SKIP: &str = r#"tests unit 60 sh -c '
     echo "test result: ok. 3 passed; 0 failed"'"#;
 
 #[test]
-fn a_skip_is_counted_once_and_not_as_a_pass() {
+fn a_skipped_test_is_counted_once_and_not_as_a_pass() {
     let next = "tests next 60 echo 'test result: ok. 1 passed; 0 failed'";
     let steps = format!("{STEP_WITH_SKIP}; {next}; skip valkey 'not installed'");
     let summary = "skipped: unit: a::b: needs root\nskipped: valkey: not installed\n\
@@ -31,7 +33,7 @@ fn a_skip_is_counted_once_and_not_as_a_pass() {
 }
 
 #[test]
-fn a_skip_fails_in_ci() {
+fn a_skipped_test_fails_the_run_in_ci() {
     let (passed, summary) = run_steps("true", STEP_WITH_SKIP);
     assert!(!passed && summary.ends_with("2 passed, 1 failed, 1 skipped\n"));
     assert!(run_steps("true", "step fine 60 true").0);
@@ -48,7 +50,7 @@ fn the_summary_says_why_a_test_failed() {
 }
 
 #[test]
-fn a_run_without_tests_fails() {
+fn a_test_step_that_runs_no_tests_fails() {
     for command in [
         "true",
         "false",
@@ -94,7 +96,7 @@ fn the_duration_of_a_step_is_recorded() {
 }
 
 #[test]
-fn no_test_only_prints_that_it_skips() {
+fn tests_report_skips_with_the_skip_function_instead_of_println() {
     let mut violations = Vec::new();
     for file in ["src", "tests/it", "perf"].into_iter().flat_map(sources) {
         for (line_number, line) in file.lines() {

@@ -2,10 +2,11 @@
 
 use crate::source::{assert_no_violations, sources};
 
-/// The layers of a folder, from the bottom up. A module imports only from lower layers, not from its own.
+/// The layers of a folder, from the bottom up. Each layer is a space-separated list of modules. A module imports only
+/// from lower layers, not from other modules in its own layer.
 type Layers = &'static [&'static str];
 
-/// The layers of `src/`, and of each folder that groups modules.
+/// The layers of `src/` (the empty prefix), and of each folder that groups modules, by module path prefix.
 #[rustfmt::skip]
 pub const LAYERS: &[(&str, Layers)] = &[
     ("", &[
@@ -35,7 +36,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &str)] = &[
     ("storage::checkpoint", "data::keyspace"),
 ];
 
-/// Libraries, and the paths that may use them.
+/// Third-party crates, each with the only files and folders that may use it.
 const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
     ("glommio", &["src/rt/"]),
     ("openraft", &["src/raft/"]),
@@ -57,12 +58,12 @@ const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
     ("snow", &["src/raft/network/"]),
 ];
 
-fn rank(layers: Layers, module: &str) -> Option<usize> {
+fn layer_index(layers: Layers, module: &str) -> Option<usize> {
     let has_module = |layer: &&str| layer.split(' ').any(|name| name == module);
     layers.iter().position(has_module)
 }
 
-/// The modules that a line names after the prefix `root`.
+/// The path segments that directly follow the prefix `root` in `line`.
 fn referenced_modules<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
     let mut found = Vec::new();
     for (at, _) in line.match_indices(root) {
@@ -82,7 +83,7 @@ fn referenced_modules<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
 }
 
 #[test]
-fn modules_import_downward() {
+fn modules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
     for file in sources("src") {
         let path = file.module();
@@ -93,7 +94,7 @@ fn modules_import_downward() {
             else {
                 continue;
             };
-            let Some(rank_of_file) = rank(layers, module) else {
+            let Some(layer_of_file) = layer_index(layers, module) else {
                 violations.push(format!(
                     "{}: in no layer of tests/tidy/layers.rs",
                     file.path
@@ -106,13 +107,13 @@ fn modules_import_downward() {
                 .filter(|(_, line)| !line.trim_start().starts_with("//"))
             {
                 for target in referenced_modules(line, &root) {
-                    let is_allowed = match rank(layers, target) {
-                        Some(other) => target == module || other < rank_of_file,
-                        // A name that is no module of this folder is an item, which is fine. But it may not be a module
-                        // of another folder: that would be a compatibility re-export, which would bypass this test.
+                    let is_allowed = match layer_index(layers, target) {
+                        Some(other) => target == module || other < layer_of_file,
+                        // `target` is not a module of this folder, so it should be an item, which is allowed. If it is
+                        // the name of another folder's module, it is a re-export that would bypass this test.
                         None => LAYERS
                             .iter()
-                            .all(|(_, layers)| rank(layers, target).is_none()),
+                            .all(|(_, layers)| layer_index(layers, target).is_none()),
                     };
                     if !is_allowed {
                         violations.push(format!("{}:{at}: {module} imports {target}", file.path));
@@ -130,14 +131,14 @@ fn modules_import_downward() {
 }
 
 #[test]
-fn independent_modules_stay_independent() {
+fn no_module_has_a_forbidden_import() {
     let mut violations = Vec::new();
     for file in sources("src") {
         for (module, other) in FORBIDDEN_IMPORTS
             .iter()
             .filter(|(module, _)| file.module().starts_with(module))
         {
-            for (at, line) in file.product_lines() {
+            for (at, line) in file.non_test_code_lines() {
                 if line.contains(&format!("crate::{other}")) && !line.contains(module) {
                     violations.push(format!("{}:{at}: {module} imports {other}", file.path));
                 }

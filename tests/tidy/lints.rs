@@ -4,18 +4,18 @@ use crate::layers::LAYERS;
 use crate::source::{assert_no_violations, sources};
 
 /// Words that file names must not contain, because they say nothing about the content.
-const BANNED_NAMES: &[&str] = &[
+const BANNED_FILE_NAME_WORDS: &[&str] = &[
     "utils", "util", "common", "helpers", "helper", "manager", "misc",
 ];
 
-/// Constructs that are banned in product code.
-const PANICS: &[&str] = &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "dbg!("];
+/// Macros and calls that are banned outside test code.
+const BANNED_MACROS_AND_CALLS: &[&str] = &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "dbg!("];
 
-/// Reviewed panics: the file, a part of the line, and the justification.
-const PANICS_REVIEWED: &[(&str, &str, &str)] = &[(
+/// Exceptions to that ban. Each has the file, a substring of the line, and the justification.
+const ALLOWED_PANICS: &[(&str, &str, &str)] = &[(
     "src/storage/log/segment/state.rs",
     "a record was written where index {expected} should be",
-    "the order was checked when the record came: going on would leave a hole in the log",
+    "the index was checked when the record was appended, and continuing would leave a gap in the log",
 )];
 
 #[test]
@@ -25,7 +25,7 @@ fn no_file_has_a_generic_name() {
         for file in sources(folder) {
             for part in file.path.split('/') {
                 let name = part.strip_suffix(".rs").unwrap_or(part);
-                if name.split('_').any(|word| BANNED_NAMES.contains(&word)) {
+                if name.split('_').any(|word| BANNED_FILE_NAME_WORDS.contains(&word)) {
                     violations.push(file.path.clone());
                 }
             }
@@ -35,7 +35,7 @@ fn no_file_has_a_generic_name() {
 }
 
 /// Words that identifiers must not contain, each with the standard term to use instead.
-const PARAPHRASES: &[(&str, &str)] = &[
+const BANNED_IDENTIFIER_WORDS: &[(&str, &str)] = &[
     ("anew", "reset"),
     ("census", "counts"),
     ("founding", "bootstrap"),
@@ -49,7 +49,7 @@ const PARAPHRASES: &[(&str, &str)] = &[
 ];
 
 /// The lowercase words of an identifier in snake case or camel case.
-fn words(identifier: &str) -> Vec<String> {
+fn identifier_words(identifier: &str) -> Vec<String> {
     let (mut snake_case, mut previous) = (String::new(), '_');
     for letter in identifier.chars() {
         if letter.is_uppercase() && previous.is_lowercase() {
@@ -62,8 +62,8 @@ fn words(identifier: &str) -> Vec<String> {
 }
 
 #[test]
-fn declarations_use_standard_terms() {
-    assert_eq!(words("BatchId_TTL_ms"), ["batch", "id", "ttl", "ms"]);
+fn declared_names_contain_no_banned_words() {
+    assert_eq!(identifier_words("BatchId_TTL_ms"), ["batch", "id", "ttl", "ms"]);
     let keywords = [
         "const", "enum", "fn", "let", "mod", "mut", "static", "struct", "trait", "type",
     ];
@@ -78,8 +78,8 @@ fn declarations_use_standard_terms() {
                 .split(|c: char| !c.is_alphanumeric() && c != '_')
                 .collect();
             let declarations = tokens.windows(2).filter(|pair| keywords.contains(&pair[0]));
-            for word in declarations.flat_map(|pair| words(pair[1])) {
-                if let Some((_, term)) = PARAPHRASES.iter().find(|(banned, _)| *banned == word) {
+            for word in declarations.flat_map(|pair| identifier_words(pair[1])) {
+                if let Some((_, term)) = BANNED_IDENTIFIER_WORDS.iter().find(|(banned, _)| *banned == word) {
                     violations.push(format!("{}:{line_number}: {word}, for {term}", file.path));
                 }
             }
@@ -89,14 +89,14 @@ fn declarations_use_standard_terms() {
 }
 
 #[test]
-fn product_code_has_no_unreviewed_panics() {
+fn non_test_code_has_only_allowed_panics() {
     let mut violations = Vec::new();
     for file in sources("src") {
-        for (line_number, line) in file.product_lines() {
+        for (line_number, line) in file.non_test_code_lines() {
             let reviewed =
                 |(path, part, _): &(&str, &str, &str)| file.path == *path && line.contains(part);
-            if PANICS.iter().any(|word| line.contains(word))
-                && !PANICS_REVIEWED.iter().any(reviewed)
+            if BANNED_MACROS_AND_CALLS.iter().any(|word| line.contains(word))
+                && !ALLOWED_PANICS.iter().any(reviewed)
             {
                 violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));
             }
@@ -106,12 +106,12 @@ fn product_code_has_no_unreviewed_panics() {
 }
 
 /// The only file that may call a command's handler.
-const RUNNER_PATH: &str = "src/command/runner.rs";
+const COMMAND_RUNNER_PATH: &str = "src/command/runner.rs";
 
 #[test]
-fn only_the_runner_calls_handlers() {
+fn only_the_command_runner_calls_command_handlers() {
     let (mut calls, mut violations) = (0, Vec::new());
-    // In layers below `command`, `.handler` means something else.
+    // In layers below `command`, a `.handler` field is not a command handler.
     let checked_modules = ["command", "shard", "node", "server", "api"];
     for file in sources("src") {
         let module = file.module();
@@ -121,10 +121,10 @@ fn only_the_runner_calls_handlers() {
             continue;
         }
         let uses = file
-            .product_lines()
+            .non_test_code_lines()
             .filter(|(_, line)| line.contains(".handler"));
         for (line_number, line) in uses {
-            match file.path == RUNNER_PATH {
+            match file.path == COMMAND_RUNNER_PATH {
                 true => calls += 1,
                 false => violations.push(format!("{}:{line_number}: {}", file.path, line.trim())),
             }
@@ -133,14 +133,14 @@ fn only_the_runner_calls_handlers() {
     assert_no_violations("handlers called outside the runner", violations);
     assert_eq!(
         calls, 1,
-        "{RUNNER_PATH} must call handlers in exactly one place"
+        "{COMMAND_RUNNER_PATH} must call handlers in exactly one place"
     );
 }
 
 #[test]
-fn reviewed_panics_are_still_there() {
+fn the_list_of_allowed_panics_has_no_stale_entries() {
     let files = sources("src");
-    let stale = PANICS_REVIEWED.iter().filter(|(path, part, _)| {
+    let stale = ALLOWED_PANICS.iter().filter(|(path, part, _)| {
         !files
             .iter()
             .any(|file| file.path == *path && file.text.contains(part))
@@ -158,7 +158,7 @@ fn unsafe_code_has_a_safety_comment() {
     let mut violations = Vec::new();
     for file in sources("src") {
         let lines: Vec<&str> = file.text.lines().collect();
-        for (line_number, line) in file.product_lines() {
+        for (line_number, line) in file.non_test_code_lines() {
             if needs_safety_comment(line) && !has_safety_comment(&lines[..line_number - 1]) {
                 violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));
             }
@@ -202,7 +202,8 @@ fn every_mod_rs_has_a_header_comment() {
             .lines()
             .take_while(|line| line.starts_with("//!"))
             .count();
-        // A component's header must also state its invariants, so it needs more lines. Others need only their purpose.
+        // The header of a top-level component (see `is_component`) must also state its invariants, so it needs more
+        // lines. Other headers need only state the module's purpose.
         let enough = if is_component(&file.module()) { 5 } else { 1 };
         if prose < enough {
             violations.push(format!("{}: {prose} lines of prose", file.path));

@@ -8,12 +8,12 @@ const FILE_LINES_MAX: usize = 1000;
 /// The most lines that a function may have, from its `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 90;
 
-/// Exempt functions, by file and name. Each is a single table, or a `match` with one arm per command, that reads better
-/// unsplit.
-const LONG_FUNCTIONS: &[(&str, &str)] = &[];
+/// Functions that may exceed the limit, by file and name. Each must be a single table, or a `match` with one arm per
+/// command, that would be harder to read if it were divided.
+const ALLOWED_LONG_FUNCTIONS: &[(&str, &str)] = &[];
 
 #[test]
-fn files_are_short() {
+fn files_are_within_the_line_limit() {
     let mut violations = Vec::new();
     for folder in ["src", "tests", "perf"] {
         for file in sources(folder) {
@@ -24,13 +24,13 @@ fn files_are_short() {
         }
     }
     assert_no_violations(
-        &format!("files over {FILE_LINES_MAX} lines: split them by job"),
+        &format!("files over {FILE_LINES_MAX} lines: split them by responsibility"),
         violations,
     );
 }
 
 #[test]
-fn functions_are_short() {
+fn functions_are_within_the_line_limit() {
     let mut violations = Vec::new();
     for file in sources("src") {
         let lines: Vec<&str> = file.text.lines().collect();
@@ -53,7 +53,7 @@ fn functions_are_short() {
                 .position(|line| *line == close)
                 .unwrap_or(0);
             let one_line = line.ends_with('}');
-            let listed = LONG_FUNCTIONS.contains(&(file.path.as_str(), name));
+            let listed = ALLOWED_LONG_FUNCTIONS.contains(&(file.path.as_str(), name));
             if !one_line && length > FUNCTION_LINES_MAX && !listed {
                 violations.push(format!(
                     "{}:{}: {name}, {length} lines",

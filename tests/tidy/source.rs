@@ -10,7 +10,7 @@ pub struct SourceFile {
 }
 
 impl SourceFile {
-    /// The file's lines with their numbers, from 1.
+    /// The file's lines with their 1-based line numbers.
     pub fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text
             .lines()
@@ -18,8 +18,8 @@ impl SourceFile {
             .map(|(at, line)| (at + 1, line))
     }
 
-    /// The lines of product code: no comments, and nothing from the test module on.
-    pub fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
+    /// The numbered lines before the inline test module, without comment lines. Empty if the whole file is test code.
+    pub fn non_test_code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let whole_file = !self.is_test();
         let end = self.test_module_line().unwrap_or(usize::MAX);
         self.lines()
@@ -44,7 +44,7 @@ impl SourceFile {
         let name = self.path.rsplit('/').next().unwrap_or_default();
         name == "tests.rs"
             || name.ends_with("_tests.rs")
-            || TEST_FOLDERS
+            || TEST_ONLY_PATHS
                 .iter()
                 .any(|folder| self.path.starts_with(folder))
     }
@@ -57,7 +57,7 @@ impl SourceFile {
 }
 
 /// Folders and files of `src/` that are compiled only for tests or the feature `sim`.
-const TEST_FOLDERS: &[&str] = &[
+const TEST_ONLY_PATHS: &[&str] = &[
     "src/storage/checkpoint/simulated.rs",
     "src/command/golden/",
     "src/storage/log/simulated_meta.rs",
@@ -74,7 +74,7 @@ const TEST_FOLDERS: &[&str] = &[
 pub fn sources(folder: &str) -> Vec<SourceFile> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = Vec::new();
-    walk(&root.join(folder), &mut paths);
+    collect_rust_files(&root.join(folder), &mut paths);
     paths.sort();
     let read = |path: &PathBuf| SourceFile {
         path: path
@@ -89,13 +89,13 @@ pub fn sources(folder: &str) -> Vec<SourceFile> {
     found
 }
 
-fn walk(folder: &Path, paths: &mut Vec<PathBuf>) {
+fn collect_rust_files(folder: &Path, paths: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if path.is_dir() {
             if name != "target" && name != "node_modules" && !name.starts_with('.') {
-                walk(&path, paths);
+                collect_rust_files(&path, paths);
             }
         } else if name.ends_with(".rs") {
             paths.push(path);

@@ -41,7 +41,7 @@ fn commands_work_over_tls() {
                 Some("$60000")
             );
             assert_eq!(connection.read_line().as_deref(), Some(&long[..]));
-            // More pipelined replies than are encrypted in one pass.
+            // Pipelines more reply data than the server encrypts in one pass.
             let many = vec![format!("GET a:{number}"); 40].join("\r\n");
             assert_eq!(connection.run(&many).as_deref(), Some("$60000"));
             for _ in 1..80 {
@@ -50,7 +50,8 @@ fn commands_work_over_tls() {
         }
         assert_eq!(connections[0].run("SUBSCRIBE news").as_deref(), Some("*3"));
         (0..5).for_each(|_| drop(connections[0].read_line()));
-        // Reuses one connection for `PUBLISH` and `CLIENT KILL`: the server might still count a dropped one.
+        // Uses one plaintext connection for both `PUBLISH` and `CLIENT KILL`. If a separate one had just been closed,
+        // the server might still include it in the number of killed clients.
         let mut plain = server.client();
         plain.run("PUBLISH news today");
         assert_eq!(connections[0].read_line().as_deref(), Some("*3"));
@@ -62,7 +63,7 @@ fn commands_work_over_tls() {
 }
 
 #[test]
-fn handshakes_run_off_the_core_threads() {
+fn tls_handshakes_do_not_run_on_the_event_loop_threads() {
     let certificates = Certificates::new();
     let (certificate, key) = (certificates.path("slow.pem"), certificates.path("slow.key"));
     // Signing with an RSA-3072 key takes about a millisecond.
@@ -99,7 +100,7 @@ fn handshakes_run_off_the_core_threads() {
         assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
     }
     let after = thread_cpu_times(server.pid());
-    // Timers also use CPU time, so the CPU time of an idle period of equal length is subtracted.
+    // The server's timers use CPU time even without load, so measure an idle period of equal length and subtract it.
     std::thread::sleep(started.elapsed());
     let idle = thread_cpu_times(server.pid());
     let cpu_ns = |is_selected: &dyn Fn(&str) -> bool| -> u64 {
@@ -114,7 +115,7 @@ fn handshakes_run_off_the_core_threads() {
         cpu_ns(&|name| name != "handshakes"),
     );
     assert!(handshakes > 50_000_000, "{after:?}");
-    assert!(others < handshakes / 2, "{others} {handshakes}");
+    assert!(others < handshakes / 2, "CPU time in ns: {others} on other threads, {handshakes} on the handshake thread");
 }
 
 #[test]
@@ -143,7 +144,7 @@ fn certificates_reload_without_dropping_connections() {
     certificates.issue("server");
     // SAFETY: kill takes no pointers, and the pid belongs to a child that has not been reaped.
     unsafe { libc::kill(server.pid() as i32, libc::SIGHUP) };
-    eventually("the new certificate", || served_certificate() != second);
+    eventually("the new certificate is served after SIGHUP", || served_certificate() != second);
     let refused = plain_client.run("CONFIG SET tls-cert-file /nowhere");
     assert!(refused.is_error("ERR CONFIG SET failed"), "{refused:?}");
     assert_eq!(
@@ -198,14 +199,14 @@ fn plaintext_and_missing_client_certificates_are_rejected() {
 }
 
 #[test]
-fn tls_works_without_a_plain_port() {
+fn tls_works_without_a_plaintext_port() {
     let certificates = Certificates::new();
     let port = free_port();
     let data = tempfile::tempdir().expect("a folder");
     let args = certificates.server_args(port);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let mut node = crate::kit::Node::start_with_config(None, 0, data.path(), &args);
-    eventually("the server serves", || {
+    eventually("the TLS port accepts connections", || {
         TcpStream::connect(("127.0.0.1", port)).is_ok()
     });
     let mut connection = TlsConnection::connect(&certificates.client_config(), port);

@@ -1,4 +1,4 @@
-//! `quorate check-config`.
+//! Tests of `quorate check-config`, which validates a configuration without starting the server.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,6 +11,7 @@ use crate::kit::{Certificates, Server, free_port};
 /// The capability that lets root write anywhere.
 const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
 
+/// Runs `quorate` without `CAP_DAC_OVERRIDE`, so that file permissions apply even to root.
 fn run_unprivileged(directory: &Path, line: &str) -> ToolOutput {
     let mut command = quorate_command(directory, line);
     // SAFETY: prctl is allowed between fork and exec. Dropping the capability fails harmlessly for a user who does not
@@ -122,7 +123,7 @@ fn check_config_creates_no_files() {
 }
 
 #[test]
-fn check_config_works_while_the_node_runs() {
+fn check_config_accepts_ports_and_files_that_the_running_node_uses() {
     let (certificates, directory) = (Certificates::new(), tempfile::tempdir().unwrap());
     let mut args = certificates.server_args(free_port());
     let socket = directory.path().join("socket").display().to_string();

@@ -1,4 +1,5 @@
-//! The command line: dispatch, help, completions, man pages, `check-config` and `status`.
+//! Tests of the `quorate` command line: the choice between the server and a tool (subcommand), help, shell completions,
+//! man pages, `check-config` and `status`.
 
 mod check_config;
 mod status;
@@ -9,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use crate::kit::{Server, program};
 
-const TOOLS: [&str; 12] = [
+const SUBCOMMANDS: [&str; 12] = [
     "status",
     "check-config",
     "import",
@@ -60,7 +61,8 @@ fn run_quorate(line: &str) -> ToolOutput {
 }
 
 impl ToolOutput {
-    /// Asserts the exit status, and that the output contains `part`: standard output for status 0, else standard error.
+    /// Asserts that the exit status is `code`, and that `part` occurs in standard output (if `code` is 0) or in
+    /// standard error (otherwise).
     #[track_caller]
     fn expect(&self, code: i32, part: &str) {
         let text = if code == 0 {
@@ -79,7 +81,7 @@ fn help_lists_every_tool_and_each_tool_has_its_own_help() {
     for line in ["help", "-h", "missing.conf --port 1 --help"] {
         assert_eq!(run_quorate(line).stdout, help.stdout);
     }
-    for tool in TOOLS {
+    for tool in SUBCOMMANDS {
         help.expect(0, &format!("\n  {tool} "));
         let tool_help = run_quorate(&format!("help {tool}"));
         tool_help.expect(0, &format!("Usage: quorate {tool}"));
@@ -91,7 +93,7 @@ fn help_lists_every_tool_and_each_tool_has_its_own_help() {
 }
 
 #[test]
-fn usage_errors_get_a_suggestion_and_status_1() {
+fn usage_errors_print_a_hint_and_exit_with_status_1() {
     for (line, part) in [
         ("improt f --to h:1", "did you mean 'import'?"),
         ("checkconfig", "did you mean 'check-config'?"),
@@ -114,7 +116,7 @@ fn usage_errors_get_a_suggestion_and_status_1() {
 }
 
 #[test]
-fn a_configuration_file_may_have_the_name_of_a_new_tool() {
+fn a_configuration_file_named_like_a_subcommand_starts_the_server_if_the_command_is_ambiguous() {
     let directory = tempfile::tempdir().unwrap();
     let run = |line: &str| run_to_completion(&mut quorate_command(directory.path(), line));
     for name in [
@@ -125,7 +127,7 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
         "check-config",
         "improt",
     ] {
-        // Only the server would read this file, and its error message shows that it did.
+        // The file is an invalid configuration, so the error message shows that the server ran instead of the tool.
         fs::write(directory.path().join(name), "expect 3\n").unwrap();
         for line in [name, &format!("{name} --port 1"), &format!("{name} -")] {
             let refused = run(line);
@@ -147,7 +149,7 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
 }
 
 #[test]
-fn files_may_begin_with_a_dash_or_be_standard_input() {
+fn a_file_argument_may_begin_with_a_dash_or_name_standard_input() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("-old.rdb");
     fs::write(&path, EMPTY_RDB).unwrap();
@@ -186,7 +188,7 @@ fn a_password_comes_from_the_option_then_the_url_then_the_environment() {
 }
 
 #[test]
-fn no_message_quotes_a_password() {
+fn error_messages_never_contain_a_password() {
     for line in [
         "redis://:s3cret@127.0.0.1:1",
         "improt redis://:s3cret@127.0.0.1:1",
@@ -220,7 +222,7 @@ fn no_message_quotes_a_password() {
 }
 
 #[test]
-fn a_closed_pipe_changes_no_exit_status() {
+fn a_closed_output_pipe_does_not_change_the_exit_status() {
     let server = Server::start(1, &[]);
     server.client().run("SET k v");
     let (directory, address) = (
@@ -289,7 +291,8 @@ fn bash_completes_tools_options_and_directives() {
             "{line}"
         );
     }
-    // The scripts are patched for the server's syntax. Checks that the patches still apply to the generator's output.
+    // quorate patches the generated zsh and fish scripts, so that they also complete the server's options. Checks that
+    // the patches still apply to the generator's output.
     let (zsh, fish) = (
         run_quorate("completions zsh"),
         run_quorate("completions fish"),
@@ -308,7 +311,7 @@ fn there_is_a_man_page_for_the_server_and_each_tool() {
     let server = page("quorate.1");
     assert_eq!(server, run_quorate("man").stdout);
     assert!(server.contains(r"\-\-durability") && server.contains(r"quorate\-import(1)"));
-    for tool in TOOLS {
+    for tool in SUBCOMMANDS {
         assert!(page(&format!("quorate-{tool}.1")).contains(&format!(".TH quorate-{tool} 1")));
     }
     assert_eq!(page("quorate-status.1"), run_quorate("man status").stdout);

@@ -9,33 +9,35 @@ use super::{ToolOutput, quorate_command, run_quorate, run_to_completion};
 use crate::clients::split::await_groups;
 use crate::kit::{Certificates, Cluster, Redis, Server, eventually, free_port, ok};
 
-/// The name of an earlier backup.
+/// The file name of a backup that is dated long before the test.
 const OLD_BACKUP_NAME: &str = "quorate-20200101T000000Z.rdb";
 
 fn parse_json(outcome: &ToolOutput) -> Value {
     serde_json::from_str(&outcome.stdout).unwrap_or_else(|_| panic!("{outcome:?}"))
 }
 
-fn status_via(cluster: &Cluster, node: usize, options: &str) -> ToolOutput {
+fn run_status_on_node(cluster: &Cluster, node: usize, options: &str) -> ToolOutput {
     let line = format!("status {} --timeout 30 {options}", cluster.address(node));
     let mut command = quorate_command(Path::new("/"), &line);
     cluster.set_namespace(node, &mut command);
     run_to_completion(&mut command)
 }
 
-/// Waits for a report with this exit status that `is_awaited` accepts.
-fn await_report(
+/// Runs `quorate status --json` against `node` until it exits with `code` and `is_awaited` accepts its report. Returns
+/// that report.
+fn await_status_report(
     cluster: &Cluster,
     node: usize,
     code: i32,
     is_awaited: impl Fn(&Value) -> bool,
 ) -> Value {
-    cluster.await_some(&format!("status {code}"), |cluster| {
-        let outcome = status_via(cluster, node, "--json");
+    cluster.await_some(&format!("status exits with {code}"), |cluster| {
+        let outcome = run_status_on_node(cluster, node, "--json");
         Some(parse_json(&outcome)).filter(|report| outcome.code == code && is_awaited(report))
     })
 }
 
+/// The entry for `node` in the report's member list, or `Null` if there is none.
 fn member<'r>(report: &'r Value, cluster: &Cluster, node: usize) -> &'r Value {
     let mut members = report["members"].as_array().unwrap().iter();
     let found = members.find(|member| member["address"] == cluster.address(node));
@@ -56,7 +58,7 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let status = |line: String| run_quorate(&format!("status --timeout 30 {line}"));
 
     let mut report = Value::Null;
-    eventually("a backup", || {
+    eventually("status reports a backup", || {
         report = parse_json(&status(format!("{address} --pass pw --json")));
         report["backup"]["last_bytes"].as_u64() > Some(0)
     });
@@ -100,15 +102,15 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     let peers = cluster.peers(3);
     cluster.start(3, &["--join", &cluster.address(0)]);
     cluster.connect(3);
-    let joining = await_report(&cluster, 3, 4, |_| true);
+    let joining = await_status_report(&cluster, 3, 4, |_| true);
     assert!(
         joining["problems"][0].to_string().contains("not joined"),
         "{joining}"
     );
 
     // A joining node does not reply to `AUTH` yet.
-    cluster.await_some("a report despite a password", |cluster| {
-        (status_via(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
+    cluster.await_some("status reports on the joining node although a password is given", |cluster| {
+        (run_status_on_node(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
     });
 
     let folder = backups.path().to_str().unwrap();
@@ -117,11 +119,11 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     cluster.start(2, &["--cluster-peers", &peers, "--witness", "yes"]);
     cluster.wait_for_all(4);
     let learner = format!("RAFT DEMOTE {}", cluster.address(3));
-    cluster.await_some("a learner", |cluster| {
+    cluster.await_some("node 3 is demoted to a learner", |cluster| {
         (cluster.try_run(0, &learner) == Some(ok())).then_some(())
     });
     for node in 0..4 {
-        let report = await_report(&cluster, node, 0, |report| {
+        let report = await_status_report(&cluster, node, 0, |report| {
             member(report, &cluster, 3)["role"] == "learner"
                 && (0..4).all(|node| member(report, &cluster, node)["lag_entries"] == 0)
         });
@@ -130,21 +132,21 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     }
 
     cluster.kill(3);
-    let report = await_report(&cluster, cluster.follower(), 3, |report| {
+    let report = await_status_report(&cluster, cluster.follower(), 3, |report| {
         report["problems"] == json!([format!("{} is unreachable", cluster.address(3))])
     });
     assert_eq!(report["health"], "degraded");
     assert_eq!(member(&report, &cluster, 3)["reachable"], false);
-    // Only the learner knows of this backup.
+    // Only the learner is configured with this backup folder, so `status` has to get the backup's time from it.
     std::fs::write(backups.path().join(OLD_BACKUP_NAME), "").unwrap();
     cluster.start(3, &["--backup-dir", folder]);
-    await_report(&cluster, 0, 0, |report| {
+    await_status_report(&cluster, 0, 0, |report| {
         report["backup"]["last_time"].is_u64()
     });
 
     cluster.kill(1);
     cluster.kill(2);
-    let report = await_report(&cluster, 0, 4, |_| true);
+    let report = await_status_report(&cluster, 0, 4, |_| true);
     assert_eq!(
         (&report["health"], &report["leader"]),
         (&json!("unavailable"), &Value::Null)
@@ -152,15 +154,15 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     assert_eq!(member(&report, &cluster, 1)["reachable"], false);
     // A suspended process accepts connections, but never replies.
     cluster.pause(3);
-    cluster.await_some("a report without the learner", |cluster| {
-        let outcome = status_via(cluster, 0, "--timeout 0.3");
+    cluster.await_some("status reports that the suspended learner does not reply", |cluster| {
+        let outcome = run_status_on_node(cluster, 0, "--timeout 0.3");
         let late = format!("cannot ask {}: no answer within", cluster.address(3));
         (outcome.code == 4 && outcome.stdout.contains(&late)).then_some(())
     });
 }
 
 #[test]
-fn status_fails_for_absent_silent_and_redis_servers() {
+fn status_fails_if_the_server_is_unreachable_unresponsive_or_redis() {
     run_quorate("status 127.0.0.1:1").expect(2, "127.0.0.1:1: Connection refused");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
@@ -178,7 +180,7 @@ fn status_fails_for_absent_silent_and_redis_servers() {
 }
 
 #[test]
-fn status_covers_every_group_of_a_partitioned_cluster() {
+fn status_reports_every_raft_group_of_a_sharded_cluster() {
     let mut cluster = Cluster::on_loopback(4, 1, &["--groups", "2"]);
     let peers = cluster.peers(4);
     for node in 0..4 {
@@ -188,7 +190,7 @@ fn status_covers_every_group_of_a_partitioned_cluster() {
     assert_eq!(cluster.try_run(0, "SET foo 1"), Some(ok()));
     let group_of = |node: usize| cluster.info_field(node, "cluster", "cluster_group");
     let (first, second): (Vec<usize>, _) = (0..4).partition(|node| group_of(*node) == "0");
-    let report = await_report(&cluster, first[0], 0, |report| {
+    let report = await_status_report(&cluster, first[0], 0, |report| {
         report["groups"][1]["keys"] == 1
     });
     let groups = report["groups"].as_array().unwrap();
@@ -198,14 +200,14 @@ fn status_covers_every_group_of_a_partitioned_cluster() {
     for node in &second {
         assert_eq!(member(&groups[1], &cluster, *node)["reachable"], true);
     }
-    let text = status_via(&cluster, second[0], "").stdout;
+    let text = run_status_on_node(&cluster, second[0], "").stdout;
     assert!(text.contains("\nslots:   8192-16383, 1 keys, "), "{text}");
     assert_eq!(text.matches("\nADDRESS ").count(), 2, "{text}");
 
     // The second group first loses its quorum, then its last running member.
     for (node, members) in second.into_iter().zip([2, 0]) {
         cluster.kill(node);
-        let report = await_report(&cluster, first[0], 4, |_| true);
+        let report = await_status_report(&cluster, first[0], 4, |_| true);
         assert_eq!(report["groups"][0]["health"], "healthy");
         assert_eq!(
             report["groups"][1]["members"].as_array().unwrap().len(),

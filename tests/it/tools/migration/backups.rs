@@ -114,7 +114,7 @@ fn a_failed_backup_is_reported_in_info_and_metrics() {
     assert!(page.contains("\nquorate_backup_last_status 0\n"), "{page}");
 }
 
-/// An in-memory S3 server (moto).
+/// A process of moto, a Python mock of S3 that keeps its objects in memory.
 struct MotoServer {
     process: Child,
     port: u16,

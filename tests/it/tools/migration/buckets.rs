@@ -6,7 +6,7 @@ use super::s3_mock::MockBucket;
 use super::targets::{connect, run_all};
 use super::{ToolOutput, path_str, run_quorate_with};
 
-/// Runs `quorate` against the mock, with no other environment than `variables`.
+/// Runs `quorate` against the mock S3 bucket. Its environment has only `variables`, the endpoint and dummy credentials.
 pub fn run_against_bucket(
     bucket: &MockBucket,
     scheme: &str,
@@ -23,7 +23,8 @@ pub fn run_against_bucket(
     })
 }
 
-fn server_with_a_key() -> (Server, String) {
+/// Starts a server and writes one key. Returns the server and its address.
+fn start_server_with_one_key() -> (Server, String) {
     let server = Server::start(1, &[]);
     run_all(&mut connect(server.port()), &["SET key value"]);
     let from = format!("127.0.0.1:{}", server.port());
@@ -32,8 +33,8 @@ fn server_with_a_key() -> (Server, String) {
 
 #[test]
 fn a_bucket_folder_name_may_contain_special_characters() {
-    const OLD: &str = "quorate-20200101T000000Z.rdb";
-    let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
+    const OLD_BACKUP_NAME: &str = "quorate-20200101T000000Z.rdb";
+    let (bucket, (_server, from)) = (MockBucket::start(), start_server_with_one_key());
     let run = |args: &[&str]| run_against_bucket(&bucket, "http", &[], args);
     let keys = || Vec::from_iter(bucket.state().objects.keys().cloned());
     let (folder, legacy) = ("b\u{fc}ro ~1/100%41+#", "b%C3%BCro %7E1/100%2541+%23");
@@ -50,17 +51,17 @@ fn a_bucket_folder_name_may_contain_special_characters() {
 
     // Moves the backup to the percent-encoded key that an earlier release (commit `1286908`) would have used.
     let (_, bytes) = bucket.state().objects.pop_first().unwrap();
-    let old_key = format!("{legacy}/{OLD}");
+    let old_key = format!("{legacy}/{OLD_BACKUP_NAME}");
     bucket.state().objects.insert(old_key, bytes);
-    assert!(restore().contains(OLD));
+    assert!(restore().contains(OLD_BACKUP_NAME));
     run(&["backup", "--from", &from, &url, "--keep", "1"]).expect_success();
     assert!(matches!(&keys()[..], [key] if key.starts_with(folder)));
-    run(&["verify", &format!("{url}/{OLD}")]).expect_failure();
+    run(&["verify", &format!("{url}/{OLD_BACKUP_NAME}")]).expect_failure();
 }
 
 #[test]
-fn proxy_variables_and_certificate_stores_are_honoured() {
-    let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
+fn s3_requests_honour_the_proxy_and_ca_environment_variables() {
+    let (bucket, (_server, from)) = (MockBucket::start(), start_server_with_one_key());
     let export = ["export", "--from", &from, "s3://bucket/dump.rdb"];
     let proxy = format!("http://127.0.0.1:{}", bucket.port);
     let ca_file = bucket.certificates.path("ca.pem");
@@ -87,8 +88,8 @@ fn proxy_variables_and_certificate_stores_are_honoured() {
 
 #[test]
 #[ignore = "for --long: it waits for all retries"]
-fn an_unknown_ca_is_rejected() {
-    let (bucket, (_server, from)) = (MockBucket::start(), server_with_a_key());
+fn an_s3_certificate_from_an_unknown_ca_is_rejected() {
+    let (bucket, (_server, from)) = (MockBucket::start(), start_server_with_one_key());
     let other = crate::kit::Certificates::new();
     let variables = [
         ("SSL_CERT_FILE", &*bucket.certificates.path("ca.pem")),

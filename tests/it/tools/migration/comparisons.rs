@@ -5,7 +5,7 @@ use crate::kit::{Redis, Server, TestClient};
 use super::run_quorate;
 
 /// Commands that run on both servers in each database, before one of `DIFFERENCES` is applied.
-const SETUP: &[&str] = &[
+const SETUP_COMMANDS: &[&str] = &[
     "SET string 1 PXAT 4000000000000",
     "HSET hash a 1 b 2",
     "HPEXPIREAT hash 4000000000000 FIELDS 1 a",
@@ -19,6 +19,7 @@ const SETUP: &[&str] = &[
     "XREADGROUP GROUP group one COUNT 1 STREAMS stream >",
 ];
 
+/// Pairs of a command that runs on only one server, and the difference that `compare` must then report.
 const DIFFERENCES: &[(&str, &str)] = &[
     ("PEXPIREAT string 4000000000001", "'string' differs: expiry"),
     (
@@ -80,7 +81,7 @@ fn every_visible_difference_is_reported() {
         "CONFIG SET hash-max-listpack-entries 0 zset-max-listpack-entries 0 hll-sparse-max-bytes 0",
     );
     for client in [&mut redis_client, &mut quorate_client] {
-        run_all(client, SETUP);
+        run_all(client, SETUP_COMMANDS);
     }
     redis_client.run("PFCOUNT hll");
     run_quorate(&["compare", &first, &second]).expect_success();
@@ -97,7 +98,7 @@ fn every_visible_difference_is_reported() {
     for (db, (change, difference)) in (1..).zip(DIFFERENCES) {
         for client in [&mut redis_client, &mut quorate_client] {
             client.run(&format!("SELECT {db}"));
-            run_all(client, SETUP);
+            run_all(client, SETUP_COMMANDS);
         }
         run_all(&mut quorate_client, &[change]);
         expected.push(format!("database {db}: {difference}"));

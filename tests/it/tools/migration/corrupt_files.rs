@@ -8,13 +8,14 @@ use crate::kit::{Redis, SeededRng};
 use super::data::fill_randomly;
 use super::{path_str, run_quorate_with};
 
-/// The tool's memory limit. Ample for a small file, provided that the tool does not trust the lengths that it declares.
+/// The memory limit for `quorate verify`. It is ample for a small file, unless the tool allocates whatever length the
+/// file declares.
 const MEMORY_BYTES_MAX: u64 = 100 << 20;
 
-const ROUNDS: usize = 12;
+const CORRUPTION_ROUNDS: usize = 12;
 
 /// Runs `verify` on an invalid file, and returns the byte offset in the error message.
-fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
+fn verify_and_parse_error_offset(file: &Path, bytes: &[u8]) -> u64 {
     std::fs::write(file, bytes).unwrap();
     let outcome = run_quorate_with(&["verify", path_str(file)], |command| {
         // SAFETY: setrlimit is async-signal-safe and reads only the local `limit`.
@@ -36,7 +37,7 @@ fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
     let at = output.split_once("byte ").map(|(_, rest)| rest);
     let digits = at.and_then(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
     let position = digits.and_then(|digits| digits.parse().ok());
-    position.unwrap_or_else(|| panic!("no position: {output}"))
+    position.unwrap_or_else(|| panic!("no byte offset in the error: {output}"))
 }
 
 #[test]
@@ -48,12 +49,12 @@ fn corruption_is_reported_with_its_offset() {
     redis_client.run("SAVE");
     let intact = std::fs::read(temp_dir.path().join("dump.rdb")).unwrap();
     let file = temp_dir.path().join("bad.rdb");
-    for _ in 0..ROUNDS {
+    for _ in 0..CORRUPTION_ROUNDS {
         let offset = rng.below(intact.len());
-        assert!(error_offset(&file, &intact[..offset]) <= offset as u64);
+        assert!(verify_and_parse_error_offset(&file, &intact[..offset]) <= offset as u64);
         let mut damaged = intact.clone();
         damaged[offset] ^= 1 << rng.below(8_u32);
-        error_offset(&file, &damaged);
+        verify_and_parse_error_offset(&file, &damaged);
     }
 }
 
@@ -83,6 +84,6 @@ fn forged_lengths_are_rejected_in_bounded_memory() {
     ];
     for content in contents {
         let bytes = [&b"REDIS0011"[..], &content].concat();
-        assert!(error_offset(&file, &bytes) <= bytes.len() as u64);
+        assert!(verify_and_parse_error_offset(&file, &bytes) <= bytes.len() as u64);
     }
 }

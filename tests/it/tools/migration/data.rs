@@ -1,4 +1,4 @@
-//! Random datasets of all types, for `redis-server`.
+//! Generates random keys of all data types, as test data for a Redis or quorate server.
 
 use crate::kit::{Connection, SeededRng, encode};
 
@@ -7,10 +7,10 @@ const DATABASES: [&str; 2] = ["0", "5"];
 
 const PIPELINE_DEPTH: usize = 500;
 
-/// Collection sizes, chosen to cover both compact and large encodings.
-const SIZES: [u64; 3] = [3, 100, 1500];
+/// Numbers of elements, chosen to cover both Redis's compact encodings (listpack, intset) and its general ones.
+const COLLECTION_SIZES: [u64; 3] = [3, 100, 1500];
 
-type Words = Vec<Vec<u8>>;
+type CommandArgs = Vec<Vec<u8>>;
 
 /// Fills a server with about `keys` random keys.
 pub fn fill_randomly(connection: &mut Connection, rng: &mut SeededRng, keys: usize) {
@@ -19,7 +19,7 @@ pub fn fill_randomly(connection: &mut Connection, rng: &mut SeededRng, keys: usi
         commands.push(words(&["SELECT", database]));
         for number in 0..keys / DATABASES.len() {
             let key = format!("key:{number}");
-            make_key(rng, &key, &mut commands);
+            push_random_key_commands(rng, &key, &mut commands);
             if rng.one_in(4) {
                 let seconds = (1000 + rng.below(1_000_000)).to_string();
                 commands.push(words(&["EXPIRE", &key, &seconds]));
@@ -41,7 +41,7 @@ pub fn fill_randomly(connection: &mut Connection, rng: &mut SeededRng, keys: usi
     }
 }
 
-fn words(words: &[&str]) -> Words {
+fn words(words: &[&str]) -> CommandArgs {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
@@ -58,18 +58,18 @@ fn random_element(rng: &mut SeededRng) -> Vec<u8> {
 }
 
 /// Appends the commands that create one key of a random type.
-fn make_key(rng: &mut SeededRng, key: &str, commands: &mut Vec<Words>) {
+fn push_random_key_commands(rng: &mut SeededRng, key: &str, commands: &mut Vec<CommandArgs>) {
     let count = match rng.below(20) {
-        0 => SIZES[2],
-        1..4 => SIZES[1],
-        _ => SIZES[0],
+        0 => COLLECTION_SIZES[2],
+        1..4 => COLLECTION_SIZES[1],
+        _ => COLLECTION_SIZES[0],
     };
     let kind = rng.below(6);
     let name = ["SET", "RPUSH", "SADD", "HSET", "ZADD", "XADD"][kind];
     let mut command = words(&[name, key]);
     match kind {
         0 => command.push(random_element(rng)),
-        5 => return make_stream(rng, key, count.min(SIZES[1]), commands),
+        5 => return push_stream_commands(rng, key, count.min(COLLECTION_SIZES[1]), commands),
         _ => {
             let only_numbers = rng.one_in(4);
             for number in 0..count {
@@ -93,8 +93,9 @@ fn random_score(rng: &mut SeededRng) -> Vec<u8> {
     score.to_string().into_bytes()
 }
 
-/// Appends the commands for a stream, half of the time with a group, a consumer and pending entries.
-fn make_stream(rng: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<Words>) {
+/// Appends the commands that create a stream. Half of the streams also get a consumer group with a consumer and pending
+/// entries.
+fn push_stream_commands(rng: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<CommandArgs>) {
     for number in 1..=count {
         let id = format!("{number}-{}", rng.below(5_u64));
         let mut command = words(&["XADD", key, &id, "field"]);

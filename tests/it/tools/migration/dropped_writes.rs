@@ -1,5 +1,6 @@
-//! With `REPLICAOF`, writes from the source (the Redis master) that quorate cannot apply are dropped. They are counted
-//! in Raft-replicated state, and never acknowledged to the source.
+//! While quorate replicates from a source (a Redis master) with `REPLICAOF`, it drops the writes that it cannot apply.
+//! It counts them in Raft-replicated state (`quorate_source_left_out` in `INFO`), and never acknowledges them to the
+//! source.
 
 use std::net::TcpListener;
 
@@ -11,7 +12,7 @@ use super::cutover::start_replica_of;
 use super::mock_source::MockSource;
 use super::run_quorate_with;
 
-fn replicate_from_scripted_source(server: &Server) -> (TcpListener, MockSource) {
+fn replicate_from_mock_source(server: &Server) -> (TcpListener, MockSource) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     server
@@ -22,9 +23,9 @@ fn replicate_from_scripted_source(server: &Server) -> (TcpListener, MockSource) 
 }
 
 /// Has the source set the key `marker`, and waits until the replica has applied it. Returns the number of bytes sent.
-fn sync_marker(source: &mut MockSource, quorate_client: &mut TestClient, marker: &str) -> usize {
+fn replicate_marker_key(source: &mut MockSource, quorate_client: &mut TestClient, marker: &str) -> usize {
     let bytes = source.send_commands(&["SELECT 0", &format!("SET marker {marker}")]);
-    eventually("the marker arrives", || {
+    eventually("the marker key is replicated", || {
         quorate_client.run("GET marker") == bulk(marker)
     });
     bytes
@@ -42,7 +43,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
             &http.to_string(),
         ],
     );
-    let (listener, mut source) = replicate_from_scripted_source(&server);
+    let (listener, mut source) = replicate_from_mock_source(&server);
     let mut quorate_client = server.client();
     source.full_sync("one", 100, b"");
     // None of these counts as a dropped write, although database 20 does not exist.
@@ -54,12 +55,12 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
             "FLUSHALL",
             "PUBLISH c m",
         ]);
-    complete += sync_marker(&mut source, &mut quorate_client, "a");
+    complete += replicate_marker_key(&mut source, &mut quorate_client, "a");
     quorate_client.expect(&[("EXISTS gone", ":0")]);
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
 
     source.send_commands(&["RPUSH marker x"]);
-    sync_marker(&mut source, &mut quorate_client, "b");
+    replicate_marker_key(&mut source, &mut quorate_client, "b");
     source.send_commands(&[
         "JSON.SET k $ 1",
         "SELECT 14",
@@ -68,7 +69,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         "SET k v",
         "DEL k",
     ]);
-    sync_marker(&mut source, &mut quorate_client, "c");
+    replicate_marker_key(&mut source, &mut quorate_client, "c");
     let expect_counted = |quorate_client: &mut TestClient| {
         assert_eq!(quorate_client.info_field("quorate_source_left_out"), "5");
         let info = quorate_client.run("INFO replication").text();
@@ -82,7 +83,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         }
     };
     expect_counted(&mut quorate_client);
-    assert_eq!(source.highest_acknowledged(), complete);
+    assert_eq!(source.highest_acknowledged_offset(), complete);
     let metrics = || {
         crate::api::http::HttpClient::on_port(http)
             .request("GET /metrics")
@@ -99,16 +100,16 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         assert!(text.lines().any(|found| found == line), "{line}: {text}");
     }
 
-    // Restarts from the log, then from a checkpoint.
+    // The first restart replays the Raft log. The second loads the checkpoint that `SAVE` wrote.
     for (cores, marker) in [(1, "d"), (2, "e")] {
         server.kill();
         server.launch_with_cores(cores);
         (source, quorate_client) = (MockSource::accept(&listener), server.client());
         assert!(metrics().contains(&format!("{link} 0")));
         source.send(b"+CONTINUE\r\n");
-        sync_marker(&mut source, &mut quorate_client, marker);
+        replicate_marker_key(&mut source, &mut quorate_client, marker);
         expect_counted(&mut quorate_client);
-        assert_eq!(source.highest_acknowledged(), complete);
+        assert_eq!(source.highest_acknowledged_offset(), complete);
         quorate_client.expect(&[("SAVE", "OK")]);
     }
 
@@ -117,29 +118,29 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     drop(source);
     let mut source = MockSource::accept(&listener);
     source.full_sync("two", 5000, b"\xFE\x14\x00\x01k\x01v\xFE\x0E\x00\x01k\x01v");
-    sync_marker(&mut source, &mut quorate_client, "f");
+    replicate_marker_key(&mut source, &mut quorate_client, "f");
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "2");
-    assert_eq!(source.highest_acknowledged(), 0);
+    assert_eq!(source.highest_acknowledged_offset(), 0);
     drop(source);
     let mut source = MockSource::accept(&listener);
     source.full_sync("three", 9000, b"");
-    let sent = sync_marker(&mut source, &mut quorate_client, "g");
+    let sent = replicate_marker_key(&mut source, &mut quorate_client, "g");
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
-    assert_eq!(source.highest_acknowledged(), 9000 + sent);
+    assert_eq!(source.highest_acknowledged_offset(), 9000 + sent);
 
     // Switching to another source also resets the count.
     source.send_commands(&["NOSUCH"]);
-    sync_marker(&mut source, &mut quorate_client, "h");
+    replicate_marker_key(&mut source, &mut quorate_client, "h");
     let other = format!("REPLICAOF 127.0.0.1 {}", free_port());
     assert!(quorate_client.run(&other).is_error("ERR"));
     assert_eq!(quorate_client.run(&other), ok());
-    eventually("the count is reset", || {
+    eventually("the dropped write count is reset", || {
         quorate_client.info_field("quorate_source_left_out") == "0"
     });
 }
 
 #[test]
-fn the_dropped_count_survives_a_failover() {
+fn the_dropped_write_count_survives_a_failover() {
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_three(&[]);
     let (redis, endpoint) =
@@ -149,7 +150,7 @@ fn the_dropped_count_survives_a_failover() {
         });
     let mut source_client = endpoint.open(TEST_TIMEOUT).unwrap();
     super::live::replicate_from(&mut cluster.connect(0), redis.port());
-    super::live::await_phase(&cluster, "following");
+    super::live::await_replication_phase(&cluster, "following");
 
     // A published message reaches every node, after the writes that precede it.
     let mut subscribers = [0, 1, 2].map(|node| cluster.connect(node));
@@ -173,7 +174,7 @@ fn the_dropped_count_survives_a_failover() {
     let count = |cluster: &Cluster, node| {
         cluster.info_field(node, "replication", "quorate_source_left_out")
     };
-    eventually("every node has the count", || {
+    eventually("every node reports the dropped write", || {
         (0..3).all(|node| count(&cluster, node) == "1")
     });
     cluster.kill(cluster.leader());
@@ -194,8 +195,9 @@ fn the_dropped_count_survives_a_failover() {
     assert!(output.contains("1 x database 20"), "{output}");
 }
 
+/// `QUORATE_SPEAKS` caps the cluster version (the protocol and format version that all nodes agree on).
 #[test]
-fn below_cluster_version_2_the_count_is_unknown() {
+fn the_dropped_write_count_is_unknown_below_cluster_version_2() {
     let mut cluster = Cluster::on_loopback(1, 1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
@@ -215,7 +217,7 @@ fn below_cluster_version_2_the_count_is_unknown() {
     let count = |cluster: &Cluster| cluster.info_field(0, "replication", "quorate_source_left_out");
     let mut source_client = endpoint.open(TEST_TIMEOUT).unwrap();
     super::live::replicate_from(&mut cluster.connect(0), redis.port());
-    super::live::await_phase(&cluster, "following");
+    super::live::await_replication_phase(&cluster, "following");
     let mut subscriber = cluster.connect(0);
     subscriber.run("SUBSCRIBE channel");
     source_client
@@ -239,14 +241,14 @@ fn below_cluster_version_2_the_count_is_unknown() {
 }
 
 #[test]
-fn chained_replication_starts_in_the_selected_database() {
+fn replication_from_a_replica_starts_in_the_database_that_its_master_selected() {
     let (master, replica) = (Redis::start(), Redis::start());
     let (mut first, mut second) = (
         TestClient::connect(master.port()),
         TestClient::connect(replica.port()),
     );
     second.run(&format!("REPLICAOF 127.0.0.1 {}", master.port()));
-    super::cutover::await_link(&mut second, "up");
+    super::cutover::await_master_link_status(&mut second, "up");
     first.expect(&[
         ("SELECT 5", "OK"),
         ("SET before 1", "OK"),
@@ -254,7 +256,8 @@ fn chained_replication_starts_in_the_selected_database() {
     ]);
     let server = start_replica_of(replica.port(), 1, &[]);
     first.expect(&[("SET after 1", "OK")]);
-    // `cutover` also accepts the top-level master, because the chain shares its offsets.
+    // `cutover` also accepts the first master of the replication chain as its source, because all servers in the chain
+    // share the same replication offsets.
     let [source, target] = [master.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
     super::run_quorate(&["cutover", &source, &target]).expect_success();
     server.client().expect(&[
@@ -266,19 +269,19 @@ fn chained_replication_starts_in_the_selected_database() {
 
 #[test]
 #[ignore = "sends 2 GB"]
-fn oversized_commands_cause_no_reconnect_loop() {
+fn oversized_commands_from_the_source_cause_no_reconnect_loop() {
     const MB: usize = 1024 * 1024;
     let server = Server::start(2, &[]);
-    let (_listener, mut source) = replicate_from_scripted_source(&server);
+    let (_listener, mut source) = replicate_from_mock_source(&server);
     let mut quorate_client = server.client();
     source.full_sync("one", 0, b"");
     source.send(&command(
         &[&["RPUSH", "list"][..], &vec!["x"; 2 * MB]].concat(),
     ));
-    sync_marker(&mut source, &mut quorate_client, "a");
+    replicate_marker_key(&mut source, &mut quorate_client, "a");
     assert_eq!(quorate_client.run("LLEN list").int(), 2 * MB as i64);
 
-    // A transaction that is larger than the limit for clients.
+    // Sends a transaction that exceeds the size limit for clients' transactions.
     source.send_commands(&["MULTI"]);
     let set = command(&["SET", "large", &"x".repeat(8 * MB)]);
     for _ in 0..70 {
@@ -286,7 +289,7 @@ fn oversized_commands_cause_no_reconnect_loop() {
         source.send_commands(&["INCR count"]);
     }
     source.send_commands(&["EXEC"]);
-    sync_marker(&mut source, &mut quorate_client, "b");
+    replicate_marker_key(&mut source, &mut quorate_client, "b");
     quorate_client.expect(&[("GET count", "70")]);
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
 
@@ -294,15 +297,15 @@ fn oversized_commands_cause_no_reconnect_loop() {
     let piece = vec![b'x'; MB];
     (0..1400).for_each(|_| source.send(&piece));
     source.send(b"\r\n");
-    sync_marker(&mut source, &mut quorate_client, "c");
+    replicate_marker_key(&mut source, &mut quorate_client, "c");
     assert_eq!(
         quorate_client.info_field("quorate_source_left_out_0"),
         "count=1,reason='set' is too large"
     );
 }
 
-/// A quorate replica announces a Valkey version. That must not make a quorate source omit data that Valkey cannot
-/// store.
+/// A quorate replica identifies itself to its master with a Valkey version number. A quorate master must still send it
+/// the data that a real Valkey could not store.
 #[test]
 fn a_quorate_replica_gets_data_that_valkey_cannot_store() {
     let source = Server::start(2, &[]);

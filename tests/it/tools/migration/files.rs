@@ -1,4 +1,4 @@
-//! quorate imports the files of `redis-server`, and `redis-server` loads the files that quorate exports.
+//! quorate imports the RDB and AOF files of `redis-server`, and `redis-server` loads the files that quorate exports.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -12,23 +12,23 @@ use crate::kit::{
 use super::data::fill_randomly;
 use super::{path_str, run_quorate};
 
-const KEYS: usize = 1200;
+const KEY_COUNT: usize = 1200;
 
 fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
 /// Asserts that `quorate compare` finds no difference between two servers.
-fn expect_same(one: u16, other: u16) {
+fn expect_same_data(one: u16, other: u16) {
     let compared = run_quorate(&["compare", &address(one), &address(other)]).expect_success();
     assert!(compared.contains("all the same"), "{compared}");
 }
 
 /// Starts a `redis-server` with random data, saved to `dump.rdb` in `directory`.
-fn populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
+fn start_populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
     let redis = Redis::start_on(directory, &[]);
     let mut redis_client = redis.connect();
-    fill_randomly(&mut redis_client, &mut SeededRng::new(seed), KEYS);
+    fill_randomly(&mut redis_client, &mut SeededRng::new(seed), KEY_COUNT);
     assert_eq!(redis_client.run("SAVE"), ok());
     (redis, redis_client)
 }
@@ -36,7 +36,7 @@ fn populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
 #[test]
 fn an_rdb_file_round_trips() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (redis, mut redis_client) = populated_redis(temp_dir.path(), 1);
+    let (redis, mut redis_client) = start_populated_redis(temp_dir.path(), 1);
     let (file, digest) = (
         temp_dir.path().join("dump.rdb"),
         redis_client.run("DEBUG DIGEST"),
@@ -45,7 +45,7 @@ fn an_rdb_file_round_trips() {
         let ours = address(server.port());
         let output = run_quorate(&["import", path_str(&file), "--to", &ours]).expect_success();
         assert!(output.contains("keys"), "{output}");
-        expect_same(redis.port(), server.port());
+        expect_same_data(redis.port(), server.port());
 
         let export_dir = tempfile::tempdir().unwrap();
         let exported = export_dir.path().join("dump.rdb");
@@ -58,14 +58,14 @@ fn an_rdb_file_round_trips() {
         run_quorate(&["verify", path_str(&fetched)]).expect_success();
         let reloaded = Redis::start_on(export_dir.path(), &[]);
         assert_eq!(reloaded.connect().run("DEBUG DIGEST"), digest);
-        expect_same(redis.port(), reloaded.port());
+        expect_same_data(redis.port(), reloaded.port());
     });
 }
 
 #[test]
 fn import_filters_by_database_and_pattern() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (_redis, mut redis_client) = populated_redis(temp_dir.path(), 4);
+    let (_redis, mut redis_client) = start_populated_redis(temp_dir.path(), 4);
     redis_client.run("SELECT 5");
     let wanted = redis_client.run("KEYS key:1*").elements().len() as i64;
     let server = Server::start(1, &[]);
@@ -79,8 +79,9 @@ fn import_filters_by_database_and_pattern() {
     assert_eq!(ours.run("DBSIZE").int(), wanted);
 }
 
-/// Proxies two connections to `port`, and cuts the first after `bytes` bytes. Returns the proxy's port.
-fn flaky_proxy(port: u16, bytes: u64) -> u16 {
+/// Starts a TCP proxy to `port` that serves two connections, and closes the first once its client has sent `bytes`
+/// bytes. Returns the proxy's port.
+fn start_flaky_proxy(port: u16, bytes: u64) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy_port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
@@ -113,8 +114,8 @@ fn an_interrupted_import_starts_over_if_the_target_changed() {
     assert!(import_with_interruption(overwrite).contains("starting over"));
 }
 
-/// Interrupts an import, runs the command `between`, and imports again. Returns the output of the second attempt, which
-/// must complete the data.
+/// Interrupts an import, runs the command `between` on the target, and imports again. Asserts that the target then has
+/// all the data, and returns the output of the second import.
 fn import_with_interruption(between: &str) -> String {
     let temp_dir = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
@@ -134,7 +135,7 @@ fn import_with_interruption(between: &str) -> String {
     assert_eq!(redis_client.run("SAVE"), ok());
     let server = Server::start(1, &[]);
     // The connection breaks in the import's fourth batch of commands, by which time the first batch is acknowledged.
-    let ours = address(flaky_proxy(server.port(), 4 << 20));
+    let ours = address(start_flaky_proxy(server.port(), 4 << 20));
     let file = temp_dir.path().join("dump.rdb");
     let import = ["import", path_str(&file), "--to", &ours];
     let broken = run_quorate(&import).expect_failure();
@@ -145,14 +146,14 @@ fn import_with_interruption(between: &str) -> String {
     let words: Vec<&str> = between.split(' ').collect();
     assert!(!server.client().call(&words).is_error(""));
     let output = run_quorate(&import).expect_success();
-    expect_same(redis.port(), server.port());
+    expect_same_data(redis.port(), server.port());
     output
 }
 
 #[test]
 fn import_and_restore_create_a_data_directory() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (redis, _theirs) = populated_redis(temp_dir.path(), 2);
+    let (redis, _theirs) = start_populated_redis(temp_dir.path(), 2);
     let (file, new) = (
         temp_dir.path().join("dump.rdb"),
         temp_dir.path().join("new"),
@@ -162,7 +163,7 @@ fn import_and_restore_create_a_data_directory() {
     assert!(twice.contains("new"), "{twice}");
     let mut node = Node::start(&new, &["--cores", "3"]);
     node.connect();
-    expect_same(redis.port(), node.port);
+    expect_same_data(redis.port(), node.port);
 
     // `--keep` prunes only quorate's backups, and the new backup can be restored.
     let (backups, restored) = (
@@ -183,7 +184,7 @@ fn import_and_restore_create_a_data_directory() {
     run_quorate(&["restore", path_str(&backup), "--dir", path_str(&restored)]).expect_success();
     let mut node = Node::start(&restored, &["--cores", "1"]);
     node.connect();
-    expect_same(redis.port(), node.port);
+    expect_same_data(redis.port(), node.port);
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn a_redis_aof_is_imported() {
         &["--appendonly", "yes", "--appendfsync", "no"],
     );
     let mut redis_client = redis.connect();
-    fill_randomly(&mut redis_client, &mut SeededRng::new(3), KEYS / 4);
+    fill_randomly(&mut redis_client, &mut SeededRng::new(3), KEY_COUNT / 4);
     // After the rewrite, the AOF is an RDB base followed by commands.
     assert!(!redis_client.run("BGREWRITEAOF").is_error(""));
     crate::kit::eventually("the AOF is rewritten", || {
@@ -209,7 +210,7 @@ fn a_redis_aof_is_imported() {
     let log = temp_dir.path().join("appendonlydir");
     let server = Server::start(3, &[]);
     run_quorate(&["import", path_str(&log), "--to", &address(server.port())]).expect_success();
-    expect_same(redis.port(), server.port());
+    expect_same_data(redis.port(), server.port());
 }
 
 #[test]

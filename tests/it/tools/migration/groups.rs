@@ -1,4 +1,5 @@
-//! The tools and scheduled backups with a cluster that is sharded over several Raft groups.
+//! Tests of the migration and backup tools, and of scheduled backups, on a cluster whose hash slots are divided among
+//! several Raft groups. A split (`RAFT SPLIT`) moves some of a group's slots to a new group.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +10,10 @@ use crate::kit::{
 use super::s3_mock::MockBucket;
 use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
-const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+const FUNCTION_LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 
-/// The number of keys that [`fill`] writes.
-const KEYS: usize = 302;
+/// The number of keys that [`write_test_data`] writes.
+const KEY_COUNT: usize = 302;
 
 /// Starts `nodes` as a cluster in which each node forms its own Raft group.
 fn start_single_node_groups(cluster: &mut Cluster, nodes: std::ops::Range<usize>, args: &[&str]) {
@@ -47,7 +48,7 @@ fn await_groups(cluster: &Cluster, node: usize, groups: usize) {
 }
 
 /// Starts `node`, and splits node 0's group so that `node` owns the slots from `slot` upwards.
-fn split_off(cluster: &mut Cluster, node: usize, slot: u16) {
+fn split_off_new_group(cluster: &mut Cluster, node: usize, slot: u16) {
     cluster.start(
         node,
         &["--join", &cluster.address(0), "--join-as", "learner"],
@@ -59,11 +60,11 @@ fn split_off(cluster: &mut Cluster, node: usize, slot: u16) {
     (0..=node).for_each(|node| await_groups(cluster, node, 2));
 }
 
-fn run_tool(cluster: &Cluster, args: &[&str]) -> ToolOutput {
+fn run_tool_in_cluster_namespace(cluster: &Cluster, args: &[&str]) -> ToolOutput {
     run_quorate_with(args, |command| cluster.set_namespace(0, command))
 }
 
-fn fill(mut connection: Connection) {
+fn write_test_data(mut connection: Connection) {
     let mut lines: Vec<String> = (0..200)
         .map(|index| format!("SET key:{index} {index}"))
         .collect();
@@ -76,12 +77,12 @@ fn fill(mut connection: Connection) {
     for reply in connection.pipeline(&lines).unwrap() {
         assert!(!reply.is_error(""), "{reply:?}");
     }
-    let loaded = connection.call(&["FUNCTION", "LOAD", LIBRARY]);
+    let loaded = connection.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
     assert_eq!(loaded.unwrap(), bulk("lib"));
 }
 
 /// The backups in a folder, the oldest first.
-fn backups(folder: &Path) -> Vec<PathBuf> {
+fn backup_files(folder: &Path) -> Vec<PathBuf> {
     let items = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = items.map(|item| item.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|end| end == "rdb"));
@@ -94,29 +95,29 @@ fn assert_contains(output: String, part: &str) {
 }
 
 #[test]
-fn tools_cover_all_groups() {
+fn backup_restore_import_export_and_compare_cover_all_raft_groups() {
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
     start_single_node_groups(&mut cluster, 0..2, &[]);
     start_single_node_groups(&mut cluster, 2..5, &["--follower-mode", "redirect"]);
     let (from, to) = (cluster.address(1), cluster.address(3));
-    fill(cluster.connect(0));
+    write_test_data(cluster.connect(0));
     assert_eq!(
         cluster.try_run(0, "ACL SETUSER app on >secret +get ~*"),
         Some(ok())
     );
     let folder = temp_dir.path().join("backups");
-    let compare = || run_tool(&cluster, &["compare", &from, &to]);
+    let compare = || run_tool_in_cluster_namespace(&cluster, &["compare", &from, &to]);
     let expect_same =
-        || assert_contains(compare().expect_success(), &format!("{KEYS} keys compared"));
+        || assert_contains(compare().expect_success(), &format!("{KEY_COUNT} keys compared"));
 
-    run_tool(&cluster, &["backup", "--from", &from, path_str(&folder)]).expect_success();
+    run_tool_in_cluster_namespace(&cluster, &["backup", "--from", &from, path_str(&folder)]).expect_success();
     let restore = ["restore", path_str(&folder), "--to", &to];
-    run_tool(&cluster, &restore).expect_success();
+    run_tool_in_cluster_namespace(&cluster, &restore).expect_success();
     expect_same();
     assert_eq!(cluster.try_run(4, "AUTH app secret"), Some(ok()));
     assert_contains(
-        run_tool(&cluster, &restore).expect_failure(),
+        run_tool_in_cluster_namespace(&cluster, &restore).expect_failure(),
         "is not empty",
     );
 
@@ -125,8 +126,8 @@ fn tools_cover_all_groups() {
     std::fs::write(&aof, "*1\r\n$8\r\nFLUSHALL\r\n").unwrap();
     for (format, filter) in [("rdb", &[][..]), ("jsonl", &["--match", "*"])] {
         let flush = ["import", path_str(&aof), "--flush", "--to", &to];
-        run_tool(&cluster, &[&flush, filter].concat()).expect_success();
-        assert_contains(compare().expect_failure(), &format!("{KEYS} differences"));
+        run_tool_in_cluster_namespace(&cluster, &[&flush, filter].concat()).expect_success();
+        assert_contains(compare().expect_failure(), &format!("{KEY_COUNT} differences"));
         let file = temp_dir.path().join(format);
         let export = [
             "export",
@@ -137,14 +138,16 @@ fn tools_cover_all_groups() {
             path_str(&file),
         ];
         assert_contains(
-            run_tool(&cluster, &export).expect_success(),
-            &format!("{KEYS} keys"),
+            run_tool_in_cluster_namespace(&cluster, &export).expect_success(),
+            &format!("{KEY_COUNT} keys"),
         );
-        run_tool(&cluster, &["import", path_str(&file), "--to", &to]).expect_success();
+        run_tool_in_cluster_namespace(&cluster, &["import", path_str(&file), "--to", &to]).expect_success();
         expect_same();
     }
 
-    // Clients' use of per-group or slot-map commands makes a later split need `FORCE`. The tools' use must not count.
+    // Nodes record when clients use commands that a split would affect: those that cover only one group (such as
+    // `SCAN`), or that read the slot map. The tools' own commands must not be recorded, or they could make a later
+    // split need `FORCE`.
     for (node, kind) in (0..5).flat_map(|node| [(node, "pergroup"), (node, "slotmap")]) {
         let used = cluster.info_field(node, "cluster", &format!("cluster_{kind}_commands"));
         assert_eq!(used, "", "node {node}");
@@ -156,17 +159,17 @@ fn tools_cover_all_groups() {
         Some(ok())
     );
     let source = format!("redis://reader:x@{from}");
-    let output = run_tool(&cluster, &["import", &source, "--to", &to]).expect_failure();
+    let output = run_tool_in_cluster_namespace(&cluster, &["import", &source, "--to", &to]).expect_failure();
     assert_contains(output, "CLUSTER SLOTS");
 
     cluster.kill(0);
     let lost = temp_dir.path().join("lost");
     for name in ["backup", "export"] {
-        let output = run_tool(&cluster, &[name, "--from", &from, path_str(&lost)]).expect_failure();
+        let output = run_tool_in_cluster_namespace(&cluster, &[name, "--from", &from, path_str(&lost)]).expect_failure();
         assert_contains(output, "the group of slots");
         assert!(!lost.exists());
     }
-    run_tool(&cluster, &["compare", &from, &to]).expect_failure();
+    run_tool_in_cluster_namespace(&cluster, &["compare", &from, &to]).expect_failure();
 }
 
 #[test]
@@ -180,18 +183,18 @@ fn scheduled_backups_are_per_group_after_a_split() {
     );
     cluster.bootstrap(1);
     assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
-    fill(cluster.connect(0));
-    run_tool(
+    write_test_data(cluster.connect(0));
+    run_tool_in_cluster_namespace(
         &cluster,
         &["backup", "--from", &cluster.address(0), path_str(&folder)],
     )
     .expect_success();
-    split_off(&mut cluster, 1, 5000);
+    split_off_new_group(&mut cluster, 1, 5000);
     let groups = ["slots-0-4999", "slots-5000-16383"].map(|name| folder.join(name));
     eventually("each group has a backup", || {
-        groups.iter().all(|one| backups(one).len() == 1)
+        groups.iter().all(|one| backup_files(one).len() == 1)
     });
-    let [unsplit, first] = [&folder, &groups[0]].map(|one| backups(one).pop().unwrap());
+    let [unsplit, first] = [&folder, &groups[0]].map(|one| backup_files(one).pop().unwrap());
     assert_contains(
         run_quorate(&["verify", path_str(&first)]).expect_success(),
         "slots 0-4999",
@@ -205,10 +208,11 @@ fn scheduled_backups_are_per_group_after_a_split() {
     );
     let output = restore(&[path_str(&first), path_str(&unsplit)]).expect_failure();
     assert_contains(output, "two of the backups hold slots 0-4999");
-    // No key is in both files, although each group may still have held the other's keys when it was backed up.
+    // No key is in both groups' backups, although at the time of its backup a group may not yet have deleted the keys
+    // of the other group's slots.
     assert_contains(
         restore(&[path_str(&folder)]).expect_success(),
-        &format!("\n{KEYS} keys imported"),
+        &format!("\n{KEY_COUNT} keys imported"),
     );
     let mut node = Node::start(&data, &[]);
     assert_eq!(node.connect().run("DBSIZE"), integer(202));
@@ -223,7 +227,7 @@ fn scheduled_backups_are_per_group_after_a_split() {
 }
 
 #[test]
-fn a_schedule_prunes_the_backups_from_before_a_split() {
+fn scheduled_backups_prune_the_backups_from_before_a_split() {
     let temp_dir = tempfile::tempdir().unwrap();
     let schedule = [
         "--backup-dir",
@@ -233,7 +237,7 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
     ];
     let mut cluster = Cluster::on_loopback(2, 1, &schedule);
     cluster.bootstrap(1);
-    run_tool(
+    run_tool_in_cluster_namespace(
         &cluster,
         &[
             "backup",
@@ -243,19 +247,19 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
         ],
     )
     .expect_success();
-    assert!(!backups(temp_dir.path()).is_empty());
-    split_off(&mut cluster, 1, 5000);
+    assert!(!backup_files(temp_dir.path()).is_empty());
+    split_off_new_group(&mut cluster, 1, 5000);
     eventually("the backup from before the split is pruned", || {
-        backups(temp_dir.path()).is_empty()
+        backup_files(temp_dir.path()).is_empty()
     });
     for group in ["slots-0-4999", "slots-5000-16383"] {
-        assert_eq!(backups(&temp_dir.path().join(group)).len(), 1);
+        assert_eq!(backup_files(&temp_dir.path().join(group)).len(), 1);
     }
 }
 
 #[test]
 fn backups_from_before_a_split_are_pruned_from_a_bucket() {
-    // No `Cluster` here: the bucket is unreachable from its network namespace.
+    // Does not use `Cluster`, because the mock bucket is unreachable from a `Cluster`'s network namespace.
     let (bucket, temp_dirs) = (
         MockBucket::start(),
         [(); 2].map(|()| tempfile::tempdir().unwrap()),
@@ -268,7 +272,7 @@ fn backups_from_before_a_split_are_pruned_from_a_bucket() {
     };
     let mut first = start(0, &["--cluster-peers", &from, "--expect", "1"]);
     let mut connection = first.connect();
-    eventually("a leader", || connection.run("SET key value") == ok());
+    eventually("a leader accepts writes", || connection.run("SET key value") == ok());
     let back_up = || {
         let args = ["backup", "--from", &from, "s3://bucket/all", "--keep", "2"];
         super::buckets::run_against_bucket(&bucket, "http", &[], &args).expect_success();
@@ -292,7 +296,7 @@ fn backups_from_before_a_split_are_pruned_from_a_bucket() {
 }
 
 #[test]
-fn some_slots_are_restored_from_their_newest_backups() {
+fn restoring_a_slot_range_uses_the_newest_backup_of_each_slot() {
     let temp_dir = tempfile::tempdir().unwrap();
     let folder = temp_dir.path().join("backups");
     let mut cluster = Cluster::on_loopback(2, 2, &[]);
@@ -307,14 +311,14 @@ fn some_slots_are_restored_from_their_newest_backups() {
         }
         let user = format!("ACL SETUSER {value} on >secret");
         assert_eq!(cluster.try_run(0, &user), Some(ok()));
-        run_tool(
+        run_tool_in_cluster_namespace(
             cluster,
             &["backup", "--from", &cluster.address(0), path_str(&folder)],
         )
         .expect_success();
     };
     back_up(&cluster, "old");
-    split_off(&mut cluster, 1, 5000);
+    split_off_new_group(&mut cluster, 1, 5000);
     back_up(&cluster, "new");
     let data = temp_dir.path().join("data");
     let restore = |from: &Path, options: &[&str]| {
@@ -354,7 +358,7 @@ fn some_slots_are_restored_from_their_newest_backups() {
         "[new old nil] [default new old]"
     );
 
-    let lower = backups(&folder.join("slots-0-4999")).remove(0);
+    let lower = backup_files(&folder.join("slots-0-4999")).remove(0);
     for (options, reason) in [
         (&["0-9999"][..], "no backup holds slots 5000-9999"),
         (
@@ -378,15 +382,15 @@ fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
     let mut cluster = Cluster::on_loopback(2, 2, &[]);
     cluster.bootstrap(1);
     assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
-    fill(cluster.connect(0));
-    split_off(&mut cluster, 1, 5000);
+    write_test_data(cluster.connect(0));
+    split_off_new_group(&mut cluster, 1, 5000);
     let (from, folder) = (cluster.address(1), path("backups"));
     let backup = ["backup", "--from", &from, path_str(&folder), "--keep", "1"];
-    run_tool(&cluster, &backup).expect_success();
-    let stored = || ["slots-0-4999", "slots-5000-16383"].map(|name| backups(&folder.join(name)));
+    run_tool_in_cluster_namespace(&cluster, &backup).expect_success();
+    let stored = || ["slots-0-4999", "slots-5000-16383"].map(|name| backup_files(&folder.join(name)));
     let before = stored();
     let partial = |cluster: &Cluster, args: &[&str]| {
-        let output = run_tool(cluster, &[args, &["--allow-partial"]].concat()).expect_success();
+        let output = run_tool_in_cluster_namespace(cluster, &[args, &["--allow-partial"]].concat()).expect_success();
         assert_contains(output, "left out: 1 x the group of slots 0-4999");
     };
 
@@ -397,7 +401,7 @@ fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
     assert_ne!(after[1], before[1]);
 
     cluster.kill(0);
-    let all_keys = format!("{KEYS} keys imported");
+    let all_keys = format!("{KEY_COUNT} keys imported");
     for format in ["rdb", "jsonl"] {
         let [file, imported, data] =
             ["", "-imported", "-data"].map(|end| path(&format!("{format}{end}")));
@@ -436,7 +440,7 @@ fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
 
     // `--allow-partial` tolerates a group that is down, but not an unwritable folder.
     let file = path("rdb");
-    run_tool(
+    run_tool_in_cluster_namespace(
         &cluster,
         &[
             "backup",
@@ -450,11 +454,11 @@ fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
 }
 
 #[test]
-fn a_group_without_a_quorum_keeps_its_backups() {
+fn the_backups_of_a_group_without_a_quorum_are_not_pruned() {
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     cluster.bootstrap(2);
-    split_off(&mut cluster, 2, 5000);
+    split_off_new_group(&mut cluster, 2, 5000);
     let from = cluster.address(2);
     let backup = [
         "backup",
@@ -465,23 +469,23 @@ fn a_group_without_a_quorum_keeps_its_backups() {
         "1",
         "--allow-partial",
     ];
-    run_tool(&cluster, &backup).expect_success();
-    let last = backups(&temp_dir.path().join("slots-0-4999")).remove(0);
+    run_tool_in_cluster_namespace(&cluster, &backup).expect_success();
+    let last = backup_files(&temp_dir.path().join("slots-0-4999")).remove(0);
     let follower = usize::from(cluster.raft_field(0, "raft_role") == "leader");
     cluster.kill(follower);
     eventually("the quorum is lost", || {
         cluster.raft_field(1 - follower, "raft_has_quorum") == "0"
     });
     assert_contains(
-        run_tool(&cluster, &backup).expect_success(),
+        run_tool_in_cluster_namespace(&cluster, &backup).expect_success(),
         "the group of slots 0-4999",
     );
     assert!(last.exists());
-    assert_eq!(backups(&temp_dir.path().join("slots-5000-16383")).len(), 1);
+    assert_eq!(backup_files(&temp_dir.path().join("slots-5000-16383")).len(), 1);
 }
 
 #[test]
-fn a_redis_cluster_is_imported_into_groups() {
+fn a_redis_cluster_is_imported_into_a_cluster_with_two_raft_groups() {
     let temp_dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let buses = [(); 2].map(|()| free_port().to_string());
     let masters = [0, 1].map(|index| {

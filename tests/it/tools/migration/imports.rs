@@ -1,4 +1,5 @@
-//! `quorate import` of files: exit status 0 means that all data was imported and no other key was changed.
+//! Tests of `quorate import` from files. Exit status 0 must mean that all data was imported and no other key was
+//! changed. Data that could not be imported is reported as an omission, with exit status 3.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use crate::kit::{Redis, Server, TestClient, encode, eventually, ok};
 
 use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
-const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+const FUNCTION_LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
 fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
@@ -111,10 +112,10 @@ fn an_aof_import_writes_only_its_final_state() {
 }
 
 #[test]
-fn a_filter_applies_to_the_result_and_touches_nothing_else() {
+fn import_filters_apply_to_the_final_state_of_an_aof_and_leave_other_keys_unchanged() {
     let mut target = ImportTarget::start(&[]);
     target.client.run("MSET other mine shop:stale 1");
-    target.client.call(&["FUNCTION", "LOAD", LIBRARY]);
+    target.client.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
     let mut log = encode_aof(&[
         "FLUSHALL",
         "FUNCTION FLUSH",
@@ -128,7 +129,7 @@ fn a_filter_applies_to_the_result_and_touches_nothing_else() {
         "MOVE shop:moved 0",
         "SET shop:two 6",
     ]);
-    encode(&["FUNCTION", "LOAD", &LIBRARY.replace('1', "2")], &mut log);
+    encode(&["FUNCTION", "LOAD", &FUNCTION_LIBRARY.replace('1', "2")], &mut log);
     let options = ["--match", "shop:*", "--db", "0", "--flush"];
     target.import(&log, &options).expect_success();
     target.client.expect(&[
@@ -158,7 +159,7 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
         ));
         target.client.run("RPUSH list a b");
     }
-    // A list large enough to be read and sent in several parts.
+    // A list large enough that the import reads and sends it in several chunks.
     let elements: Vec<String> = (0..3000).map(|number| format!("{number:x<500}")).collect();
     let mut random = crate::kit::SeededRng::new(1);
     let noise = |_| {
@@ -172,7 +173,7 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
         elements.join(" "),
         noise.join(" ")
     ));
-    target.client.call(&["FUNCTION", "LOAD", LIBRARY]);
+    target.client.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
     let snapshot = target.export("rdb");
     let commands = [
         "INCR touched",
@@ -210,7 +211,7 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
 }
 
 #[test]
-fn omissions_are_reported_and_change_the_exit_status() {
+fn data_that_cannot_be_imported_is_reported_with_exit_status_3() {
     let mut target = ImportTarget::start(&[]);
     let log = encode_aof(&[
         "SET kept 1",
@@ -252,7 +253,7 @@ fn omissions_are_reported_and_change_the_exit_status() {
 }
 
 #[test]
-fn keys_that_the_target_refuses_or_evicts_are_omissions() {
+fn keys_that_the_target_refuses_or_evicts_are_reported_as_not_imported() {
     let target = ImportTarget::start(&[]);
     let redis = Redis::start_on(target.temp_dir.path(), &["--rename-command", "RESTORE", ""]);
     let (mut redis_client, to) = (TestClient::connect(redis.port()), address(redis.port()));
@@ -280,7 +281,7 @@ fn keys_that_the_target_refuses_or_evicts_are_omissions() {
 }
 
 #[test]
-fn pipes_and_compressed_files_are_read() {
+fn import_reads_pipes_and_compressed_input() {
     let mut target = ImportTarget::start(&[]);
     target.client.run("SET a 1");
     let rdb = target.export("rdb");
@@ -323,7 +324,7 @@ fn pipes_and_compressed_files_are_read() {
 }
 
 #[test]
-fn a_truncated_aof_is_imported_only_on_request() {
+fn a_truncated_aof_is_imported_only_with_allow_partial() {
     let mut target = ImportTarget::start(&[]);
     let intact = encode_aof(&["SET a 1"]);
     for rest in [
@@ -353,7 +354,7 @@ fn a_corrupt_file_without_a_checksum_imports_nothing() {
 }
 
 #[test]
-fn a_manifest_names_the_files_of_an_aof() {
+fn a_multi_part_aof_is_imported_through_its_manifest_unless_that_is_truncated() {
     let mut target = ImportTarget::start(&[]);
     let options = [
         "--appendonly",
@@ -371,7 +372,7 @@ fn a_manifest_names_the_files_of_an_aof() {
         redis_client.info_field("aof_rewrite_in_progress") == "0"
     });
     redis_client.run("RPUSH list b");
-    // Redis 7.0 does not log the group's new `entries-read`.
+    // Redis 7.0 does not write a consumer group's new `entries-read` to the AOF. The imported value must still match.
     for line in [
         "XADD s 1 a 1",
         "XADD s 2 a 1",
@@ -429,7 +430,7 @@ fn json_lines_round_trip_losslessly() {
         b"-inf",
         b"\\",
     ]);
-    from.client.call(&["FUNCTION", "LOAD", LIBRARY]);
+    from.client.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
     for line in [
         "XADD s 1-1 a 1 a 2",
         "XADD s 2-1 b 2",
@@ -452,7 +453,8 @@ fn json_lines_round_trip_losslessly() {
         to.client.run("XINFO STREAM s FULL")
     );
 
-    // The hash fields 0xFF and `\n`, as an earlier release (commit `1286908`) exports them.
+    // A line as an earlier release (commit `1286908`) exports it. Its hash fields are the byte 0xFF and the two
+    // characters `\n`.
     let old = br#"{"db":0,"key":"old","type":"hash","value":{"\\xff":"1","\\n":"2"}}"#;
     assert!(
         to.import(old, &[])

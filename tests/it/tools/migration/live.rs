@@ -13,20 +13,21 @@ use crate::kit::{
 use super::data::fill_randomly;
 use super::{run_quorate, run_quorate_with};
 
-const WRITERS: usize = 4;
+const WRITER_COUNT: usize = 4;
 
-/// Writes per writer before each step: link loss, leader transfer and cutover.
-const WRITES_PER_STEP: u64 = 100;
+/// The number of writes that each writer completes before each event of the test: link loss, leadership transfer and
+/// cutover.
+const WRITES_BETWEEN_EVENTS: u64 = 100;
 
-const KEYS: usize = 500;
+const KEY_COUNT: usize = 500;
 
 /// Delay between a writer's writes, so that a debug build on a busy machine keeps up.
 const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Long enough for any reply that `CLIENT PAUSE` does not hold back.
+/// The writers' read timeout. Only a write that is blocked by `CLIENT PAUSE` should take longer.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
 
-fn source_phase(quorate_client: &mut Connection) -> String {
+fn replication_phase(quorate_client: &mut Connection) -> String {
     let info = quorate_client.run("INFO replication").text();
     field(&info, "quorate_source_phase").unwrap_or("").into()
 }
@@ -41,10 +42,10 @@ pub(super) fn replicate_from(quorate_client: &mut Connection, port: u16) {
 }
 
 #[test]
-fn replicaof_syncs_from_redis_until_no_one() {
+fn replicaof_replicates_from_redis_until_replicaof_no_one() {
     let temp_dir = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
-    fill_randomly(&mut redis.connect(), &mut SeededRng::new(7), KEYS);
+    fill_randomly(&mut redis.connect(), &mut SeededRng::new(7), KEY_COUNT);
     for_each_core_count(|server| {
         let mut redis_client = redis.connect();
         let mut quorate_client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
@@ -54,7 +55,7 @@ fn replicaof_syncs_from_redis_until_no_one() {
         assert_eq!(quorate_client.run("GET mine").text(), "1");
         replicate_from(&mut quorate_client, redis.port());
         eventually("the node replicates the source", || {
-            source_phase(&mut quorate_client) == "following"
+            replication_phase(&mut quorate_client) == "following"
         });
         assert_eq!(quorate_client.run("GET mine"), Value::Nil);
         let refused = quorate_client.run("SET mine 1");
@@ -122,7 +123,7 @@ fn replicaof_supports_tls_and_authentication() {
         ok()
     );
     eventually("the node replicates the source", || {
-        source_phase(&mut quorate_client) == "following"
+        replication_phase(&mut quorate_client) == "following"
     });
     assert_eq!(quorate_client.run("GET theirs"), bulk("1"));
 }
@@ -191,7 +192,7 @@ fn append_number(redis: &mut Connection, list: &str, number: u64, stopped: &Atom
         let reply = loop {
             match redis.reply() {
                 Ok(reply) => break reply,
-                // The source is paused; a stopped writer abandons the reply.
+                // The read timed out because the source is paused. Keep waiting, unless the writer was stopped.
                 Err(_) if stopped.load(SeqCst) => return false,
                 Err(_) => {}
             }
@@ -210,10 +211,10 @@ fn cut_over_under_load(rounds: usize) {
             cluster.set_namespace(0, command);
         });
     let mut control = redis_endpoint.open(TEST_TIMEOUT).unwrap();
-    fill_randomly(&mut control, &mut SeededRng::new(8), KEYS);
+    fill_randomly(&mut control, &mut SeededRng::new(8), KEY_COUNT);
     let source = format!("127.0.0.1:{}", redis.port());
     for round in 0..rounds {
-        let lists = (0..WRITERS).map(|writer| format!("list:{round}:{writer}"));
+        let lists = (0..WRITER_COUNT).map(|writer| format!("list:{round}:{writer}"));
         let writers: Vec<Writer> = lists
             .map(|list| Writer::start(&redis_endpoint, list))
             .collect();
@@ -227,8 +228,8 @@ fn cut_over_under_load(rounds: usize) {
             });
         };
         replicate_from(&mut cluster.connect(round % 3), redis.port());
-        await_writes(WRITES_PER_STEP);
-        await_phase(&cluster, "following");
+        await_writes(WRITES_BETWEEN_EVENTS);
+        await_replication_phase(&cluster, "following");
         for node in 0..cluster.node_count() {
             let refused = cluster.connect(node).run("SET mine 1");
             assert!(refused.is_error("READONLY"), "node {node}: {refused:?}");
@@ -238,10 +239,10 @@ fn cut_over_under_load(rounds: usize) {
             .open(TEST_TIMEOUT)
             .unwrap()
             .run("CLIENT KILL TYPE replica");
-        await_writes(2 * WRITES_PER_STEP);
+        await_writes(2 * WRITES_BETWEEN_EVENTS);
         cluster.try_run(cluster.leader(), "RAFT TRANSFER");
-        await_writes(3 * WRITES_PER_STEP);
-        await_phase(&cluster, "following");
+        await_writes(3 * WRITES_BETWEEN_EVENTS);
+        await_replication_phase(&cluster, "following");
 
         eventually("the link is up", || {
             cluster.info_field(cluster.leader(), "replication", "quorate_source_link") == "up"
@@ -287,8 +288,8 @@ fn full_sync_count(redis_endpoint: &NodeEndpoint) -> String {
         .into()
 }
 
-pub(super) fn await_phase(cluster: &Cluster, expected: &str) {
-    cluster.await_some(&format!("the source phase is {expected}"), |cluster| {
+pub(super) fn await_replication_phase(cluster: &Cluster, expected: &str) {
+    cluster.await_some(&format!("the replication phase is {expected}"), |cluster| {
         let is = |node| cluster.info_field(node, "replication", "quorate_source_phase") == expected;
         (0..cluster.node_count()).all(is).then_some(())
     });

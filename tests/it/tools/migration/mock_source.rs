@@ -1,4 +1,4 @@
-//! Replication from a mock source, to cover rare and malicious input.
+//! Tests of `REPLICAOF` against a mock source (Redis master), which can send rare and malicious input.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -46,7 +46,7 @@ impl MockSource {
         }
     }
 
-    /// Answers `PSYNC` with an RDB file that has these records.
+    /// Answers `PSYNC` with a full sync at this replication id and offset. `records` is the body of the RDB file.
     pub fn full_sync(&mut self, id: &str, offset: usize, records: &[u8]) {
         let (magic, end) = EMPTY_RDB.split_at(9);
         let file = [magic, records, end].concat();
@@ -54,9 +54,9 @@ impl MockSource {
         self.send(&file);
     }
 
-    /// Waits for the next periodic acknowledgement, and returns the highest offset among all unread ones. Requesting
-    /// one with `GETACK` would change the offset.
-    pub fn highest_acknowledged(&mut self) -> usize {
+    /// Waits for the replica's next periodic `REPLCONF ACK`, and returns the highest offset among all unread ones. It
+    /// does not request one with `GETACK`, because that command would itself advance the offset.
+    pub fn highest_acknowledged_offset(&mut self) -> usize {
         let mut bytes = Vec::new();
         self.stream.set_nonblocking(true).unwrap();
         self.stream
@@ -64,7 +64,7 @@ impl MockSource {
             .expect_err("the link stays up");
         self.stream.set_nonblocking(false).unwrap();
         let mut reader = BufReader::new(&self.stream);
-        // REPLCONF ACK <offset> has seven lines.
+        // In RESP, `REPLCONF ACK <offset>` takes seven lines.
         for _ in 0..7 {
             assert!(
                 reader.read_until(b'\n', &mut bytes).unwrap() > 0,
@@ -116,7 +116,7 @@ fn replication_survives_unusual_and_forbidden_commands() {
         "PEXPIREAT stream 4000000000000",
         "PUBLISH channel text",
         "EVAL return(redis.call('SET',KEYS[1],1)) 1 written",
-        // Commands that a source may not run.
+        // Commands that the replica must not accept from a source.
         "ACL SETUSER intruder on nopass +@all ~*",
         "REPLICAOF 127.0.0.1 1",
         "__EXEC x",

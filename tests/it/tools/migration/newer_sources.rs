@@ -40,12 +40,14 @@ const VALKEY_COMMANDS: &[&str] = &[
     "GEOSEARCHSTORE inside g BYPOLYGON 3 0 0 5 0 0 5",
 ];
 
-fn expect_same(redis: &Redis, server: &Server) {
+fn expect_same_data(redis: &Redis, server: &Server) {
     let [source, target] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
     let compared = run_quorate(&["compare", &source, &target]).expect_success();
     assert!(compared.contains("all the same"), "{compared}");
 }
 
+/// Runs `commands` on the server version `name`, and checks that quorate gets the same data both by replicating from it
+/// and by importing its AOF.
 fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
     let Some(redis) = Redis::start_pinned(name, dir, &["--appendonly", "yes"]) else {
         return;
@@ -64,18 +66,18 @@ fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
     }
     assert_eq!(redis_client.run("WAIT 1 60000").int(), 1);
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");
-    expect_same(&redis, &replica);
+    expect_same_data(&redis, &replica);
 
     assert_eq!(redis_client.run("WAITAOF 1 0 0").elements()[0].int(), 1);
     std::thread::sleep(std::time::Duration::from_millis(300));
     let (importer, files) = (Server::start(5, &[]), dir.join("appendonlydir"));
     let to = format!("127.0.0.1:{}", importer.port());
     run_quorate(&["import", path_str(&files), "--to", &to]).expect_success();
-    expect_same(&redis, &importer);
+    expect_same_data(&redis, &importer);
 }
 
 #[test]
-fn redis_8_is_replicated_and_its_aof_imported() {
+fn redis_8_commands_are_replicated_and_imported_from_an_aof() {
     replicate_and_import(
         "redis-8",
         REDIS_COMMANDS,
@@ -84,7 +86,7 @@ fn redis_8_is_replicated_and_its_aof_imported() {
 }
 
 #[test]
-fn valkey_9_is_replicated_and_its_aof_imported() {
+fn valkey_9_commands_are_replicated_and_imported_from_an_aof() {
     replicate_and_import(
         "valkey-9",
         VALKEY_COMMANDS,
@@ -132,7 +134,7 @@ fn field_ttls_replicate_from_redis_and_valkey_and_survive_a_cutover() {
 
 /// Fields in an AOF's RDB base must not expire before a later `HPERSIST` is replayed. Covers a small and a large hash.
 #[test]
-fn fields_in_an_aof_base_survive_if_their_ttl_is_later_removed() {
+fn expired_hash_fields_in_an_aof_base_are_imported_if_their_ttl_is_later_removed() {
     let dir = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start_pinned("redis-8", dir.path(), &["--appendonly", "yes"]) else {
         return;

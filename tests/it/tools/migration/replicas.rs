@@ -10,16 +10,17 @@ use crate::kit::{
 use super::data::fill_randomly;
 use super::run_quorate;
 
-const CLIENTS: u64 = 3;
+const CLIENT_COUNT: u64 = 3;
 
-/// Steps per client, both before and after the link is cut.
-const STEPS: usize = 300;
+/// The number of commands or transactions that each client sends, both before and after the replication link is cut.
+const REQUESTS_PER_CLIENT: usize = 300;
 
-const KEYS: usize = 200;
+const KEY_COUNT: usize = 200;
 
-/// Command templates from all families. A single capital letter stands for one of a few keys, `m` for a member, `[m`
-/// for a lexicographic bound, and `n` for a small number; other words are literal. Some commands fail, as keys change.
-const TEMPLATES: &[&str] = &[
+/// Templates of commands for all data types. A single capital letter stands for one of a few keys, `m` for a member,
+/// `[m` for a lexicographic bound, and `n` for a small number; other words are literal. Some commands fail, depending
+/// on the keys' current contents.
+const COMMAND_TEMPLATES: &[&str] = &[
     "SET S m",
     "SET S m EX 1000",
     "SET S m PX 30",
@@ -88,7 +89,7 @@ const TEMPLATES: &[&str] = &[
     "FCALL shuffle 2 L E m",
 ];
 
-const LIBRARY: &str = "#!lua name=cards
+const FUNCTION_LIBRARY: &str = "#!lua name=cards
 redis.register_function('shuffle', function(keys, args)
     redis.call('RPUSH', keys[1], args[1])
     return redis.call('SADD', keys[2], math.random(1000))
@@ -97,7 +98,7 @@ end)";
 fn random_command(rng: &mut SeededRng) -> Vec<String> {
     let line = match rng.below(200) {
         0 => "FLUSHDB",
-        _ => rng.pick(TEMPLATES),
+        _ => rng.pick(COMMAND_TEMPLATES),
     };
     let words = line.split(' ').map(|word| match word {
         "m" => format!("member {}", rng.below(20)),
@@ -114,12 +115,12 @@ fn random_command(rng: &mut SeededRng) -> Vec<String> {
 /// Runs concurrent clients that send random commands, some in transactions.
 fn run_random_clients(port: u16, first_seed: u64) {
     std::thread::scope(|scope| {
-        for client in 0..CLIENTS {
+        for client in 0..CLIENT_COUNT {
             scope.spawn(move || {
                 let mut rng = SeededRng::new(first_seed + client);
                 let mut connection =
                     Connection::open(port, TEST_TIMEOUT).expect("the server accepts");
-                for _ in 0..STEPS {
+                for _ in 0..REQUESTS_PER_CLIENT {
                     let lines: Vec<Vec<String>> = match rng.one_in(10) {
                         false => vec![random_command(&mut rng)],
                         true => {
@@ -156,7 +157,7 @@ fn await_equal_offsets(primary: &mut Connection) {
     });
 }
 
-fn expect_equal(primary_port: u16, replica_port: u16) {
+fn expect_same_data(primary_port: u16, replica_port: u16) {
     for (one, other) in [(primary_port, replica_port), (replica_port, primary_port)] {
         let addresses = [one, other].map(|port| format!("127.0.0.1:{port}"));
         let compared = run_quorate(&["compare", &addresses[0], &addresses[1]]).expect_success();
@@ -175,11 +176,11 @@ fn restore_functions_with_newer_rdb_version(ours: &mut Connection) {
 }
 
 #[test]
-fn a_redis_replica_stays_equal_under_random_commands() {
+fn a_redis_replica_matches_its_quorate_master_under_random_commands() {
     for_each_core_count(|server| {
         let mut primary = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-        fill_randomly(&mut primary, &mut SeededRng::new(9), KEYS);
-        let loaded = primary.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
+        fill_randomly(&mut primary, &mut SeededRng::new(9), KEY_COUNT);
+        let loaded = primary.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]).unwrap();
         assert_eq!(loaded, bulk("cards"));
         let temp_dir = tempfile::tempdir().unwrap();
         let redis = Redis::start_on(temp_dir.path(), &[]);
@@ -189,7 +190,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
             replicate_from(&mut replica, server.port());
         });
         await_equal_offsets(&mut primary);
-        expect_equal(server.port(), redis.port());
+        expect_same_data(server.port(), redis.port());
         let functions = replica.run("FUNCTION LIST");
         assert!(
             format_reply(&functions).contains("shuffle"),
@@ -206,7 +207,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
             assert_eq!(primary.run(line), Value::Int(reply), "{line}");
         }
         await_equal_offsets(&mut primary);
-        expect_equal(server.port(), redis.port());
+        expect_same_data(server.port(), redis.port());
         assert_eq!(replica.run("FUNCTION LIST"), functions);
 
         // After a lost link, the replica gets a partial resync.
@@ -215,7 +216,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
         run_random_clients(server.port(), 100);
         assert_eq!(primary.run("FUNCTION DELETE cards"), ok());
         await_equal_offsets(&mut primary);
-        expect_equal(server.port(), redis.port());
+        expect_same_data(server.port(), redis.port());
         assert_eq!(info_field(&mut primary, "persistence", "rdb_saves"), saves);
         assert_eq!(replica.run("FUNCTION LIST"), Value::Array(Vec::new()));
 
@@ -240,21 +241,21 @@ fn a_redis_replica_stays_equal_under_random_commands() {
 }
 
 #[test]
-fn a_quorate_replica_stays_equal_under_random_commands() {
+fn a_quorate_replica_matches_its_quorate_master_under_random_commands() {
     let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
     let [mut primary, mut replica] = [&source, &copy].map(|server| {
         let connection = Connection::open(server.port(), TEST_TIMEOUT);
         connection.expect("the server accepts")
     });
-    fill_randomly(&mut primary, &mut SeededRng::new(10), KEYS);
+    fill_randomly(&mut primary, &mut SeededRng::new(10), KEY_COUNT);
     replicate_from(&mut replica, source.port());
     run_random_clients(source.port(), 200);
     await_equal_offsets(&mut primary);
-    expect_equal(source.port(), copy.port());
+    expect_same_data(source.port(), copy.port());
 }
 
 /// Connects as a replica that stops reading once the snapshot starts to arrive.
-fn stalled_replica(port: u16) -> Connection {
+fn connect_stalled_replica(port: u16) -> Connection {
     let mut replica = Connection::open(port, TEST_TIMEOUT).unwrap();
     for line in ["REPLCONF listening-port 1", "REPLCONF capa eof capa psync2"] {
         assert_eq!(replica.run(line), ok());
@@ -275,7 +276,7 @@ fn a_slow_replica_is_disconnected() {
     let mut primary = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     let replicas =
         |primary: &mut Connection| info_field(primary, "replication", "connected_slaves");
-    let mut stalled = stalled_replica(server.port());
+    let mut stalled = connect_stalled_replica(server.port());
     assert_eq!(replicas(&mut primary), "1");
     // Writes more than the output buffer limit.
     let value = "x".repeat(100_000);
@@ -285,7 +286,7 @@ fn a_slow_replica_is_disconnected() {
     eventually("the slow replica is dropped", || {
         replicas(&mut primary) == "0"
     });
-    eventually("its connection ends", || {
+    eventually("the slow replica's connection is closed", || {
         stalled
             .stream()
             .set_read_timeout(Some(Duration::from_millis(10)))
@@ -299,7 +300,7 @@ fn a_redis_replicates_from_any_node_of_a_cluster() {
     let mut cluster = Cluster::start_three(&[]);
     let temp_dir = tempfile::tempdir().unwrap();
     let node = cluster.follower();
-    // Redis uses one fixed address, which is forwarded to another node once this one dies.
+    // Redis replicates through a proxy with a fixed address, which switches to another node once `node` is killed.
     let forwarder = TcpProxy::start(&cluster, node);
     let (redis, theirs) =
         Redis::start_in_namespace(&cluster.endpoint(node), temp_dir.path(), |command| {

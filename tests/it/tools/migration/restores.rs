@@ -1,4 +1,5 @@
-//! Backups include users and cluster-wide settings; exports do not.
+//! Tests of `quorate backup` and `quorate restore`. Backups include ACL users and cluster-wide settings; exports do
+//! not.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -10,7 +11,7 @@ use crate::kit::{Connection, Node, Redis, Server, Value, bulk, eventually, field
 use super::targets::{connect, run_all};
 use super::{ToolOutput, path_str, run_quorate};
 
-const SETUP: &[&str] = &[
+const SETUP_COMMANDS: &[&str] = &[
     "SET key value",
     "XADD stream 1-1 a 1",
     "XDEL stream 1-1",
@@ -20,7 +21,8 @@ const SETUP: &[&str] = &[
     "CONFIG SET requirepass s3cret",
 ];
 
-const QUERIES: &[&str] = &[
+/// Commands whose replies must be the same before a backup and after its restore.
+const STATE_QUERIES: &[&str] = &[
     "ACL LIST",
     "CONFIG GET maxmemory-policy",
     "CONFIG GET set-max-intset-entries",
@@ -29,8 +31,8 @@ const QUERIES: &[&str] = &[
     "XINFO STREAM stream",
 ];
 
-fn query_replies(connection: &mut Connection) -> Vec<Value> {
-    QUERIES.iter().map(|line| connection.run(line)).collect()
+fn run_state_queries(connection: &mut Connection) -> Vec<Value> {
+    STATE_QUERIES.iter().map(|line| connection.run(line)).collect()
 }
 
 fn backup(port: u16, folder: &Path, options: &[&str]) -> ToolOutput {
@@ -44,15 +46,15 @@ fn newest_backup(folder: &Path) -> Option<PathBuf> {
     files.filter(|path| path_str(path).ends_with(".rdb")).max()
 }
 
-fn has_users(file: &Path) -> bool {
+fn contains_acl_users(file: &Path) -> bool {
     let bytes = std::fs::read(file).unwrap();
     bytes.windows(12).any(|window| window == b"quorate-user")
 }
 
-/// Connects to a node whose default user has the password of [`SETUP`].
+/// Connects to a node whose default user has the password of [`SETUP_COMMANDS`].
 fn log_in(node: &Node) -> Connection {
     let mut found = None;
-    eventually("the node serves", || {
+    eventually("the node accepts the password and serves reads", || {
         found = Connection::open(node.port, crate::kit::TEST_TIMEOUT).ok();
         found.as_mut().is_some_and(|connection| {
             connection.run("GET key").is_error("NOAUTH")
@@ -63,7 +65,7 @@ fn log_in(node: &Node) -> Connection {
     found.unwrap()
 }
 
-/// Restores a backup, and checks the replies to `QUERIES` after the first start and after a restart.
+/// Restores a backup, and checks the replies to `STATE_QUERIES` after the first start and after a restart.
 fn expect_restored(file: &Path, expected: &[Value]) {
     let mode = file.metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "{mode:o}");
@@ -78,7 +80,7 @@ fn expect_restored(file: &Path, expected: &[Value]) {
     for _ in 0..2 {
         let node = Node::start(temp_dir.path(), &[]);
         let mut restored = log_in(&node);
-        assert_eq!(query_replies(&mut restored), expected);
+        assert_eq!(run_state_queries(&mut restored), expected);
         assert_eq!(restored.run("AUTH app apples"), ok());
         assert!(restored.run("GET key").is_error("NOPERM"));
         node.kill();
@@ -94,8 +96,8 @@ fn a_backup_restores_users_and_settings() {
     let server = Server::start(3, &[&schedule[..], &["--backup-keep", "0"]].concat());
     let mut client = connect(server.port());
     run_all(&mut client, &["CONFIG SET eventual-databases 3"]);
-    run_all(&mut client, SETUP);
-    let expected = query_replies(&mut client);
+    run_all(&mut client, SETUP_COMMANDS);
+    let expected = run_state_queries(&mut client);
 
     backup(server.port(), &manual, &["--pass", "s3cret"]).expect_success();
     let file = newest_backup(&manual).unwrap();
@@ -104,7 +106,7 @@ fn a_backup_restores_users_and_settings() {
     let redis = Redis::start_on(temp_dir.path(), &[]);
     assert_eq!(redis.connect().run("GET key"), bulk("value"));
 
-    // The next backup may have started before the `SETUP` commands ran, so wait for two.
+    // The next backup may have started before `SETUP_COMMANDS` ran, so wait for two.
     for _ in 0..2 {
         let before = newest_backup(&scheduled);
         eventually("a backup is made", || newest_backup(&scheduled) > before);
@@ -114,9 +116,9 @@ fn a_backup_restores_users_and_settings() {
 }
 
 #[test]
-fn password_hashes_need_the_permission_to_list_users() {
+fn only_a_backup_by_a_user_who_may_list_users_contains_password_hashes() {
     let server = Server::start(1, &[]);
-    run_all(&mut connect(server.port()), SETUP);
+    run_all(&mut connect(server.port()), SETUP_COMMANDS);
     let temp_dir = tempfile::tempdir().unwrap();
     let (folder, file) = (
         temp_dir.path().join("backups"),
@@ -132,7 +134,7 @@ fn password_hashes_need_the_permission_to_list_users() {
         "s3cret",
     ])
     .expect_success();
-    assert!(!has_users(&file));
+    assert!(!contains_acl_users(&file));
 
     let older = folder.join("quorate-20200101T000000Z.rdb");
     std::fs::create_dir(&folder).unwrap();
@@ -140,9 +142,9 @@ fn password_hashes_need_the_permission_to_list_users() {
     let options = ["--user", "copier", "--pass", "copies", "--keep", "1"];
     let output = backup(server.port(), &folder, &options).expect_incomplete();
     assert!(output.contains("list of users") && output.contains("settings"));
-    assert!(older.exists() && !has_users(&newest_backup(&folder).unwrap()));
+    assert!(older.exists() && !contains_acl_users(&newest_backup(&folder).unwrap()));
 
-    // A backup without users, as earlier releases wrote them.
+    // Restores the backup that has no users. Earlier releases wrote only such backups.
     let directory = temp_dir.path().join("restored");
     let output = run_quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)])
         .expect_success();
@@ -152,7 +154,7 @@ fn password_hashes_need_the_permission_to_list_users() {
 }
 
 #[test]
-fn invalid_settings_and_users_are_reported_and_grant_no_access() {
+fn restore_reports_invalid_settings_and_users_and_grants_no_access() {
     let mut bytes = b"REDIS0009".to_vec();
     for (name, value) in [
         ("quorate-setting", "dir /elsewhere"),
@@ -179,10 +181,11 @@ fn invalid_settings_and_users_are_reported_and_grant_no_access() {
     });
 }
 
-/// A backup must not contain settings that are newer than its cluster version: an older release would report them as
-/// omissions when restoring it. Nor may it fix the script memory limit, which follows the restored node's `maxmemory`.
+/// A backup must not contain settings that are newer than the cluster version (the protocol and format version that all
+/// nodes agree on): an older release could not restore them, and would report them as omitted. Nor may it store the
+/// script memory limit, which must be derived from the restored node's `maxmemory`.
 #[test]
-fn a_backup_has_the_settings_of_its_cluster_version_and_pins_no_script_limit() {
+fn a_backup_omits_settings_newer_than_the_cluster_version_and_the_script_memory_limit() {
     for (version, has_minimum) in [("2", false), ("3", true)] {
         let temp_dir = tempfile::tempdir().unwrap();
         let [data, folder, restored] =
@@ -254,9 +257,10 @@ fn backup_metric(connection: &mut Connection, name: &str) -> u64 {
 }
 
 #[test]
-fn metrics_show_a_backup_that_this_process_did_not_make() {
+fn metrics_report_a_backup_made_before_the_server_started() {
     let temp_dir = tempfile::tempdir().unwrap();
-    // The backup interval spans 1970 to 2038, so no backup is due.
+    // Backup intervals are aligned to the Unix epoch. The current one spans 1970 to 2038 and already has a backup, so
+    // no new one is due.
     let schedule = [
         "--backup-dir",
         path_str(temp_dir.path()),

@@ -1,12 +1,14 @@
-//! Clients that are connected while `REPLICAOF` changes the role. Each scenario also runs against Redis.
+//! What happens to connected clients when `REPLICAOF` turns a master into a replica or back. Each scenario also runs
+//! against Redis, as a reference.
 
 use crate::kit::{Redis, Server, TestClient, Value, command, eventually, format_reply, ok};
 
-use super::cutover::await_link;
+use super::cutover::await_master_link_status;
 
 const READONLY_ERROR: &str = "READONLY You can't write against a read only replica.";
 
-/// Runs a scenario with the ports of a source and of the server under test.
+/// Runs `scenario` with Redis as the server under test, then with quorate. Its arguments are the port of a Redis master
+/// to replicate from, and the port of the server under test.
 fn on_redis_and_quorate(scenario: impl Fn(u16, u16)) {
     let redis = [(); 2].map(|()| Redis::start());
     scenario(redis[0].port(), redis[1].port());
@@ -21,15 +23,15 @@ fn make_replica(control: &mut TestClient, source: u16) {
     eventually("the server is a replica", || {
         control.info_field("role") == "slave"
     });
-    await_link(control, "up");
+    await_master_link_status(control, "up");
 }
 
-fn hello_role(client: &mut TestClient) -> String {
+fn role_in_hello_reply(client: &mut TestClient) -> String {
     client.run("HELLO").elements()[11].text()
 }
 
 #[test]
-fn blocked_clients_are_disconnected_and_transactions_aborted() {
+fn becoming_a_replica_disconnects_blocked_clients_and_aborts_write_transactions() {
     on_redis_and_quorate(|source, port| {
         let mut control = TestClient::connect(port);
         let requests = ["BLPOP a b c 0", "XREAD BLOCK 0 STREAMS s $", "WAIT 5 0"];
@@ -40,7 +42,7 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
         });
         let mut pipelined = TestClient::connect(port);
         pipelined.send("BLPOP a 0\r\nPING\r\n");
-        eventually("all are blocked", || {
+        eventually("all four clients are blocked", || {
             control.info_field("blocked_clients") == "4"
         });
         let [mut writer, mut reader] = [(); 2].map(|()| TestClient::connect(port));
@@ -75,7 +77,7 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
             );
         }
 
-        // A promotion affects no client.
+        // A promotion to master neither unblocks clients nor aborts transactions.
         reader.send("XREAD BLOCK 0 STREAMS s $\r\n");
         eventually("the reader is blocked", || {
             control.info_field("blocked_clients") == "1"
@@ -87,7 +89,7 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
         assert_eq!(format_reply(&reader.reply()), "[[s [[1-0 [a 1]]]]]");
         assert_eq!(control.info_field("role"), "master");
         assert_eq!(control.run("ROLE").elements()[0].text(), "master");
-        assert_eq!(hello_role(&mut control), "master");
+        assert_eq!(role_in_hello_reply(&mut control), "master");
     });
 }
 
@@ -96,7 +98,7 @@ fn accepts_writes(port: u16) -> bool {
 }
 
 #[test]
-fn source_changes_reach_subscribers_trackers_and_watchers() {
+fn a_replica_notifies_subscribers_tracking_clients_and_watchers_of_replicated_changes() {
     on_redis_and_quorate(|source, port| {
         let [mut control, mut subscriber, mut tracker, mut watcher] =
             [(); 4].map(|()| TestClient::connect(port));
@@ -115,7 +117,7 @@ fn source_changes_reach_subscribers_trackers_and_watchers() {
             expected
         );
         assert_eq!(control.info_field("master_port"), source.to_string());
-        assert_eq!(hello_role(&mut control), "replica");
+        assert_eq!(role_in_hello_reply(&mut control), "replica");
 
         for line in [
             "PUBLISH channel 1",

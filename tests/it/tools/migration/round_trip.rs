@@ -1,5 +1,6 @@
-//! Imports and exports random data by every route (combination of tool and format). An independent implementation,
-//! `round_trip/main.py`, compares the results. `ROUND_TRIP_SEED` selects the data.
+//! Moves random data between Redis and quorate by every route, that is, every combination of tool and format. The
+//! script `round_trip/main.py` runs the routes and compares the results with code that is independent of quorate's.
+//! `ROUND_TRIP_SEED` seeds the data.
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +13,14 @@ use super::path_str;
 /// `compare` notices.
 const LONG_RUN_ARGS: &[&str] = &["--commands=10000", "--thorough"];
 
-fn root() -> &'static Path {
+fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The path of a server version that `scripts/install` pins. Skips the test if it is missing.
-fn pinned_server(name: &str) -> Option<PathBuf> {
-    let server = root().join(format!(".cache/servers/{name}/bin/redis-server"));
+/// The path of the Redis or Valkey binary that `scripts/install` installs under `name`. If it is missing, records a
+/// skipped test and returns `None`.
+fn installed_server_path(name: &str) -> Option<PathBuf> {
+    let server = repository_root().join(format!(".cache/servers/{name}/bin/redis-server"));
     if !server.exists() {
         skip(&format!(
             "{name} is not installed; scripts/install needs micromamba for it"
@@ -29,7 +31,7 @@ fn pinned_server(name: &str) -> Option<PathBuf> {
 }
 
 fn round_trip(server: &Path, seed: u64, options: &[&str]) {
-    let script = root().join("tests/it/tools/migration/round_trip/main.py");
+    let script = repository_root().join("tests/it/tools/migration/round_trip/main.py");
     let mut args =
         Vec::from([path_str(&script), path_str(program()), path_str(server)].map(String::from));
     args.push(format!("--seed={seed}"));
@@ -51,14 +53,14 @@ fn data_round_trips_with_redis_7_0() {
 
 #[test]
 fn data_round_trips_with_redis_8() {
-    if let Some(server) = pinned_server("redis-8") {
+    if let Some(server) = installed_server_path("redis-8") {
         short_round_trip(&server, 2);
     }
 }
 
 #[test]
 fn data_round_trips_with_valkey_9() {
-    if let Some(server) = pinned_server("valkey-9") {
+    if let Some(server) = installed_server_path("valkey-9") {
         short_round_trip(&server, 3);
     }
 }
@@ -69,8 +71,8 @@ fn data_round_trips_with_new_seeds_and_more_data() {
     let first = seed_from_env("ROUND_TRIP_SEED");
     let servers = [
         Some("redis-server".into()),
-        pinned_server("redis-8"),
-        pinned_server("valkey-9"),
+        installed_server_path("redis-8"),
+        installed_server_path("valkey-9"),
     ];
     for server in servers.iter().flatten() {
         for round in 0..3 {

@@ -1,4 +1,5 @@
-//! One S3 bucket in memory, on loopback. The same port speaks HTTP and HTTPS, and acts as a proxy for itself.
+//! A mock S3 server with one in-memory bucket, on loopback. The same port speaks HTTP and HTTPS, and also accepts proxy
+//! requests, which it serves itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -15,7 +16,7 @@ use crate::kit::Certificates;
 #[derive(Default)]
 pub struct BucketState {
     pub objects: BTreeMap<String, Vec<u8>>,
-    /// The parts of the last upload.
+    /// The parts of the latest multipart upload.
     pub parts: Vec<Vec<u8>>,
     /// The number of requests that addressed this server as a proxy.
     pub proxied_requests: usize,
@@ -39,7 +40,7 @@ impl MockBucket {
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 // A client that distrusts the certificate aborts the handshake.
-                let _ = accept(&socket, &tls, &state);
+                let _ = serve_connection(&socket, &tls, &state);
             }
         });
         bucket
@@ -60,7 +61,7 @@ fn server_config(certificates: &Certificates) -> Arc<ServerConfig> {
     Arc::new(builder.with_single_cert(vec![certificate], key).unwrap())
 }
 
-fn accept(
+fn serve_connection(
     socket: &TcpStream,
     tls: &Arc<ServerConfig>,
     state: &Mutex<BucketState>,
@@ -71,18 +72,18 @@ fn accept(
     let is_tunnel = match first {
         [TLS_HANDSHAKE] => {
             let session = ServerConnection::new(tls.clone()).map_err(io::Error::other)?;
-            serve(StreamOwned::new(session, socket), state)?
+            serve_request(StreamOwned::new(session, socket), state)?
         }
-        _ => serve(socket, state)?,
+        _ => serve_request(socket, state)?,
     };
     match is_tunnel {
-        true => accept(socket, tls, state),
+        true => serve_connection(socket, tls, state),
         false => Ok(()),
     }
 }
 
 /// Answers one request. Returns whether it was a `CONNECT`.
-fn serve(stream: impl Read + Write, state: &Mutex<BucketState>) -> io::Result<bool> {
+fn serve_request(stream: impl Read + Write, state: &Mutex<BucketState>) -> io::Result<bool> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while stream.read_line(&mut head)? > 2 {}

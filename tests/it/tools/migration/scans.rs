@@ -1,11 +1,12 @@
-//! `import redis://..`: sources that forbid `PSYNC`, demand a client certificate, or are a Redis Cluster.
+//! Tests of `quorate import redis://..`, which copies a running server's keys with `SCAN`. The sources forbid `PSYNC`,
+//! require a client certificate, or are a Redis Cluster.
 
 use crate::kit::{Certificates, Redis, SeededRng, Server, TestClient, eventually, free_port, ok};
 
 use super::data::fill_randomly;
 use super::{path_str, run_quorate};
 
-const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+const FUNCTION_LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
 #[test]
 fn a_server_without_psync_is_imported_over_tls() {
@@ -21,8 +22,8 @@ fn a_server_without_psync_is_imported_over_tls() {
     );
     fill_randomly(&mut redis.connect(), &mut SeededRng::new(11), 200);
     let mut redis_client = TestClient::connect(redis.port());
-    redis_client.call(&["FUNCTION", "LOAD", LIBRARY]);
-    // A value large enough to be read in several parts.
+    redis_client.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
+    // A value large enough that the import reads it in several chunks.
     redis_client.run("CONFIG SET rdbcompression no");
     let members: Vec<String> = (0..3000).map(|member| format!("{member:0500}")).collect();
     redis_client.run(&format!("SADD large {}", members.join(" ")));
@@ -79,7 +80,7 @@ fn a_server_without_psync_is_imported_over_tls() {
 }
 
 #[test]
-fn all_masters_of_a_cluster_are_copied_and_compared() {
+fn import_and_compare_cover_all_masters_of_a_redis_cluster() {
     let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let buses = [(); 2].map(|()| free_port().to_string());
     let masters = [0, 1].map(|index| {
@@ -104,7 +105,7 @@ fn all_masters_of_a_cluster_are_copied_and_compared() {
                 .text()
                 .contains("cluster_state:ok")
         });
-        client.call(&["FUNCTION", "LOAD", LIBRARY]);
+        client.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
         for key in 0..1000 {
             let reply = client.run(&format!("SET key:{key} {key}"));
             assert!(reply == ok() || reply.is_error("MOVED"));

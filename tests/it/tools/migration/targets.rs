@@ -1,4 +1,5 @@
-//! Exports and replicas get RDB types that the target can load, and anything it cannot store is reported.
+//! The target of an export or of replication may be any version of Redis or Valkey. It must get only RDB types that it
+//! can load, and data that it cannot store must be reported as omitted.
 
 use std::io::Read;
 use std::path::Path;
@@ -15,10 +16,10 @@ const EXPIRES_AT_MS: i64 = 4_000_000_000_000;
 
 const HASH_FIELD_COUNT: i64 = 1200;
 
-/// Field size in 16-byte words, large enough that the hash is read in several parts.
-const LARGE_FIELD_WORDS: usize = 64;
+/// The size of a hash field's value in units of 16 bytes, large enough that the hash is read in several chunks.
+const LARGE_FIELD_SIZE_UNITS: usize = 64;
 
-const LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
+const FUNCTION_LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
 
 /// Creates a stream with counters that cannot be derived from its entries, and a consumer that was never active.
 const STREAM_SETUP: &[&str] = &[
@@ -42,13 +43,14 @@ pub(super) fn run_all(connection: &mut Connection, lines: &[&str]) {
     }
 }
 
-/// Writes a value for each capability that differs between server versions.
-fn fill(connection: &mut Connection, words: usize) {
+/// Writes one value for each feature that only some server versions can store. Each hash field's value has
+/// `16 * field_size_units` bytes.
+fn write_version_dependent_data(connection: &mut Connection, field_size_units: usize) {
     let mut rng = SeededRng::new(1);
     run_all(connection, STREAM_SETUP);
     let mut hash = vec!["HSET".to_string(), "hash".to_string()];
     for number in 0..HASH_FIELD_COUNT {
-        let value = (0..words).map(|_| format!("{:016x}", rng.next()));
+        let value = (0..field_size_units).map(|_| format!("{:016x}", rng.next()));
         hash.extend([format!("f{number}"), value.collect()]);
     }
     assert_eq!(
@@ -57,34 +59,34 @@ fn fill(connection: &mut Connection, words: usize) {
     );
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
     run_all(connection, &[&expire, "SADD set a b", "XADD plain 1-1 a 1"]);
-    let loaded = connection.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
+    let loaded = connection.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]).unwrap();
     assert_eq!(loaded, bulk("answers"));
 }
 
-/// The value that follows `name` in a flat map.
+/// The value of `name` in a RESP2 map, which is an array of alternating names and values.
 fn map_value(map: &Value, name: &str) -> Value {
     let mut pairs = map.elements().chunks(2);
     let found = pairs.find(|pair| pair[0] == bulk(name));
     found.unwrap_or_else(|| panic!("no {name} in {map:?}"))[1].clone()
 }
 
-/// The metadata that a server can store. Each level includes those before it.
+/// How much of the test data a server version can store. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum Fidelity {
-    Values,
-    Counters,
-    ActiveTime,
-    FieldExpiry,
+enum FeatureLevel {
+    ValuesOnly,
+    FunctionsAndStreamCounters,
+    ConsumerActiveTime,
+    HashFieldExpiry,
 }
 
-fn expect_data(server: &mut Connection, [stream, hash]: [&str; 2], fidelity: Fidelity) {
+fn expect_data(server: &mut Connection, [stream, hash]: [&str; 2], feature_level: FeatureLevel) {
     assert_eq!(
         server.run(&format!("HLEN {hash}")),
         Value::Int(HASH_FIELD_COUNT)
     );
     assert_eq!(server.run(&format!("XLEN {stream}")), Value::Int(2));
     assert_eq!(server.run("SCARD set"), Value::Int(2));
-    if fidelity >= Fidelity::Counters {
+    if feature_level >= FeatureLevel::FunctionsAndStreamCounters {
         assert!(format_reply(&server.run("FUNCTION LIST")).contains("answers"));
         let info = server.run(&format!("XINFO STREAM {stream}"));
         assert_eq!(map_value(&info, "entries-added"), Value::Int(3));
@@ -95,21 +97,22 @@ fn expect_data(server: &mut Connection, [stream, hash]: [&str; 2], fidelity: Fid
             Value::Int(1)
         );
     }
-    if fidelity >= Fidelity::ActiveTime {
+    if feature_level >= FeatureLevel::ConsumerActiveTime {
         let consumers = server.run(&format!("XINFO CONSUMERS {stream} group"));
         assert_eq!(
             map_value(&consumers.elements()[0], "inactive"),
             Value::Int(-1)
         );
     }
-    if fidelity >= Fidelity::FieldExpiry {
+    if feature_level >= FeatureLevel::HashFieldExpiry {
         let times = server.run(&format!("HPEXPIRETIME {hash} FIELDS 2 f7 f8"));
         let expected = [Value::Int(EXPIRES_AT_MS), Value::Int(-1)];
         assert_eq!(times.elements(), expected);
     }
 }
 
-/// Starts a pinned server, or for `redis-7.0` the installed one.
+/// Starts the server version that `scripts/install` installs under `name`, or for `redis-7.0` the system's
+/// `redis-server`.
 fn start_named_server(name: &str, directory: &Path) -> Option<Redis> {
     match name {
         "redis-7.0" => Some(Redis::start_on(directory, &[])),
@@ -123,53 +126,53 @@ fn export(port: u16, path: &Path, options: &[&str]) -> ToolOutput {
 }
 
 /// Exports with `--target`, checks the reported omissions, and loads the file into the server version `loader`.
-fn export_and_load(port: u16, target: Option<&str>, loader: &str, fidelity: Fidelity) {
+fn export_and_load(port: u16, target: Option<&str>, loader: &str, feature_level: FeatureLevel) {
     let temp_dir = tempfile::tempdir().unwrap();
     let options = target.map_or(Vec::new(), |target| vec!["--target", target]);
     let exported = export(port, &temp_dir.path().join("dump.rdb"), &options);
-    let output = match fidelity {
-        Fidelity::FieldExpiry => exported.expect_success(),
+    let output = match feature_level {
+        FeatureLevel::HashFieldExpiry => exported.expect_success(),
         _ => exported.expect_incomplete(),
     };
     for (since, message) in [
-        (Fidelity::Counters, "#!lua name=answers"),
-        (Fidelity::Counters, "1 x entries-added"),
-        (Fidelity::ActiveTime, "1 x active time"),
-        (Fidelity::FieldExpiry, "database 0: 'hash'"),
+        (FeatureLevel::FunctionsAndStreamCounters, "#!lua name=answers"),
+        (FeatureLevel::FunctionsAndStreamCounters, "1 x entries-added"),
+        (FeatureLevel::ConsumerActiveTime, "1 x active time"),
+        (FeatureLevel::HashFieldExpiry, "database 0: 'hash'"),
     ] {
         assert_eq!(
             output.contains(message),
-            fidelity < since,
+            feature_level < since,
             "{target:?}: {output}"
         );
     }
     if let Some(redis) = start_named_server(loader, temp_dir.path()) {
-        expect_data(&mut redis.connect(), ["stream", "hash"], fidelity);
+        expect_data(&mut redis.connect(), ["stream", "hash"], feature_level);
     }
 }
 
 #[test]
 fn an_export_loads_in_the_targeted_server_version() {
     let server = Server::start(3, &[]);
-    fill(&mut connect(server.port()), 1);
-    for (target, loader, fidelity) in [
-        (Some("redis-5"), "redis-7.0", Fidelity::Values),
-        (Some("redis-7.0"), "redis-7.0", Fidelity::Counters),
-        (Some("valkey-8"), "redis-7.2", Fidelity::ActiveTime),
-        (Some("redis-8"), "redis-8", Fidelity::FieldExpiry),
-        (Some("valkey-9"), "valkey-9", Fidelity::FieldExpiry),
+    write_version_dependent_data(&mut connect(server.port()), 1);
+    for (target, loader, feature_level) in [
+        (Some("redis-5"), "redis-7.0", FeatureLevel::ValuesOnly),
+        (Some("redis-7.0"), "redis-7.0", FeatureLevel::FunctionsAndStreamCounters),
+        (Some("valkey-8"), "redis-7.2", FeatureLevel::ConsumerActiveTime),
+        (Some("redis-8"), "redis-8", FeatureLevel::HashFieldExpiry),
+        (Some("valkey-9"), "valkey-9", FeatureLevel::HashFieldExpiry),
     ] {
-        export_and_load(server.port(), target, loader, fidelity);
+        export_and_load(server.port(), target, loader, feature_level);
     }
     let refused = export(server.port(), Path::new("-"), &["--target", "redis-4"]);
     assert!(refused.expect_failure().contains("redis-4"));
 }
 
 #[test]
-fn a_backup_with_consumers_is_lossless_and_loads_in_redis_7_0() {
+fn a_backup_with_stream_consumers_is_lossless_and_loads_in_redis_7_0() {
     let (server, copy) = (Server::start(2, &[]), Server::start(1, &[]));
     let mut quorate_client = connect(server.port());
-    fill(&mut quorate_client, 1);
+    write_version_dependent_data(&mut quorate_client, 1);
     run_all(&mut quorate_client, &["HPERSIST hash FIELDS 1 f7"]);
     let temp_dir = tempfile::tempdir().unwrap();
     let [from, to] = [&server, &copy].map(|one| format!("127.0.0.1:{}", one.port()));
@@ -178,7 +181,7 @@ fn a_backup_with_consumers_is_lossless_and_loads_in_redis_7_0() {
     let file = temp_dir.path().join("dump.rdb");
     std::fs::rename(backup.unwrap().path(), &file).unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
-    expect_data(&mut redis.connect(), ["stream", "hash"], Fidelity::Counters);
+    expect_data(&mut redis.connect(), ["stream", "hash"], FeatureLevel::FunctionsAndStreamCounters);
     let output = run_quorate(&["import", path_str(&file), "--to", &to]).expect_success();
     assert!(
         output.contains("only `quorate restore` applies"),
@@ -189,26 +192,26 @@ fn a_backup_with_consumers_is_lossless_and_loads_in_redis_7_0() {
 }
 
 #[test]
-fn redis_and_valkey_are_exported_for_each_other() {
+fn an_export_from_redis_loads_in_valkey_and_vice_versa() {
     for [name, other] in [["redis-8", "valkey-9"], ["valkey-9", "redis-8"]] {
         let temp_dir = tempfile::tempdir().unwrap();
         let Some(source) = start_named_server(name, temp_dir.path()) else {
             continue;
         };
-        fill(&mut source.connect(), LARGE_FIELD_WORDS);
-        export_and_load(source.port(), Some(other), other, Fidelity::FieldExpiry);
-        export_and_load(source.port(), None, name, Fidelity::FieldExpiry);
+        write_version_dependent_data(&mut source.connect(), LARGE_FIELD_SIZE_UNITS);
+        export_and_load(source.port(), Some(other), other, FeatureLevel::HashFieldExpiry);
+        export_and_load(source.port(), None, name, FeatureLevel::HashFieldExpiry);
         export_and_load(
             source.port(),
             Some("redis-7.0"),
             "redis-7.0",
-            Fidelity::Counters,
+            FeatureLevel::FunctionsAndStreamCounters,
         );
     }
 }
 
 #[test]
-fn idempotent_producers_are_omitted_for_targets_without_support() {
+fn idempotent_stream_producers_are_omitted_for_targets_that_cannot_store_them() {
     let server = Server::start(1, &[]);
     run_all(&mut connect(server.port()), &["XADD s IDMP p m * a 1"]);
     let temp_dir = tempfile::tempdir().unwrap();
@@ -229,7 +232,7 @@ fn idempotent_producers_are_omitted_for_targets_without_support() {
     }
 }
 
-/// Waits until the replica at `port` has every write, and returns its line of `INFO`.
+/// Waits until the replica at `port` has every write, and returns its line in the master's `INFO replication`.
 fn await_replica(quorate_client: &mut Connection, port: u16) -> String {
     let mut found = String::new();
     eventually("the replica has caught up", || {
@@ -246,7 +249,7 @@ fn await_replica(quorate_client: &mut Connection, port: u16) -> String {
 fn replicas_of_different_versions_sync_concurrently() {
     let server = Server::start(3, &[]);
     let mut quorate_client = connect(server.port());
-    fill(&mut quorate_client, 1);
+    write_version_dependent_data(&mut quorate_client, 1);
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", server.port());
     let start_replica = |name: &str| {
         let temp_dir = tempfile::tempdir().unwrap();
@@ -260,7 +263,7 @@ fn replicas_of_different_versions_sync_concurrently() {
         expect_data(
             &mut redis.connect(),
             ["stream", "hash"],
-            Fidelity::FieldExpiry,
+            FeatureLevel::HashFieldExpiry,
         );
     }
 
@@ -268,7 +271,7 @@ fn replicas_of_different_versions_sync_concurrently() {
     run_all(&mut quorate_client, &["HPERSIST hash FIELDS 1 f7"]);
     let (old, _temp_dir) = start_replica("redis-7.0").unwrap();
     assert!(await_replica(&mut quorate_client, old.port()).ends_with("omitted=1"));
-    expect_data(&mut old.connect(), ["stream", "hash"], Fidelity::Counters);
+    expect_data(&mut old.connect(), ["stream", "hash"], FeatureLevel::FunctionsAndStreamCounters);
 
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
     let copies = ["MULTI", "COPY stream s2", "COPY hash h2", "EXEC"];
@@ -276,15 +279,15 @@ fn replicas_of_different_versions_sync_concurrently() {
     run_all(&mut quorate_client, &copies);
     for (redis, _) in newer.iter().flatten() {
         assert!(!await_replica(&mut quorate_client, redis.port()).contains("omitted"));
-        expect_data(&mut redis.connect(), ["s2", "h2"], Fidelity::FieldExpiry);
+        expect_data(&mut redis.connect(), ["s2", "h2"], FeatureLevel::HashFieldExpiry);
     }
     assert!(await_replica(&mut quorate_client, old.port()).ends_with("omitted=2"));
-    expect_data(&mut old.connect(), ["s2", "h2"], Fidelity::Counters);
+    expect_data(&mut old.connect(), ["s2", "h2"], FeatureLevel::FunctionsAndStreamCounters);
     assert!(server.output().contains("active time of stream consumers"));
 }
 
 #[test]
-fn only_a_quorate_replica_gets_producers_and_released_entries() {
+fn a_quorate_replica_gets_idempotent_producers_and_xnacked_entries_but_redis_7_0_does_not() {
     let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
     let [mut quorate_client, mut theirs] = [&source, &copy].map(|server| connect(server.port()));
     let write = |quorate_client: &mut Connection, key: &str| {
@@ -313,7 +316,7 @@ fn only_a_quorate_replica_gets_producers_and_released_entries() {
     });
     write(&mut quorate_client, "after");
     run_all(&mut quorate_client, &["SET last 1"]);
-    eventually("the commands arrive", || {
+    eventually("the later writes are replicated", || {
         theirs.run("GET last") == bulk("1")
     });
     for key in ["before", "after"] {
@@ -355,7 +358,7 @@ fn exported_bytes(port: u16, path: &str, format: &str) -> Vec<u8> {
 }
 
 #[test]
-fn an_export_goes_to_pipes_and_is_compressed() {
+fn export_writes_to_pipes_and_compressed_files() {
     let server = Server::start(1, &[]);
     let port = server.port();
     run_all(&mut connect(port), &["SET key value"]);
@@ -401,7 +404,7 @@ fn an_export_goes_to_pipes_and_is_compressed() {
 }
 
 #[test]
-fn an_export_reports_keys_of_eventual_databases_as_omitted() {
+fn an_export_reports_keys_of_eventually_consistent_databases_as_omitted() {
     let server = Server::start(2, &["--eventual-databases", "3"]);
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("dump.rdb");
