@@ -21,7 +21,9 @@ fn time_appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Du
         let (log, _) = opened.expect("the log opens");
         // Not timed: the first append after opening also updates the log's clean-shutdown marker.
         ring.drive(append_records(&*log, 1, payload, sync)).await;
-        let elapsed = ring.drive(append_records(&*log, count, payload, sync)).await;
+        let elapsed = ring
+            .drive(append_records(&*log, count, payload, sync))
+            .await;
         let closed = ring.drive(log.close()).await;
         closed.expect("the log closes");
         drop(log);

@@ -120,7 +120,7 @@ pub fn run_benchmarks(criterion: &mut Criterion) {
                 black_box(host.reply_buffer.len())
             });
         });
-        assert_eq!(shard.fault(), None);
+        assert_eq!(shard.fatal_error(), None);
     }
     group.finish();
 }

@@ -158,11 +158,13 @@ impl Bench {
                 let key = |number| self.key(number);
                 match command {
                     "GET" => {
-                        let gets = (from..from + COMMANDS_PER_BATCH).map(|number| ["GET", key(number)]);
+                        let gets =
+                            (from..from + COMMANDS_PER_BATCH).map(|number| ["GET", key(number)]);
                         self.node.execute_all(gets).at(Consistency::Stale)
                     }
                     _ => {
-                        let sets = (from..from + COMMANDS_PER_BATCH).map(|number| ["SET", key(number), VALUE]);
+                        let sets = (from..from + COMMANDS_PER_BATCH)
+                            .map(|number| ["SET", key(number), VALUE]);
                         self.node.execute_all(sets)
                     }
                 }

@@ -120,7 +120,10 @@ impl PendingWrites {
         if !replicas.are_all_entries_committed() {
             return Ok(());
         }
-        let answered = std::mem::replace(&mut self.in_flight_clients, std::mem::take(&mut self.next_entry_clients));
+        let answered = std::mem::replace(
+            &mut self.in_flight_clients,
+            std::mem::take(&mut self.next_entry_clients),
+        );
         if !self.in_flight_clients.is_empty() {
             replicas.propose(&self.next_entry)?;
             self.next_entry.clear();

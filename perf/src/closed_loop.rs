@@ -123,7 +123,9 @@ impl<'run> LoadGenerator<'run> {
         let mut generator = Self {
             ring,
             workload,
-            batches: (0..config.connections).map(|_| InFlightBatch::default()).collect(),
+            batches: (0..config.connections)
+                .map(|_| InFlightBatch::default())
+                .collect(),
             sent_at: vec![Instant::now(); config.connections],
             pipeline_depth: config.pipeline_depth.min(workload.len()),
             wait_mode: config.wait_mode,

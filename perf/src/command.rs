@@ -42,7 +42,9 @@ impl Command {
             "get" => Self::Get,
             "set" => Self::Set,
             "mixed" => Self::Mixed { get_percent },
-            "set-wait" => Self::SetWait { sets_per_batch: pipeline },
+            "set-wait" => Self::SetWait {
+                sets_per_batch: pipeline,
+            },
             "incr" => Self::Incr,
             "mset" => Self::Mset,
             "lpush" => Self::Lpush,
@@ -93,7 +95,10 @@ impl Command {
         let key = next_key();
         let value = || value_for_key(key, value_bytes);
         let (arguments, expected_reply): (Vec<Vec<u8>>, Vec<u8>) = match self {
-            Self::Get => (vec![b"GET".into(), key_name("key", key)], encode_bulk_string(&value())),
+            Self::Get => (
+                vec![b"GET".into(), key_name("key", key)],
+                encode_bulk_string(&value()),
+            ),
             Self::Set | Self::Mixed { .. } | Self::SetWait { .. } => (
                 vec![b"SET".into(), key_name("key", key), value()],
                 b"+OK\r\n".into(),
@@ -135,7 +140,10 @@ impl Command {
                 (arguments, b":0\r\n".into())
             }
         };
-        Request { arguments, expected_reply }
+        Request {
+            arguments,
+            expected_reply,
+        }
     }
 }
 

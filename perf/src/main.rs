@@ -104,7 +104,8 @@ fn take_workload_spec(options: &mut Options, pipeline: usize) -> Result<Workload
         keys: take_key_count(options)?,
         value_bytes: options.take("value-bytes", 32)?,
         // Rounded down to whole batches.
-        requests: PRE_ENCODED_REQUESTS - PRE_ENCODED_REQUESTS % command.requests_per_batch(pipeline),
+        requests: PRE_ENCODED_REQUESTS
+            - PRE_ENCODED_REQUESTS % command.requests_per_batch(pipeline),
         seed: options.take("seed", 1)?,
     })
 }
@@ -124,7 +125,9 @@ fn take_connection_count(options: &mut Options) -> Result<usize, String> {
 }
 
 fn run_closed_loop(mut options: Options) -> Result<(), String> {
-    let pipeline = options.take("pipeline", 1)?.clamp(1, PRE_ENCODED_REQUESTS / 2);
+    let pipeline = options
+        .take("pipeline", 1)?
+        .clamp(1, PRE_ENCODED_REQUESTS / 2);
     let spec = take_workload_spec(&mut options, pipeline)?;
     let batch = spec.command.requests_per_batch(pipeline);
     let config = closed_loop::RunConfig {
@@ -234,7 +237,10 @@ fn preload(mut options: Options) -> Result<(), String> {
     };
     let spec = take_workload_spec(&mut options, 1)?;
     options.reject_unknown()?;
-    let loaded = closed_loop::send_all(&config, &Workload::set_every_key(spec.keys, spec.value_bytes))?;
+    let loaded = closed_loop::send_all(
+        &config,
+        &Workload::set_every_key(spec.keys, spec.value_bytes),
+    )?;
     println!("{{\"keys\": {loaded}}}");
     Ok(())
 }

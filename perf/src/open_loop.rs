@@ -209,7 +209,9 @@ impl<'run> LoadGenerator<'run> {
             let connection = self.random.below(self.connections.len() as u64) as usize;
             let state = &mut self.connections[connection];
             state.unsent_due_times_ns.push_back(self.next_due_ns as u64);
-            state.unanswered_due_times_ns.push_back(self.next_due_ns as u64);
+            state
+                .unanswered_due_times_ns
+                .push_back(self.next_due_ns as u64);
             self.backlog += 1;
             if self.backlog > BACKLOG_MAX {
                 return Err(format!("overloaded: {BACKLOG_MAX} requests unanswered"));

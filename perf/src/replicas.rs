@@ -197,7 +197,10 @@ mod tests {
         let _second = listener.accept().expect("the second follower");
         std::thread::spawn(move || run_follower(&File::from(OwnedFd::from(first)), &log));
         let descriptors: Vec<_> = replicas.descriptors().collect();
-        assert!(replicas.are_all_entries_committed(), "no entry is proposed yet");
+        assert!(
+            replicas.are_all_entries_committed(),
+            "no entry is proposed yet"
+        );
         for entry in [&b"first"[..], &[7; 100_000]] {
             replicas.propose(entry).expect("the nodes are connected");
             assert!(!replicas.are_all_entries_committed());
@@ -206,7 +209,10 @@ mod tests {
                     .read_acks(descriptors[0])
                     .expect("the leader's ack")
             );
-            assert!(!replicas.are_all_entries_committed(), "one of three is no majority");
+            assert!(
+                !replicas.are_all_entries_committed(),
+                "one of three is no majority"
+            );
             assert!(
                 replicas
                     .read_acks(descriptors[1])

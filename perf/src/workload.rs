@@ -141,7 +141,9 @@ impl WorkloadBuilder {
             Command::Mixed { get_percent } if self.mix_rng.below(100) < u64::from(get_percent) => {
                 Command::Get
             }
-            Command::SetWait { sets_per_batch } if self.offsets.len().is_multiple_of(sets_per_batch + 1) => {
+            Command::SetWait { sets_per_batch }
+                if self.offsets.len().is_multiple_of(sets_per_batch + 1) =>
+            {
                 Command::Wait
             }
             Command::Mixed { .. } | Command::SetWait { .. } => Command::Set,
@@ -155,7 +157,8 @@ impl WorkloadBuilder {
             ReplySizeUnit::Bytes => request.expected_reply.len() as u64,
             ReplySizeUnit::Lines => 1,
         };
-        self.cumulative_reply_sizes.push(self.cumulative_reply_sizes[self.cumulative_reply_sizes.len() - 1] + reply_size);
+        self.cumulative_reply_sizes
+            .push(self.cumulative_reply_sizes[self.cumulative_reply_sizes.len() - 1] + reply_size);
         if self.has_exact_replies {
             self.replies.bytes.extend(request.expected_reply);
             self.replies.offsets.push(self.replies.bytes.len());
@@ -215,7 +218,10 @@ mod tests {
         let reads = (0..64)
             .filter(|request| workload.first_reply_byte(*request) == b'$')
             .count();
-        assert!((16..48).contains(&reads), "{reads} of 64 requests are reads");
+        assert!(
+            (16..48).contains(&reads),
+            "{reads} of 64 requests are reads"
+        );
     }
 
     #[test]

@@ -60,7 +60,9 @@ impl Pattern {
                     compiled.classes.push(set);
                     (Element::Class(compiled.classes.len() as u32 - 1), after)
                 }
-                (b'\\', [escaped, after @ ..]) => (Element::Byte(compiled.fold_byte_case(*escaped)), after),
+                (b'\\', [escaped, after @ ..]) => {
+                    (Element::Byte(compiled.fold_byte_case(*escaped)), after)
+                }
                 (literal, _) => (Element::Byte(compiled.fold_byte_case(*literal)), after),
             };
             // Collapse consecutive stars.
@@ -108,7 +110,10 @@ impl Pattern {
                     after
                 }
                 [low, b'-', high, after @ ..] => {
-                    add(self.fold_byte_case(*low.min(high)), self.fold_byte_case(*low.max(high)));
+                    add(
+                        self.fold_byte_case(*low.min(high)),
+                        self.fold_byte_case(*low.max(high)),
+                    );
                     after
                 }
                 [literal, after @ ..] => {

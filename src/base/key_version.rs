@@ -30,7 +30,7 @@ impl Version {
     /// depends on `generation`, which each recovery raises. The generation goes into the low bits, because Lua and
     /// JavaScript round large numbers.
     #[inline]
-    pub const fn external(self, generation: u32) -> u64 {
+    pub const fn client_visible_version(self, generation: u32) -> u64 {
         self.0.wrapping_add(generation as u64 * GENERATION_OFFSET)
     }
 

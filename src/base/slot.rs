@@ -102,7 +102,7 @@ pub enum Placement {
     Anywhere,
     Slot(u16),
     /// The command changes state that all groups share, such as ACL users, so the group that owns slot 0 runs it.
-    Shared,
+    FirstGroup,
     /// No group can run the command, because its keys lie in several slots.
     CrossSlot,
     /// No group can run the command, because a partitioned cluster does not support it.
@@ -127,20 +127,20 @@ impl Placement {
     pub fn slot(self) -> Option<u16> {
         match self {
             Placement::Slot(slot) => Some(slot),
-            Placement::Shared => Some(0),
+            Placement::FirstGroup => Some(0),
             _ => None,
         }
     }
 
     /// Whether no group can run the command.
     #[inline]
-    pub fn is_refused(self) -> bool {
+    pub fn is_unroutable(self) -> bool {
         matches!(self, Placement::CrossSlot | Placement::Unsupported(_))
     }
 
     /// Whether the group that serves `slots` can run the command.
     #[inline]
-    pub fn is_within(self, slots: SlotRange) -> bool {
+    pub fn can_run_in_slots(self, slots: SlotRange) -> bool {
         self.slot()
             .map_or(self == Placement::Anywhere, |slot| slots.contains(slot))
     }

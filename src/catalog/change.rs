@@ -21,10 +21,10 @@ const OP_PUT: u8 = 1;
 
 /// An atomic update of the catalog: row puts and removals, applied in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct CatalogChange {
     /// The change is ignored if the catalog is already initialized. The leader that proposes the initial rows may not
     /// have applied the entire log, and so may not know that an earlier leader wrote them.
-    pub is_initial: bool,
+    pub only_if_uninitialized: bool,
     pub rows: Vec<Row>,
 }
 
@@ -55,22 +55,22 @@ impl Row {
     }
 }
 
-impl Change {
+impl CatalogChange {
     /// A change that sets cluster-wide settings. Values are in the format of `CONFIG GET`.
-    pub fn from_settings(pairs: &[(String, String)]) -> Change {
+    pub fn from_settings(pairs: &[(String, String)]) -> CatalogChange {
         let row = |(name, value): &(String, String)| Row {
             table: Table::Settings,
             name: name.clone().into_bytes(),
             value: Some(value.clone().into_bytes()),
         };
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: pairs.iter().map(row).collect(),
         }
     }
 
     /// Adds a row that raises the cluster version to `version`.
-    pub fn with_version(mut self, version: u16) -> Change {
+    pub fn with_version(mut self, version: u16) -> CatalogChange {
         self.rows.push(Row {
             table: Table::Cluster,
             name: VERSION_ROW.to_vec(),
@@ -95,7 +95,7 @@ impl Change {
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![FORMAT_VERSION, self.is_initial.into()];
+        let mut bytes = vec![FORMAT_VERSION, self.only_if_uninitialized.into()];
         let put = |field: &[u8], out: &mut Vec<u8>| {
             out.extend_from_slice(&(field.len() as u32).to_le_bytes());
             out.extend_from_slice(field);
@@ -117,9 +117,11 @@ impl Change {
 
     /// # Errors
     /// The format is unknown to this build, or the bytes are truncated.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Change, String> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<CatalogChange, String> {
         let mut reader = ByteReader::new(bytes);
-        let (Ok(FORMAT_VERSION), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {
+        let (Ok(FORMAT_VERSION), Ok(only_if_uninitialized @ 0..=1)) =
+            (reader.byte(), reader.byte())
+        else {
             return Err(format!(
                 "the catalog has a layout that this build does not know: {}",
                 version::ADVICE
@@ -132,8 +134,8 @@ impl Change {
                 format!("a row of the catalog: {}: {}", error.0, version::ADVICE)
             })?);
         }
-        Ok(Change {
-            is_initial: is_initial == 1,
+        Ok(CatalogChange {
+            only_if_uninitialized: only_if_uninitialized == 1,
             rows,
         })
     }

@@ -10,7 +10,7 @@ use crate::base::error::Fatal;
 use crate::base::legacy;
 use crate::base::legacy::raft::{LOG_END_KEY, VOTE_KEY};
 use crate::storage::log::directory::replace_file;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::version;
 
@@ -59,7 +59,7 @@ pub fn stored_version(directory: &Path) -> Option<u16> {
 
 /// Accepts a directory without a version file only if the legacy release created it.
 fn check_created_by_legacy_release(directory: &Path) -> Result<(), Fatal> {
-    let meta = Meta::open(&directory.join("meta"))?;
+    let meta = MetaStore::open(&directory.join("meta"))?;
     let is_legacy = |vote: Vec<u8>| legacy::raft::convert_vote(&vote).is_some();
     if meta.get(LOG_END_KEY).is_some() || meta.get(VOTE_KEY).is_none_or(is_legacy) {
         return Ok(());

@@ -16,13 +16,13 @@ const OTHER_REASONS: &str = "other reasons";
 pub struct DroppedWrites {
     /// Each reason with its count, in order of first occurrence.
     reasons: Vec<(String, u64)>,
-    complete_offset: Option<u64>,
+    offset_before_first_drop: Option<u64>,
 }
 
 impl DroppedWrites {
     /// Records `count` dropped writes, which the source made after replication offset `offset`.
     pub fn add(&mut self, reason: &str, count: u64, offset: u64) {
-        self.complete_offset.get_or_insert(offset);
+        self.offset_before_first_drop.get_or_insert(offset);
         let printable = |character: char| {
             if character.is_control() {
                 '?'
@@ -54,28 +54,28 @@ impl DroppedWrites {
 
     /// The replication offset up to which no write was dropped; 0 if part of the source's snapshot was dropped. `None`
     /// if nothing was dropped.
-    pub fn complete_offset(&self) -> Option<u64> {
-        self.complete_offset
+    pub fn offset_before_first_drop(&self) -> Option<u64> {
+        self.offset_before_first_drop
     }
 
     /// Parses the catalog row, in the format described at the top of this file.
     pub fn parse(row: &[u8]) -> Option<DroppedWrites> {
         let mut lines = std::str::from_utf8(row).ok()?.lines();
-        let complete_offset = lines.next().map(str::parse).transpose().ok()?;
+        let offset_before_first_drop = lines.next().map(str::parse).transpose().ok()?;
         let reasons = lines.map(|line| {
             let (count, reason) = line.split_once(' ')?;
             Some((reason.to_string(), count.parse().ok()?))
         });
         Some(DroppedWrites {
             reasons: reasons.collect::<Option<_>>()?,
-            complete_offset,
+            offset_before_first_drop,
         })
     }
 }
 
 impl fmt::Display for DroppedWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(offset) = self.complete_offset {
+        if let Some(offset) = self.offset_before_first_drop {
             write!(f, "{offset}")?;
         }
         let mut reasons = self.reasons.iter();
@@ -98,7 +98,7 @@ mod tests {
         }
         dropped.add("two\r\nlines", 3, 99);
         assert_eq!(dropped.count(), 106);
-        assert_eq!(dropped.complete_offset(), Some(70));
+        assert_eq!(dropped.offset_before_first_drop(), Some(70));
         assert_eq!(dropped.reasons()[0], ("two??lines".into(), 5));
         assert_eq!(
             dropped.reasons()[DROPPED_WRITE_REASONS_MAX..],

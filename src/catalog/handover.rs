@@ -33,7 +33,7 @@ use super::owned_slots::{
     END_ROW, PLANNED_GROUPS_ROW, RELEASED_END_SLOT_ROW, START_ROW, UNOWNED_KEYS_ROW, number_row,
     parse_number,
 };
-use super::{Catalog, Change, Row, Table};
+use super::{Catalog, CatalogChange, Row, Table};
 
 const EPOCH_ROW: &[u8] = b"epoch";
 const SPLIT_UNDECIDED_ROW: &[u8] = b"undecided";
@@ -90,9 +90,9 @@ fn departure_row_name(address: &[u8]) -> Vec<u8> {
     [DEPARTED_NODE_PREFIX.as_bytes(), address].concat()
 }
 
-fn change_from_rows(rows: impl IntoIterator<Item = Row>) -> Change {
-    Change {
-        is_initial: false,
+fn change_from_rows(rows: impl IntoIterator<Item = Row>) -> CatalogChange {
+    CatalogChange {
+        only_if_uninitialized: false,
         rows: rows.into_iter().collect(),
     }
 }
@@ -107,12 +107,17 @@ impl Catalog {
 
     /// The catalog change that records a forced recovery: its new `generation`, and the `missing` groups. `None` unless
     /// the generation is newer.
-    pub fn recovery_change(&self, generation: u32, missing: &[u16]) -> Option<Change> {
+    pub fn change_to_record_recovery(
+        &self,
+        generation: u32,
+        missing: &[u16],
+    ) -> Option<CatalogChange> {
         let missing = missing
             .iter()
             .map(|group| number_row(format!("{MISSING_GROUP_PREFIX}{group}").as_bytes(), 1));
-        (generation > self.generation)
-            .then(|| change_from_rows(missing.chain([number_row(GENERATION_ROW, generation.into())])))
+        (generation > self.generation).then(|| {
+            change_from_rows(missing.chain([number_row(GENERATION_ROW, generation.into())]))
+        })
     }
 
     /// The groups that may own some of this group's slots. A forced recovery assumed that they were down, and no node
@@ -129,12 +134,12 @@ impl Catalog {
 
     /// The epoch of the last split in this log; 0 if no split has recorded an epoch.
     pub fn split_epoch(&self) -> u32 {
-        self.partition_value(EPOCH_ROW) as u32
+        self.partition_row_value(EPOCH_ROW) as u32
     }
 
     /// The split that this group coordinates and has neither committed nor aborted yet.
     pub fn undecided_split(&self) -> Option<SplitAttempt> {
-        (self.partition_value(SPLIT_UNDECIDED_ROW) > 0).then(|| SplitAttempt {
+        (self.partition_row_value(SPLIT_UNDECIDED_ROW) > 0).then(|| SplitAttempt {
             group: self.slots().end,
             epoch: self.split_epoch(),
         })
@@ -147,15 +152,15 @@ impl Catalog {
             group: self.slots().start,
             epoch: self.split_epoch(),
         };
-        (self.partition_value(PENDING_END_SLOT_ROW) > 0)
-            .then(|| (attempt, self.partition_value(PARENT_ROW) as u16))
+        (self.partition_row_value(PENDING_END_SLOT_ROW) > 0)
+            .then(|| (attempt, self.partition_row_value(PARENT_ROW) as u16))
     }
 
     /// The slots that this group serves, and those that an undecided split may yet give to it.
     pub fn claimed_slots(&self) -> SlotRange {
         let end = match self.undecided_split() {
-            Some(_) => self.partition_value(RELEASED_END_SLOT_ROW),
-            None => self.partition_value(PENDING_END_SLOT_ROW),
+            Some(_) => self.partition_row_value(RELEASED_END_SLOT_ROW),
+            None => self.partition_row_value(PENDING_END_SLOT_ROW),
         };
         let slots = self.slots();
         SlotRange {
@@ -178,19 +183,19 @@ impl Catalog {
     }
 
     pub fn is_split_committed(&self, attempt: SplitAttempt) -> bool {
-        self.partition_value(&attempt.commit_row_name()) == u64::from(attempt.epoch) + 1
+        self.partition_row_value(&attempt.commit_row_name()) == u64::from(attempt.epoch) + 1
     }
 
     /// The group to which a split moved the node at `address`.
-    pub fn departed_to_group(&self, address: &str) -> Option<u16> {
-        Some(self.partition_value(&departure_row_name(address.as_bytes())) as u16)
+    pub fn group_of_moved_node(&self, address: &str) -> Option<u16> {
+        Some(self.partition_row_value(&departure_row_name(address.as_bytes())) as u16)
             .filter(|group| *group > 0)
     }
 
     /// The catalog change that the split entry applies: the old group stops serving the slots that will move. `None`
     /// unless both the old and the new group would have slots.
-    pub fn freeze_change(&self, attempt: SplitAttempt) -> Option<Change> {
-        let mut change = self.release_change(attempt.group)?;
+    pub fn change_to_freeze_slots(&self, attempt: SplitAttempt) -> Option<CatalogChange> {
+        let mut change = self.change_to_release_slots(attempt.group)?;
         change.rows.extend([
             number_row(EPOCH_ROW, attempt.epoch.into()),
             number_row(SPLIT_UNDECIDED_ROW, 1),
@@ -200,13 +205,13 @@ impl Catalog {
 
     /// The catalog change that the fork entry applies: this becomes the new group's catalog, with no slots yet. `None`
     /// unless the split entry of `attempt` has been applied and the split is undecided.
-    pub fn fork_change(&self, attempt: SplitAttempt) -> Option<Change> {
+    pub fn change_to_await_slots(&self, attempt: SplitAttempt) -> Option<CatalogChange> {
         (self.undecided_split() == Some(attempt)).then(|| {
             change_from_rows([
                 number_row(START_ROW, attempt.group.into()),
                 number_row(
                     PENDING_END_SLOT_ROW,
-                    self.partition_value(RELEASED_END_SLOT_ROW),
+                    self.partition_row_value(RELEASED_END_SLOT_ROW),
                 ),
                 number_row(PARENT_ROW, self.slots().start.into()),
                 number_row(SPLIT_UNDECIDED_ROW, 0),
@@ -218,13 +223,13 @@ impl Catalog {
 
     /// The catalog change that commits the split, transferring the frozen slots to the nodes at `addresses`. `None` if
     /// the split is already decided.
-    pub fn commit_split_change<'a>(
+    pub fn change_to_commit_split<'a>(
         &self,
         attempt: SplitAttempt,
         addresses: impl Iterator<Item = &'a [u8]>,
-    ) -> Option<Change> {
-        let left = addresses
-            .map(|address| number_row(&departure_row_name(address), attempt.group.into()));
+    ) -> Option<CatalogChange> {
+        let left =
+            addresses.map(|address| number_row(&departure_row_name(address), attempt.group.into()));
         (self.undecided_split() == Some(attempt)).then(|| {
             change_from_rows(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), attempt.commit_row()]))
         })
@@ -232,7 +237,7 @@ impl Catalog {
 
     /// The catalog change that aborts the split, so that the old group serves the frozen slots again. `None` if the
     /// split is already decided.
-    pub fn abort_split_change(&self, attempt: SplitAttempt) -> Option<Change> {
+    pub fn change_to_abort_split(&self, attempt: SplitAttempt) -> Option<CatalogChange> {
         (self.undecided_split() == Some(attempt)).then(|| {
             let slots = self.claimed_slots();
             let end = if slots == SlotRange::ALL {
@@ -252,12 +257,12 @@ impl Catalog {
     /// The catalog change that lets the new `group` serve its slots. `None` unless this catalog belongs to that group,
     /// and the group is still waiting for its slots. The id is checked because a group's log also holds the splits that
     /// created its ancestors.
-    pub fn take_ownership_change(&self, group: u16) -> Option<Change> {
+    pub fn change_to_take_ownership(&self, group: u16) -> Option<CatalogChange> {
         let (attempt, _) = self
             .awaited_split()
             .filter(|(attempt, _)| attempt.group == group)?;
         Some(change_from_rows([
-            number_row(END_ROW, self.partition_value(PENDING_END_SLOT_ROW)),
+            number_row(END_ROW, self.partition_row_value(PENDING_END_SLOT_ROW)),
             number_row(PENDING_END_SLOT_ROW, 0),
             number_row(PARENT_ROW, 0),
             attempt.commit_row(),
@@ -267,7 +272,7 @@ impl Catalog {
     /// The catalog change that gives up all slots from `attempt.group` upwards. Used when the new group already owns
     /// them, but the split's commit is missing from this group's log. Also ends an undecided split. `None` if this
     /// group claims none of the slots.
-    pub fn cede_change(&self, attempt: SplitAttempt) -> Option<Change> {
+    pub fn change_to_cede_slots(&self, attempt: SplitAttempt) -> Option<CatalogChange> {
         let claimed = self.claimed_slots();
         let is_inside = claimed.start < attempt.group && attempt.group < claimed.end;
         is_inside.then(|| match self.awaited_split() {
@@ -279,7 +284,7 @@ impl Catalog {
                 // already be deleting those keys, and their keyspaces differ until all have finished.
                 number_row(
                     UNOWNED_KEYS_ROW,
-                    self.partition_value(UNOWNED_KEYS_ROW).max(1),
+                    self.partition_row_value(UNOWNED_KEYS_ROW).max(1),
                 ),
                 number_row(SPLIT_UNDECIDED_ROW, 0),
                 attempt.commit_row(),
@@ -289,7 +294,7 @@ impl Catalog {
 
     /// The catalog change that turns a single-group cluster, restored from a backup, into group `id` of a partitioned
     /// one. `None` if it is already partitioned.
-    pub fn become_group_change(&self, id: u16) -> Option<Change> {
+    pub fn change_to_become_group(&self, id: u16) -> Option<CatalogChange> {
         (!self.is_partitioned() && id > 0).then(|| {
             change_from_rows([
                 number_row(START_ROW, id.into()),
@@ -309,7 +314,7 @@ mod tests {
         epoch: 1,
     };
 
-    fn apply_and_check_round_trip(catalog: &Catalog, change: Option<Change>) -> Catalog {
+    fn apply_and_check_round_trip(catalog: &Catalog, change: Option<CatalogChange>) -> Catalog {
         let mut next = catalog.clone();
         next.apply_change(change.unwrap()).unwrap();
         assert_eq!(Catalog::from_bytes(next.as_bytes()).unwrap(), next);
@@ -317,13 +322,16 @@ mod tests {
     }
 
     fn frozen_catalog() -> Catalog {
-        apply_and_check_round_trip(&Catalog::default(), Catalog::default().freeze_change(FIRST_SPLIT))
+        apply_and_check_round_trip(
+            &Catalog::default(),
+            Catalog::default().change_to_freeze_slots(FIRST_SPLIT),
+        )
     }
 
     #[test]
     fn neither_group_serves_the_moving_slots_until_the_split_commits() {
         let parent = frozen_catalog();
-        let child = apply_and_check_round_trip(&parent, parent.fork_change(FIRST_SPLIT));
+        let child = apply_and_check_round_trip(&parent, parent.change_to_await_slots(FIRST_SPLIT));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().count(), 0);
         assert_eq!(child.awaited_split(), Some((FIRST_SPLIT, 0)));
@@ -334,34 +342,38 @@ mod tests {
 
         let parent = apply_and_check_round_trip(
             &parent,
-            parent.commit_split_change(FIRST_SPLIT, [&b"a:1"[..]].into_iter()),
+            parent.change_to_commit_split(FIRST_SPLIT, [&b"a:1"[..]].into_iter()),
         );
-        let child = apply_and_check_round_trip(&child, child.take_ownership_change(5000));
+        let child = apply_and_check_round_trip(&child, child.change_to_take_ownership(5000));
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert!(parent.is_split_committed(FIRST_SPLIT) && child.is_split_committed(FIRST_SPLIT));
         assert!(
-            parent.abort_split_change(FIRST_SPLIT).is_none()
-                && child.take_ownership_change(5000).is_none()
+            parent.change_to_abort_split(FIRST_SPLIT).is_none()
+                && child.change_to_take_ownership(5000).is_none()
         );
         assert_eq!(
-            ["a:1", "b:1"].map(|address| parent.departed_to_group(address)),
+            ["a:1", "b:1"].map(|address| parent.group_of_moved_node(address)),
             [Some(5000), None]
         );
     }
 
     #[test]
     fn take_ownership_for_an_ancestor_group_does_not_give_a_child_its_slots() {
-        let parent = apply_and_check_round_trip(&frozen_catalog(), frozen_catalog().fork_change(FIRST_SPLIT));
-        let parent = apply_and_check_round_trip(&parent, parent.take_ownership_change(FIRST_SPLIT.group));
+        let parent = apply_and_check_round_trip(
+            &frozen_catalog(),
+            frozen_catalog().change_to_await_slots(FIRST_SPLIT),
+        );
+        let parent =
+            apply_and_check_round_trip(&parent, parent.change_to_take_ownership(FIRST_SPLIT.group));
         let second = SplitAttempt {
             group: 9000,
             epoch: 2,
         };
-        let parent = apply_and_check_round_trip(&parent, parent.freeze_change(second));
-        let child = apply_and_check_round_trip(&parent, parent.fork_change(second));
-        assert!(child.take_ownership_change(FIRST_SPLIT.group).is_none());
+        let parent = apply_and_check_round_trip(&parent, parent.change_to_freeze_slots(second));
+        let child = apply_and_check_round_trip(&parent, parent.change_to_await_slots(second));
+        assert!(child.change_to_take_ownership(FIRST_SPLIT.group).is_none());
         assert_eq!(
-            apply_and_check_round_trip(&child, child.take_ownership_change(9000))
+            apply_and_check_round_trip(&child, child.change_to_take_ownership(9000))
                 .slots()
                 .to_string(),
             "9000-16383"
@@ -372,20 +384,23 @@ mod tests {
     fn an_aborted_split_cannot_commit_but_a_later_attempt_can() {
         let unsplit = apply_and_check_round_trip(
             &frozen_catalog(),
-            frozen_catalog().abort_split_change(FIRST_SPLIT),
+            frozen_catalog().change_to_abort_split(FIRST_SPLIT),
         );
         assert!(!unsplit.is_partitioned() && !unsplit.has_unowned_keys());
-        let second = SplitAttempt { epoch: 2, ..FIRST_SPLIT };
+        let second = SplitAttempt {
+            epoch: 2,
+            ..FIRST_SPLIT
+        };
         assert_eq!(unsplit.split_decision(second), None);
-        let parent = apply_and_check_round_trip(&unsplit, unsplit.freeze_change(second));
+        let parent = apply_and_check_round_trip(&unsplit, unsplit.change_to_freeze_slots(second));
         assert!(
             parent
-                .commit_split_change(FIRST_SPLIT, std::iter::empty())
+                .change_to_commit_split(FIRST_SPLIT, std::iter::empty())
                 .is_none()
         );
         let parent = apply_and_check_round_trip(
             &parent,
-            parent.commit_split_change(second, std::iter::empty()),
+            parent.change_to_commit_split(second, std::iter::empty()),
         );
         let decisions = [FIRST_SPLIT, second].map(|attempt| parent.split_decision(attempt));
         assert_eq!(
@@ -398,16 +413,26 @@ mod tests {
     fn a_missing_group_is_reported_by_the_owner_of_its_first_slot() {
         let missing = |catalog: &Catalog| catalog.missing_groups().collect::<Vec<_>>();
         let unsplit = Catalog::default();
-        let unsplit = apply_and_check_round_trip(&unsplit, unsplit.recovery_change(1, &[3000, 5000, 9000]));
+        let unsplit = apply_and_check_round_trip(
+            &unsplit,
+            unsplit.change_to_record_recovery(1, &[3000, 5000, 9000]),
+        );
         assert_eq!(missing(&unsplit), [3000, 5000, 9000]);
         assert_eq!(
-            missing(&apply_and_check_round_trip(&unsplit, unsplit.cede_change(FIRST_SPLIT))),
+            missing(&apply_and_check_round_trip(
+                &unsplit,
+                unsplit.change_to_cede_slots(FIRST_SPLIT)
+            )),
             [3000]
         );
-        let parent = apply_and_check_round_trip(&unsplit, unsplit.freeze_change(FIRST_SPLIT));
-        let child = apply_and_check_round_trip(&parent, parent.fork_change(FIRST_SPLIT));
+        let parent =
+            apply_and_check_round_trip(&unsplit, unsplit.change_to_freeze_slots(FIRST_SPLIT));
+        let child = apply_and_check_round_trip(&parent, parent.change_to_await_slots(FIRST_SPLIT));
         assert_eq!(
-            missing(&apply_and_check_round_trip(&child, child.take_ownership_change(5000))),
+            missing(&apply_and_check_round_trip(
+                &child,
+                child.change_to_take_ownership(5000)
+            )),
             [9000]
         );
     }
@@ -417,22 +442,23 @@ mod tests {
         for (group, slots) in [(100, "0-99"), (5000, "0-4999"), (9000, "0-8999")] {
             let ceded = apply_and_check_round_trip(
                 &frozen_catalog(),
-                frozen_catalog().cede_change(SplitAttempt { group, epoch: 3 }),
+                frozen_catalog().change_to_cede_slots(SplitAttempt { group, epoch: 3 }),
             );
             assert_eq!(ceded.slots().to_string(), slots);
             assert!(ceded.undecided_split().is_none() && ceded.has_unowned_keys());
             assert!(
                 ceded
-                    .cede_change(SplitAttempt { group, epoch: 4 })
+                    .change_to_cede_slots(SplitAttempt { group, epoch: 4 })
                     .is_none()
             );
         }
         let restored = apply_and_check_round_trip(
             &Catalog::default(),
-            Catalog::default().become_group_change(6000),
+            Catalog::default().change_to_become_group(6000),
         );
         assert!(
-            restored.cede_change(FIRST_SPLIT).is_none() && restored.become_group_change(7000).is_none()
+            restored.change_to_cede_slots(FIRST_SPLIT).is_none()
+                && restored.change_to_become_group(7000).is_none()
         );
         assert_eq!(restored.slots().to_string(), "6000-16383");
     }

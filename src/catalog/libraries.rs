@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use crate::data::value::ByteReader;
 
-use super::{Catalog, Change, Row, Table, version};
+use super::{Catalog, CatalogChange, Row, Table, version};
 
 /// A function library, borrowed from its catalog row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Catalog {
     }
 
     /// The name of the library that has this function. O(log n).
-    pub fn library_of(&self, function: &[u8]) -> Option<&[u8]> {
+    pub fn library_name_for_function(&self, function: &[u8]) -> Option<&[u8]> {
         self.function_libraries
             .get(function)
             .map(|library| &**library)
@@ -115,7 +115,7 @@ impl Catalog {
     }
 }
 
-impl Change {
+impl CatalogChange {
     /// Adds or replaces a library.
     pub fn put_library(&mut self, name: &[u8], library: &Library<'_>) {
         let row = Row::put(Table::Libraries, name, library.encode());
@@ -144,18 +144,24 @@ mod tests {
             code: b"#!lua name=l",
         };
         let mut catalog = Catalog::default();
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         change.put_library(b"l", &library);
         catalog.apply_change(change).unwrap();
         let mut again = Catalog::from_bytes(catalog.as_bytes()).unwrap();
         for catalog in [&catalog, &again] {
-            assert_eq!(catalog.library_of(b"g"), Some(&b"l"[..]));
+            assert_eq!(catalog.library_name_for_function(b"g"), Some(&b"l"[..]));
             assert_eq!(catalog.library(b"l"), Some(library.clone()));
             assert_eq!(catalog.function_count(), 2);
         }
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         change.remove_library(b"l");
         again.apply_change(change).unwrap();
-        assert_eq!((again.library_of(b"g"), again.function_count()), (None, 0));
+        assert_eq!(
+            (
+                again.library_name_for_function(b"g"),
+                again.function_count()
+            ),
+            (None, 0)
+        );
     }
 }

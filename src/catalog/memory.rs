@@ -7,7 +7,7 @@
 //! From cluster version 3 on, a node with less script memory than the default `script-max-memory` has a second limit
 //! row for its scripts, whose name is prefixed with [`SCRIPT_LIMIT_PREFIX`].
 
-use super::{Catalog, Change, Row, Table};
+use super::{Catalog, CatalogChange, Row, Table};
 
 const OOM_ROW: &[u8] = b"full";
 const SCRIPT_LIMIT_PREFIX: &[u8] = b"script";
@@ -55,14 +55,14 @@ impl Catalog {
     }
 }
 
-impl Change {
+impl CatalogChange {
     /// Sets a node's `maxmemory`; 0 removes the limit.
-    pub fn limit_memory(&mut self, node: u64, bytes: u64) {
+    pub fn set_node_memory_limit(&mut self, node: u64, bytes: u64) {
         self.rows.push(limit_row(&node.to_le_bytes(), bytes));
     }
 
     /// Sets a node's script memory limit; 0 restores the default. Needs cluster version 3.
-    pub fn limit_script_memory(&mut self, node: u64, bytes: u64) {
+    pub fn set_node_script_memory_limit(&mut self, node: u64, bytes: u64) {
         let name = [SCRIPT_LIMIT_PREFIX, &node.to_le_bytes()].concat();
         self.rows.push(limit_row(&name, bytes));
     }

@@ -7,8 +7,8 @@
 //! to detect divergence.
 //!
 //! Invariants
-//! - Only a [`Change`] modifies the catalog, either stored in the Raft log itself or computed by a command in that log,
-//!   such as `SCRIPT LOAD`. Equal logs give equal catalogs.
+//! - Only a [`CatalogChange`] modifies the catalog, either stored in the Raft log itself or computed by a command in
+//!   that log, such as `SCRIPT LOAD`. Equal logs give equal catalogs.
 //! - The catalog is plain data: applying a change only writes rows.
 //! - An unknown format, table, setting or version is rejected with advice for the operator. The node then stops, since
 //!   it would otherwise diverge.
@@ -64,7 +64,7 @@ use crate::base::config::{Durability, Eviction};
 use crate::data::acl::Users;
 use crate::data::value::{Digest, EncodingLimits};
 
-pub use change::{Change, Row};
+pub use change::{CatalogChange, Row};
 pub use dropped_writes::DroppedWrites;
 pub use handover::{SplitAttempt, SplitDecision};
 pub use libraries::{Function, Library};
@@ -185,15 +185,15 @@ impl Catalog {
     /// This build does not understand the change. The message tells the operator what to do, and the catalog is
     /// unchanged.
     pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        self.apply_change(Change::from_bytes(change)?)
+        self.apply_change(CatalogChange::from_bytes(change)?)
     }
 
     /// Like [`Catalog::apply`], for a decoded change.
     ///
     /// # Errors
     /// As [`Catalog::apply`].
-    pub fn apply_change(&mut self, mut change: Change) -> Result<(), String> {
-        if change.is_initial && self.is_initialized() {
+    pub fn apply_change(&mut self, mut change: CatalogChange) -> Result<(), String> {
+        if change.only_if_uninitialized && self.is_initialized() {
             return Ok(());
         }
         self.bump_revision(&mut change);
@@ -313,8 +313,8 @@ impl Catalog {
                 name: name.to_vec(),
                 value: Some(value.to_vec()),
             };
-            let change = Change {
-                is_initial: false,
+            let change = CatalogChange {
+                only_if_uninitialized: false,
                 rows: self.all_rows().map(row).collect(),
             };
             change.to_bytes()
@@ -383,7 +383,7 @@ impl Catalog {
             format!("{what}: {}", version::ADVICE)
         })?;
         self.partition = self.read_partition()?;
-        self.generation = self.partition_value(handover::GENERATION_ROW) as u32;
+        self.generation = self.partition_row_value(handover::GENERATION_ROW) as u32;
         if self.is_partitioned() {
             // A cluster partitioned into several Raft groups supports neither `REPLICAOF` nor eventually consistent
             // databases. Ignore them if they were logged just before the group was split.

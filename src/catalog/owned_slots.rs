@@ -15,7 +15,7 @@
 
 use crate::base::slot::{SlotRange, slot_of};
 
-use super::{Catalog, Change, Row, Table, version};
+use super::{Catalog, CatalogChange, Row, Table, version};
 
 pub(super) const START_ROW: &[u8] = b"start";
 pub(super) const END_ROW: &[u8] = b"end";
@@ -44,7 +44,7 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
 pub(super) struct OwnedSlots {
     slots: SlotRange,
     has_unowned_keys: bool,
-    may_drop_unowned: bool,
+    may_drop_unowned_keys: bool,
 }
 
 /// The row update that stores `number` in decimal, or removes the row if `number` is 0.
@@ -59,9 +59,9 @@ pub(super) fn parse_number(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }
 
-fn change_from_numbers<const N: usize>(rows: [(&[u8], u16); N]) -> Change {
-    Change {
-        is_initial: false,
+fn change_from_numbers<const N: usize>(rows: [(&[u8], u16); N]) -> CatalogChange {
+    CatalogChange {
+        only_if_uninitialized: false,
         rows: rows
             .map(|(name, number)| number_row(name, number.into()))
             .into(),
@@ -91,15 +91,15 @@ impl Catalog {
 
     /// Whether replicas may delete the keys of other groups, each at its own pace.
     #[inline]
-    pub fn may_drop_unowned(&self) -> bool {
+    pub fn may_drop_unowned_keys(&self) -> bool {
         self.partition
-            .is_some_and(|partition| partition.may_drop_unowned)
+            .is_some_and(|partition| partition.may_drop_unowned_keys)
     }
 
     /// The slots covered by the digests that replicas compare to detect divergence. Other groups' slots are excluded
     /// while replicas delete those keys at different speeds.
     pub fn digest_slots(&self) -> SlotRange {
-        match self.may_drop_unowned() {
+        match self.may_drop_unowned_keys() {
             true => self.slots(),
             false => SlotRange::ALL,
         }
@@ -107,26 +107,26 @@ impl Catalog {
 
     /// Whether a locally stored key belongs to a slot that has moved to another group.
     #[inline]
-    pub fn is_unowned(&self, key: &[u8]) -> bool {
+    pub fn is_unowned_key(&self, key: &[u8]) -> bool {
         self.has_unowned_keys() && !self.slots().contains(slot_of(key))
     }
 
     /// The id of the group that last split off from this one. `None` once this group has deleted the keys that moved.
-    pub fn split_off_group(&self) -> Option<u16> {
-        (self.partition_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.slots().end)
+    pub fn last_child_group(&self) -> Option<u16> {
+        (self.partition_row_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.slots().end)
     }
 
     /// The number of groups into which cluster bootstrap must still divide this group; 1 once the bootstrap is
     /// complete.
-    pub fn planned_groups(&self) -> usize {
-        self.partition_value(PLANNED_GROUPS_ROW).max(1) as usize
+    pub fn planned_group_count(&self) -> usize {
+        self.partition_row_value(PLANNED_GROUPS_ROW).max(1) as usize
     }
 
     /// The catalog change by which this group gives up all slots from `start` upwards, for a new group. `None` unless
     /// both the old and the new group would have slots.
-    pub fn release_change(&self, start: u16) -> Option<Change> {
+    pub fn change_to_release_slots(&self, start: u16) -> Option<CatalogChange> {
         let slots = self.slots();
-        let planned = self.planned_groups() as u16 - 1;
+        let planned = self.planned_group_count() as u16 - 1;
         (slots.start < start && start < slots.end).then(|| {
             change_from_numbers([
                 (END_ROW, start),
@@ -139,9 +139,9 @@ impl Catalog {
 
     /// The change that turns this catalog into that of the new group whose first slot is `start`. The new group serves
     /// the slots that its parent gave up for it, if any.
-    pub fn acquire_change(&self, start: u16) -> Change {
-        let end = match self.split_off_group() == Some(start) {
-            true => self.partition_value(RELEASED_END_SLOT_ROW) as u16,
+    pub fn change_to_acquire_slots(&self, start: u16) -> CatalogChange {
+        let end = match self.last_child_group() == Some(start) {
+            true => self.partition_row_value(RELEASED_END_SLOT_ROW) as u16,
             false => start,
         };
         change_from_numbers([
@@ -153,7 +153,7 @@ impl Catalog {
     }
 
     /// The numeric value of a row in [`Table::Partition`]; 0 if it is absent.
-    pub(super) fn partition_value(&self, name: &[u8]) -> u64 {
+    pub(super) fn partition_row_value(&self, name: &[u8]) -> u64 {
         let value = self.row(Table::Partition, name);
         value.and_then(parse_number).unwrap_or(0)
     }
@@ -161,8 +161,8 @@ impl Catalog {
     pub(super) fn read_partition(&self) -> Result<Option<OwnedSlots>, String> {
         let mut rows = self.rows_of(Table::Partition);
         let (start, end) = (
-            self.partition_value(START_ROW),
-            self.partition_value(END_ROW),
+            self.partition_row_value(START_ROW),
+            self.partition_row_value(END_ROW),
         );
         if rows.any(|(_, value)| parse_number(value).is_none())
             || start > end
@@ -176,25 +176,25 @@ impl Catalog {
                 start: start as u16,
                 end: end as u16,
             },
-            has_unowned_keys: self.partition_value(UNOWNED_KEYS_ROW) > 0,
-            may_drop_unowned: self.partition_value(UNOWNED_KEYS_ROW) > 1,
+            has_unowned_keys: self.partition_row_value(UNOWNED_KEYS_ROW) > 0,
+            may_drop_unowned_keys: self.partition_row_value(UNOWNED_KEYS_ROW) > 1,
         }))
     }
 }
 
-impl Change {
+impl CatalogChange {
     /// Records that the bootstrap must divide a new cluster into `groups` groups.
-    pub fn plan_groups(groups: u16) -> Change {
+    pub fn plan_groups(groups: u16) -> CatalogChange {
         change_from_numbers([(END_ROW, SlotRange::ALL.end), (PLANNED_GROUPS_ROW, groups)])
     }
 
     /// Lets the replicas drop the keys of other groups.
-    pub fn allow_dropping_unowned() -> Change {
+    pub fn allow_dropping_unowned_keys() -> CatalogChange {
         change_from_numbers([(UNOWNED_KEYS_ROW, 2)])
     }
 
     /// Records that the keys of other groups have been dropped.
-    pub fn mark_unowned_dropped() -> Change {
+    pub fn mark_unowned_keys_dropped() -> CatalogChange {
         change_from_numbers([(RELEASED_END_SLOT_ROW, 0), (UNOWNED_KEYS_ROW, 0)])
     }
 }
@@ -203,7 +203,7 @@ impl Change {
 mod tests {
     use super::*;
 
-    fn apply_and_check_round_trip(catalog: &Catalog, change: Change) -> Catalog {
+    fn apply_and_check_round_trip(catalog: &Catalog, change: CatalogChange) -> Catalog {
         let mut next = catalog.clone();
         next.apply_change(change).unwrap();
         assert_eq!(Catalog::from_bytes(next.as_bytes()).unwrap(), next);
@@ -214,21 +214,25 @@ mod tests {
     fn a_split_divides_the_slots_between_parent_and_child() {
         let unsplit = Catalog::default();
         assert!(!unsplit.is_partitioned());
-        let parent = apply_and_check_round_trip(&unsplit, unsplit.release_change(5000).unwrap());
-        let child = apply_and_check_round_trip(&parent, parent.acquire_change(5000));
+        let parent =
+            apply_and_check_round_trip(&unsplit, unsplit.change_to_release_slots(5000).unwrap());
+        let child = apply_and_check_round_trip(&parent, parent.change_to_acquire_slots(5000));
         assert_eq!(parent.slots().to_string(), "0-4999");
         assert_eq!(child.slots().to_string(), "5000-16383");
         assert_eq!(
-            (parent.split_off_group(), child.split_off_group()),
+            (parent.last_child_group(), child.last_child_group()),
             (Some(5000), None)
         );
-        assert!(parent.is_unowned(b"foo") && !child.is_unowned(b"foo"));
-        assert!(!apply_and_check_round_trip(&parent, Change::mark_unowned_dropped()).has_unowned_keys());
+        assert!(parent.is_unowned_key(b"foo") && !child.is_unowned_key(b"foo"));
+        assert!(
+            !apply_and_check_round_trip(&parent, CatalogChange::mark_unowned_keys_dropped())
+                .has_unowned_keys()
+        );
         for start in [0, 4999, 5000, 16384] {
-            assert!(child.release_change(start).is_none(), "{start}");
+            assert!(child.change_to_release_slots(start).is_none(), "{start}");
         }
         assert_eq!(
-            apply_and_check_round_trip(&parent, parent.acquire_change(6000))
+            apply_and_check_round_trip(&parent, parent.change_to_acquire_slots(6000))
                 .slots()
                 .count(),
             0
@@ -237,12 +241,12 @@ mod tests {
 
     #[test]
     fn each_bootstrap_split_decrements_the_planned_groups() {
-        let three = apply_and_check_round_trip(&Catalog::default(), Change::plan_groups(3));
+        let three = apply_and_check_round_trip(&Catalog::default(), CatalogChange::plan_groups(3));
         assert!(three.is_partitioned() && three.slots() == SlotRange::ALL);
-        let two = apply_and_check_round_trip(&three, three.release_change(10922).unwrap());
-        let one = apply_and_check_round_trip(&two, two.release_change(5461).unwrap());
-        let child = apply_and_check_round_trip(&two, two.acquire_change(10922));
-        let planned = [three, two, one, child].map(|one| one.planned_groups());
+        let two = apply_and_check_round_trip(&three, three.change_to_release_slots(10922).unwrap());
+        let one = apply_and_check_round_trip(&two, two.change_to_release_slots(5461).unwrap());
+        let child = apply_and_check_round_trip(&two, two.change_to_acquire_slots(10922));
+        let planned = [three, two, one, child].map(|one| one.planned_group_count());
         assert_eq!(planned, [3, 2, 1, 1]);
     }
 }

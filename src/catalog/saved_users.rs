@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | format version, currently 1 |
 //! | 8 | a log index; at that index and later, the replicated ACL users are these users or newer ones |
-//! | varies | one row per user, encoded as a catalog [`Change`] |
+//! | varies | one row per user, encoded as a catalog [`CatalogChange`] |
 //! | 4 | CRC-32 of all preceding bytes |
 //!
 //! Numbers are little-endian. The Raft log and checkpoints hold the same information, so a node can start without the
@@ -17,7 +17,7 @@ use std::path::Path;
 use crate::storage::log::directory;
 
 use super::directory::stored_version;
-use super::{Catalog, Change, Row, Table, version};
+use super::{Catalog, CatalogChange, Row, Table, version};
 
 const FILE_NAME: &str = "users";
 const FORMAT_VERSION: u8 = 1;
@@ -32,8 +32,8 @@ impl SavedUsers {
     /// Extracts the users of `catalog` at log index `log_index`. O(users).
     pub fn from_catalog(catalog: &Catalog, log_index: u64) -> SavedUsers {
         let row = |(name, value): (&[u8], &[u8])| Row::put(Table::Users, name, value.to_vec());
-        let change = Change {
-            is_initial: false,
+        let change = CatalogChange {
+            only_if_uninitialized: false,
             rows: catalog.rows_of(Table::Users).map(row).collect(),
         };
         let encoded_rows = change.to_bytes();
@@ -120,7 +120,7 @@ mod tests {
     use crate::data::acl::User;
 
     fn sample_catalog_and_users() -> (Catalog, SavedUsers) {
-        let (mut catalog, mut change) = (Catalog::default(), Change::default());
+        let (mut catalog, mut change) = (Catalog::default(), CatalogChange::default());
         change.put_user(&User::new(b"alice", 3, false));
         catalog.apply_change(change).unwrap();
         let saved = SavedUsers::from_catalog(&catalog, 7);

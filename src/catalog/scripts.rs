@@ -9,9 +9,9 @@
 //! Scripts added by `SCRIPT LOAD` stay until `SCRIPT FLUSH`. Scripts cached by `EVAL` are evicted oldest first, since a
 //! client that embeds arguments in its scripts creates a new script with each `EVAL`.
 
-use crate::base::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
+use crate::base::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, LOADED_SCRIPTS_BYTES_MAX};
 
-use super::{Catalog, Change, Row, Table};
+use super::{Catalog, CatalogChange, Row, Table};
 
 const HEADER_BYTES: usize = 9;
 
@@ -19,7 +19,7 @@ const HEADER_BYTES: usize = 9;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script<'c> {
     /// Added by `SCRIPT LOAD`, so never evicted.
-    pub is_loaded: bool,
+    pub is_from_script_load: bool,
     sequence_number: u64,
     pub body: &'c [u8],
 }
@@ -27,18 +27,18 @@ pub struct Script<'c> {
 impl<'c> Script<'c> {
     pub(super) fn decode(value: &'c [u8]) -> Option<Script<'c>> {
         let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
-        let (is_loaded @ 0..=1, number) = (header[0], &header[1..]) else {
+        let (is_from_script_load @ 0..=1, number) = (header[0], &header[1..]) else {
             return None;
         };
         Some(Script {
-            is_loaded: is_loaded == 1,
+            is_from_script_load: is_from_script_load == 1,
             sequence_number: u64::from_le_bytes(number.try_into().ok()?),
             body,
         })
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut value = vec![self.is_loaded.into()];
+        let mut value = vec![self.is_from_script_load.into()];
         value.extend_from_slice(&self.sequence_number.to_le_bytes());
         value.extend_from_slice(self.body);
         value
@@ -58,11 +58,16 @@ impl Catalog {
         (count, rows.map(|(_, value)| value.len()).sum())
     }
 
-    /// The catalog change that stores a script, for `SCRIPT LOAD` if `is_loaded` and otherwise for `EVAL`. `None` if it
-    /// is already stored or exceeds the size limit. O(n).
-    pub fn store_script_change(&self, sha: &[u8], body: &[u8], is_loaded: bool) -> Option<Change> {
+    /// The catalog change that stores a script, for `SCRIPT LOAD` if `is_from_script_load` and otherwise for `EVAL`.
+    /// `None` if it is already stored or exceeds the size limit. O(n).
+    pub fn change_to_store_script(
+        &self,
+        sha: &[u8],
+        body: &[u8],
+        is_from_script_load: bool,
+    ) -> Option<CatalogChange> {
         let known = self.script(sha);
-        if known.is_some_and(|known| known.is_loaded || !is_loaded) {
+        if known.is_some_and(|known| known.is_from_script_load || !is_from_script_load) {
             return None;
         }
         let rows = self.rows_of(Table::Scripts);
@@ -71,16 +76,17 @@ impl Catalog {
             .collect();
         let numbers = all.iter().map(|(_, script)| script.sequence_number);
         let script = Script {
-            is_loaded,
+            is_from_script_load,
             sequence_number: numbers.max().unwrap_or(0) + 1,
             body,
         };
-        let mut change = Change::default();
-        let (mut cached, loaded): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|(_, script)| !script.is_loaded);
-        if is_loaded {
+        let mut change = CatalogChange::default();
+        let (mut cached, loaded): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|(_, script)| !script.is_from_script_load);
+        if is_from_script_load {
             let bytes: usize = loaded.iter().map(|(_, script)| script.body.len()).sum();
-            if bytes + body.len() > SCRIPTS_BYTES_MAX {
+            if bytes + body.len() > LOADED_SCRIPTS_BYTES_MAX {
                 return None;
             }
         } else {
@@ -108,10 +114,10 @@ impl Catalog {
     }
 
     /// The catalog change that removes all scripts.
-    pub fn flush_scripts_change(&self) -> Change {
+    pub fn change_to_flush_scripts(&self) -> CatalogChange {
         let rows = self.rows_of(Table::Scripts);
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: rows
                 .map(|(sha, _)| Row::remove(Table::Scripts, sha))
                 .chain(self.script_flush_row())
@@ -124,8 +130,9 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    fn store(catalog: &mut Catalog, sha: &str, body: &str, is_loaded: bool) -> bool {
-        let change = catalog.store_script_change(sha.as_bytes(), body.as_bytes(), is_loaded);
+    fn store(catalog: &mut Catalog, sha: &str, body: &str, is_from_script_load: bool) -> bool {
+        let change =
+            catalog.change_to_store_script(sha.as_bytes(), body.as_bytes(), is_from_script_load);
         change.is_some_and(|change| catalog.apply_change(change).is_ok())
     }
 
@@ -153,7 +160,7 @@ mod tests {
         assert!(store(&mut large, "large", &body, false));
         assert_eq!(large.script_stats().0, 3);
         assert!(!store(&mut large, "larger", &format!("{body}x"), false));
-        let flushed = catalog.flush_scripts_change();
+        let flushed = catalog.change_to_flush_scripts();
         catalog.apply_change(flushed).unwrap();
         assert_eq!(catalog.script_stats(), (0, 0));
     }

@@ -113,12 +113,18 @@ const SETTINGS: &[Setting] = &[
                 .join(" ")
         },
     },
-    numeric_setting!("hash-max-listpack-entries", encodings.hash_fields),
-    numeric_setting!("hash-max-listpack-value", encodings.hash_bytes),
-    numeric_setting!("hll-sparse-max-bytes", encodings.hll_sparse_bytes),
+    numeric_setting!(
+        "hash-max-listpack-entries",
+        encodings.hash_listpack_entries_max
+    ),
+    numeric_setting!(
+        "hash-max-listpack-value",
+        encodings.hash_listpack_value_len_max
+    ),
+    numeric_setting!("hll-sparse-max-bytes", encodings.hll_sparse_bytes_max),
     numeric_setting!("lfu-decay-time", eviction.lfu_decay_minutes),
     numeric_setting!("lfu-log-factor", eviction.lfu_log_factor),
-    numeric_setting!("list-max-listpack-size", encodings.list_size),
+    numeric_setting!("list-max-listpack-size", encodings.list_listpack_size_max),
     Setting {
         name: "maxmemory-policy",
         parse: |settings, text| settings.eviction.set_policy(text),
@@ -153,15 +159,33 @@ const SETTINGS: &[Setting] = &[
             found.map_or_else(String::new, |one| one.0.to_string())
         },
     },
-    numeric_setting!("set-max-intset-entries", encodings.intset_entries),
-    numeric_setting!("set-max-listpack-entries", encodings.set_members),
-    numeric_setting!("set-max-listpack-value", encodings.set_bytes),
-    numeric_setting!("stream-idmp-duration", encodings.stream_window.duration_s),
-    numeric_setting!("stream-idmp-maxsize", encodings.stream_window.messages_max),
-    numeric_setting!("stream-node-max-bytes", encodings.stream_bytes),
-    numeric_setting!("stream-node-max-entries", encodings.stream_entries),
-    numeric_setting!("zset-max-listpack-entries", encodings.zset_members),
-    numeric_setting!("zset-max-listpack-value", encodings.zset_bytes),
+    numeric_setting!("set-max-intset-entries", encodings.intset_entries_max),
+    numeric_setting!(
+        "set-max-listpack-entries",
+        encodings.set_listpack_entries_max
+    ),
+    numeric_setting!(
+        "set-max-listpack-value",
+        encodings.set_listpack_value_len_max
+    ),
+    numeric_setting!(
+        "stream-idmp-duration",
+        encodings.stream_idempotency_window.duration_s
+    ),
+    numeric_setting!(
+        "stream-idmp-maxsize",
+        encodings.stream_idempotency_window.messages_max
+    ),
+    numeric_setting!("stream-node-max-bytes", encodings.stream_node_bytes_max),
+    numeric_setting!("stream-node-max-entries", encodings.stream_node_entries_max),
+    numeric_setting!(
+        "zset-max-listpack-entries",
+        encodings.zset_listpack_entries_max
+    ),
+    numeric_setting!(
+        "zset-max-listpack-value",
+        encodings.zset_listpack_value_len_max
+    ),
 ];
 
 /// Settings added in cluster version 2. An older node would stop if it found one of them in the catalog.

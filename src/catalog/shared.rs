@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::owned_slots::{self, REVISION_ROW, SCRIPT_FLUSH_REVISION_ROW};
-use super::{Catalog, Change, Row, Script, Table};
+use super::{Catalog, CatalogChange, Row, Script, Table};
 
 /// After a forced recovery, the revision jumps to the next multiple of this.
 const RECOVERY_REVISION_INTERVAL: u64 = 1_000_000_000;
@@ -24,29 +24,30 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
         Table::Settings | Table::Users | Table::Libraries => true,
         Table::Scripts => value
             .and_then(Script::decode)
-            .is_some_and(|script| script.is_loaded),
+            .is_some_and(|script| script.is_from_script_load),
         Table::Partition => name == SCRIPT_FLUSH_REVISION_ROW,
         Table::Cluster | Table::Memory | Table::Source => false,
     }
 }
 
-impl Change {
+impl CatalogChange {
     /// Whether the change touches a shared row.
     pub fn is_shared(&self) -> bool {
         let mut rows = self.rows.iter();
-        !self.is_initial && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
+        !self.only_if_uninitialized
+            && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
     }
 
     /// A change that sets the revision to the next multiple of `RECOVERY_REVISION_INTERVAL` above `revision`.
-    pub fn jump_revision_past(revision: u64) -> Change {
+    pub fn jump_revision_past(revision: u64) -> CatalogChange {
         let next = (revision / RECOVERY_REVISION_INTERVAL + 1) * RECOVERY_REVISION_INTERVAL;
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: vec![owned_slots::number_row(REVISION_ROW, next)],
         }
     }
 
-    /// The revision that this change sets, or 0 if it sets none. Meant for the result of [`Catalog::difference`].
+    /// The revision that this change sets, or 0 if it sets none. Meant for the result of [`Catalog::diff_shared_rows`].
     pub fn revision(&self) -> u64 {
         let row = self
             .partition_row(REVISION_ROW)
@@ -63,11 +64,11 @@ impl Change {
 impl Catalog {
     /// The version number of the shared rows. It rises with each change to them once the cluster has several groups.
     pub fn revision(&self) -> u64 {
-        self.partition_value(REVISION_ROW)
+        self.partition_row_value(REVISION_ROW)
     }
 
     /// If this is the first group and `change` touches a shared row, makes `change` also increment the revision.
-    pub(super) fn bump_revision(&self, change: &mut Change) {
+    pub(super) fn bump_revision(&self, change: &mut CatalogChange) {
         if self.is_partitioned()
             && self.slots().start == 0
             && change.is_shared()
@@ -86,22 +87,22 @@ impl Catalog {
     }
 
     /// The shared rows, each with a hash in place of its value. O(bytes of the catalog).
-    pub fn shared_row_hashes(&self) -> Change {
+    pub fn shared_row_hashes(&self) -> CatalogChange {
         let row = |(table, name, value)| Row::put(table, name, hash_row_value(value));
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: self.shared_rows().map(row).collect(),
         }
     }
 
     /// The change that makes another catalog's shared rows equal to this one's. `remote_hashes` holds that catalog's
     /// row hashes.
-    pub fn difference(&self, remote_hashes: &Change) -> Change {
+    pub fn diff_shared_rows(&self, remote_hashes: &CatalogChange) -> CatalogChange {
         let rows = remote_hashes.rows.iter();
         let mut remote_rows: BTreeMap<(Table, &[u8]), Option<&[u8]>> = rows
             .map(|row| ((row.table, &row.name[..]), row.value.as_deref()))
             .collect();
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         for (table, name, value) in self.shared_rows() {
             if remote_rows.remove(&(table, name)).flatten() != Some(&hash_row_value(value)) {
                 change.rows.push(Row::put(table, name, value.to_vec()));
@@ -119,11 +120,15 @@ impl Catalog {
 
     /// The change that applies a `difference` computed for revision `base`. `None` if this catalog is no longer at
     /// `base`, or the difference does not lead to a newer revision.
-    pub fn mirror_change(&self, base: u64, difference: Change) -> Option<Change> {
+    pub fn change_to_mirror_shared_rows(
+        &self,
+        base: u64,
+        difference: CatalogChange,
+    ) -> Option<CatalogChange> {
         if base != self.revision() || difference.revision() <= base {
             return None;
         }
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         if difference
             .partition_row(SCRIPT_FLUSH_REVISION_ROW)
             .is_some()
@@ -140,21 +145,21 @@ impl Catalog {
     }
 
     /// All shared rows and the revision, as a change that can be sent to another group.
-    pub fn shared_copy(&self) -> Change {
-        self.difference(&Change::default())
+    pub fn copy_shared_rows(&self) -> CatalogChange {
+        self.diff_shared_rows(&CatalogChange::default())
     }
 
-    /// The change that replaces the shared rows with another group's [copy](Catalog::shared_copy). `None` if the copy
-    /// is older.
-    pub fn adopt_change(&self, copy: Change) -> Option<Change> {
+    /// The change that replaces the shared rows with another group's [copy](Catalog::copy_shared_rows). `None` if the
+    /// copy is older.
+    pub fn change_to_adopt_shared_rows(&self, copy: CatalogChange) -> Option<CatalogChange> {
         let local = self.shared_rows();
         let mut rows: Vec<Row> = local
             .map(|(table, name, _)| Row::remove(table, name))
             .collect();
         (copy.revision() >= self.revision()).then(|| {
             rows.extend(copy.rows);
-            Change {
-                is_initial: false,
+            CatalogChange {
+                only_if_uninitialized: false,
                 rows,
             }
         })
@@ -179,18 +184,23 @@ fn hash_row_value(value: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn store_script(catalog: &mut Catalog, sha: &str, is_loaded: bool) {
-        let change = catalog.store_script_change(sha.as_bytes(), b"return 1", is_loaded);
+    fn store_script(catalog: &mut Catalog, sha: &str, is_from_script_load: bool) {
+        let change =
+            catalog.change_to_store_script(sha.as_bytes(), b"return 1", is_from_script_load);
         catalog.apply_change(change.unwrap()).unwrap();
     }
 
     fn mirror_and_check(first: &Catalog, other: &mut Catalog) {
-        let difference = first.difference(&other.shared_row_hashes());
-        let change = other.mirror_change(other.revision(), difference.clone());
+        let difference = first.diff_shared_rows(&other.shared_row_hashes());
+        let change = other.change_to_mirror_shared_rows(other.revision(), difference.clone());
         other.apply_change(change.unwrap()).unwrap();
         assert_eq!(other.shared_row_hashes(), first.shared_row_hashes());
         assert_eq!(other.revision(), first.revision());
-        assert!(other.mirror_change(other.revision(), difference).is_none());
+        assert!(
+            other
+                .change_to_mirror_shared_rows(other.revision(), difference)
+                .is_none()
+        );
     }
 
     #[test]
@@ -198,26 +208,36 @@ mod tests {
         let mut first = Catalog::default();
         store_script(&mut first, "old", true);
         first
-            .apply_change(first.release_change(100).unwrap())
+            .apply_change(first.change_to_release_slots(100).unwrap())
             .unwrap();
         let mut other = first.clone();
-        other.apply_change(other.acquire_change(100)).unwrap();
+        other
+            .apply_change(other.change_to_acquire_slots(100))
+            .unwrap();
         store_script(&mut first, "cached here", false);
         store_script(&mut other, "cached there", false);
         assert_eq!((first.revision(), other.revision()), (0, 0));
 
         store_script(&mut first, "new", true);
         let setting = [("maxmemory-samples".to_string(), "9".to_string())];
-        first.apply_change(Change::from_settings(&setting)).unwrap();
-        assert_eq!(first.difference(&other.shared_row_hashes()).rows.len(), 3);
+        first
+            .apply_change(CatalogChange::from_settings(&setting))
+            .unwrap();
+        assert_eq!(
+            first
+                .diff_shared_rows(&other.shared_row_hashes())
+                .rows
+                .len(),
+            3
+        );
         mirror_and_check(&first, &mut other);
         assert_eq!((other.script_stats().0, other.eviction().samples), (3, 9));
         assert_eq!(other.slots().start, 100);
 
-        first.apply_change(first.flush_scripts_change()).unwrap();
+        first.apply_change(first.change_to_flush_scripts()).unwrap();
         store_script(&mut first, "newer", true);
-        let stale = first.difference(&other.shared_row_hashes());
-        assert!(other.mirror_change(0, stale).is_none());
+        let stale = first.diff_shared_rows(&other.shared_row_hashes());
+        assert!(other.change_to_mirror_shared_rows(0, stale).is_none());
         mirror_and_check(&first, &mut other);
         assert_eq!(other.script_stats().0, 1);
     }
@@ -226,26 +246,36 @@ mod tests {
     fn a_rolled_back_first_group_converges_by_adopting_newer_rows_or_raising_its_revision() {
         let mut first = Catalog::default();
         first
-            .apply_change(first.release_change(100).unwrap())
+            .apply_change(first.change_to_release_slots(100).unwrap())
             .unwrap();
         let mut other = first.clone();
-        other.apply_change(other.acquire_change(100)).unwrap();
+        other
+            .apply_change(other.change_to_acquire_slots(100))
+            .unwrap();
         store_script(&mut first, "flushed", true);
         let mut recovered = first.clone();
-        first.apply_change(first.flush_scripts_change()).unwrap();
+        first.apply_change(first.change_to_flush_scripts()).unwrap();
         store_script(&mut first, "kept", true);
         mirror_and_check(&first, &mut other);
-        assert!(other.adopt_change(recovered.shared_copy()).is_none());
+        assert!(
+            other
+                .change_to_adopt_shared_rows(recovered.copy_shared_rows())
+                .is_none()
+        );
 
         let mut without_copy = recovered.clone();
         recovered
-            .apply_change(recovered.adopt_change(other.shared_copy()).unwrap())
+            .apply_change(
+                recovered
+                    .change_to_adopt_shared_rows(other.copy_shared_rows())
+                    .unwrap(),
+            )
             .unwrap();
         assert_eq!(recovered.shared_digest(), other.shared_digest());
         assert_eq!(recovered.revision(), other.revision());
         assert_ne!(without_copy.shared_digest(), other.shared_digest());
         without_copy
-            .apply_change(Change::jump_revision_past(without_copy.revision()))
+            .apply_change(CatalogChange::jump_revision_past(without_copy.revision()))
             .unwrap();
         mirror_and_check(&without_copy, &mut other);
     }

@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use super::{Catalog, Change, DroppedWrites, Row, Table};
+use super::{Catalog, CatalogChange, DroppedWrites, Row, Table};
 
 const ADDRESS_ROW: &[u8] = b"place";
 const POSITION_ROW: &[u8] = b"at";
@@ -174,16 +174,22 @@ impl Catalog {
 
 /// Whether `name` is one of the rows that this build knows.
 pub(super) fn is_known_row(name: &[u8]) -> bool {
-    [ADDRESS_ROW, POSITION_ROW, UNCONFIRMED_SOURCE_ROW, DROPPED_WRITES_ROW].contains(&name)
+    [
+        ADDRESS_ROW,
+        POSITION_ROW,
+        UNCONFIRMED_SOURCE_ROW,
+        DROPPED_WRITES_ROW,
+    ]
+    .contains(&name)
 }
 
-impl Change {
+impl CatalogChange {
     /// Starts replicating from a server.
-    pub fn set_source(host: &str, port: u16, session_id: u64) -> Change {
+    pub fn set_source(host: &str, port: u16, session_id: u64) -> CatalogChange {
         let address = format!("{host} {port} {session_id}").into_bytes();
         let position = SourcePosition::initial().to_string().into_bytes();
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: vec![
                 Row::put(Table::Source, ADDRESS_ROW, address),
                 Row::put(Table::Source, POSITION_ROW, position),
@@ -194,26 +200,27 @@ impl Change {
     }
 
     /// Records the replication position.
-    pub fn set_source_position(reached: &SourcePosition) -> Change {
+    pub fn set_source_position(reached: &SourcePosition) -> CatalogChange {
         let position = reached.to_string().into_bytes();
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: vec![Row::put(Table::Source, POSITION_ROW, position)],
         }
     }
 
     /// Adds the row that counts the source's writes that could not be applied. Needs cluster version 2.
-    pub fn with_dropped_writes(mut self, dropped: &DroppedWrites) -> Change {
+    pub fn with_dropped_writes(mut self, dropped: &DroppedWrites) -> CatalogChange {
         let row = dropped.to_string().into_bytes();
-        self.rows.push(Row::put(Table::Source, DROPPED_WRITES_ROW, row));
+        self.rows
+            .push(Row::put(Table::Source, DROPPED_WRITES_ROW, row));
         self
     }
 
     /// Records a `REPLICAOF` that would delete keys, and which the client must therefore repeat as confirmation.
-    pub fn set_unconfirmed_source(host: &str, port: u16, now_ms: u64) -> Change {
+    pub fn set_unconfirmed_source(host: &str, port: u16, now_ms: u64) -> CatalogChange {
         let request = format!("{host} {port} {now_ms}").into_bytes();
-        Change {
-            is_initial: false,
+        CatalogChange {
+            only_if_uninitialized: false,
             rows: vec![Row::put(Table::Source, UNCONFIRMED_SOURCE_ROW, request)],
         }
     }

@@ -1,11 +1,11 @@
 use super::*;
 
-fn settings_change(pairs: &[(&str, &str)]) -> Change {
+fn settings_change(pairs: &[(&str, &str)]) -> CatalogChange {
     let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-    Change::from_settings(&pairs.iter().map(to_owned).collect::<Vec<_>>())
+    CatalogChange::from_settings(&pairs.iter().map(to_owned).collect::<Vec<_>>())
 }
 
-fn apply(catalog: &mut Catalog, change: &Change) -> Result<(), String> {
+fn apply(catalog: &mut Catalog, change: &CatalogChange) -> Result<(), String> {
     catalog.apply(&change.to_bytes())
 }
 
@@ -22,18 +22,24 @@ fn a_settings_change_takes_effect_and_survives_serialization() {
     apply(&mut catalog, &change).unwrap();
     assert!(catalog.is_initialized());
     let encodings = catalog.encodings();
-    assert_eq!((encodings.hash_fields, encodings.list_size), (4, -5));
+    assert_eq!(
+        (
+            encodings.hash_listpack_entries_max,
+            encodings.list_listpack_size_max
+        ),
+        (4, -5)
+    );
     let values: Vec<_> = catalog.settings().collect();
     assert!(values.contains(&("hash-max-listpack-entries", "4".to_string())));
     assert_eq!(Catalog::from_bytes(catalog.as_bytes()).unwrap(), catalog);
     assert_ne!(catalog.digest(), fresh.digest());
     // A leader that has not applied the entire log may try to initialize the catalog again. That change is ignored.
-    let late = Change {
-        is_initial: true,
+    let late = CatalogChange {
+        only_if_uninitialized: true,
         ..settings_change(&[("hash-max-listpack-entries", "9")])
     };
     apply(&mut catalog, &late).unwrap();
-    assert_eq!(catalog.encodings().hash_fields, 4);
+    assert_eq!(catalog.encodings().hash_listpack_entries_max, 4);
     // Removing a row restores the default.
     let mut reset = change.clone();
     reset.rows.iter_mut().for_each(|row| row.value = None);
@@ -45,9 +51,12 @@ fn a_settings_change_takes_effect_and_survives_serialization() {
 fn an_unsupported_cluster_version_is_rejected_with_upgrade_advice() {
     let mut catalog = Catalog::default();
     let newest = version::supported();
-    apply(&mut catalog, &Change::default().with_version(newest)).unwrap();
+    apply(&mut catalog, &CatalogChange::default().with_version(newest)).unwrap();
     let before = catalog.clone();
-    let result = apply(&mut catalog, &Change::default().with_version(newest + 1));
+    let result = apply(
+        &mut catalog,
+        &CatalogChange::default().with_version(newest + 1),
+    );
     assert!(result.unwrap_err().contains(version::ADVICE));
     assert_eq!(catalog, before);
     assert_eq!(catalog.version(), newest);
@@ -76,11 +85,14 @@ fn an_unknown_or_malformed_change_is_rejected_without_effect() {
         assert!(error.contains(version::ADVICE), "{error}");
     }
     for cut in (0..bytes.len()).filter(|cut| *cut != 2) {
-        assert!(catalog.apply(&bytes[..cut]).is_err(), "truncated to {cut} bytes");
+        assert!(
+            catalog.apply(&bytes[..cut]).is_err(),
+            "truncated to {cut} bytes"
+        );
     }
     assert_eq!(catalog, Catalog::default());
     catalog.apply(&bytes).unwrap();
-    assert_eq!(catalog.encodings().intset_entries, 7);
+    assert_eq!(catalog.encodings().intset_entries_max, 7);
 }
 
 #[test]
@@ -103,7 +115,7 @@ fn a_data_directory_of_a_newer_cluster_version_is_rejected() {
 #[test]
 fn script_memory_is_capped_by_the_lowest_node_limit_from_version_3_unless_configured() {
     let default = crate::base::limits::SCRIPT_MEMORY_BYTES_DEFAULT;
-    let after = |catalog: &mut Catalog, change: Change| {
+    let after = |catalog: &mut Catalog, change: CatalogChange| {
         apply(catalog, &change).unwrap();
         let bytes = catalog.script_limits().memory_bytes;
         let loaded = Catalog::from_bytes(catalog.as_bytes()).unwrap();
@@ -111,13 +123,16 @@ fn script_memory_is_capped_by_the_lowest_node_limit_from_version_3_unless_config
         bytes
     };
     let report = |node, bytes| {
-        let mut change = Change::default();
-        change.limit_script_memory(node, bytes);
+        let mut change = CatalogChange::default();
+        change.set_node_script_memory_limit(node, bytes);
         change
     };
     let catalog = &mut Catalog::default();
     assert_eq!(after(catalog, report(1, 500).with_version(2)), default);
-    assert_eq!(after(catalog, Change::default().with_version(3)), 500);
+    assert_eq!(
+        after(catalog, CatalogChange::default().with_version(3)),
+        500
+    );
     assert_eq!(after(catalog, report(2, 300)), 300);
     assert_eq!(after(catalog, report(2, 0)), 500);
     assert_eq!(catalog.memory_limits().count(), 0);

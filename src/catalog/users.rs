@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::data::acl::{RuleOptions, User, Users};
 
-use super::{Catalog, Change, Row, Table};
+use super::{Catalog, CatalogChange, Row, Table};
 
 impl Catalog {
     /// Returns the users, parsed with `options`, which must be the same every time. O(users) after a user has changed,
@@ -19,7 +19,7 @@ impl Catalog {
     }
 }
 
-impl Change {
+impl CatalogChange {
     /// Adds or replaces a user.
     pub fn put_user(&mut self, user: &User) {
         let row = Row::put(Table::Users, user.name(), user.row());
@@ -35,12 +35,12 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::acl::{CommandSet, DEFAULT, RuleTarget};
+    use crate::data::acl::{CommandSet, DEFAULT_USER_NAME, RuleTarget};
 
     const OPTIONS: RuleOptions = RuleOptions {
-        names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
+        name_resolver: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
         all_channels: false,
-        keeps_unknown: true,
+        keeps_unknown_names: true,
     };
 
     #[test]
@@ -49,7 +49,7 @@ mod tests {
         assert!(catalog.users(&OPTIONS).default_user().is_open());
         let mut user = User::new(b"alice", 3, false);
         user.apply(b">s3cret", &OPTIONS).unwrap();
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         change.put_user(&user);
         catalog.apply_change(change).unwrap();
         let users = catalog.users(&OPTIONS).clone();
@@ -64,13 +64,14 @@ mod tests {
                 .created_version(),
             3
         );
-        let settings = Change::from_settings(&[("set-max-intset-entries".into(), "7".into())]);
+        let settings =
+            CatalogChange::from_settings(&[("set-max-intset-entries".into(), "7".into())]);
         catalog.apply_change(settings).unwrap();
         assert!(Arc::ptr_eq(catalog.users(&OPTIONS), &users));
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         change.remove_user(b"alice");
         catalog.apply_change(change).unwrap();
         assert!(catalog.users(&OPTIONS).get(b"alice").is_none());
-        assert!(catalog.users(&OPTIONS).get(DEFAULT).is_some());
+        assert!(catalog.users(&OPTIONS).get(DEFAULT_USER_NAME).is_some());
     }
 }

@@ -9,7 +9,7 @@ pub struct WaitHandle {
     pub shard: usize,
     pub waiter: WaiterId,
     /// One of the awaited keys already exists, so the shard retries the command immediately.
-    pub may_end_now: bool,
+    pub retries_immediately: bool,
 }
 
 /// The progress of a blocking command. Each `u32` is the sequence number of its reply in the client's reply queue.
@@ -48,7 +48,7 @@ impl BlockingState {
     }
 
     /// Whether the last blocking request had this hash and actually blocked.
-    pub fn last_blocked_with_hash(&self, hash: u64) -> bool {
+    pub fn did_same_request_block(&self, hash: u64) -> bool {
         self.last_request == (hash, true)
     }
 
@@ -58,7 +58,7 @@ impl BlockingState {
             return None;
         };
         self.phase = BlockingPhase::Blocked(seq, wait);
-        self.last_request.1 = !wait.may_end_now;
+        self.last_request.1 = !wait.retries_immediately;
         Some(seq)
     }
 
@@ -83,7 +83,9 @@ impl BlockingState {
     /// Clears the state if `replied_seq` is the sequence number of the blocking command's reply.
     #[cold]
     pub fn on_reply(&mut self, replied_seq: u32) {
-        if let BlockingPhase::Submitted(seq) | BlockingPhase::Blocked(seq, _) | BlockingPhase::Cancelling(seq) = self.phase
+        if let BlockingPhase::Submitted(seq)
+        | BlockingPhase::Blocked(seq, _)
+        | BlockingPhase::Cancelling(seq) = self.phase
             && seq == replied_seq
         {
             self.phase = BlockingPhase::None;

@@ -11,20 +11,20 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::config::{Config, Name};
-use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
+use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX};
 use crate::base::metrics::{BackupInfo, Counters};
 use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::data::acl::User;
 use crate::net::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
 use crate::psync;
-use crate::shard::{Caller, DEMOTED};
+use crate::shard::{Caller, DEMOTED_TO_REPLICA_ERROR};
 
 use super::blocking::{BlockingState, WaitHandle};
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
 use super::source_link::SourceLinkStatus;
-use super::splices::Splices;
+use super::splices::ZeroCopyValues;
 use super::view::ClientView;
 
 /// Gives request handling access to the clients that are connected to one core.
@@ -46,7 +46,7 @@ pub trait Clients {
 
     /// The connection with this id, to which the caller will write a push message of the given size. `None` if it
     /// accepts no more messages. A connection over its output buffer limit is closed.
-    fn push_target(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
+    fn client_for_push(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
         self.client(id)
     }
 
@@ -75,9 +75,9 @@ pub struct Client {
     /// Encoded replies to be sent.
     pub out: Vec<u8>,
     /// Large values that are sent zero-copy between the bytes of `out`. Empty unless the transport sets
-    /// `supports_splices`.
-    pub splices: Splices,
-    pub supports_splices: bool,
+    /// `supports_zero_copy`.
+    pub zero_copy_values: ZeroCopyValues,
+    pub supports_zero_copy: bool,
     /// The sequence number of the batch that carried the client's last write, or 0.
     pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
@@ -90,7 +90,7 @@ pub struct Client {
     pub forwarding: ForwardingState,
     /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the
     /// connection closes after that reply.
-    pub is_demoted: bool,
+    pub was_unblocked_by_replicaof: bool,
     /// The core holds state for this client, such as subscriptions, and must be notified when it closes.
     pub needs_cleanup: bool,
     /// The RDB snapshot for `SYNC` or `PSYNC`, which is sent instead of further replies. Unless the client is a
@@ -100,7 +100,7 @@ pub struct Client {
     pub replica: Option<psync::Replica>,
     /// If the next request is a script that may publish: the Pub/Sub subscriber counts that are collected for it, and
     /// appended to the Raft log with it.
-    pub subscriber_counts: Option<Box<PendingCounts>>,
+    pub subscriber_counts: Option<Box<PendingSubscriberCounts>>,
     /// When a subscribe command of this client first had to wait for the log replay at startup, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
     /// Encoded push messages, held back while a transaction executes.
@@ -121,13 +121,13 @@ pub struct Client {
     pub read_window: ReadWindow,
     /// Queries in flight for the versions of keys named in `WATCH`.
     watch_queries_in_flight: u32,
-    /// Bytes of replies that wait for an older reply, or for [`Client::release`].
+    /// Bytes of replies that wait for an older reply, or for [`Client::release_held_reply`].
     held_bytes: usize,
 }
 
 /// Pub/Sub subscriber counts that were requested for a script, so that its `PUBLISH` gets the same reply on every
 /// replica.
-pub struct PendingCounts {
+pub struct PendingSubscriberCounts {
     pub query_id: u64,
     /// The counts in their log encoding, once all responses have arrived.
     pub counts: Option<Vec<u8>>,
@@ -141,7 +141,7 @@ enum ReplySlot {
     Pending,
     /// The reply has not arrived yet, and will be discarded (`CLIENT REPLY`).
     Muted,
-    /// Not sent before [`Client::release`] is called. Holds the reply if it has already arrived.
+    /// Not sent before [`Client::release_held_reply`] is called. Holds the reply if it has already arrived.
     HeldUntilRelease(Option<Box<[u8]>>),
     /// The reply has not arrived yet, and will be stored for the running `EXEC` instead of being sent.
     PendingForExec,
@@ -190,7 +190,7 @@ impl Client {
     /// Like [`Client::reply`], for an owned result. Borrowed bulk strings take a fast path that avoids the drop code of
     /// the other variants.
     #[inline]
-    pub fn reply_with(&mut self, outcome: Outcome<'_>) {
+    pub fn reply_with_outcome(&mut self, outcome: Outcome<'_>) {
         match outcome {
             Ok(Reply::Bulk(Cow::Borrowed(bytes)))
                 if self.reply_slots.is_empty() && self.session.reply_mode == ReplyMode::On =>
@@ -198,10 +198,11 @@ impl Client {
                 encode_bulk(bytes, &mut self.out);
             }
             Ok(Reply::Shared(value))
-                if self.supports_splices && self.session.reply_mode == ReplyMode::On =>
+                if self.supports_zero_copy && self.session.reply_mode == ReplyMode::On =>
             {
                 self.held_bytes += value.len();
-                self.reply_slots.push_back(ReplySlot::ZeroCopy(value.clone()));
+                self.reply_slots
+                    .push_back(ReplySlot::ZeroCopy(value.clone()));
                 self.flush_ready_replies();
             }
             Ok(reply) => self.reply(&reply),
@@ -216,7 +217,7 @@ impl Client {
 
     /// Writes a push message between two replies, regardless of `CLIENT REPLY`. `message` is encoded in RESP2.
     pub fn push(&mut self, message: &[u8]) {
-        let out = match self.session.is_executing() {
+        let out = match self.session.is_exec_in_progress() {
             true => &mut self.deferred_pushes,
             false => &mut self.out,
         };
@@ -237,7 +238,7 @@ impl Client {
         let is_only_wait = self.awaits_replicas && self.reply_slots.len() == 1;
         let waits_for_key = self.blocking.wait().is_some();
         let is_unordered =
-            self.is_idle() || self.session.is_executing() || is_only_wait || waits_for_key;
+            self.is_idle() || self.session.is_exec_in_progress() || is_only_wait || waits_for_key;
         if is_unordered || send_copy_now || self.awaits_replicas || self.blocking.is_in_flight() {
             self.push(message);
         }
@@ -266,15 +267,15 @@ impl Client {
 
     /// Reserves a slot for a reply that comes through the log, and returns its sequence number.
     #[inline]
-    pub fn reserve_ordered(&mut self) -> u32 {
+    pub fn reserve_ordered_reply(&mut self) -> u32 {
         self.ordered_in_flight += 1;
         self.has_batched_request = true;
         self.reserve_reply_slot()
     }
 
-    /// Like [`Client::reserve_ordered`], for a command that the node sends on the client's behalf. The reply is
+    /// Like [`Client::reserve_ordered_reply`], for a command that the node sends on the client's behalf. The reply is
     /// discarded.
-    pub fn reserve_discarded(&mut self) -> u32 {
+    pub fn reserve_discarded_reply(&mut self) -> u32 {
         self.ordered_in_flight += 1;
         self.reply_slots.push_back(ReplySlot::Muted);
         self.oldest_seq
@@ -283,7 +284,7 @@ impl Client {
 
     /// Makes the client's next reads run after the core's current write batch, for as long as the client has an ordered
     /// request in flight.
-    pub fn mark_batched(&mut self) {
+    pub fn order_reads_after_batch(&mut self) {
         self.has_batched_request = true;
     }
 
@@ -295,10 +296,10 @@ impl Client {
         self.reserve_reply_slot()
     }
 
-    /// Like [`Client::reserve_ordered`], for a write that all voters must persist. The reply is held back until
-    /// [`Client::release`].
-    pub fn reserve_held_for_all_voters(&mut self) -> u32 {
-        let seq = self.reserve_ordered();
+    /// Like [`Client::reserve_ordered_reply`], for a write that all voters must persist. The reply is held back until
+    /// [`Client::release_held_reply`].
+    pub fn reserve_reply_held_for_all_voters(&mut self) -> u32 {
+        let seq = self.reserve_ordered_reply();
         if let Some(last @ ReplySlot::Pending) = self.reply_slots.back_mut() {
             *last = ReplySlot::HeldUntilRelease(None);
         }
@@ -306,8 +307,8 @@ impl Client {
     }
 
     /// Lets the reply in slot `seq` be sent, or replaces it with `error`. Does nothing unless the slot is held back by
-    /// [`Client::reserve_held_for_all_voters`].
-    pub fn release(&mut self, seq: u32, error: Option<&Error>) {
+    /// [`Client::reserve_reply_held_for_all_voters`].
+    pub fn release_held_reply(&mut self, seq: u32, error: Option<&Error>) {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
         let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) else {
             return;
@@ -317,12 +318,13 @@ impl Client {
             encode_error(error, &mut bytes);
             bytes.into()
         });
-        let is_for_exec = self.session.awaits_keys_reply();
+        let is_for_exec = self.session.awaits_key_commands_reply();
         self.reply_slots[index] = match (ready.take(), error) {
             (reply, error) if is_for_exec && reply.is_some() => {
                 let reply = reply.unwrap_or_default();
                 self.held_bytes -= reply.len();
-                self.session.set_keys_reply(error.unwrap_or(reply).into());
+                self.session
+                    .set_key_commands_reply(error.unwrap_or(reply).into());
                 ReplySlot::Ready(Box::default())
             }
             (None, None) if is_for_exec => ReplySlot::PendingForExec,
@@ -338,17 +340,17 @@ impl Client {
     }
 
     /// Makes the reply of the newest slot, once it arrives, be stored for the running `EXEC` instead of being sent.
-    /// That transaction is in [`ExecPhase::KeysInFlight`].
+    /// That transaction is in [`ExecPhase::KeyCommandsInFlight`].
     ///
-    /// [`ExecPhase::KeysInFlight`]: crate::command::session::ExecPhase::KeysInFlight
-    pub fn divert_last_to_exec(&mut self) {
+    /// [`ExecPhase::KeyCommandsInFlight`]: crate::command::session::ExecPhase::KeyCommandsInFlight
+    pub fn divert_last_reply_to_exec(&mut self) {
         if let Some(last @ (ReplySlot::Pending | ReplySlot::Muted)) = self.reply_slots.back_mut() {
             *last = ReplySlot::PendingForExec;
         }
     }
 
     /// Reserves a slot for the reply to a remote request, and returns its sequence number.
-    pub fn reserve_remote(&mut self) -> u32 {
+    pub fn reserve_remote_reply(&mut self) -> u32 {
         self.remote_in_flight += 1;
         self.reserve_reply_slot()
     }
@@ -385,9 +387,9 @@ impl Client {
     }
 
     /// Like [`Client::complete_request`], for a bulk string that may be sent zero-copy.
-    pub fn complete_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
+    pub fn complete_request_zero_copy(&mut self, caller: &Caller, value: &Bytes) -> usize {
         let index = caller.seq.wrapping_sub(self.oldest_seq) as usize;
-        let is_plain = self.supports_splices && caller.is_read && !self.blocking.is_in_flight();
+        let is_plain = self.supports_zero_copy && caller.is_read && !self.blocking.is_in_flight();
         let Some(awaited @ ReplySlot::Pending) =
             self.reply_slots.get_mut(index).filter(|_| is_plain)
         else {
@@ -430,9 +432,10 @@ impl Client {
             write(out);
             // The shard may be on another core, so the error can only be recognized by its encoded bytes.
             let error = out[before..].strip_prefix(b"-");
-            is_demoted = error.is_some_and(|error| error.starts_with(DEMOTED.0.as_bytes()));
+            is_demoted =
+                error.is_some_and(|error| error.starts_with(DEMOTED_TO_REPLICA_ERROR.0.as_bytes()));
         });
-        self.is_demoted |= is_demoted && !self.blocking.is_in_flight();
+        self.was_unblocked_by_replicaof |= is_demoted && !self.blocking.is_in_flight();
     }
 
     #[inline]
@@ -446,7 +449,8 @@ impl Client {
                 *ready = Some(bytes.into());
             } else if let Some(awaited) = self.reply_slots.get_mut(index) {
                 let awaited = std::mem::replace(awaited, ReplySlot::Muted);
-                self.watch_queries_in_flight -= matches!(awaited, ReplySlot::WatchVersion { .. }) as u32;
+                self.watch_queries_in_flight -=
+                    matches!(awaited, ReplySlot::WatchVersion { .. }) as u32;
                 process_arrived_reply(&mut self.session, awaited, write, &mut self.scratch);
                 self.reply_slots[index] = self.take_scratch_as_reply_slot();
             }
@@ -462,7 +466,8 @@ impl Client {
                 return self.reply_slots.push_front(ready);
             }
             Some(rare) => {
-                self.watch_queries_in_flight -= matches!(rare, ReplySlot::WatchVersion { .. }) as u32;
+                self.watch_queries_in_flight -=
+                    matches!(rare, ReplySlot::WatchVersion { .. }) as u32;
                 process_arrived_reply(&mut self.session, rare, write, &mut self.out);
             }
             None => {}
@@ -486,7 +491,8 @@ impl Client {
                 }
                 Some(ReplySlot::ZeroCopy(value)) => {
                     let length = value.len();
-                    self.splices.push(std::mem::take(value), &mut self.out);
+                    self.zero_copy_values
+                        .push(std::mem::take(value), &mut self.out);
                     length
                 }
                 _ => return,
@@ -527,26 +533,26 @@ impl Client {
     }
 
     /// Whether a `WATCH` still waits for key versions.
-    pub fn awaits_version(&self) -> bool {
+    pub fn awaits_watch_versions(&self) -> bool {
         self.watch_queries_in_flight > 0
     }
 
     /// Whether a write, or a read ordered after one, is in flight.
     #[inline]
-    pub fn has_ordered_in_flight(&self) -> bool {
+    pub fn has_ordered_request_in_flight(&self) -> bool {
         self.ordered_in_flight > 0
     }
 
     /// Whether an ordered request may still be in a batch, so that a read at the last applied log position would
     /// overtake it.
     #[inline]
-    pub fn has_batched_in_flight(&self) -> bool {
-        self.has_batched_request && self.has_ordered_in_flight()
+    pub fn has_batched_request_in_flight(&self) -> bool {
+        self.has_batched_request && self.has_ordered_request_in_flight()
     }
 
     /// Whether a remote request, such as a read on another core, is in flight.
     #[inline]
-    pub fn has_remote_in_flight(&self) -> bool {
+    pub fn has_remote_request_in_flight(&self) -> bool {
         self.remote_in_flight > 0
     }
 
@@ -557,7 +563,7 @@ impl Client {
 
     /// Marks the last request as a blocking command. `hash` is a hash of that request, used to recognize a repetition
     /// of it.
-    pub fn block(&mut self, hash: u64) {
+    pub fn start_blocking_command(&mut self, hash: u64) {
         // Skip a request that was rejected immediately.
         if !matches!(
             self.reply_slots.back(),
@@ -592,7 +598,7 @@ impl Client {
     /// Bytes of replies and messages not yet handed to the transport.
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
-        self.out.len() + self.splices.bytes() + self.deferred_pushes.len()
+        self.out.len() + self.zero_copy_values.bytes() + self.deferred_pushes.len()
     }
 
     /// Whether no reply is outstanding.
@@ -606,7 +612,7 @@ impl Client {
         self.blocking.is_in_flight()
             || self.snapshot.is_some()
             || self.reply_slots.len() >= REPLIES_OUTSTANDING_MAX
-            || self.held_bytes > OUTPUT_BYTES_PAUSE
+            || self.held_bytes > OUTPUT_PAUSE_BYTES
     }
 
     /// Memory used by replies, the transaction, watched keys, subscriptions and tracking.
@@ -621,7 +627,7 @@ impl Client {
         let subscriptions = self.session.subscriptions.bytes + self.session.tracking.prefix_bytes;
         let session = queued + self.session.watched_bytes + subscriptions;
         self.out.capacity()
-            + self.splices.bytes()
+            + self.zero_copy_values.bytes()
             + self.held_bytes
             + outstanding
             + session
@@ -659,10 +665,10 @@ fn process_arrived_reply(
         ReplySlot::PendingForExec => {
             let mut reply = Vec::new();
             write(&mut reply);
-            session.set_keys_reply(reply);
+            session.set_key_commands_reply(reply);
         }
-        ReplySlot::Failed(error) if session.awaits_keys_reply() => {
-            session.set_keys_reply(error.into())
+        ReplySlot::Failed(error) if session.awaits_key_commands_reply() => {
+            session.set_key_commands_reply(error.into())
         }
         ReplySlot::Failed(error) => out.extend_from_slice(&error),
         ReplySlot::Muted
@@ -678,14 +684,14 @@ fn process_arrived_reply(
                 .and_then(|text| text.strip_suffix(b"\r\n"));
             if let Some(version) = text.and_then(parse_int) {
                 watched.version = version as u64;
-                session.watched.push(watched);
+                session.watched_keys.push(watched);
                 if last {
                     encode(&Reply::Ok, session.protocol, out);
                 }
             } else {
                 // The version query failed, so make `EXEC` treat the key as changed.
                 watched.version = u64::MAX;
-                session.watched.push(watched);
+                session.watched_keys.push(watched);
                 if last {
                     out.extend_from_slice(&version);
                 }

@@ -5,12 +5,12 @@ use super::*;
 #[test]
 fn replies_are_sent_in_request_order() {
     let mut client = Client::default();
-    let first = client.reserve_ordered();
-    let second = client.reserve_remote();
+    let first = client.reserve_ordered_reply();
+    let second = client.reserve_remote_reply();
     client.reply(&Reply::Int(3));
     client.session.reply_mode = ReplyMode::SkipNext;
-    let muted = client.reserve_ordered();
-    let last = client.reserve_ordered();
+    let muted = client.reserve_ordered_reply();
+    let last = client.reserve_ordered_reply();
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     client.complete(last, true, &mut int(5));
     client.complete(second, false, &mut int(2));
@@ -18,7 +18,11 @@ fn replies_are_sent_in_request_order() {
     assert!(client.out.is_empty() && !client.is_idle());
     client.complete(first, true, &mut int(1));
     assert_eq!(client.out, b":1\r\n:2\r\n:3\r\n:5\r\n");
-    assert!(client.is_idle() && !client.has_ordered_in_flight() && !client.has_remote_in_flight());
+    assert!(
+        client.is_idle()
+            && !client.has_ordered_request_in_flight()
+            && !client.has_remote_request_in_flight()
+    );
 }
 
 /// A client tracking invalidation must follow the replies that may contain the old value.
@@ -27,7 +31,7 @@ fn a_push_waits_for_older_replies_unless_they_may_block_forever() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let mut client = Client::default();
     client.push_after_replies(b"+a\r\n", false);
-    let read = client.reserve_remote();
+    let read = client.reserve_remote_reply();
     client.push_after_replies(b"+b\r\n", false);
     client.push_after_replies(b"+c\r\n", true);
     client.reply(&Reply::Int(2));
@@ -36,7 +40,7 @@ fn a_push_waits_for_older_replies_unless_they_may_block_forever() {
     assert_eq!(client.out, b"+a\r\n+c\r\n:1\r\n+b\r\n+c\r\n:2\r\n");
     assert!(client.is_idle() && client.held_bytes() == 0);
     client.out.clear();
-    client.reserve_remote();
+    client.reserve_remote_reply();
     client.awaits_replicas = true;
     client.push_after_replies(b"+d\r\n", false);
     assert_eq!((&client.out[..], client.held_bytes()), (&b"+d\r\n"[..], 0));
@@ -59,28 +63,28 @@ fn watch_after_client_reply_skip_gets_no_reply() {
         client.complete(seq, true, &mut int(7));
     }
     assert_eq!(client.out, b"+OK\r\n");
-    assert_eq!(client.session.watched.len(), 3);
-    assert!(client.is_idle() && !client.awaits_version());
+    assert_eq!(client.session.watched_keys.len(), 3);
+    assert!(client.is_idle() && !client.awaits_watch_versions());
 }
 
 #[test]
 fn a_reply_held_for_all_voters_is_sent_only_once_it_has_arrived_and_is_released() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
-    let error = Error::fixed("ERR no");
+    let error = Error::from_static("ERR no");
     // All combinations of: the reply arrives before its release, an older reply is pending, an error replaces it.
     for case in 0..8 {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();
-        let before = has_older.then(|| client.reserve_ordered());
-        let held = client.reserve_held_for_all_voters();
+        let before = has_older.then(|| client.reserve_ordered_reply());
+        let held = client.reserve_reply_held_for_all_voters();
         client.reply(&Reply::Int(9));
         let failure = failed.then_some(&error);
         if first {
             client.complete(held, true, &mut int(1));
             assert!(client.out.is_empty());
-            client.release(held, failure);
+            client.release_held_reply(held, failure);
         } else {
-            client.release(held, failure);
+            client.release_held_reply(held, failure);
             assert!(client.out.is_empty());
             client.complete(held, true, &mut int(1));
         }
@@ -92,7 +96,7 @@ fn a_reply_held_for_all_voters_is_sent_only_once_it_has_arrived_and_is_released(
         }
         expected += if failed { "-ERR no\r\n" } else { ":1\r\n" };
         assert_eq!(String::from_utf8_lossy(&client.out), expected + ":9\r\n");
-        assert!(client.is_idle() && !client.has_ordered_in_flight());
-        client.release(held, Some(&error));
+        assert!(client.is_idle() && !client.has_ordered_request_in_flight());
+        client.release_held_reply(held, Some(&error));
     }
 }

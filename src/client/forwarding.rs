@@ -4,7 +4,7 @@
 #[derive(Debug, Default)]
 pub struct ForwardingState {
     /// How many times this group's slot range had changed when the client's last command was routed.
-    pub routed_slots_version: u32,
+    pub slot_change_count_when_routed: u32,
     /// Bytes forwarded since the client last had no command in flight.
     pub bytes: usize,
     /// For `WAIT`: the id of each other group that the client has written to, with an index in that group's log at or

@@ -17,8 +17,12 @@ mod splices;
 mod view;
 
 pub use blocking::WaitHandle;
-pub use connection::{Client, Clients, PendingCounts};
-pub use request::{Commands, Flow, INTERNAL_CLIENT, Request, reply_now, write_command};
-pub use source_link::{SourceLinkStatus, replica_fields, replica_role, source_fields};
-pub use splices::Splices;
+pub use connection::{Client, Clients, PendingSubscriberCounts};
+pub use request::{
+    DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
+};
+pub use source_link::{
+    SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
+};
+pub use splices::ZeroCopyValues;
 pub use view::ClientView;

@@ -1,7 +1,7 @@
 //! An adaptive limit on a connection's reads in flight. It shrinks when replies are large, since all of them may arrive
 //! in the same event-loop iteration.
 
-use crate::base::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
+use crate::base::limits::{OUTPUT_PAUSE_BYTES, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
 
 /// Limits how many of a connection's reads may be in flight, either on other cores or queued in Raft log order.
 #[derive(Debug, Clone, Copy)]
@@ -32,15 +32,15 @@ impl ReadWindow {
     }
 
     /// Records a reply of `bytes` bytes, and resizes the window for replies of that size. The window doubles if the
-    /// replies of a doubled window would fit in `OUTPUT_BYTES_PAUSE`. It shrinks to fit if the replies of the current
+    /// replies of a doubled window would fit in `OUTPUT_PAUSE_BYTES`. It shrinks to fit if the replies of the current
     /// window would not.
     #[inline]
     pub fn on_reply(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        if bytes.saturating_mul(2 * self.in_flight_max) <= OUTPUT_BYTES_PAUSE {
+        if bytes.saturating_mul(2 * self.in_flight_max) <= OUTPUT_PAUSE_BYTES {
             self.in_flight_max = (2 * self.in_flight_max).min(REPLIES_OUTSTANDING_MAX);
-        } else if bytes * self.in_flight_max > OUTPUT_BYTES_PAUSE {
-            self.in_flight_max = (OUTPUT_BYTES_PAUSE / bytes).max(1);
+        } else if bytes * self.in_flight_max > OUTPUT_PAUSE_BYTES {
+            self.in_flight_max = (OUTPUT_PAUSE_BYTES / bytes).max(1);
         }
     }
 }
@@ -64,7 +64,7 @@ mod tests {
         let mut window = ReadWindow::default();
         let first = fill_window(&mut window);
         assert_eq!(first, READ_WINDOW_INITIAL);
-        (0..first).for_each(|_| window.on_reply(10 * OUTPUT_BYTES_PAUSE));
+        (0..first).for_each(|_| window.on_reply(10 * OUTPUT_PAUSE_BYTES));
         assert_eq!(fill_window(&mut window), 1);
         for _ in 0..20 {
             window.on_reply(100);

@@ -24,14 +24,14 @@ pub enum Flow {
     /// Continue with the next request.
     Continue,
     /// The request was not consumed, and is retried after replies arrive.
-    Wait,
+    Retry,
     /// Flush the output, then close.
     Close,
 }
 
 /// Commands that are sent directly to another core, bypassing the log.
 #[derive(Default)]
-pub struct Commands {
+pub struct DirectCommands {
     /// Where to send each command's reply.
     pub callers: Vec<Caller>,
     /// One command for each caller, in the log's encoding (see [`mutation`]).
@@ -46,7 +46,7 @@ impl Client {
         Caller {
             client: id,
             seq,
-            core: Caller::pack_core(core, self.session.tracking.tracks_reads()),
+            core: Caller::pack_core_and_tracking(core, self.session.tracking.tracks_reads()),
             is_read: true,
             is_ordered: false,
             protocol: self.session.protocol,
@@ -63,7 +63,7 @@ pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> F
 /// Appends a client's command in the log's encoding (see [`mutation`]). A script command also carries the name of the
 /// client's ACL user, unless that user is unrestricted.
 #[inline]
-pub fn write_command(
+pub fn encode_client_command(
     client: &Client,
     catalog: &Catalog,
     out: &mut Vec<u8>,

@@ -40,7 +40,11 @@ fn link_status(source: &Source, status: Option<&SourceLinkStatus>) -> String {
 }
 
 /// The `quorate_source*` fields of `INFO`. Only the leader has a `status`.
-pub fn source_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
+pub fn source_info_fields(
+    source: &Source,
+    status: Option<&SourceLinkStatus>,
+    now_ms: u64,
+) -> Fields {
     let (mut fields, position) = (Fields::new(), &source.position);
     let mut add = |name: &str, value: String| fields.push((format!("quorate_source{name}"), value));
     add("", format!("{}:{}", redact(&source.host), source.port));
@@ -89,7 +93,11 @@ pub fn source_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms:
 }
 
 /// The fields that replace `role:master` on a leader that replicates from a source.
-pub fn replica_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
+pub fn replica_info_fields(
+    source: &Source,
+    status: Option<&SourceLinkStatus>,
+    now_ms: u64,
+) -> Fields {
     let position = &source.position;
     let up = status.filter(|_| is_link_up(source, status));
     let idle_s = up.map(|status| (now_ms.saturating_sub(status.last_io_ms) / 1000).to_string());
@@ -115,7 +123,7 @@ pub fn replica_fields(source: &Source, status: Option<&SourceLinkStatus>, now_ms
 }
 
 /// The reply to `ROLE` on a leader that replicates from a source.
-pub fn replica_role(source: &Source, status: Option<&SourceLinkStatus>) -> Reply<'static> {
+pub fn replica_role_reply(source: &Source, status: Option<&SourceLinkStatus>) -> Reply<'static> {
     let (state, offset) = match source.position.phase {
         _ if is_link_up(source, status) => ("connected", source.position.offset as i64),
         SourcePhase::Loading => ("sync", -1),

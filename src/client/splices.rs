@@ -7,12 +7,12 @@ use crate::net::resp::encode_bulk_header;
 
 /// Values to send by reference, each with the offset in the output buffer at which it belongs.
 #[derive(Default)]
-pub struct Splices {
+pub struct ZeroCopyValues {
     values: Vec<(usize, Bytes)>,
     bytes: usize,
 }
 
-impl Splices {
+impl ZeroCopyValues {
     /// Appends a bulk string's framing to `out`, and keeps its payload by reference.
     pub(super) fn push(&mut self, value: Bytes, out: &mut Vec<u8>) {
         encode_bulk_header(value.len(), out);
@@ -63,15 +63,18 @@ mod tests {
 
     #[test]
     fn a_partial_send_resumes_at_any_byte() {
-        let (mut splices, mut out) = (Splices::default(), b"+OK\r\n".to_vec());
-        splices.push("first".into(), &mut out);
-        splices.push("second".into(), &mut out);
+        let (mut zero_copy_values, mut out) = (ZeroCopyValues::default(), b"+OK\r\n".to_vec());
+        zero_copy_values.push("first".into(), &mut out);
+        zero_copy_values.push("second".into(), &mut out);
         out.extend_from_slice(b":1\r\n");
         let whole = b"+OK\r\n$5\r\nfirst\r\n$6\r\nsecond\r\n:1\r\n";
-        assert_eq!(out.len() + splices.bytes(), whole.len());
+        assert_eq!(out.len() + zero_copy_values.bytes(), whole.len());
         for sent in 0..=whole.len() {
             assert_eq!(
-                splices.slices(&out, sent).collect::<Vec<_>>().concat(),
+                zero_copy_values
+                    .slices(&out, sent)
+                    .collect::<Vec<_>>()
+                    .concat(),
                 whole[sent..]
             );
         }

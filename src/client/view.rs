@@ -44,7 +44,7 @@ impl ClientView<'_> {
         let queued = session
             .transaction
             .as_ref()
-            .map_or(-1, |transaction| transaction.queued.len() as i64);
+            .map_or(-1, |transaction| transaction.queued_commands.len() as i64);
         let text = |bytes: &[u8]| escape::field(&String::from_utf8_lossy(bytes)).into_owned();
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
@@ -63,7 +63,7 @@ impl ClientView<'_> {
             session.subscriptions.channels,
             session.subscriptions.patterns,
             session.subscriptions.shard_channels,
-            session.watched.len(),
+            session.watched_keys.len(),
             self.input_bytes,
             session
                 .transaction
@@ -83,7 +83,7 @@ impl ClientView<'_> {
             } else {
                 2
             },
-            text(&session.library),
+            text(&session.library_name),
             text(&session.library_version),
         )
     }

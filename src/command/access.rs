@@ -272,7 +272,7 @@ impl Access {
             "insert" | "delete" | "update" => Permission::WRITE,
             _ => Permission::NONE,
         });
-        effects.fold(Permission::NONE, Permission::and)
+        effects.fold(Permission::NONE, Permission::union)
     }
 
     /// Whether the argument is a key rather than a channel.

@@ -16,12 +16,12 @@ const PASSWORD_BITS_DEFAULT: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 
 /// A user's line in an ACL file.
-pub fn user_line(user: &User) -> Vec<u8> {
+pub fn acl_file_line(user: &User) -> Vec<u8> {
     [b"user ", user.name(), b" ", &user.rules()[..]].concat()
 }
 
 /// The arguments of a user's `user` line in a configuration file.
-pub fn config_line(user: &User) -> String {
+pub fn config_file_line(user: &User) -> String {
     let rules = user.rules();
     let all = std::iter::once(user.name()).chain(rules.split(|byte| *byte == b' '));
     all.map(words::quote).collect::<Vec<_>>().join(" ")
@@ -29,7 +29,7 @@ pub fn config_line(user: &User) -> String {
 
 /// `ACL LIST`
 pub fn list(users: &Users) -> Reply<'static> {
-    Reply::bulks(users.iter().map(|user| user_line(user)))
+    Reply::bulks(users.iter().map(|user| acl_file_line(user)))
 }
 
 /// `ACL USERS`

@@ -27,7 +27,7 @@ pub struct BlockingSpec {
     pub key_count: usize,
     /// Given a key's value (`None` if deleted) and the name of a wait queue, returns how many of that queue's waiters
     /// the value can unblock at most. Only that many are retried.
-    pub max_unblocked: fn(Option<ValueRef<'_>>, &[u8]) -> usize,
+    pub max_waiters_to_unblock: fn(Option<ValueRef<'_>>, &[u8]) -> usize,
     /// The name of the queue in which a request waits. Requests that do not compete for the same data use different
     /// queues.
     pub queue_name: fn(Args<'_>) -> Vec<u8>,
@@ -38,19 +38,19 @@ pub struct BlockingSpec {
     /// position (the id `$` of `XREAD`).
     pub retry_args: Option<RetryArgsFn>,
     /// Additional wake-up conditions for a blocked `XREADGROUP`.
-    pub group_reader: Option<GroupReader>,
+    pub consumer_group_wakeups: Option<ConsumerGroupWakeups>,
 }
 
 /// See [`BlockingSpec::retry_args`].
 pub type RetryArgsFn = fn(&Context<'_>, Args<'_>) -> Vec<Vec<u8>>;
 
-/// See [`GroupReader::error`].
+/// See [`ConsumerGroupWakeups::error`].
 pub type QueueErrorFn = fn(Option<ValueRef<'_>>, &[u8], &[u8]) -> Option<Error>;
 
 /// Extra wake-up conditions of a blocked `XREADGROUP`: it is also woken when its consumer group is deleted, and when a
 /// pending entry has been idle for long enough.
 #[derive(Debug)]
-pub struct GroupReader {
+pub struct ConsumerGroupWakeups {
     /// Returns the error, if any, with which to unblock a queue's waiters, given the value, the key and the queue's
     /// name. A waiter whose retry finds no data gets this error, even if the group has been recreated meanwhile.
     pub error: QueueErrorFn,
@@ -69,7 +69,7 @@ pub struct GroupReader {
 /// Redis' errors if the argument is not a number or fails [`check_timeout_ms`].
 pub fn parse_timeout_s(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     let text = "ERR timeout is not a float or out of range";
-    let ms = parse_double(argument).ok_or(Error::fixed(text))? * 1000.0;
+    let ms = parse_double(argument).ok_or(Error::from_static(text))? * 1000.0;
     match ms > i64::MAX as f64 {
         true => Err(TIMEOUT_OUT_OF_RANGE),
         false => check_timeout_ms(ms.ceil() as i64, now_ms),
@@ -82,10 +82,10 @@ pub fn parse_timeout_s(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
 /// Redis' errors if the timeout is negative or its deadline overflows.
 pub fn check_timeout_ms(ms: i64, now_ms: u64) -> Result<u64, Error> {
     match u64::try_from(ms) {
-        Err(_) => Err(Error::fixed("ERR timeout is negative")),
+        Err(_) => Err(Error::from_static("ERR timeout is negative")),
         Ok(ms) if ms > i64::MAX as u64 - now_ms => Err(TIMEOUT_OUT_OF_RANGE),
         Ok(ms) => Ok(ms),
     }
 }
 
-const TIMEOUT_OUT_OF_RANGE: Error = Error::fixed("ERR timeout is out of range");
+const TIMEOUT_OUT_OF_RANGE: Error = Error::from_static("ERR timeout is out of range");

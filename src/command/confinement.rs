@@ -16,7 +16,7 @@ use crate::catalog::{Catalog, UndeclaredKeys};
 use crate::command::lua::{self, CallSite};
 use crate::net::resp::{Args, parse_int};
 
-use super::families::script::limits;
+use super::families::script::effective_script_limits;
 use super::families::script::scripts::Sha;
 use super::multi_shard::MultiShardKind;
 use super::spec::{Keys, Spec};
@@ -24,19 +24,19 @@ use super::table::by_name;
 
 /// Identifies the code that a request runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ScriptName {
+pub enum ScriptIdentity {
     Script(Sha),
     Function,
 }
 
-impl ScriptName {
+impl ScriptIdentity {
     /// Identifies the code that an `EVAL`, `EVALSHA` or `FCALL` runs, and returns it with the slot of its keys (0 if it
     /// has none). `None` for any other command, a malformed request, or keys in several slots.
-    pub fn from_request(spec: &Spec, args: Args<'_>) -> Option<(ScriptName, u16)> {
+    pub fn from_request(spec: &Spec, args: Args<'_>) -> Option<(ScriptIdentity, u16)> {
         let name = match spec.name {
-            "eval" | "eval_ro" => ScriptName::Script(Sha::from_body(args.try_get(1)?)),
-            "evalsha" | "evalsha_ro" => ScriptName::Script(Sha::parse(args.try_get(1)?)?),
-            "fcall" | "fcall_ro" => ScriptName::Function,
+            "eval" | "eval_ro" => ScriptIdentity::Script(Sha::from_body(args.try_get(1)?)),
+            "evalsha" | "evalsha_ro" => ScriptIdentity::Script(Sha::parse(args.try_get(1)?)?),
+            "fcall" | "fcall_ro" => ScriptIdentity::Function,
             _ => return None,
         };
         let count = usize::try_from(parse_int(args.try_get(2)?)?).ok()?;
@@ -50,14 +50,14 @@ impl ScriptName {
 #[derive(Default)]
 pub struct ConfinementCache {
     analysis_results: HashMap<Sha, bool>,
-    last_result: Option<(Arc<Catalog>, ScriptName, bool)>,
+    last_result: Option<(Arc<Catalog>, ScriptIdentity, bool)>,
 }
 
 impl ConfinementCache {
     /// Whether the script touches only the slot of its keys, given the settings and cached scripts in `catalog`. Every
     /// shard gets the same result.
     #[inline]
-    pub fn is_confined(&mut self, catalog: &Arc<Catalog>, name: &ScriptName) -> bool {
+    pub fn is_confined(&mut self, catalog: &Arc<Catalog>, name: &ScriptIdentity) -> bool {
         if let Some((cached_catalog, last, is_confined)) = &self.last_result
             && Arc::ptr_eq(cached_catalog, catalog)
             && last == name
@@ -69,9 +69,9 @@ impl ConfinementCache {
         is_confined
     }
 
-    fn compute_is_confined(&mut self, catalog: &Catalog, name: &ScriptName) -> bool {
+    fn compute_is_confined(&mut self, catalog: &Catalog, name: &ScriptIdentity) -> bool {
         let is_enforced = catalog.undeclared_keys() != UndeclaredKeys::All;
-        let ScriptName::Script(sha) = name else {
+        let ScriptIdentity::Script(sha) = name else {
             return is_enforced;
         };
         // An uncached script needs all shards, since running it adds it to every shard's catalog.
@@ -81,7 +81,7 @@ impl ConfinementCache {
         if self.analysis_results.len() >= SCRIPT_ANALYSES_CACHED_MAX {
             self.analysis_results.clear();
         }
-        let prove = || is_provably_confined(script.body, limits(catalog).version);
+        let prove = || is_provably_confined(script.body, effective_script_limits(catalog).version);
         is_enforced || *self.analysis_results.entry(*sha).or_insert_with(prove)
     }
 }
@@ -113,7 +113,7 @@ fn uses_declared_keys(call: &CallSite) -> bool {
         last.min(count - 1)
     };
     let mut keys = (first..=end).step_by(step as usize);
-    MultiShardKind::is_independent(spec)
+    MultiShardKind::affects_only_keys(spec)
         && !uses_other_database
         && !has_unknown_keys
         && keys.all(|index| call.is_key[index as usize])

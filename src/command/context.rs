@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use crate::base::slot::{shard_of, slot_of};
-use crate::catalog::{Catalog, Change};
+use crate::catalog::{Catalog, CatalogChange};
 use crate::data::acl::User;
 use crate::data::keyspace::{
-    ChangeSink, Database, EntryMut, EntryRef, Keyspace, PREFETCH_BATCH, StringMut, ValueMut,
+    ChangeSink, Database, EntryMut, EntryRef, Keyspace, PREFETCH_BATCH_LEN, StringMut, ValueMut,
     WriteHandle,
 };
-use crate::data::value::{StringRef, Structure, Value};
+use crate::data::value::{NonStringValue, StringRef, Value};
 use crate::net::resp::{Args, Error};
 
 /// A deterministic random generator. For a write it is seeded from the log entry and the command's position in that
@@ -84,7 +84,7 @@ pub struct Context<'c> {
 }
 
 /// The error for a command that spans an eventually consistent ("eventual") and a Raft-replicated database.
-pub const MIXED_CONSISTENCY_MODES: Error = Error::fixed(
+pub const MIXED_CONSISTENCY_MODES: Error = Error::from_static(
     "ERR one of the two databases is eventual and has no log: a command is about databases of one kind",
 );
 
@@ -109,7 +109,7 @@ impl Context<'_> {
     #[inline]
     pub fn prefetch(&self, args: Args<'_>, key_index: usize, step: usize) {
         let first = 1 + key_index * step;
-        if key_index.is_multiple_of(PREFETCH_BATCH) && args.len() > first + 2 * step {
+        if key_index.is_multiple_of(PREFETCH_BATCH_LEN) && args.len() > first + 2 * step {
             let keys = args.iter_from(first).step_by(step);
             self.keyspace.prefetch(keys.map(|key| (self.db as u8, key)));
         }
@@ -151,7 +151,7 @@ impl Context<'_> {
     ///
     /// # Errors
     /// This build does not recognize the change's catalog rows. The catalog is left unchanged.
-    pub fn change_catalog(&mut self, change: Change) -> Result<(), Error> {
+    pub fn change_catalog(&mut self, change: CatalogChange) -> Result<(), Error> {
         let mut next = self.latest_catalog().clone();
         next.apply_change(change)
             .map_err(|reason| Error::new(format!("ERR {reason}")))?;
@@ -190,13 +190,13 @@ impl Context<'_> {
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.
     #[inline]
-    pub fn read<K: Structure>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
+    pub fn read<K: NonStringValue>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
         as_structure(self.entry(key))
     }
 
     /// [`Context::read`] without counting a hit or miss ([`Context::peek_entry`]).
     #[inline]
-    pub fn peek<K: Structure>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
+    pub fn peek<K: NonStringValue>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
         as_structure(self.peek_entry(key))
     }
 
@@ -221,10 +221,13 @@ impl Context<'_> {
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.
     #[inline]
-    pub fn change<K: Structure>(&mut self, key: &[u8]) -> Result<Option<ValueMut<'_, K>>, Error> {
+    pub fn change<K: NonStringValue>(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<ValueMut<'_, K>>, Error> {
         match self.entry_mut(key) {
             None => Ok(None),
-            Some(entry) => entry.change().map(Some).ok_or(Error::WRONG_TYPE),
+            Some(entry) => entry.change_value().map(Some).ok_or(Error::WRONG_TYPE),
         }
     }
 
@@ -251,7 +254,7 @@ impl Context<'_> {
     ///
     /// # Errors
     /// `WRONGTYPE` when the key holds another type.
-    pub fn change_or_create<K: Structure>(
+    pub fn change_or_create<K: NonStringValue>(
         &mut self,
         key: &[u8],
         create: impl FnOnce() -> K,
@@ -304,7 +307,7 @@ impl Context<'_> {
     }
 
     /// Looks up a key in any database on any shard, even if expired, to inspect the state after a command.
-    pub fn raw_entry(&self, db: u8, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry_even_if_expired(&self, db: u8, key: &[u8]) -> Option<EntryRef<'_>> {
         let shard = self.shard_of(key);
         let keyspace = match shard == self.shard {
             true => &*self.keyspace,
@@ -351,7 +354,7 @@ impl Context<'_> {
 }
 
 #[inline]
-fn as_structure<K: Structure>(entry: Option<EntryRef<'_>>) -> Result<Option<&K>, Error> {
+fn as_structure<K: NonStringValue>(entry: Option<EntryRef<'_>>) -> Result<Option<&K>, Error> {
     match entry {
         None => Ok(None),
         Some(entry) => entry.read().map(Some).ok_or(Error::WRONG_TYPE),

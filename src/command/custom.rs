@@ -12,14 +12,14 @@ use std::sync::LazyLock;
 use crate::base::sync::Mutex;
 use crate::catalog::version;
 use crate::command::lua::Server;
-use crate::data::acl::IDS_MAX;
+use crate::data::acl::COMMAND_IDS_MAX;
 use crate::data::value::{Custom, CustomType};
 use crate::net::resp::{Args, Error, Protocol, Reply};
 
 use super::context::{Context, Rng};
-use super::families::keys::{RESTORE_IDS, write_restore};
+use super::families::keys::{RESTORE_IDS, write_restore_mutation};
 use super::mutation;
-use super::script_calls::{AllowedKeys, RunNested, ScriptCalls};
+use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::{self, FAMILIES};
 
@@ -30,8 +30,8 @@ const READ_PLACEHOLDER_ID: u16 = 761;
 /// The id of the first custom command.
 pub(super) const FIRST_ID: u16 = 800;
 
-/// The maximum number of custom commands, since ACL permissions cover only ids below `IDS_MAX`.
-const CUSTOM_COMMANDS_MAX: usize = IDS_MAX - FIRST_ID as usize;
+/// The maximum number of custom commands, since ACL permissions cover only ids below `COMMAND_IDS_MAX`.
+const CUSTOM_COMMANDS_MAX: usize = COMMAND_IDS_MAX - FIRST_ID as usize;
 
 /// The interface through which a custom command reads and writes data.
 pub trait CommandContext {
@@ -141,7 +141,11 @@ fn by_name(name: &[u8]) -> Option<&'static CustomCommand> {
 fn encode_custom_command(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) {
     let name = std::iter::once(spec.name.as_bytes());
     let named: Vec<&[u8]> = name.chain(args.iter_from(1)).collect();
-    let id = if spec.writes() { WRITE_PLACEHOLDER_ID } else { READ_PLACEHOLDER_ID };
+    let id = if spec.writes() {
+        WRITE_PLACEHOLDER_ID
+    } else {
+        READ_PLACEHOLDER_ID
+    };
     mutation::write_slices(out, id, slot, db, &named);
 }
 
@@ -149,9 +153,11 @@ fn encode_custom_command(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args
 #[inline]
 pub fn encode_command(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     match id.checked_sub(FIRST_ID) {
-        None if RESTORE_IDS.contains(&id) => write_restore(out, id, slot, db, args),
+        None if RESTORE_IDS.contains(&id) => write_restore_mutation(out, id, slot, db, args),
         None => mutation::write(out, id, slot, db, args),
-        Some(index) => encode_custom_command(out, COMMANDS[usize::from(index)].spec, slot, db, args),
+        Some(index) => {
+            encode_custom_command(out, COMMANDS[usize::from(index)].spec, slot, db, args)
+        }
     }
 }
 
@@ -169,7 +175,8 @@ pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec,
 
 /// The name of the custom command encoded at the start of `bytes`, if this process has not registered it.
 pub fn unregistered_name(spec: &Spec, bytes: &[u8]) -> Option<String> {
-    let name = mutation::first_argument(bytes).filter(|_| matches!(spec.id, WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID))?;
+    let name = mutation::first_argument(bytes)
+        .filter(|_| matches!(spec.id, WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID))?;
     by_name(name)
         .is_none()
         .then(|| String::from_utf8_lossy(name).into_owned())
@@ -203,7 +210,7 @@ pub(super) fn run(
     };
     let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.next_u64()));
     let mut invocation = Invocation {
-        calls: ScriptCalls::new(context, inner, args, allowed, !spec.writes(), false),
+        calls: ScriptCallHandler::new(context, inner, args, allowed, !spec.writes(), false),
         command: (spec, args),
         now_ms,
         rng,
@@ -226,7 +233,7 @@ pub(super) fn run(
 
 /// The state of one execution of a custom command.
 struct Invocation<'s, 'c> {
-    calls: ScriptCalls<'s, 'c>,
+    calls: ScriptCallHandler<'s, 'c>,
     command: (&'s Spec, Args<'s>),
     now_ms: u64,
     rng: Rng,
@@ -240,7 +247,7 @@ impl CommandContext for Invocation<'_, '_> {
         let named = args.try_get(0).and_then(table::by_name);
         if named.is_some_and(|spec| spec.id >= FIRST_ID) {
             let message = "ERR a command of the application cannot call another one";
-            return Reply::Error(Error::fixed(message));
+            return Reply::Error(Error::from_static(message));
         }
         self.is_in_server_code.set(true);
         let reply = self.calls.call(args, Protocol::Resp3);
@@ -322,7 +329,7 @@ const fn placeholder_spec(id: u16, name: &'static str, flags: Flags) -> Spec {
     Spec {
         keys: Keys::Custom(find_placeholder_keys),
         summary: "Carries a custom command in the log. Internal.",
-        ..Spec::on_key(Group::Scripting, id, name, -2, flags)
+        ..Spec::for_single_key(Group::Scripting, id, name, -2, flags)
     }
 }
 
@@ -348,6 +355,6 @@ pub fn spec(
             true => Route::Write,
             false => Route::Read,
         },
-        ..Spec::on_key(Group::Scripting, 0, name, arity, flags)
+        ..Spec::for_single_key(Group::Scripting, 0, name, arity, flags)
     }
 }

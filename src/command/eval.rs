@@ -16,22 +16,22 @@ use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::context::Context;
 use super::custom;
+use super::families::script::effective_script_limits;
 use super::families::script::functions::decode_flags;
-use super::families::script::limits;
 use super::families::script::scripts::Sha;
 use super::families::scripting::EVAL_RO_ID;
 use super::replicaof::READ_ONLY;
-use super::script_calls::{AllowedKeys, RunNested, ScriptCalls};
+use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
 
-const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
+const NO_SCRIPT: Error = Error::from_static("NOSCRIPT No matching script. Please use EVAL.");
 
 /// The index of the log entry whose scripts are skipped (`skip-scripts-of-entry`); 0 for none.
 static SKIPPED_ENTRY_INDEX: AtomicU64 = AtomicU64::new(0);
 
 /// Makes the scripts in the entry at `index` return an error instead of running. This lets an operator recover from a
 /// script that crashes the process on every replay. All nodes must use the same index.
-pub fn skip_scripts_of(index: u64) {
+pub fn skip_scripts_in_entry(index: u64) {
     SKIPPED_ENTRY_INDEX.store(index, Ordering::Relaxed);
 }
 
@@ -74,7 +74,7 @@ pub(super) fn run(
 ) -> Outcome<'static> {
     let index = Version(context.version).index();
     if index != 0 && index == SKIPPED_ENTRY_INDEX.load(Ordering::Relaxed) {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR script skipped: skip-scripts-of-entry names its log entry",
         ));
     }
@@ -91,7 +91,7 @@ pub(super) fn run(
         args: rest,
         seed: context.rng.next_u64(),
         protocol: protocol(context),
-        limits: limits(context.catalog),
+        limits: effective_script_limits(context.catalog),
     };
     // The script's body is borrowed from the catalog. Hold a reference to that catalog, because a command that the
     // script calls may replace it.
@@ -104,7 +104,7 @@ pub(super) fn run(
         let found =
             found.and_then(|(name, library)| Some((name, library, catalog.library(library)?)));
         let Some((name, library, source)) = found else {
-            return Err(Error::fixed("ERR Function not found"));
+            return Err(Error::from_static("ERR Function not found"));
         };
         let function = source
             .functions
@@ -122,8 +122,8 @@ pub(super) fn run(
         }
         let no_writes = flags.no_writes;
         let mut calls =
-            ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
-        calls.limit_data(catalog);
+            ScriptCallHandler::new(context, inner, args, allowed, no_writes, allows_full_memory);
+        calls.enable_data_growth_limit(catalog);
         let library = String::from_utf8_lossy(library);
         let reply = lua::call_function(&library, source.code, name, &input, &mut calls);
         return into_outcome(reply);
@@ -139,7 +139,7 @@ pub(super) fn run(
         None if is_evalsha => return Err(NO_SCRIPT),
         None => {
             // Only a script that compiles is cached.
-            lua::check(args.get(1), input.limits.version)?;
+            lua::check_script(args.get(1), input.limits.version)?;
             if !is_read_only {
                 cache_script(context, catalog, sha, args.get(1))?;
             }
@@ -154,8 +154,9 @@ pub(super) fn run(
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
         return Err(OOM_ERROR);
     }
-    let mut calls = ScriptCalls::new(context, inner, args, allowed, no_writes, allows_full_memory);
-    calls.limit_data(catalog);
+    let mut calls =
+        ScriptCallHandler::new(context, inner, args, allowed, no_writes, allows_full_memory);
+    calls.enable_data_growth_limit(catalog);
     into_outcome(lua::run(sha.as_str(), body, &input, &mut calls))
 }
 
@@ -166,7 +167,7 @@ fn cache_script(
     sha: Sha,
     body: &[u8],
 ) -> Result<(), Error> {
-    if let Some(change) = catalog.store_script_change(sha.as_bytes(), body, false) {
+    if let Some(change) = catalog.change_to_store_script(sha.as_bytes(), body, false) {
         let evicted = change.rows.iter().filter(|row| row.value.is_none()).count() as u64;
         context.change_catalog(change)?;
         let counter = &context.database().evicted_scripts;
@@ -181,7 +182,7 @@ fn cache_script(
 /// The command is an `_RO` variant, or the cluster is replicating from Redis.
 fn check_writes_allowed(context: &Context<'_>, is_read_only: bool) -> Result<(), Error> {
     if is_read_only {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
@@ -209,7 +210,7 @@ fn into_outcome(reply: Reply<'static>) -> Outcome<'static> {
     }
 }
 
-const OOM_ERROR: Error = Error::fixed(
+const OOM_ERROR: Error = Error::from_static(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
 );
 
@@ -227,7 +228,7 @@ fn has_shebang_flag(body: &[u8], name: &[u8]) -> bool {
 /// Parses and validates `numkeys`.
 fn parse_numkeys(args: Args<'_>, is_function: bool) -> Result<usize, Error> {
     let count = parse_int(args.get(2)).ok_or(match is_function {
-        true => Error::fixed("ERR Bad number of keys provided"),
+        true => Error::from_static("ERR Bad number of keys provided"),
         false => Error::NOT_INTEGER,
     })?;
     let message = match count {
@@ -237,5 +238,5 @@ fn parse_numkeys(args: Args<'_>, is_function: bool) -> Result<usize, Error> {
         }
         _ => return Ok(count as usize),
     };
-    Err(Error::fixed(message))
+    Err(Error::from_static(message))
 }

@@ -83,7 +83,7 @@ static IS_ALLOWED_BY_ID: LazyLock<Vec<bool>> = LazyLock::new(|| {
 
 /// These `INCREX` options are rejected because concurrent increments from different nodes are summed: no bound can be
 /// enforced, and a float sum depends on the order of addition.
-const INCREX_OPTION_UNSUPPORTED: Error = Error::fixed(
+const INCREX_OPTION_UNSUPPORTED: Error = Error::from_static(
     "ERR INCREX with BYFLOAT, LBOUND, UBOUND or SATURATE is refused in an eventual database: other nodes \
      may increment at the same moment. Use a database with a log",
 );

@@ -8,7 +8,7 @@ use super::context::Context;
 
 /// The unit and reference point of a time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(super) enum TimeUnit {
     /// Seconds from now.
     Seconds,
     Milliseconds,
@@ -17,18 +17,18 @@ pub(super) enum Unit {
     UnixMilliseconds,
 }
 
-impl Unit {
+impl TimeUnit {
     /// Parses the option `EX`, `PX`, `EXAT` or `PXAT`, as in `SET` and `GETEX`.
-    pub fn from_option(option: &[u8]) -> Option<Unit> {
+    pub fn from_option(option: &[u8]) -> Option<TimeUnit> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"ex") {
-            Some(Unit::Seconds)
+            Some(TimeUnit::Seconds)
         } else if is(b"px") {
-            Some(Unit::Milliseconds)
+            Some(TimeUnit::Milliseconds)
         } else if is(b"exat") {
-            Some(Unit::UnixSeconds)
+            Some(TimeUnit::UnixSeconds)
         } else if is(b"pxat") {
-            Some(Unit::UnixMilliseconds)
+            Some(TimeUnit::UnixMilliseconds)
         } else {
             None
         }
@@ -37,19 +37,19 @@ impl Unit {
     /// Converts `time` to Unix ms, which may be in the past or negative. `None` on overflow.
     pub fn to_unix_ms(self, time: i64, now_ms: u64) -> Option<i64> {
         let time_ms = match self {
-            Unit::Seconds | Unit::UnixSeconds => time.checked_mul(1000)?,
-            Unit::Milliseconds | Unit::UnixMilliseconds => time,
+            TimeUnit::Seconds | TimeUnit::UnixSeconds => time.checked_mul(1000)?,
+            TimeUnit::Milliseconds | TimeUnit::UnixMilliseconds => time,
         };
         match self {
-            Unit::Seconds | Unit::Milliseconds => time_ms.checked_add_unsigned(now_ms),
-            Unit::UnixSeconds | Unit::UnixMilliseconds => Some(time_ms),
+            TimeUnit::Seconds | TimeUnit::Milliseconds => time_ms.checked_add_unsigned(now_ms),
+            TimeUnit::UnixSeconds | TimeUnit::UnixMilliseconds => Some(time_ms),
         }
     }
 }
 
 /// The condition for replacing an expiry: `NX`, `XX`, `GT` or `LT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum ExpiryCondition {
     /// `NX`: the key or field has no expiry.
     Absent,
     /// `XX`: the key or field has an expiry.
@@ -60,18 +60,18 @@ pub(super) enum Condition {
     Earlier,
 }
 
-impl Condition {
+impl ExpiryCondition {
     /// Parses the option `NX`, `XX`, `GT` or `LT`.
-    pub fn from_option(option: &[u8]) -> Option<Condition> {
+    pub fn from_option(option: &[u8]) -> Option<ExpiryCondition> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"nx") {
-            Some(Condition::Absent)
+            Some(ExpiryCondition::Absent)
         } else if is(b"xx") {
-            Some(Condition::Present)
+            Some(ExpiryCondition::Present)
         } else if is(b"gt") {
-            Some(Condition::Later)
+            Some(ExpiryCondition::Later)
         } else if is(b"lt") {
-            Some(Condition::Earlier)
+            Some(ExpiryCondition::Earlier)
         } else {
             None
         }
@@ -81,10 +81,10 @@ impl Condition {
     pub fn allows(self, before: Option<u64>, after: i64) -> bool {
         let before = before.map(|before| before as i64);
         match self {
-            Condition::Absent => before.is_none(),
-            Condition::Present => before.is_some(),
-            Condition::Later => before.is_some_and(|before| after > before),
-            Condition::Earlier => before.is_none_or(|before| after < before),
+            ExpiryCondition::Absent => before.is_none(),
+            ExpiryCondition::Present => before.is_some(),
+            ExpiryCondition::Later => before.is_some_and(|before| after > before),
+            ExpiryCondition::Earlier => before.is_none_or(|before| after < before),
         }
     }
 }
@@ -95,7 +95,7 @@ impl Condition {
 /// Redis' errors if the time is not an integer, is not positive or is too large.
 pub(super) fn parse_expiry_ms(
     time: &[u8],
-    unit: Unit,
+    unit: TimeUnit,
     now_ms: u64,
     command: &str,
 ) -> Result<u64, Error> {
@@ -122,7 +122,7 @@ pub(super) fn reported_expiry_ms(context: &Context<'_>, at_ms: u64) -> u64 {
 /// Redis' errors if the timeout is not an integer, is negative, or its deadline overflows.
 pub fn parse_timeout_ms(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     let text = "ERR timeout is not an integer or out of range";
-    super::blocking::check_timeout_ms(parse_int(argument).ok_or(Error::fixed(text))?, now_ms)
+    super::blocking::check_timeout_ms(parse_int(argument).ok_or(Error::from_static(text))?, now_ms)
 }
 
 /// Redis' error for an out-of-range expiry.

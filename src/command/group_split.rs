@@ -5,7 +5,7 @@
 //! Numeric arguments are decimal. A `slice` argument selects a portion of the keyspace, as a range of scan positions.
 
 use crate::base::slot::{SlotRange, slot_of};
-use crate::catalog::{Change, version};
+use crate::catalog::{CatalogChange, version};
 use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
@@ -21,16 +21,16 @@ pub const ACQUIRE_SLOTS_ID: u16 = 551;
 /// `__drop end slice`: removes the keys of other groups' slots from a slice of the keyspace, without keyspace events,
 /// and returns the number of keys visited. It fails unless this group's slot range ends at `end`. Proposed only at
 /// cluster version 2; later versions use `__allowdrop`.
-pub const DROP_UNOWNED_ID: u16 = 552;
+pub const DROP_UNOWNED_KEYS_ID: u16 = 552;
 /// `__allowdrop end`: lets every shard remove the keys of other groups' slots in the background. It fails unless this
 /// group's slot range ends at `end`.
-pub const ALLOW_DROP_ID: u16 = 557;
+pub const ALLOW_KEY_DROP_ID: u16 = 557;
 /// `__dropped end`: records that all keys of other groups' slots have been removed. A shard that is still removing them
 /// finishes first. It fails unless this group's slot range ends at `end`.
-pub const FINISH_DROP_ID: u16 = 556;
+pub const FINISH_KEY_DROP_ID: u16 = 556;
 /// `__weigh slice`: returns one string per shard, holding the slot (`u16`) and memory size (`u64`) of each key in the
 /// slice.
-pub const MEASURE_SLOTS_ID: u16 = 553;
+pub const MEASURE_SLOT_SIZES_ID: u16 = 553;
 /// `__mirror revision difference`: applies `difference`, a serialized change, to this group's copy of the shared
 /// catalog. Does nothing unless that copy is at `revision`.
 pub const MIRROR_CATALOG_ID: u16 = 554;
@@ -48,7 +48,7 @@ pub(super) const fn spec(id: u16, name: &'static str, arity: i32, route: Route) 
         version: version::SECOND,
         complexity: "O(N) where N is the size of the catalog, or of a slice of the keyspace.",
         summary: "A step of partitioning. Internal.",
-        ..Spec::on_key(Group::Cluster, id, name, arity, flags.or(Flags::NOSCRIPT))
+        ..Spec::for_single_key(Group::Cluster, id, name, arity, flags.or(Flags::NOSCRIPT))
     }
 }
 
@@ -65,21 +65,26 @@ pub(super) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(drop_unowned_keys),
-        ..spec(DROP_UNOWNED_ID, "__drop", 3, Route::WriteAll(Combine::Sum))
+        ..spec(
+            DROP_UNOWNED_KEYS_ID,
+            "__drop",
+            3,
+            Route::WriteAll(Combine::Sum),
+        )
     },
     Spec {
         handler: Some(allow_dropping_unowned_keys),
         version: version::THIRD,
-        ..spec(ALLOW_DROP_ID, "__allowdrop", 2, CATALOG_WRITE_ROUTE)
+        ..spec(ALLOW_KEY_DROP_ID, "__allowdrop", 2, CATALOG_WRITE_ROUTE)
     },
     Spec {
         handler: Some(mark_unowned_keys_dropped),
-        ..spec(FINISH_DROP_ID, "__dropped", 2, CATALOG_WRITE_ROUTE)
+        ..spec(FINISH_KEY_DROP_ID, "__dropped", 2, CATALOG_WRITE_ROUTE)
     },
     Spec {
         handler: Some(measure_slot_sizes),
         ..spec(
-            MEASURE_SLOTS_ID,
+            MEASURE_SLOT_SIZES_ID,
             "__weigh",
             2,
             Route::ReadAll(Combine::Concat),
@@ -108,7 +113,7 @@ pub(super) fn parse_first_arg<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Erro
 
 /// Parses the last argument as a range of scan positions.
 fn parse_scan_range(args: Args<'_>) -> Result<ScanOrderRange, Error> {
-    ScanOrderRange::from_code(parse_first_arg(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
+    ScanOrderRange::from_u64(parse_first_arg(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
 }
 
 /// Returns the group's slot range. Fails unless it ends at the slot given in argument 1, which means that the group has
@@ -117,28 +122,28 @@ fn slots_if_unchanged(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange
     let slots = context.latest_catalog().slots();
     match slots.end == parse_first_arg::<u16>(args)? {
         true => Ok(slots),
-        false => Err(Error::fixed("ERR the group has split again")),
+        false => Err(Error::from_static("ERR the group has split again")),
     }
 }
 
 fn allow_dropping_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     slots_if_unchanged(context, args)?;
     if context.latest_catalog().has_unowned_keys() {
-        context.change_catalog(Change::allow_dropping_unowned())?;
+        context.change_catalog(CatalogChange::allow_dropping_unowned_keys())?;
     }
     Ok(Reply::Ok)
 }
 
 fn mark_unowned_keys_dropped<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     slots_if_unchanged(context, args)?;
-    context.change_catalog(Change::mark_unowned_dropped())?;
+    context.change_catalog(CatalogChange::mark_unowned_keys_dropped())?;
     Ok(Reply::Ok)
 }
 
 fn release_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let change = context
         .latest_catalog()
-        .release_change(parse_first_arg(args)?);
+        .change_to_release_slots(parse_first_arg(args)?);
     context.change_catalog(change.ok_or(Error::SYNTAX)?)?;
     Ok(Reply::Ok)
 }
@@ -146,7 +151,7 @@ fn release_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k
 fn acquire_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let change = context
         .latest_catalog()
-        .acquire_change(parse_first_arg(args)?);
+        .change_to_acquire_slots(parse_first_arg(args)?);
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }
@@ -154,7 +159,9 @@ fn acquire_slots<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k
 fn drop_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let slots = slots_if_unchanged(context, args)?;
     Ok(Reply::count(
-        context.keyspace.retain_slots(parse_scan_range(args)?, slots),
+        context
+            .keyspace
+            .retain_slots(parse_scan_range(args)?, slots),
     ))
 }
 
@@ -170,11 +177,11 @@ fn measure_slot_sizes<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 fn update_shared_catalog<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let difference = Change::from_bytes(args.get(2));
+    let difference = CatalogChange::from_bytes(args.get(2));
     let difference = difference.map_err(|reason| Error::new(format!("ERR {reason}")))?;
     if let Some(change) = context
         .latest_catalog()
-        .mirror_change(parse_first_arg(args)?, difference)
+        .change_to_mirror_shared_rows(parse_first_arg(args)?, difference)
     {
         context.change_catalog(change)?;
     }

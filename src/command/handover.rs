@@ -8,7 +8,7 @@
 //! A command is a no-op if the catalog shows that its step has already happened, so a leader may safely propose it
 //! twice or from stale state.
 
-use crate::catalog::{Catalog, Change, SplitAttempt, version};
+use crate::catalog::{Catalog, CatalogChange, SplitAttempt, version};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
@@ -27,7 +27,7 @@ pub const COMMIT_SPLIT_ID: u16 = 560;
 /// `__abort group epoch`: aborts a split unless it is already committed. Returns 1 if it is committed, and 0 otherwise.
 pub const ABORT_SPLIT_ID: u16 = 561;
 /// `__own group`: the new group takes ownership of its slots and starts serving them.
-pub const OWN_SLOTS_ID: u16 = 562;
+pub const TAKE_SLOT_OWNERSHIP_ID: u16 = 562;
 /// `__cede group epoch`: gives up the slots that `group` owns but this group still claims, because the commit of their
 /// split is missing from this group's log.
 pub const CEDE_SLOTS_ID: u16 = 563;
@@ -55,39 +55,41 @@ const fn spec(id: u16, name: &'static str, arity: i32, handler: Handler) -> Spec
 
 pub(super) const SPECS: &[Spec] = &[
     spec(FREEZE_SLOTS_ID, "__freeze", 3, |context, args| {
-        apply_split_step(context, args, Catalog::freeze_change)
+        apply_split_step(context, args, Catalog::change_to_freeze_slots)
     }),
     spec(AWAIT_SLOTS_ID, "__await", 3, |context, args| {
-        apply_split_step(context, args, Catalog::fork_change)
+        apply_split_step(context, args, Catalog::change_to_await_slots)
     }),
     spec(COMMIT_SPLIT_ID, "__give", -3, |context, args| {
         apply_split_step(context, args, |catalog, handover| {
-            catalog.commit_split_change(handover, args.iter_from(3))
+            catalog.change_to_commit_split(handover, args.iter_from(3))
         })
     }),
     spec(ABORT_SPLIT_ID, "__abort", 3, |context, args| {
-        apply_split_step(context, args, Catalog::abort_split_change)
+        apply_split_step(context, args, Catalog::change_to_abort_split)
     }),
-    spec(OWN_SLOTS_ID, "__own", 2, |context, args| {
+    spec(TAKE_SLOT_OWNERSHIP_ID, "__own", 2, |context, args| {
         let group = parse_first_arg(args)?;
-        apply_catalog_change(context, |catalog| catalog.take_ownership_change(group))
+        apply_catalog_change(context, |catalog| catalog.change_to_take_ownership(group))
     }),
     spec(CEDE_SLOTS_ID, "__cede", 3, |context, args| {
-        apply_split_step(context, args, Catalog::cede_change)
+        apply_split_step(context, args, Catalog::change_to_cede_slots)
     }),
     spec(BECOME_GROUP_ID, "__become", 2, |context, args| {
         let id = parse_first_arg(args)?;
-        apply_catalog_change(context, |catalog| catalog.become_group_change(id))
+        apply_catalog_change(context, |catalog| catalog.change_to_become_group(id))
     }),
     spec(ADOPT_CATALOG_ID, "__adopt", 2, |context, args| {
-        let copy = Change::from_bytes(args.get(1))
+        let copy = CatalogChange::from_bytes(args.get(1))
             .map_err(|reason| Error::new(format!("ERR {reason}")))?;
-        apply_catalog_change(context, |catalog| catalog.adopt_change(copy))
+        apply_catalog_change(context, |catalog| catalog.change_to_adopt_shared_rows(copy))
     }),
     spec(BUMP_REVISION_ID, "__outrank", 2, |context, args| {
         let revision: u64 = parse_first_arg(args)?;
         apply_catalog_change(context, |catalog| {
-            Some(Change::jump_revision_past(revision.max(catalog.revision())))
+            Some(CatalogChange::jump_revision_past(
+                revision.max(catalog.revision()),
+            ))
         })
     }),
     spec(RECORD_RECOVERY_ID, "__recovered", -2, |context, args| {
@@ -95,14 +97,14 @@ pub(super) const SPECS: &[Spec] = &[
         let missing = (1..args.len() - 1).map(|index| parse_first_arg(args.skip(index)));
         let missing: Vec<u16> = missing.collect::<Result<_, _>>()?;
         apply_catalog_change(context, |catalog| {
-            catalog.recovery_change(generation, &missing)
+            catalog.change_to_record_recovery(generation, &missing)
         })
     }),
 ];
 
 fn apply_catalog_change(
     context: &mut Context<'_>,
-    change: impl FnOnce(&Catalog) -> Option<Change>,
+    change: impl FnOnce(&Catalog) -> Option<CatalogChange>,
 ) -> Outcome<'static> {
     if let Some(change) = change(context.latest_catalog()) {
         context.change_catalog(change)?;
@@ -114,7 +116,7 @@ fn apply_catalog_change(
 fn apply_split_step(
     context: &mut Context<'_>,
     args: Args<'_>,
-    change: impl FnOnce(&Catalog, SplitAttempt) -> Option<Change>,
+    change: impl FnOnce(&Catalog, SplitAttempt) -> Option<CatalogChange>,
 ) -> Outcome<'static> {
     let handover = SplitAttempt {
         group: parse_first_arg(args)?,

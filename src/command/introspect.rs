@@ -46,7 +46,10 @@ pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'
         b"list" => list_reply(args, version)?,
         b"getkeys" => getkeys(args.skip(2), version, |key, _| Reply::bulk_owned(key))?,
         b"getkeysandflags" => getkeys(args.skip(2), version, |key, access| {
-            Reply::Array(vec![Reply::bulk_owned(key), simple_string_set(access.flags())])
+            Reply::Array(vec![
+                Reply::bulk_owned(key),
+                simple_string_set(access.flags()),
+            ])
         })?,
         b"help" => help_at_version("command", version),
         _ => return Err(Error::SYNTAX),
@@ -177,7 +180,8 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
         _ if spec.name == "sort" || spec.name == "sort_ro" => {
             let key = key_spec(first_access, 1, find_keys_range(0, 1, 0));
             let patterns = unknown(simple_string_set(first_access.flags()));
-            let destination = (!same_access).then(|| unknown(simple_string_set(rest_access.flags())));
+            let destination =
+                (!same_access).then(|| unknown(simple_string_set(rest_access.flags())));
             [key, patterns].into_iter().chain(destination).collect()
         }
         // A destination key may follow the radius and its unit.
@@ -399,12 +403,12 @@ fn getkeys(
         (spec, _) => spec,
     };
     let spec = spec.filter(|spec| spec.version <= version);
-    let spec = spec.ok_or(Error::fixed("ERR Invalid command specified"))?;
+    let spec = spec.ok_or(Error::from_static("ERR Invalid command specified"))?;
     if matches!(spec.keys, Keys::None) || (since_v2 && !Access::for_command(spec).0.is_key()) {
-        return Err(Error::fixed("ERR The command has no key arguments"));
+        return Err(Error::from_static("ERR The command has no key arguments"));
     }
     if resolve(args).is_err() {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR Invalid number of arguments specified for command",
         ));
     }
@@ -418,7 +422,9 @@ fn getkeys(
     }
     let may_have_none = since_v2 && spec.flags.has(Flags::NO_MANDATORY_KEYS);
     if found.is_empty() && !may_have_none {
-        return Err(Error::fixed("ERR Invalid arguments specified for command"));
+        return Err(Error::from_static(
+            "ERR Invalid arguments specified for command",
+        ));
     }
     Ok(Reply::Array(found))
 }

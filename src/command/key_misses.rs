@@ -21,7 +21,7 @@ pub struct KeyMisses {
 impl KeyMisses {
     /// Calls [`KeyMisses::collect`] if miss events are enabled.
     #[inline]
-    pub(super) fn if_enabled(
+    pub(super) fn collect_if_enabled(
         spec: &Spec,
         context: &Context<'_>,
         args: Args<'_>,

@@ -3,7 +3,7 @@
 use crate::base::config::{Consistency, Durability};
 use crate::net::resp::{Args, Error};
 
-use super::families::connection::session;
+use super::families::connection::session_command_spec;
 use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::RELEASE_SLOTS_ID;
 use super::handover::RECORD_RECOVERY_ID;
@@ -17,7 +17,7 @@ use super::user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID};
 pub(super) const SPECS: &[Spec] = &[Spec {
     keys: Keys::Custom(inner_command_keys),
     complexity: "That of the command.",
-    ..session(
+    ..session_command_spec(
         432,
         "with",
         -4,

@@ -247,7 +247,9 @@ fn command_docs_match_redis() {
                             true => tree.without_fields(&["key_spec_index"]),
                             false => tree,
                         };
-                        let later = ARGUMENTS_ADDED_AFTER_7_2.iter().find(|(command, _)| command == name);
+                        let later = ARGUMENTS_ADDED_AFTER_7_2
+                            .iter()
+                            .find(|(command, _)| command == name);
                         Some(later.map_or(tree.clone(), |(_, argument)| {
                             tree.without_argument(argument)
                         }))

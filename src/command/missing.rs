@@ -30,7 +30,7 @@ pub(super) const UNSUPPORTED_TYPES: &[(&str, &str)] = &[
 
 /// If `name` (case-insensitive) is a Redis or Valkey command that quorate lacks, returns the text to append to its "not
 /// supported" error. The text names the missing data type, or is empty.
-pub(super) fn unsupported_suffix(name: &[u8]) -> Option<String> {
+pub(super) fn unsupported_error_suffix(name: &[u8]) -> Option<String> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
     if UNSUPPORTED_COMMANDS.split(' ').any(|listed| listed == name) {
         return Some(String::new());

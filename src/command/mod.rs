@@ -76,14 +76,14 @@ mod user_settings;
 
 pub use access::Access;
 pub use blocking::BlockingSpec;
-pub use confinement::{ConfinementCache, ScriptName};
+pub use confinement::{ConfinementCache, ScriptIdentity};
 pub use context::{Context, Rng};
-pub use eval::{has_uncached_script, skip_scripts_of};
+pub use eval::{has_uncached_script, skip_scripts_in_entry};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
 pub use expiry::parse_timeout_ms;
-pub use families::diagnostics::{DEBUG_OBJECT_ID, VALUE_DIGESTS_ID};
-pub use families::hll::registers as hll_registers;
-pub use families::keys::{EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_shard};
+pub use families::diagnostics::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID};
+pub use families::hll::decode_registers as hll_registers;
+pub use families::keys::{EVICT_ID, EXPIRE_ID, TOUCH_ID, shard_for_cursor};
 pub use families::pubsub::{Fanout, PUBLISH_ID, SPUBLISH_ID};
 pub use families::script::scripts::Sha;
 pub use families::scripting::CACHE_SCRIPT_ID;
@@ -105,8 +105,8 @@ pub use replicaof::{
     is_rejected_while_replicating, is_replicaof_command, may_write_while_replicating,
     read_only_error,
 };
-pub use resolve::{built_in, by_full_name, by_original_name, resolve};
-pub use runner::{ChangeOrigin, Listener, run, run_owned, run_queued_command, run_read};
+pub use resolve::{built_in_command, by_full_name, resolve, resolve_by_original_name};
+pub use runner::{ChangeOrigin, Listener, run, run_queued_command, run_read, run_with_owned_reply};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };
@@ -115,6 +115,8 @@ pub use transaction::{
     CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, KEY_VERSION_ID, decode_queued_command,
     encode_watched_keys, for_each_db_key, for_each_db_key_without_catalog, run_transaction,
 };
-pub use user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, check_rules, redact_rule};
+pub use user_change::{
+    DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, redact_rule, validate_setuser_rules,
+};
 pub use user_names::{user_or_deny_all, users};
 pub use user_settings::{ConfiguredUsers, load_acl_file, rule_options};

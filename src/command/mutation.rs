@@ -28,7 +28,8 @@ pub const NO_SINGLE_SLOT: u16 = u16::MAX;
 
 /// The bits of the header's flags byte.
 const MEMORY_FULL_FLAG: u8 = 1;
-const TRAILER_FLAGS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
+const TRAILER_FLAGS: u8 =
+    Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
 const UPPER_CASE_NAME_FLAG: u8 = 16;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
@@ -90,7 +91,13 @@ pub fn set_memory_full(bytes: &mut [u8]) {
 
 /// Like [`write()`], but takes the arguments as slices, without the command name.
 pub fn write_slices(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arguments: &[&[u8]]) {
-    write(out, id, slot, db, OwnedArgs::unnamed(arguments).args());
+    write(
+        out,
+        id,
+        slot,
+        db,
+        OwnedArgs::with_empty_name(arguments).args(),
+    );
 }
 
 /// Parses the header of the command at the start of `bytes`. `None` if it is truncated or its length is invalid.
@@ -184,7 +191,9 @@ pub fn typed_name<'a>(name: &'static str, args: Args<'a>) -> Cow<'a, [u8]> {
     let name = name.split('|').next().unwrap_or_default().as_bytes();
     let bytes = args.buffer();
     match parse_header(bytes) {
-        Some(header) if header.flags & UPPER_CASE_NAME_FLAG != 0 => name.to_ascii_uppercase().into(),
+        Some(header) if header.flags & UPPER_CASE_NAME_FLAG != 0 => {
+            name.to_ascii_uppercase().into()
+        }
         Some(header) => trailer(bytes, header, Trailer::Name).unwrap_or(name).into(),
         None => name.into(),
     }

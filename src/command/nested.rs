@@ -12,9 +12,9 @@ use crate::data::value::{DIGEST_BYTES, Digest};
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::context::{Context, Rng};
-use super::families::keys::cursor_shard;
+use super::families::keys::shard_for_cursor;
 use super::families::pubsub::Fanout;
-use super::runner::{Listener, run_owned};
+use super::runner::{Listener, run_with_owned_reply};
 use super::spec::{Combine, KeyScope, Route, Spec};
 use super::transaction::for_each_db_key;
 
@@ -32,7 +32,7 @@ pub fn run_nested(
     args: Args<'_>,
     listener: &mut impl Listener,
 ) -> Reply<'static> {
-    if spec.publishes() {
+    if spec.is_publish_command() {
         let is_origin = context.is_origin;
         if context.is_from_source() && context.version_at_least(version::SECOND) {
             // The message comes from the `REPLICAOF` source. Each node delivers it to its own subscribers once it has
@@ -56,7 +56,7 @@ pub fn run_nested(
             rng: &mut Rng::new(seed),
             ..*context
         };
-        run_owned(spec, &mut inner, args, listener)
+        run_with_owned_reply(spec, &mut inner, args, listener)
     };
     if context.other_keyspaces.is_empty() {
         return run(context);
@@ -64,9 +64,9 @@ pub fn run_nested(
     let shards = context.shard_count;
     match spec.route {
         Route::WriteAll(Combine::Catalog) => run(context),
-        Route::ReadAll(Combine::Cursor) => {
+        Route::ReadAll(Combine::ShardInCursor) => {
             let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
-            context.on_shard(cursor_shard(cursor as u64, shards), &mut run)
+            context.on_shard(shard_for_cursor(cursor as u64, shards), &mut run)
         }
         Route::ReadAll(combine) | Route::WriteAll(combine) => {
             let replies = (0..shards).map(|shard| context.on_shard(shard, &mut run));
@@ -155,7 +155,7 @@ pub fn combine_replies(
                 })
                 .collect(),
         ),
-        Combine::First | Combine::Catalog | Combine::Cursor => {
+        Combine::First | Combine::Catalog | Combine::ShardInCursor => {
             replies.into_iter().next().unwrap_or(Reply::Null)
         }
         Combine::Digest => {

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use crate::data::acl::{IDS_MAX, Permission, Selector, User};
+use crate::data::acl::{COMMAND_IDS_MAX, Permission, Selector, User};
 use crate::net::resp::{Args, Error};
 
 use super::access::Access;
@@ -63,7 +63,7 @@ const NO_REQUIREMENTS: Requirements = Requirements {
 
 /// Each command's requirements, indexed by command id.
 static REQUIREMENTS: LazyLock<Box<[Requirements]>> = LazyLock::new(|| {
-    let mut required = vec![NO_REQUIREMENTS; IDS_MAX];
+    let mut required = vec![NO_REQUIREMENTS; COMMAND_IDS_MAX];
     let all = CLIENT_COMMANDS.iter().copied();
     for spec in all.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
         required[usize::from(spec.id)] = requirements_of(spec);
@@ -95,7 +95,7 @@ fn requirements_of(spec: &Spec) -> Requirements {
 /// The reason for the denial.
 #[inline]
 pub fn check_permission(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), PermissionDenial> {
-    let required = REQUIREMENTS[usize::from(spec.id) % IDS_MAX];
+    let required = REQUIREMENTS[usize::from(spec.id) % COMMAND_IDS_MAX];
     let mut denied = PermissionDenial {
         reason: DenialReason::Command,
         arg_index: 0,
@@ -125,7 +125,7 @@ fn check_selector(
     }
     if required.has_keys && !selector.has_all_keys() {
         if spec.is_single_key() && !required.depends_on_options && args.len() > 1 {
-            if !selector.may_touch(args.get(1), required.first_key) {
+            if !selector.may_access_key(args.get(1), required.first_key) {
                 let reason = DenialReason::Key;
                 return Err(PermissionDenial {
                     reason,
@@ -157,7 +157,7 @@ fn check_keys(
     };
     let mut denied = None;
     let scope = spec.for_each_key(args, |arg_index| {
-        if denied.is_none() && !selector.may_touch(args.get(arg_index), permission) {
+        if denied.is_none() && !selector.may_access_key(args.get(arg_index), permission) {
             denied = Some(arg_index);
         }
         permission = rest;
@@ -166,7 +166,7 @@ fn check_keys(
         let reason = DenialReason::Key;
         return Err(PermissionDenial { reason, arg_index });
     }
-    if scope > KeyScope::Named && !selector.may_touch_all(Permission::READ) {
+    if scope > KeyScope::Named && !selector.may_access_all_keys(Permission::READ) {
         let is_pattern = |arg_index: usize| {
             args.try_get(arg_index)
                 .is_some_and(|argument| argument.contains(&b'*'))

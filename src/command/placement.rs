@@ -1,7 +1,7 @@
 //! Which Raft group runs a command, in a partitioned cluster (one whose slots are divided among several groups).
 
 use crate::base::slot::{Placement, slot_of};
-use crate::catalog::Change;
+use crate::catalog::CatalogChange;
 use crate::net::resp::{Args, Error};
 
 use super::families::scripting::CACHE_SCRIPT_ID;
@@ -10,7 +10,8 @@ use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_watched_key};
 
-pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
+pub const CROSS_SLOT: Error =
+    Error::from_static("CROSSSLOT Keys in request don't hash to the same slot");
 
 /// Determines which Raft group runs a data command. The result depends only on the request.
 #[inline]
@@ -25,7 +26,7 @@ fn placement_of_non_single_key_command(spec: &Spec, args: Args<'_>) -> Placement
     match spec.route {
         _ if is_replicaof_command(spec) => Placement::Unsupported("REPLICAOF"),
         Route::WriteAll(Combine::Catalog) if changes_shared_catalog(spec, args) => {
-            Placement::Shared
+            Placement::FirstGroup
         }
         Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
@@ -64,7 +65,9 @@ fn placement_of_transaction(args: Args<'_>) -> Placement {
 /// that all Raft groups share.
 fn changes_shared_catalog(spec: &Spec, args: Args<'_>) -> bool {
     match spec.id {
-        CATALOG_CHANGE_ID => Change::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared()),
+        CATALOG_CHANGE_ID => {
+            CatalogChange::from_bytes(args.get(1)).is_ok_and(|change| change.is_shared())
+        }
         _ => spec.id != CACHE_SCRIPT_ID && !is_partitioning_command(spec),
     }
 }
@@ -103,8 +106,8 @@ mod tests {
             ("FLUSHALL", Placement::Anywhere),
             ("SCAN 0", Placement::Anywhere),
             ("SCRIPT EXISTS x", Placement::Anywhere),
-            ("SCRIPT LOAD x", Placement::Shared),
-            ("FUNCTION FLUSH", Placement::Shared),
+            ("SCRIPT LOAD x", Placement::FirstGroup),
+            ("FUNCTION FLUSH", Placement::FirstGroup),
             ("SWAPDB 0 1", Placement::Unsupported("SWAPDB")),
             ("SLAVEOF h 1", Placement::Unsupported("REPLICAOF")),
         ] {

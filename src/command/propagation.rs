@@ -92,7 +92,7 @@ enum Strategy {
     StreamDelete,
     StreamNack,
     /// The command changes only state that Redis 7.0 does not have. It is marked with
-    /// `PropagationBuffer::LOSSLESS_PREFIX`, and sent only to replicas that are quorate servers.
+    /// `PropagationBuffer::QUORATE_ONLY_PREFIX`, and sent only to replicas that are quorate servers.
     QuorateReplicasOnly,
     /// The command acts on whole databases or on function libraries. One shard propagates it verbatim.
     VerbatimFromOneShard,
@@ -141,7 +141,7 @@ pub(super) struct Propagation {
 
 impl Propagation {
     /// Records the state that propagation needs from before the command runs.
-    pub fn capture(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
+    pub fn before_command(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
         let strategy = match spec.name {
             // A lexical range is only defined if all members have the same score.
             "zremrangebylex" if has_mixed_scores(context, args.get(1)) => Strategy::KeyState,
@@ -183,7 +183,7 @@ impl Propagation {
     }
 
     /// Appends the commands for replicas to `context.sink`. Called after the command has run.
-    pub fn write(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
+    pub fn append_to_sink(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
         let mut propagated = std::mem::take(&mut context.sink.propagated);
         let version = context.version;
         self.emit(spec, context, args, &mut |db, words| {
@@ -193,7 +193,7 @@ impl Propagation {
         // The script itself must not fail at this limit: only some nodes have Redis replicas, so the nodes would
         // diverge. The limit is halved because building the replication stream copies the commands.
         if let Some(bytes_max) = context.reply_bytes_max {
-            propagated.limit_last_mutation(bytes_max / 2);
+            propagated.enforce_mutation_size_limit(bytes_max / 2);
         }
         context.sink.propagated = propagated;
     }
@@ -201,7 +201,11 @@ impl Propagation {
     fn emit(&self, spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut Emit<'_>) {
         let (db, changes) = (context.db as u8, context.sink.changes());
         match self.strategy {
-            Strategy::VerbatimFromOneShard if self.has_failed || !is_propagating_shard(spec, context) => return,
+            Strategy::VerbatimFromOneShard
+                if self.has_failed || !is_propagating_shard(spec, context) =>
+            {
+                return;
+            }
             Strategy::VerbatimFromOneShard if spec.name == "function|restore" => {
                 let payload = with_oldest_rdb_version(args.get(2));
                 let policy = args.iter_from(3);
@@ -226,16 +230,18 @@ impl Propagation {
         }
         let key = args.get(1);
         let stream = || {
-            let entry = context.raw_entry(db, key);
+            let entry = context.entry_even_if_expired(db, key);
             entry.and_then(EntryRef::read::<Stream>)
         };
         match self.strategy {
             Strategy::PoppedElements => self.emit_popped(spec, args, &mut |words| emit(db, words)),
-            Strategy::HashFields => emit_hash_fields(spec, context, args, &mut |words| emit(db, words)),
+            Strategy::HashFields => {
+                emit_hash_fields(spec, context, args, &mut |words| emit(db, words))
+            }
             Strategy::StreamAdd => {
                 let id = self.reply_strings.first().map_or(&[][..], Vec::as_slice);
                 streams::propagate_add(args, id, &mut |words| emit(db, words));
-                let is_trimmed = |change: &Change| change.event == Event::Secondary("xtrim");
+                let is_trimmed = |change: &Change| change.event == Event::SecondaryEffect("xtrim");
                 if let Some(stream) = stream().filter(|_| changes.iter().any(is_trimmed)) {
                     let added = self.reply_strings.first().map(Vec::as_slice);
                     self.trim_effects
@@ -257,7 +263,10 @@ impl Propagation {
             }
             Strategy::QuorateReplicasOnly => emit(
                 db,
-                &concat_words(&[PropagationBuffer::LOSSLESS_PREFIX], &verbatim_words(spec, args)),
+                &concat_words(
+                    &[PropagationBuffer::QUORATE_ONLY_PREFIX],
+                    &verbatim_words(spec, args),
+                ),
             ),
             Strategy::StreamDelete => {
                 if let Some(stream) = stream() {
@@ -365,7 +374,7 @@ fn emit_key_states(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_
         |change: &Change| matches!(change.event, Event::ExpirySet | Event::ExpiryRemoved);
     for key_changes in changes.chunk_by(|one, next| (one.db, &one.key) == (next.db, &next.key)) {
         let (db, key) = (key_changes[0].db, &*key_changes[0].key.as_bytes());
-        let Some(entry) = context.raw_entry(db, key) else {
+        let Some(entry) = context.entry_even_if_expired(db, key) else {
             emit(db, &[b"DEL", key]);
             continue;
         };
@@ -391,7 +400,7 @@ fn emit_restore(key: &[u8], expiry: &[u8], value: ValueRef<'_>, emit: &mut dyn F
         ValueRef::Hash(_) => TargetServer::REDIS_7_2,
         _ => TargetServer::Lossless,
     };
-    let payload = dump_payload_as(value, RdbFormat::For(receiver));
+    let payload = dump_payload_as(value, RdbFormat::ForServer(receiver));
     emit(&[b"RESTORE", key, expiry, &payload, b"REPLACE", b"ABSTTL"]);
     if let ValueRef::Hash(hash) = value
         && hash.next_expiry_ms().is_some()
@@ -422,9 +431,14 @@ fn emit_field_expiries<'f>(
 }
 
 /// Propagates the current state of the hash fields in a command's arguments.
-fn emit_hash_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
+fn emit_hash_fields(
+    spec: &Spec,
+    context: &Context<'_>,
+    args: Args<'_>,
+    emit: &mut dyn FnMut(&[&[u8]]),
+) {
     let key = args.get(1);
-    let hash = context.raw_entry(context.db as u8, key);
+    let hash = context.entry_even_if_expired(context.db as u8, key);
     let Some(hash) = hash.and_then(EntryRef::read::<Hash>) else {
         return emit(&[b"DEL", key]);
     };

@@ -10,14 +10,15 @@ use std::sync::{LazyLock, MutexGuard};
 
 use crate::base::sync::Mutex;
 
-use super::missing::unsupported_suffix;
+use super::missing::unsupported_error_suffix;
 use super::spec::Spec;
 use super::table::CLIENT_COMMANDS;
 
 /// Commands by the lower-case name that clients send.
 pub(super) type CommandNames = HashMap<String, &'static Spec>;
 
-static CURRENT_NAMES: LazyLock<Mutex<CommandNames>> = LazyLock::new(|| Mutex::new(original_names()));
+static CURRENT_NAMES: LazyLock<Mutex<CommandNames>> =
+    LazyLock::new(|| Mutex::new(original_names()));
 
 /// Every command that a client can send, by its original name.
 fn original_names() -> CommandNames {
@@ -52,7 +53,7 @@ fn rename_in(names: &mut CommandNames, old: &str, new: &str) -> Result<(), Strin
     }
     let Some(spec) = names.remove(&old) else {
         // Hardened config files often disable commands that quorate lacks, such as MIGRATE.
-        return match unsupported_suffix(old.as_bytes()) {
+        return match unsupported_error_suffix(old.as_bytes()) {
             Some(_) => Ok(()),
             None => Err("No such command in rename-command".into()),
         };

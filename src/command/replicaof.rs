@@ -16,13 +16,13 @@
 //! Keys do not expire in this cluster while it replicates: the source sends the deletions, and may just have extended a
 //! TTL.
 
-use crate::catalog::{Change, DroppedWrites, SourcePhase, SourcePosition, version};
+use crate::catalog::{CatalogChange, DroppedWrites, SourcePhase, SourcePosition, version};
 use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
 use super::eventual::is_db_independent;
-use super::families::connection::{HELP_FLAGS, session};
+use super::families::connection::{HELP_FLAGS, session_command_spec};
 use super::mutation;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
 use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued_command};
@@ -51,7 +51,7 @@ const fn replicaof_spec(id: u16, name: &'static str, since: &'static str) -> Spe
         route: Route::Write,
         since,
         summary: "Replicates from another server, or stops replicating.",
-        ..Spec::on_key(Group::Server, id, name, 3, REPLICAOF_FLAGS)
+        ..Spec::for_single_key(Group::Server, id, name, 3, REPLICAOF_FLAGS)
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) const SPECS: &[Spec] = &[
 
 /// The spec of a replication command that runs on the connection's core rather than on a shard.
 const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    session(
+    session_command_spec(
         id,
         name,
         arity,
@@ -158,7 +158,8 @@ pub fn encode_dropped_writes(reason: &str, count: u64) -> Vec<u8> {
 }
 
 /// The reply to a client's write while the cluster replicates from a source.
-pub const READ_ONLY: Error = Error::fixed("READONLY You can't write against a read only replica.");
+pub const READ_ONLY: Error =
+    Error::from_static("READONLY You can't write against a read only replica.");
 
 /// Runs `REPLICAOF`, `SLAVEOF` or `__follow`. `run` executes the nested commands.
 pub(super) fn run(
@@ -181,16 +182,16 @@ fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> 
                 phase: SourcePhase::Detached,
                 ..source.position
             };
-            context.change_catalog(Change::set_source_position(&position))?;
+            context.change_catalog(CatalogChange::set_source_position(&position))?;
         }
         return Ok(Reply::Ok);
     }
     let port = parse_int(args.get(2)).and_then(|port| u16::try_from(port).ok());
     let port = port.filter(|port| *port != 0);
-    let port = port.ok_or(Error::fixed("ERR Invalid master port"))?;
+    let port = port.ok_or(Error::from_static("ERR Invalid master port"))?;
     let host = std::str::from_utf8(args.get(1)).ok();
     let host = host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace));
-    let host = host.ok_or(Error::fixed("ERR Invalid master host"))?;
+    let host = host.ok_or(Error::from_static("ERR Invalid master host"))?;
     if source
         .is_some_and(|current| current.is_active() && current.host == host && current.port == port)
     {
@@ -206,14 +207,18 @@ fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> 
             (request.0, request.1) == (host, port) && context.now_ms < request.2 + CONFIRM_WINDOW_MS
         });
     if keys > 0 && !is_confirmed {
-        context.change_catalog(Change::set_unconfirmed_source(host, port, context.now_ms))?;
+        context.change_catalog(CatalogChange::set_unconfirmed_source(
+            host,
+            port,
+            context.now_ms,
+        ))?;
         return Err(Error::new(format!(
             "ERR this would replace the {keys} existing keys with the dataset of {host}:{port}: repeat the \
              command within a minute to confirm"
         )));
     }
     // This command's log position (`context.version`) is unique, so it serves as the id of the replication session.
-    context.change_catalog(Change::set_source(host, port, context.version))?;
+    context.change_catalog(CatalogChange::set_source(host, port, context.version))?;
     Ok(Reply::Ok)
 }
 
@@ -236,7 +241,9 @@ fn apply_batch(
         )));
     };
     let position = SourcePosition::parse(args.get(3));
-    let position = position.ok_or(Error::fixed("ERR invalid replication offset of the source"))?;
+    let position = position.ok_or(Error::from_static(
+        "ERR invalid replication offset of the source",
+    ))?;
     let counts_dropped = context.version_at_least(version::SECOND);
     let starts_full_sync = position.phase == SourcePhase::Loading && position != source.position;
     let (mut dropped, offset) = match counts_dropped && starts_full_sync {
@@ -253,7 +260,7 @@ fn apply_batch(
     context.expiry_cutoff_ms = 0;
     for command in args.iter_from(4) {
         let Some((spec, db, args)) = decode_queued_command(command, &mut spans) else {
-            return Err(Error::fixed("ERR malformed command from the source"));
+            return Err(Error::from_static("ERR malformed command from the source"));
         };
         if counts_dropped && spec.id == ERROR_REPLY_ID {
             let writes = args.try_get(2).and_then(parse_int).unwrap_or(1);
@@ -262,7 +269,7 @@ fn apply_batch(
         }
         // Drop writes to an eventually consistent database. Such a database is not updated from the Raft log, so
         // clients would never see the keys.
-        let uses_selected_db = || !spec.publishes() && !is_db_independent(spec);
+        let uses_selected_db = || !spec.is_publish_command() && !is_db_independent(spec);
         if counts_dropped
             && context.latest_catalog().is_eventually_consistent(db.into())
             && uses_selected_db()
@@ -283,7 +290,7 @@ fn apply_batch(
         }
     }
     (context.now_ms, context.expiry_cutoff_ms) = (now_ms, now_ms);
-    let mut change = Change::set_source_position(&position);
+    let mut change = CatalogChange::set_source_position(&position);
     let mut reply = vec![
         Reply::Int(failed),
         first_error.map_or(Reply::Null, Reply::bulk_owned),

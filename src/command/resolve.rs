@@ -2,7 +2,7 @@
 
 use crate::net::resp::{Args, Error};
 
-use super::missing::unsupported_suffix;
+use super::missing::unsupported_error_suffix;
 use super::secret;
 use super::spec::Spec;
 use super::table::{by_name, table};
@@ -65,7 +65,7 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// Resolves a request that the node itself issues, ignoring `rename-command`. O(number of commands).
-pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
+pub fn resolve_by_original_name(args: Args<'_>) -> Option<&'static Spec> {
     let spec = *table().iter().find(|spec| args.is(0, spec.name))?;
     match spec.subcommands.is_empty() {
         true => Some(spec),
@@ -77,7 +77,7 @@ pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
 ///
 /// # Panics
 /// If no built-in command has that name.
-pub fn built_in(name: &str) -> &'static Spec {
+pub fn built_in_command(name: &str) -> &'static Spec {
     let found = table().iter().find(|spec| spec.name == name);
     found.expect("the name of a built-in command")
 }
@@ -90,7 +90,10 @@ fn subcommand_name(spec: &Spec) -> &'static str {
 /// The error for a Redis command that quorate lacks.
 fn unsupported_error(name: &[u8]) -> Option<Error> {
     let name = truncate_for_error(name, QUOTED_BYTES_MAX).to_ascii_lowercase();
-    let (reason, name) = (unsupported_suffix(name.as_bytes())?, name.replace('|', " "));
+    let (reason, name) = (
+        unsupported_error_suffix(name.as_bytes())?,
+        name.replace('|', " "),
+    );
     let message = format!("ERR the command '{name}' is not supported by quorate{reason}");
     Some(Error::new(message))
 }

@@ -108,7 +108,7 @@ pub fn run<L: Listener>(
 }
 
 /// Like [`run`], but returns an owned reply.
-pub fn run_owned<L: Listener>(
+pub fn run_with_owned_reply<L: Listener>(
     spec: &Spec,
     context: &mut Context<'_>,
     args: Args<'_>,
@@ -230,7 +230,7 @@ fn run_compound_command<L: Listener>(
             })
         }
         Group::Scripting => eval::run(spec, context, args, &mut nested),
-        _ => Err(Error::fixed("ERR this command does not act on keys")),
+        _ => Err(Error::from_static("ERR this command does not act on keys")),
     }
 }
 

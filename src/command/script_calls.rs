@@ -22,7 +22,7 @@ use super::runner::Listener;
 use super::script_cost::ValueSizes;
 use super::script_data::DataGrowth;
 use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
-use super::subscriber_counts::{CountKind, SubscriberCounts};
+use super::subscriber_counts::{SubscriberCountKind, SubscriberCounts};
 use super::table::by_name;
 use super::transaction::for_each_db_key;
 
@@ -95,7 +95,7 @@ impl<'a> AllowedKeys<'a> {
 }
 
 /// Handles the calls of one running script, and holds the state that lasts from one call to the next.
-pub(super) struct ScriptCalls<'s, 'c> {
+pub(super) struct ScriptCallHandler<'s, 'c> {
     context: &'s mut Context<'c>,
     runner: &'s mut dyn RunNested,
     allowed_keys: AllowedKeys<'s>,
@@ -112,11 +112,11 @@ pub(super) struct ScriptCalls<'s, 'c> {
     args: Args<'s>,
     /// The Pub/Sub subscriber counts stored in the script's log entry, decoded on first use.
     subscriber_counts: Option<SubscriberCounts<'s>>,
-    /// Whether the next cross-slot access should be reported; see [`ScriptCalls::report_cross_slot`].
+    /// Whether the next cross-slot access should be reported; see [`ScriptCallHandler::report_cross_slot`].
     should_report_cross_slot: bool,
 }
 
-impl<'s, 'c> ScriptCalls<'s, 'c> {
+impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     pub fn new(
         context: &'s mut Context<'c>,
         runner: &'s mut dyn RunNested,
@@ -124,8 +124,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         allowed_keys: AllowedKeys<'s>,
         is_read_only: bool,
         allows_full_memory: bool,
-    ) -> ScriptCalls<'s, 'c> {
-        ScriptCalls {
+    ) -> ScriptCallHandler<'s, 'c> {
+        ScriptCallHandler {
             db: context.db as u8,
             should_report_cross_slot: context.is_origin,
             allows_denyoom: allows_full_memory || !context.is_memory_full,
@@ -141,7 +141,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     }
 
     /// Enables the limit on how many bytes a script may add to the dataset. Custom commands have no such limit.
-    pub fn limit_data(&mut self, catalog: &Catalog) {
+    pub fn enable_data_growth_limit(&mut self, catalog: &Catalog) {
         self.data_growth = DataGrowth::new(catalog.script_data_bytes_max());
     }
 
@@ -208,7 +208,8 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         (self.context.in_script, self.context.reply_bytes_max) = (false, None);
         let context = &*self.context;
         let sizes = ValueSizes { context, db };
-        self.data_growth.after_call(charge, &sizes, (spec, args), &reply);
+        self.data_growth
+            .after_call(charge, &sizes, (spec, args), &reply);
         if !is_fast && !is_v1 {
             self.last_call_work += sizes.work_known_after_run(spec, args, &reply);
         }
@@ -226,7 +227,9 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             {
                 Err(WRONG_ARITY)
             }
-            _ => Err(Error::fixed("ERR Unknown Redis command called from script")),
+            _ => Err(Error::from_static(
+                "ERR Unknown Redis command called from script",
+            )),
         }
     }
 
@@ -243,16 +246,16 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         action: impl FnOnce(&mut Context<'_>) -> R,
     ) -> Result<R, Error> {
         // A write exposes the current value, so it needs read permission too.
-        let may_touch = |user: &User| {
+        let may_access_key = |user: &User| {
             let mut selectors = user.selectors().iter();
             selectors.any(|selector| {
                 selector.may_run(spec.id, args.try_get(1))
-                    && selector.may_touch(key, Permission::READ)
-                    && (!writes || selector.may_touch(key, Permission::WRITE))
+                    && selector.may_access_key(key, Permission::READ)
+                    && (!writes || selector.may_access_key(key, Permission::WRITE))
             })
         };
-        if !self.context.user.as_deref().is_none_or(may_touch) {
-            return Err(Error::fixed(
+        if !self.context.user.as_deref().is_none_or(may_access_key) {
+            return Err(Error::from_static(
                 "NOPERM No permissions to access a key that the command uses",
             ));
         }
@@ -367,7 +370,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
 
     /// The total number of a channel's subscribers of the given kinds, from the counts stored in the script's log
     /// entry.
-    fn subscriber_count(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
+    fn subscriber_count(&mut self, channel: &[u8], kinds: &[SubscriberCountKind]) -> i64 {
         let Some(bytes) = self.context.subscriber_counts else {
             return 1;
         };
@@ -396,15 +399,15 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if let Some(fanout) = fanout {
             self.runner.listener().publish(spec, args, fanout);
         }
-        let kinds: &[CountKind] = match spec.id {
-            SPUBLISH_ID => &[CountKind::Shard],
-            _ => &[CountKind::Channel, CountKind::Pattern],
+        let kinds: &[SubscriberCountKind] = match spec.id {
+            SPUBLISH_ID => &[SubscriberCountKind::ShardChannel],
+            _ => &[SubscriberCountKind::Channel, SubscriberCountKind::Pattern],
         };
         Ok(Reply::Int(self.subscriber_count(args.get(1), kinds)))
     }
 
     /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
-    fn count_subscribers(&mut self, args: Args<'_>, kind: CountKind) -> Reply<'static> {
+    fn count_subscribers(&mut self, args: Args<'_>, kind: SubscriberCountKind) -> Reply<'static> {
         let pairs = args.iter_from(2).flat_map(|channel| {
             let count = self.subscriber_count(channel, &[kind]);
             [Reply::bulk_owned(channel), Reply::Int(count)]
@@ -428,7 +431,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             "select" => {
                 let db = parse_int(args.get(1)).ok_or(Error::NOT_INTEGER)?;
                 if !(0..DATABASES as i64).contains(&db) {
-                    return Err(Error::fixed("ERR DB index is out of range"));
+                    return Err(Error::from_static("ERR DB index is out of range"));
                 }
                 self.context.check_same_consistency_mode(db as usize)?;
                 self.db = db as u8;
@@ -442,10 +445,12 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             name if name.starts_with("command") => {
                 command_at_version(args, self.context.catalog.version())?
             }
-            _ if !self.context.version_at_least(version::SECOND) => return Err(NOT_ALLOWED_IN_SCRIPT),
+            _ if !self.context.version_at_least(version::SECOND) => {
+                return Err(NOT_ALLOWED_IN_SCRIPT);
+            }
             "publish" | "spublish" => self.publish(spec, args)?,
-            "pubsub|numsub" => self.count_subscribers(args, CountKind::Channel),
-            "pubsub|shardnumsub" => self.count_subscribers(args, CountKind::Shard),
+            "pubsub|numsub" => self.count_subscribers(args, SubscriberCountKind::Channel),
+            "pubsub|shardnumsub" => self.count_subscribers(args, SubscriberCountKind::ShardChannel),
             "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
             // These do not block in a script, and return zero because the real acknowledgement counts would differ
             // between nodes.
@@ -460,17 +465,19 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
 fn validate_wait_args(args: Args<'_>) -> Result<(), Error> {
     let numbers: Option<Vec<i64>> = args.iter_from(1).map(parse_int).collect();
     match numbers.ok_or(Error::NOT_INTEGER)?[..] {
-        [.., ..0] => Err(Error::fixed("ERR timeout is negative")),
+        [.., ..0] => Err(Error::from_static("ERR timeout is negative")),
         _ => Ok(()),
     }
 }
 
-const WRITE_IN_READ_ONLY_SCRIPT: Error = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
-const NOT_ALLOWED_IN_SCRIPT: Error = Error::fixed("ERR This Redis command is not allowed from script");
+const WRITE_IN_READ_ONLY_SCRIPT: Error =
+    Error::from_static("ERR Write commands are not allowed from read-only scripts.");
+const NOT_ALLOWED_IN_SCRIPT: Error =
+    Error::from_static("ERR This Redis command is not allowed from script");
 const WRONG_ARITY: Error =
-    Error::fixed("ERR Wrong number of args calling Redis command from script");
+    Error::from_static("ERR Wrong number of args calling Redis command from script");
 
-impl Server for ScriptCalls<'_, '_> {
+impl Server for ScriptCallHandler<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static> {
         let before = self.context.resp3;
         self.context.resp3 = protocol == Protocol::Resp3;

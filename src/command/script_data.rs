@@ -5,7 +5,9 @@
 //! Allocated sizes differ with a replica's shard count and with whether it has loaded a checkpoint. From cluster
 //! version 3 on, the estimates affect the results of log entries, so changing them needs a new cluster version.
 
-use crate::base::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASURED_BYTES};
+use crate::base::limits::{
+    SCRIPT_ELEMENT_OVERHEAD_BYTES, SCRIPT_ESTIMATED_WRITE_BYTES_MAX, SCRIPT_KEY_OVERHEAD_BYTES,
+};
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Error, Reply};
 
@@ -37,7 +39,7 @@ impl DataGrowth {
         DataGrowth {
             limit,
             added_bytes: 0,
-            estimate_budget_bytes: SCRIPT_UNMEASURED_BYTES,
+            estimate_budget_bytes: SCRIPT_ESTIMATED_WRITE_BYTES_MAX,
         }
     }
 
@@ -60,7 +62,8 @@ impl DataGrowth {
             return Ok(PendingCharge::Nothing);
         };
         // The arguments take memory twice while the call runs: in its request and in the dataset.
-        if spec.flags.has(Flags::DENYOOM) && self.added_bytes + 2 * args.wire_len() as i64 > limit as i64
+        if spec.flags.has(Flags::DENYOOM)
+            && self.added_bytes + 2 * args.wire_len() as i64 > limit as i64
         {
             return Err(Error::new(format!(
                 "OOM the script would add more than {limit} bytes of data. Write less at a time, or set \
@@ -88,7 +91,7 @@ impl DataGrowth {
     /// Charges the size of the arguments as an estimate. Returns false, charging nothing, if `estimate_budget_bytes` is
     /// used up; the caller must then measure the keys.
     fn charge_arguments(&mut self, args: Args<'_>) -> bool {
-        let bytes = args.wire_len() as u64 + args.len() as u64 * SCRIPT_ELEMENT_BYTES;
+        let bytes = args.wire_len() as u64 + args.len() as u64 * SCRIPT_ELEMENT_OVERHEAD_BYTES;
         let fits = bytes <= self.estimate_budget_bytes;
         self.estimate_budget_bytes = self.estimate_budget_bytes.saturating_sub(bytes);
         self.added_bytes += if fits { bytes as i64 } else { 0 };
@@ -106,8 +109,12 @@ impl DataGrowth {
         self.added_bytes += match charge {
             PendingCharge::Nothing => 0,
             _ if matches!(reply, Reply::Error(_)) => 0,
-            PendingCharge::DeepSizeChange(..) if spec.name == "copy" && *reply == Reply::Int(0) => 0,
-            PendingCharge::DeepSizeChange(arg_index, before) => deep_size(sizes, args.get(arg_index)) - before,
+            PendingCharge::DeepSizeChange(..) if spec.name == "copy" && *reply == Reply::Int(0) => {
+                0
+            }
+            PendingCharge::DeepSizeChange(arg_index, before) => {
+                deep_size(sizes, args.get(arg_index)) - before
+            }
             PendingCharge::ShallowSizeChange(before) => {
                 let change = shallow_size_of_keys(sizes, spec, args) - before;
                 change + element_bytes_change(sizes, (spec, args), reply, change)
@@ -141,9 +148,9 @@ fn shallow_size_of_keys(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>)
 fn shallow_size(key: &[u8], value: ValueRef<'_>) -> usize {
     let value = match value {
         ValueRef::String(string) => string.len(),
-        collection => collection.element_count() * SCRIPT_ELEMENT_BYTES as usize,
+        collection => collection.element_count() * SCRIPT_ELEMENT_OVERHEAD_BYTES as usize,
     };
-    SCRIPT_KEY_BYTES as usize + key.len() + value
+    SCRIPT_KEY_OVERHEAD_BYTES as usize + key.len() + value
 }
 
 /// The bytes that a command has put into the elements of a collection, or taken out of them. Collections do not track
@@ -219,7 +226,7 @@ pub(super) fn reject_oversized_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u
         // The size of one shard's partial reply depends on the number of shards, so replicas could disagree.
         _ => true,
     };
-    if payload_bytes(&reply, SCRIPT_ELEMENT_BYTES) <= limit || is_exempt() {
+    if payload_bytes(&reply, SCRIPT_ELEMENT_OVERHEAD_BYTES) <= limit || is_exempt() {
         return reply;
     }
     Reply::Error(Error::new(format!(

@@ -15,7 +15,8 @@ const SENSITIVE_COMMANDS: [&str; 5] = ["acl", "auth", "config", "hello", "migrat
 pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, index: usize) -> &'a [u8] {
     let is = |command: &[u8]| name.eq_ignore_ascii_case(command);
     if is(b"with") || (is(b"acl") && args.is(1, "dryrun")) {
-        let is_sensitive = |index: &usize| SENSITIVE_COMMANDS.iter().any(|name| args.is(*index, name));
+        let is_sensitive =
+            |index: &usize| SENSITIVE_COMMANDS.iter().any(|name| args.is(*index, name));
         return match (1..index).find(is_sensitive) {
             Some(inner) => redacted_arg(args.get(inner), args.skip(inner), index - inner),
             None => args.get(index),

@@ -31,8 +31,8 @@ impl SideEffects {
     fn start(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Box<SideEffects> {
         let propagates = context.sink.propagates() && spec.writes();
         Box::new(SideEffects {
-            misses: KeyMisses::if_enabled(spec, context, args),
-            propagation: propagates.then(|| Propagation::capture(spec, context, args)),
+            misses: KeyMisses::collect_if_enabled(spec, context, args),
+            propagation: propagates.then(|| Propagation::before_command(spec, context, args)),
         })
     }
 
@@ -48,7 +48,7 @@ impl SideEffects {
     #[cold]
     pub fn finish(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
         if let Some(propagation) = self.propagation {
-            propagation.write(spec, context, args);
+            propagation.append_to_sink(spec, context, args);
         }
         if let Some(misses) = self.misses {
             let missed = misses.into_missed_keys(context);

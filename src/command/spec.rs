@@ -45,7 +45,7 @@ pub enum Combine {
     /// For `DEBUG DIGEST`: the shards' digests are summed, and the sum is formatted as text.
     Digest,
     /// Only the shard encoded in the `SCAN` cursor (argument 1) runs the command.
-    Cursor,
+    ShardInCursor,
 }
 
 /// Which arguments are keys. Positions count the command's name as 0.
@@ -88,7 +88,7 @@ pub enum KeyScope {
 
 impl Keys {
     /// Every `step`th argument from 1 to `last` is a key.
-    pub const fn from_first(last: i32, step: i32) -> Keys {
+    pub const fn range_from_first_arg(last: i32, step: i32) -> Keys {
         Keys::Range {
             first: 1,
             last,
@@ -176,8 +176,8 @@ impl Flags {
     pub const READ: Flags = Flags::READONLY;
     pub const READ_FAST: Flags = Flags::READ.or(Flags::FAST);
     pub const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
-    pub const GROW: Flags = Flags::WRITE.or(Flags::DENYOOM);
-    pub const GROW_FAST: Flags = Flags::GROW.or(Flags::FAST);
+    pub const WRITE_DENYOOM: Flags = Flags::WRITE.or(Flags::DENYOOM);
+    pub const WRITE_DENYOOM_FAST: Flags = Flags::WRITE_DENYOOM.or(Flags::FAST);
 
     pub const fn or(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
@@ -298,7 +298,7 @@ pub struct Spec {
 impl Spec {
     /// A base spec for a command on the key at argument 1, routed as a read or a write according to `flags`. The caller
     /// fills in the handler and the other fields.
-    pub const fn on_key(
+    pub const fn for_single_key(
         group: Group,
         id: u16,
         name: &'static str,
@@ -310,7 +310,7 @@ impl Spec {
             name,
             arity,
             flags,
-            keys: Keys::from_first(1, 1),
+            keys: Keys::range_from_first_arg(1, 1),
             category: Category::NONE,
             group,
             route: if flags.has(Flags::WRITE) {
@@ -443,7 +443,7 @@ impl Spec {
     /// Whether the command's changes may unblock a blocked client. False for string, hash and set commands, since no
     /// client blocks on those types, even though such a command may replace or remove a stream that a client is blocked
     /// on.
-    pub fn may_serve_waiters(&self) -> bool {
+    pub fn may_unblock_clients(&self) -> bool {
         use Group::{Bitmap, Hash, HyperLogLog, Set, String};
         match self.group {
             String | Hash | Set | Bitmap | HyperLogLog => false,

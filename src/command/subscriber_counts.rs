@@ -9,11 +9,11 @@
 //! |---|---|
 //! | 4 | the count, which is not 0 |
 //! | 4 | length of what follows |
-//! | .. | a [`CountKind`] byte, then the channel's name if the kind is counted per channel |
+//! | .. | a [`SubscriberCountKind`] byte, then the channel's name if the kind is counted per channel |
 
 use std::collections::{HashMap, HashSet};
 
-use crate::base::limits::SCRIPT_CHANNEL_BYTES_MAX;
+use crate::base::limits::SCRIPT_CHANNEL_NAME_BYTES_MAX;
 use crate::catalog::Catalog;
 use crate::data::value::ByteReader;
 use crate::net::resp::Args;
@@ -23,37 +23,37 @@ use super::spec::Spec;
 /// What a count refers to. The discriminants are stored in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum CountKind {
+pub enum SubscriberCountKind {
     /// The subscribers of one channel.
     Channel = 0,
     /// The pattern subscriptions that match one channel.
     Pattern = 1,
     /// The subscribers of one sharded Pub/Sub channel (`SSUBSCRIBE`).
-    Shard = 2,
+    ShardChannel = 2,
     /// For each of the three kinds above: nonzero if there may be subscriptions to channels that were not counted.
-    OtherChannels = 3,
-    OtherPatterns = 4,
-    OtherShards = 5,
+    UncountedChannels = 3,
+    UncountedPatterns = 4,
+    UncountedShardChannels = 5,
     /// The number of nodes that did not reply to the query.
-    Unreachable = 6,
+    UnreachableNodes = 6,
 }
 
-impl CountKind {
+impl SubscriberCountKind {
     /// The key that identifies a count: the kind byte, followed by `channel`.
     pub fn key(self, channel: &[u8]) -> Vec<u8> {
         [&[self as u8], channel].concat()
     }
 
-    fn uncounted_kind(self) -> CountKind {
+    fn uncounted_kind(self) -> SubscriberCountKind {
         match self {
-            CountKind::Channel => CountKind::OtherChannels,
-            CountKind::Pattern => CountKind::OtherPatterns,
-            _ => CountKind::OtherShards,
+            SubscriberCountKind::Channel => SubscriberCountKind::UncountedChannels,
+            SubscriberCountKind::Pattern => SubscriberCountKind::UncountedPatterns,
+            _ => SubscriberCountKind::UncountedShardChannels,
         }
     }
 }
 
-/// Encodes `(key, count)` pairs for the log entry. The keys come from [`CountKind::key`].
+/// Encodes `(key, count)` pairs for the log entry. The keys come from [`SubscriberCountKind::key`].
 pub fn encode<'k>(counts: impl Iterator<Item = (&'k [u8], u64)>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (key, count) in counts {
@@ -67,7 +67,7 @@ pub fn encode<'k>(counts: impl Iterator<Item = (&'k [u8], u64)>) -> Vec<u8> {
 /// The keys and arguments of a script call that could be channel names, and whose subscribers are therefore counted.
 pub fn candidate_channels<'a>(args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let words = args.iter_from(3);
-    words.filter(|word| word.len() <= SCRIPT_CHANNEL_BYTES_MAX)
+    words.filter(|word| word.len() <= SCRIPT_CHANNEL_NAME_BYTES_MAX)
 }
 
 /// Whether `text` contains `publish` or `pubsub` in any letter case, so that the script may need the counts.
@@ -152,7 +152,7 @@ impl<'a> SubscriberCounts<'a> {
         let mut counted_channels: HashSet<_> = candidate_channels(args).collect();
         while let (Ok(count), Ok(key @ [kind, channel @ ..])) = (reader.u32(), reader.field()) {
             counts.insert(key, count);
-            if *kind <= CountKind::Shard as u8 {
+            if *kind <= SubscriberCountKind::ShardChannel as u8 {
                 // The channel may have been counted for another script in the same transaction.
                 counted_channels.insert(channel);
             }
@@ -164,8 +164,8 @@ impl<'a> SubscriberCounts<'a> {
     }
 
     /// The sum of the counts of these kinds for `channel`. Never 0 if it may have a subscriber.
-    pub fn subscriber_count(&self, channel: &[u8], kinds: &[CountKind]) -> i64 {
-        let count = |kind: CountKind, channel: &[u8]| {
+    pub fn subscriber_count(&self, channel: &[u8], kinds: &[SubscriberCountKind]) -> i64 {
+        let count = |kind: SubscriberCountKind, channel: &[u8]| {
             let count = self.counts.get(&kind.key(channel)[..]);
             count.map_or(0, |count| i64::from(*count))
         };
@@ -177,7 +177,7 @@ impl<'a> SubscriberCounts<'a> {
                 .sum::<i64>()
                 .min(1),
         };
-        known.max(count(CountKind::Unreachable, b"").min(1))
+        known.max(count(SubscriberCountKind::UnreachableNodes, b"").min(1))
     }
 }
 
@@ -203,9 +203,12 @@ mod tests {
 
     #[test]
     fn a_subscriber_count_is_exact_or_one_if_a_subscriber_may_exist() {
-        let both = [CountKind::Channel, CountKind::Pattern];
-        let count_for = |counts: &[(CountKind, &str, u64)], channel: &str, kinds: &[CountKind]| {
-            let key = |(kind, name, _): &(CountKind, &str, u64)| kind.key(name.as_bytes());
+        let both = [SubscriberCountKind::Channel, SubscriberCountKind::Pattern];
+        let count_for = |counts: &[(SubscriberCountKind, &str, u64)],
+                         channel: &str,
+                         kinds: &[SubscriberCountKind]| {
+            let key =
+                |(kind, name, _): &(SubscriberCountKind, &str, u64)| kind.key(name.as_bytes());
             let keys: Vec<_> = counts.iter().map(key).collect();
             let bytes = encode(
                 keys.iter()
@@ -217,20 +220,30 @@ mod tests {
             })
         };
         let counts = [
-            (CountKind::Channel, "key", 2),
-            (CountKind::Pattern, "key", 3),
-            (CountKind::Channel, "neighbour", 4),
-            (CountKind::OtherPatterns, "", 7),
+            (SubscriberCountKind::Channel, "key", 2),
+            (SubscriberCountKind::Pattern, "key", 3),
+            (SubscriberCountKind::Channel, "neighbour", 4),
+            (SubscriberCountKind::UncountedPatterns, "", 7),
         ];
         assert_eq!(count_for(&counts, "key", &both), 5);
-        assert_eq!(count_for(&counts, "key", &[CountKind::Channel]), 2);
+        assert_eq!(
+            count_for(&counts, "key", &[SubscriberCountKind::Channel]),
+            2
+        );
         assert_eq!(count_for(&counts, "arg", &both), 0);
         assert_eq!(count_for(&counts, "neighbour", &both), 4);
         assert_eq!(count_for(&counts, "computed", &both), 1);
-        assert_eq!(count_for(&counts, "computed", &[CountKind::Shard]), 0);
+        assert_eq!(
+            count_for(&counts, "computed", &[SubscriberCountKind::ShardChannel]),
+            0
+        );
         assert_eq!(count_for(&[], "computed", &both), 0);
         assert_eq!(
-            count_for(&[(CountKind::Unreachable, "", 2)], "arg", &both),
+            count_for(
+                &[(SubscriberCountKind::UnreachableNodes, "", 2)],
+                "arg",
+                &both
+            ),
             1
         );
     }

@@ -281,7 +281,10 @@ mod tests {
 
     #[test]
     fn each_commands_syntax_agrees_with_its_arity() {
-        assert_eq!(SYNTAX_BY_COMMAND.len(), include_str!("syntax.txt").lines().count());
+        assert_eq!(
+            SYNTAX_BY_COMMAND.len(),
+            include_str!("syntax.txt").lines().count()
+        );
         for name in SYNTAX_BY_COMMAND.keys() {
             assert!(by_full_name(name.as_bytes()).is_some(), "{name}");
         }

@@ -230,7 +230,7 @@ pub fn run_transaction(
                 true => database.legacy_version_of(key, context.now_ms),
                 false => database.version_of(key, context.now_ms),
             };
-            Version(current).external(generation) == version
+            Version(current).client_visible_version(generation) == version
         });
     });
     if !unchanged {
@@ -253,7 +253,9 @@ pub fn run_transaction(
                 context.rng.next_u64();
                 Reply::Ok
             }
-            None => Reply::Error(Error::fixed("ERR unreadable command in a transaction")),
+            None => Reply::Error(Error::from_static(
+                "ERR unreadable command in a transaction",
+            )),
         });
     Reply::Array(replies.collect())
 }
@@ -272,7 +274,7 @@ fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let version = Version(context.database().version_of(args.get(1), context.now_ms));
     Ok(Reply::Int(
-        version.external(context.catalog.generation()) as i64
+        version.client_visible_version(context.catalog.generation()) as i64,
     ))
 }
 

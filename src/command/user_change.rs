@@ -6,10 +6,10 @@
 
 use std::collections::HashSet;
 
-use crate::base::limits::{USER_BYTES_MAX, USERS_MAX};
-use crate::catalog::Change;
+use crate::base::limits::{USER_RULES_BYTES_MAX, USERS_MAX};
+use crate::catalog::CatalogChange;
 use crate::data::acl::{
-    DEFAULT, RuleError, RuleOptions, User, join_selectors, strip_database_rules,
+    DEFAULT_USER_NAME, RuleError, RuleOptions, User, join_selectors, strip_database_rules,
 };
 use crate::net::resp::{Args, Error, Reply};
 
@@ -36,7 +36,7 @@ const fn user_command_spec(
         handler: Some(handler),
         complexity: "O(N) where N is the number of users.",
         summary,
-        ..Spec::on_key(
+        ..Spec::for_single_key(
             Group::Server,
             id,
             name,
@@ -111,8 +111,10 @@ pub(super) fn apply_rules<'r>(
         let applied = user.apply(rule, options);
         applied.map_err(|error| rule_error(rule, error))?;
     }
-    match user.rules().len() > USER_BYTES_MAX {
-        true => Err(Error::fixed("ERR the user's rules exceed the size limit")),
+    match user.rules().len() > USER_RULES_BYTES_MAX {
+        true => Err(Error::from_static(
+            "ERR the user's rules exceed the size limit",
+        )),
         false => Ok(user),
     }
 }
@@ -122,7 +124,7 @@ pub(super) fn apply_rules<'r>(
 ///
 /// # Errors
 /// Redis' message for the first invalid rule.
-pub fn check_rules(
+pub fn validate_setuser_rules(
     existing: Option<&User>,
     name: &[u8],
     rules: &[Vec<u8>],
@@ -160,11 +162,11 @@ pub(super) fn set_user<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let all = users(context.latest_catalog());
     let existing = all.get(name);
     if existing.is_none() && all.iter().len() >= USERS_MAX {
-        return Err(Error::fixed("ERR user limit reached"));
+        return Err(Error::from_static("ERR user limit reached"));
     }
     let existing = existing.map(|user| &**user);
     let user = apply_rules(existing, name, context.version, args.iter_from(3), &options)?;
-    let mut change = Change::default();
+    let mut change = CatalogChange::default();
     change.put_user(&user.changed_at(context.now_ms));
     context.change_catalog(change)?;
     Ok(Reply::Ok)
@@ -176,8 +178,8 @@ pub(super) fn delete_users<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> 
     let mut names: Vec<&[u8]> = args.iter_from(1).collect();
     names.sort_unstable();
     names.dedup();
-    names.retain(|name| *name != DEFAULT && all.get(name).is_some());
-    let mut change = Change::default();
+    names.retain(|name| *name != DEFAULT_USER_NAME && all.get(name).is_some());
+    let mut change = CatalogChange::default();
     names.iter().for_each(|name| change.remove_user(name));
     context.change_catalog(change)?;
     Ok(Reply::count(names.len()))
@@ -187,9 +189,9 @@ pub(super) fn delete_users<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> 
 pub(super) fn replace_users<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let all = users(context.latest_catalog());
     let names: HashSet<&[u8]> = args.iter_from(1).step_by(2).collect();
-    let mut change = Change::default();
+    let mut change = CatalogChange::default();
     let deleted = all.iter().map(|user| user.name());
-    let deleted = deleted.filter(|name| *name != DEFAULT && !names.contains(name));
+    let deleted = deleted.filter(|name| *name != DEFAULT_USER_NAME && !names.contains(name));
     deleted.for_each(|name| change.remove_user(name));
     for index in (1..args.len().saturating_sub(1)).step_by(2) {
         let (name, rules) = (args.get(index), args.get(index + 1));

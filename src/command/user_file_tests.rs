@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::base::config::{Config, Startup};
-use crate::command::acl_replies::{config_line, user_line};
+use crate::command::acl_replies::{acl_file_line, config_file_line};
 use crate::command::golden::redis::Redis;
 use crate::command::user_names::LOCAL_RULE_OPTIONS;
 use crate::command::user_settings::parse_user_directives;
@@ -40,7 +40,7 @@ fn random_rule(rng: &mut StdRng) -> Vec<u8> {
 }
 
 fn acl_file_lines(users: &[User]) -> Vec<Vec<u8>> {
-    users.iter().map(user_line).collect()
+    users.iter().map(acl_file_line).collect()
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn accepted_users_round_trip_through_acl_and_config_files() {
         other => panic!("{other:?}"),
     };
     let mut config = read();
-    config.set_users(users.iter().map(config_line).collect());
+    config.set_users(users.iter().map(config_file_line).collect());
     config.rewrite().unwrap();
     let reloaded = parse_user_directives(read().user_lines(), &LOCAL_RULE_OPTIONS).unwrap();
     assert_eq!(acl_file_lines(&reloaded), acl_file_lines(&users));
@@ -95,7 +95,7 @@ fn accepted_users_round_trip_through_acl_and_config_files() {
 /// Validates `rules` as `ACL SETUSER` does. Returns them as they would enter the Raft log, joined by commas.
 fn logged_rules(rules: &[&str]) -> Result<String, String> {
     let rules: Vec<Vec<u8>> = rules.iter().map(|rule| Vec::from(*rule)).collect();
-    let logged = check_rules(None, b"u", &rules, &LOCAL_RULE_OPTIONS)
+    let logged = validate_setuser_rules(None, b"u", &rules, &LOCAL_RULE_OPTIONS)
         .map_err(|error| error.0.into_owned())?;
     Ok(String::from_utf8(logged.join(&b',')).unwrap())
 }
@@ -175,7 +175,10 @@ fn redis_rules_and_default_settings_are_all_accepted() {
         2
     );
 
-    let (settings, known) = (bulk_strings_of_reply(&mut redis, "CONFIG GET *"), redis.known_differences());
+    let (settings, known) = (
+        bulk_strings_of_reply(&mut redis, "CONFIG GET *"),
+        redis.known_differences(),
+    );
     let pairs = settings.chunks_exact(2);
     let pairs = pairs.filter(|pair| !known.is_listed(&format!("setting {}", pair[0])));
     let pairs: Vec<_> = pairs

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use crate::catalog::Catalog;
 use crate::data::acl::{CommandSet, RuleError, RuleOptions, RuleTarget, User, Users};
 
-use super::missing::unsupported_suffix;
+use super::missing::unsupported_error_suffix;
 use super::spec::{Category, Spec};
 use super::table::CLIENT_COMMANDS;
 
@@ -33,15 +33,15 @@ fn with_subcommands(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> 
 
 /// Options for parsing the rules that come from this node's clients and settings.
 pub(super) const LOCAL_RULE_OPTIONS: RuleOptions = RuleOptions {
-    names: resolve_name,
+    name_resolver: resolve_name,
     all_channels: false,
-    keeps_unknown: false,
+    keeps_unknown_names: false,
 };
 
 /// Options for parsing the rules in the Raft log and in the catalog (the replicated state other than keys). Unknown
 /// command names are kept, so that every node stores the same rules.
 pub(super) const REPLICATED_RULE_OPTIONS: RuleOptions = RuleOptions {
-    keeps_unknown: true,
+    keeps_unknown_names: true,
     ..LOCAL_RULE_OPTIONS
 };
 
@@ -97,7 +97,7 @@ fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
         return Ok(RuleTarget::Commands(*commands));
     }
     // ACL files from Redis may name commands that quorate lacks.
-    let is_missing = |name: &str| unsupported_suffix(name.as_bytes()).is_some();
+    let is_missing = |name: &str| unsupported_error_suffix(name.as_bytes()).is_some();
     let Some((command, argument)) = name.rsplit_once('|') else {
         let nothing = is_missing(name).then_some(NO_COMMANDS);
         return nothing.ok_or(RuleError::UnknownName);
@@ -115,7 +115,7 @@ fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
 mod tests {
     use super::*;
     use crate::command::{by_full_name, table};
-    use crate::data::acl::IDS_MAX;
+    use crate::data::acl::COMMAND_IDS_MAX;
 
     #[test]
     fn names_resolve_to_commands_subcommands_and_categories() {
@@ -148,6 +148,6 @@ mod tests {
     #[test]
     fn every_command_id_fits_in_a_command_set() {
         let all = table().iter().copied().flat_map(with_subcommands);
-        assert!(all.map(|spec| usize::from(spec.id)).max() < Some(IDS_MAX));
+        assert!(all.map(|spec| usize::from(spec.id)).max() < Some(COMMAND_IDS_MAX));
     }
 }

@@ -4,8 +4,8 @@
 use std::fs;
 
 use crate::base::config::{Config, words};
-use crate::catalog::{Catalog, Change};
-use crate::data::acl::{DEFAULT, Password, RuleOptions, User, Users, is_valid_user_name};
+use crate::catalog::{Catalog, CatalogChange};
+use crate::data::acl::{DEFAULT_USER_NAME, Password, RuleOptions, User, Users, is_valid_user_name};
 
 use super::user_change::{parse_acl_file, parse_user};
 use super::user_names::{LOCAL_RULE_OPTIONS, users};
@@ -55,20 +55,23 @@ impl ConfiguredUsers {
                 return Err("aclfile and user directives are mutually exclusive".into());
             }
         };
-        let has_default = users.iter().flatten().any(|user| user.name() == DEFAULT);
+        let has_default = users
+            .iter()
+            .flatten()
+            .any(|user| user.name() == DEFAULT_USER_NAME);
         let password = config.password().filter(|_| !has_default);
         Ok(ConfiguredUsers {
             users,
-            password: password.map(Password::of),
+            password: password.map(Password::from_plaintext),
             resets_default_user: config.resets_default_user(),
         })
     }
 
     /// The change that makes the catalog match the settings, if they differ. Used at startup if the catalog is still
     /// empty, or if the node is standalone.
-    pub fn plan_sync(&self, catalog: &Catalog) -> Option<Change> {
+    pub fn change_to_match_settings(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let current = users(catalog);
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         for user in self.users.iter().flatten() {
             if !is_unchanged(current, user) {
                 change.put_user(user);
@@ -77,7 +80,7 @@ impl ConfiguredUsers {
         if let Some(configured) = &self.users {
             let is_configured = |name: &[u8]| configured.iter().any(|user| user.name() == name);
             let deleted = current.iter().map(|user| user.name());
-            let deleted = deleted.filter(|name| *name != DEFAULT && !is_configured(name));
+            let deleted = deleted.filter(|name| *name != DEFAULT_USER_NAME && !is_configured(name));
             deleted.for_each(|name| change.remove_user(name));
         }
         let default = self.configured_default_user(current.default_user());
@@ -89,27 +92,27 @@ impl ConfiguredUsers {
 
     /// The change that restores the default user's permissions, if `reset-default-user` is set and they are not
     /// restored yet. Any node may propose it at any time.
-    pub fn plan_default_reset(&self, catalog: &Catalog) -> Option<Change> {
+    pub fn change_to_reset_default_user(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let current = users(catalog);
         let wanted = self.configured_default_user(current.default_user());
         if !self.resets_default_user || is_unchanged(current, &wanted) {
             return None;
         }
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         change.put_user(&wanted);
         Some(change)
     }
 
     fn defines_default_user(&self) -> bool {
         let mut configured = self.users.iter().flatten();
-        !self.resets_default_user && configured.any(|user| user.name() == DEFAULT)
+        !self.resets_default_user && configured.any(|user| user.name() == DEFAULT_USER_NAME)
     }
 
     /// The default user with `reset-default-user` and `requirepass` applied to `current`. Ignores any `user default`
     /// line.
     fn configured_default_user(&self, current: &User) -> User {
         let mut user = match self.resets_default_user {
-            true => User::unrestricted(DEFAULT, &LOCAL_RULE_OPTIONS),
+            true => User::unrestricted(DEFAULT_USER_NAME, &LOCAL_RULE_OPTIONS),
             false => current.clone(),
         };
         if let Some(password) = &self.password {
@@ -166,31 +169,41 @@ mod tests {
     fn acl_list(catalog: &Catalog) -> String {
         let lines = users(catalog)
             .iter()
-            .map(|user| super::super::acl_replies::user_line(user));
+            .map(|user| super::super::acl_replies::acl_file_line(user));
         let lines = lines.map(|line| String::from_utf8(line).unwrap());
         lines.collect::<Vec<_>>().join("\n")
     }
 
     #[test]
     fn settings_change_only_the_users_they_define() {
-        let hash = Password::of(b"s3cret");
+        let hash = Password::from_plaintext(b"s3cret");
         let mut catalog = Catalog::default();
-        assert!(configured_users(&[]).unwrap().plan_sync(&catalog).is_none());
+        assert!(
+            configured_users(&[])
+                .unwrap()
+                .change_to_match_settings(&catalog)
+                .is_none()
+        );
         let password = configured_users(&[("requirepass", "s3cret")]).unwrap();
         catalog
-            .apply_change(password.plan_sync(&catalog).unwrap())
+            .apply_change(password.change_to_match_settings(&catalog).unwrap())
             .unwrap();
         let default = format!("user default on sanitize-payload #{hash} ~* &* +@all");
         assert_eq!(acl_list(&catalog), default);
         assert!(
-            password.plan_sync(&catalog).is_none()
-                && password.plan_default_reset(&catalog).is_none()
+            password.change_to_match_settings(&catalog).is_none()
+                && password.change_to_reset_default_user(&catalog).is_none()
         );
         // Without any user setting, the catalog is unchanged.
-        assert!(configured_users(&[]).unwrap().plan_sync(&catalog).is_none());
+        assert!(
+            configured_users(&[])
+                .unwrap()
+                .change_to_match_settings(&catalog)
+                .is_none()
+        );
         let lines = configured_users(&[("user", "alice on >s3cret ~a:* +get (+set ~b)")]).unwrap();
         catalog
-            .apply_change(lines.plan_sync(&catalog).unwrap())
+            .apply_change(lines.change_to_match_settings(&catalog).unwrap())
             .unwrap();
         let alice = format!(
             "user alice on sanitize-payload #{hash} ~a:* resetchannels -@all +get \
@@ -199,7 +212,7 @@ mod tests {
         assert_eq!(acl_list(&catalog), format!("{alice}\n{default}"));
         let other = configured_users(&[("user", "bob off"), ("user", "default off")]).unwrap();
         catalog
-            .apply_change(other.plan_sync(&catalog).unwrap())
+            .apply_change(other.change_to_match_settings(&catalog).unwrap())
             .unwrap();
         let bob = "user bob off sanitize-payload resetchannels -@all";
         let locked = "user default off sanitize-payload resetchannels -@all";
@@ -207,10 +220,10 @@ mod tests {
         let reset =
             configured_users(&[("reset-default-user", "yes"), ("requirepass", "s3cret")]).unwrap();
         catalog
-            .apply_change(reset.plan_default_reset(&catalog).unwrap())
+            .apply_change(reset.change_to_reset_default_user(&catalog).unwrap())
             .unwrap();
         assert_eq!(acl_list(&catalog), format!("{bob}\n{default}"));
-        assert!(reset.plan_default_reset(&catalog).is_none());
+        assert!(reset.change_to_reset_default_user(&catalog).is_none());
     }
 
     #[test]

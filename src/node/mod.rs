@@ -47,7 +47,7 @@ pub use core::shared::SharedState;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use event_loop::simulated;
-pub use event_loop::{Core, Frontend, Running, start};
+pub use event_loop::{CoreTask, Frontend, Running, start};
 pub use order::sequencer::Sequencer;
 pub use raft_core::recover;
 pub use request::dispatch::ResolvedCommand;

@@ -54,59 +54,73 @@ impl PeerDispatcher {
         };
         let (cluster, rpc) = (&self.cluster, &self.cluster.rpc);
         match call {
-            PeerCall::Forward => rpc.handle_forward(from, &request),
+            PeerCall::ForwardWrites => rpc.handle_forward(from, &request),
             PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
-            PeerCall::Digests => ready(rpc.handle_digests(&request[1..])),
-            PeerCall::Acks => Box::pin(rpc.acks.clone().handle_query(request)),
-            PeerCall::SyncUpTo => Box::pin(rpc.acks.clone().sync_up_to(request)),
-            PeerCall::Busy => ready(rpc::handle_busy()),
-            PeerCall::Proxy => rpc.handle_proxy(request.slice(1..)),
+            PeerCall::KeyspaceDigests => ready(rpc.handle_digests(&request[1..])),
+            PeerCall::ReplicationProgress => {
+                Box::pin(rpc.acks.clone().handle_progress_query(request))
+            }
+            PeerCall::SyncLog => Box::pin(rpc.acks.clone().handle_sync_request(request)),
+            PeerCall::IsBusyWithScript => ready(rpc::handle_script_busy_query()),
+            PeerCall::RunOnLeader => rpc.handle_proxy(request.slice(1..)),
 
             PeerCall::Hello => ready(cluster.handle_hello()),
-            PeerCall::Admit | PeerCall::AdmitLearner => {
+            PeerCall::AdmitMember | PeerCall::AdmitLearner => {
                 Box::pin(cluster.clone().handle_admit(request))
             }
             PeerCall::ChangeMembership => {
-                Box::pin(cluster.clone().handle_change(request.slice(1..)))
+                Box::pin(cluster.clone().handle_change_membership(request.slice(1..)))
             }
             PeerCall::LogEnd => ready(cluster.handle_log_end(&request)),
-            PeerCall::Presence => ready(rpc.handle_presence()),
+            PeerCall::ReachableMembers => ready(rpc.handle_reachability_query()),
             PeerCall::AccessReport => ready(rpc.handle_access_report(request.slice(1..))),
             PeerCall::IsMember => ready(cluster.handle_is_member(&request)),
-            PeerCall::Promise => Box::pin(cluster.clone().handle_promise(request)),
+            PeerCall::BootstrapPromise => Box::pin(cluster.clone().handle_promise(request)),
 
-            PeerCall::Published => rpc.relay.handle_published(request.slice(1..)),
-            PeerCall::ChannelCounts => or_truncated_request_error(rpc.relay.handle_query(&request[1..])),
-            PeerCall::Gap => or_truncated_request_error(rpc.relay.handle_gap(&request[1..]).map(ready)),
-            PeerCall::AfterScript => or_truncated_request_error(rpc.relay.handle_after_script(&request[1..])),
-            PeerCall::Eventual => rpc.eventual.clone().serve(from, request.slice(1..)),
+            PeerCall::PubSubMessages => rpc.relay.handle_published_messages(request.slice(1..)),
+            PeerCall::ChannelCounts => {
+                or_truncated_request_error(rpc.relay.handle_query(&request[1..]))
+            }
+            PeerCall::PubSubMessagesDropped => {
+                or_truncated_request_error(rpc.relay.handle_gap(&request[1..]).map(ready))
+            }
+            PeerCall::WaitForScriptMessages => {
+                or_truncated_request_error(rpc.relay.handle_after_script(&request[1..]))
+            }
+            PeerCall::EventualConsistencySync => {
+                rpc.eventual.clone().serve(from, request.slice(1..))
+            }
 
             PeerCall::GroupReports => self.dispatch_group_call(&request, |groups, body| {
                 ready(groups.serve_gossip(&request, &body))
             }),
-            PeerCall::GroupRun => self.dispatch_group_call(&request, |groups, body| groups.serve(&body)),
-            PeerCall::GroupAcks => {
-                self.dispatch_group_call(&request, |groups, body| Box::pin(groups.serve_acks(body)))
-            }
+            PeerCall::RunForwardedCommands => self.dispatch_group_call(&request, |groups, body| {
+                groups.serve_forwarded_commands(&body)
+            }),
+            PeerCall::WaitForForwardedWriteAcks => self
+                .dispatch_group_call(&request, |groups, body| {
+                    Box::pin(groups.serve_replica_acks(body))
+                }),
             PeerCall::CatalogDifference => self.dispatch_group_call(&request, |groups, body| {
                 ready(groups.serve_catalog_difference(&body))
             }),
-            PeerCall::MirrorCatalog => self.dispatch_group_call(&request, |groups, body| {
+            PeerCall::UpdateSharedCatalog => self.dispatch_group_call(&request, |groups, body| {
                 Box::pin(groups.serve_mirror_catalog(body))
             }),
-            PeerCall::SplitObjections => {
-                self.dispatch_group_call(&request, |groups, _| ready(groups.serve_objections()))
-            }
-            PeerCall::CleanSlots => {
-                self.dispatch_group_call(&request, |groups, _| ready(groups.serve_clean_slots()))
-            }
+            PeerCall::SplitObjections => self
+                .dispatch_group_call(&request, |groups, _| ready(groups.serve_split_objections())),
+            PeerCall::SlotsIfNoUnownedKeys => self.dispatch_group_call(&request, |groups, _| {
+                ready(groups.serve_slots_if_no_unowned_keys())
+            }),
             PeerCall::DecideSplit => self.dispatch_group_call(&request, |groups, body| {
-                Box::pin(groups.serve_decision(body))
+                Box::pin(groups.serve_split_decision(body))
             }),
             PeerCall::SharedCatalog => {
                 self.dispatch_group_call(&request, |groups, _| ready(groups.serve_shared_catalog()))
             }
-            PeerCall::GroupReserved => self.dispatch_group_call(&request, |_, _| ready(unsupported())),
+            PeerCall::GroupReserved => {
+                self.dispatch_group_call(&request, |_, _| ready(unsupported()))
+            }
         }
     }
 
@@ -119,7 +133,7 @@ impl PeerDispatcher {
         let Some(groups) = self.groups.get().and_then(Weak::upgrade) else {
             return ready(unsupported());
         };
-        match groups.check_header(request) {
+        match groups.check_cluster_id(request) {
             Ok(body) => handler(groups, body),
             Err(response) => ready(response),
         }

@@ -121,7 +121,7 @@ impl NodeStatus {
 
 impl RaftStatus {
     /// Whether this node is standalone, or a leader that is in contact with a quorum.
-    pub fn leads(&self) -> bool {
+    pub fn is_active_leader(&self) -> bool {
         matches!(
             self.role,
             RaftRole::Standalone | RaftRole::Leader { has_quorum: true }

@@ -11,12 +11,12 @@ use super::stream::{Replica, ReplicaView, StreamRequest};
 
 /// The `REPLCONF` option that asks which hash slots this node's snapshot would hold. Older releases, which cannot
 /// divide the slots among Raft groups, reply `OK` instead.
-pub const SLOTS_QUERY: &str = "quorate-slots";
+pub const REPLCONF_SLOTS_OPTION: &str = "quorate-slots";
 
 /// The length of the random delimiter that ends a streamed snapshot, as in Redis' diskless replication.
 const EOF_MARK_BYTES: usize = 40;
 
-const EOF_CAPABILITY_REQUIRED: Error = Error::fixed(
+const EOF_CAPABILITY_REQUIRED: Error = Error::from_static(
     "ERR send REPLCONF capa eof first: the snapshot is streamed, and its length is not known in advance",
 );
 
@@ -53,7 +53,7 @@ impl SyncRequest {
             resume_from =
                 offset.map(|offset| (String::from_utf8_lossy(args.get(1)).into(), offset));
         }
-        let options = session.replication;
+        let options = session.replconf;
         if !options.supports_eof_mark {
             return Err(EOF_CAPABILITY_REQUIRED);
         }
@@ -90,7 +90,7 @@ pub fn replconf(
     if args.len().is_multiple_of(2) {
         return Some(Err(Error::SYNTAX));
     }
-    let mut options = session.replication;
+    let mut options = session.replconf;
     for index in (1..args.len()).step_by(2) {
         if args.is(index, "ack") {
             if let Some(replica) = replica {
@@ -115,7 +115,7 @@ pub fn replconf(
             {
                 options.valkey_rdb_version = Some(version);
             }
-        } else if args.is(index, SLOTS_QUERY) {
+        } else if args.is(index, REPLCONF_SLOTS_OPTION) {
             let slots = catalog.slots().to_string();
             return Some(Ok(Reply::bulk_owned(slots.into_bytes())));
         } else if args.is(index, EVENTUAL_DATABASES_QUERY) {
@@ -125,7 +125,7 @@ pub fn replconf(
             return Some(Ok(Reply::bulk_owned(databases)));
         }
     }
-    session.replication = options;
+    session.replconf = options;
     Some(Ok(Reply::Ok))
 }
 

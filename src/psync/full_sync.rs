@@ -13,8 +13,8 @@ use crate::command::users;
 use crate::data::rdb::{FileWriter, RdbFormat, TargetServer};
 use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
 use crate::data::value::{ByteReader, DeserializeError, Value, ValueRef, string_from_serialized};
-use crate::storage::backup_store::{Metadata, SLOTS_FIELD};
-use crate::storage::checkpoint::{CheckpointScan, Store};
+use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
+use crate::storage::checkpoint::{CheckpointReader, Store};
 
 use super::pipe::PipeWriter;
 use super::{LossCounter, Replica};
@@ -56,7 +56,7 @@ pub fn check_keyspace_complete(catalog: &Catalog) -> Result<(), String> {
         Some(source) if source.position.phase == SourcePhase::Loading => {
             Err("the data is incomplete: a full sync from the source is in progress".into())
         }
-        _ if catalog.planned_groups() > 1 => Err(GROUPS_FORMING_ERROR.into()),
+        _ if catalog.planned_group_count() > 1 => Err(GROUPS_FORMING_ERROR.into()),
         _ => Ok(()),
     }
 }
@@ -76,7 +76,9 @@ impl SnapshotJob {
     /// # Errors
     /// There is no checkpoint, or the thread cannot be spawned.
     pub fn spawn(self, store: &Store, pipe: Arc<PipeWriter>) -> Result<(), String> {
-        let scan = store.scan().ok_or("there is no checkpoint to read")?;
+        let scan = store
+            .newest_checkpoint_reader()
+            .ok_or("there is no checkpoint to read")?;
         let send = move || {
             if let Err(why) = self.send(scan, &pipe) {
                 tracing::warn!("snapshot for {} failed: {why}", self.destination_name());
@@ -95,7 +97,7 @@ impl SnapshotJob {
         }
     }
 
-    fn send(&self, scan: CheckpointScan, pipe: &PipeWriter) -> Result<(), Fatal> {
+    fn send(&self, scan: CheckpointReader, pipe: &PipeWriter) -> Result<(), Fatal> {
         let framing = |eof_mark: &[u8]| [b"$EOF:", eof_mark, b"\r\n"].concat();
         let (header, eof_mark) = match &self.destination {
             Destination::Backup => (Vec::new(), Vec::new()),
@@ -132,7 +134,7 @@ impl SnapshotJob {
 
     /// Writes the RDB file. Returns the number of values and databases that were omitted in whole or in part, or `None`
     /// if the receiver has disconnected.
-    fn write_rdb(&self, scan: CheckpointScan, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
+    fn write_rdb(&self, scan: CheckpointReader, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
         let slots = self.slots.to_string();
         let aux = [
@@ -144,7 +146,8 @@ impl SnapshotJob {
         ];
         let has_all_slots = self.slots == SlotRange::ALL;
         let aux = &aux[usize::from(has_all_slots)..];
-        let mut writer = FileWriter::new(RdbFormat::For(self.receiver), self.has_functions, aux);
+        let mut writer =
+            FileWriter::new(RdbFormat::ForServer(self.receiver), self.has_functions, aux);
         let (mut losses, mut eventual) = (LossCounter::default(), 0);
         let mut is_connected = true;
         let read = scan.read(|chunk| {
@@ -233,13 +236,13 @@ impl SnapshotJob {
     }
 }
 
-fn backup_metadata(catalog: &Catalog) -> Metadata {
+fn backup_metadata(catalog: &Catalog) -> BackupMetadata {
     let (users, settings) = (users(catalog).iter(), catalog.settings());
     let users = users.map(|user| (user.name().to_vec(), user.rules()));
     // Omit settings newer than the cluster version: after a rollback, the older release would report them as skipped.
     let settings = settings.filter(|(name, _)| version_of_setting(name) <= catalog.version());
     let settings = settings.map(|(name, value)| (name.into(), value.into()));
-    Metadata {
+    BackupMetadata {
         users: users.collect(),
         settings: settings.collect(),
     }

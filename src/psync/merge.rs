@@ -121,8 +121,10 @@ impl ChangeMerger {
     /// Drains the commands up to a log index, encoded as the replication stream.
     fn drain_encoded(&mut self, upto: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        let mut put = |mutation: &PropagationBuffer| match mutation.mutation_at(0) {
-            commands if commands.len() < 2 => put_commands_with_select(commands, &mut self.db, &mut out),
+        let mut put = |mutation: &PropagationBuffer| match mutation.mutation_commands_at(0) {
+            commands if commands.len() < 2 => {
+                put_commands_with_select(commands, &mut self.db, &mut out)
+            }
             commands => put_mutation(commands, &mut self.db, &mut out),
         };
         // A mutation that ran on several shards, such as `MSET`, has commands from each of them.
@@ -132,7 +134,7 @@ impl ChangeMerger {
                 put(&mutation);
                 mutation.clear();
             }
-            let commands = changes.mutation_at(position);
+            let commands = changes.mutation_commands_at(position);
             let count = commands.len();
             commands.for_each(|(db, command)| mutation.put_encoded(version, db, command));
             position + count
@@ -175,7 +177,11 @@ fn put_mutation<'c>(
 }
 
 /// Appends commands, wrapped in `MULTI`/`EXEC` if there are several.
-fn put_transaction(commands: &[PropagatedCommand<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
+fn put_transaction(
+    commands: &[PropagatedCommand<'_>],
+    selected: &mut Option<u8>,
+    out: &mut Vec<u8>,
+) {
     if commands.len() < 2 {
         return put_commands_with_select(commands.iter().copied(), selected, out);
     }
@@ -263,7 +269,7 @@ mod tests {
             propagated.put(version_at(1, 0), 0, &words);
         }
         let mut bytes = Vec::new();
-        put_mutation(propagated.mutation_at(0), &mut Some(0), &mut bytes);
+        put_mutation(propagated.mutation_commands_at(0), &mut Some(0), &mut bytes);
         let text = String::from_utf8(bytes).unwrap();
         let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
         words.collect::<Vec<_>>().join(" ")

@@ -39,10 +39,10 @@ use merge::{ChangeMerger, ShardChanges, StreamChunk};
 use stream::{BacklogLimits, ReplicationStream, StreamRequest};
 use translate::translate;
 
-pub use commands::{SLOTS_QUERY, SyncRequest, insert_replica_fields, replconf};
+pub use commands::{REPLCONF_SLOTS_OPTION, SyncRequest, insert_replica_fields, replconf};
 pub use full_sync::GROUPS_FORMING_ERROR;
 pub use pipe::{Pipe, PipeReader};
-pub use primary::{Checkpoints, Message, Primary, SyncOutput, back_up};
+pub use primary::{CheckpointProvider, Message, Primary, SyncOutput, start_backup};
 pub use stream::{Replica, ReplicaView};
 
 /// Whether the node has replicas, in which case every shard records its changes. All cores share it.
@@ -64,7 +64,7 @@ impl HasReplicas {
 type ReplicaConnection = (usize, u64);
 
 /// The replication streams, owned by the Raft core.
-pub struct Replicas {
+pub struct ReplicationStreams {
     merger: RefCell<ChangeMerger>,
     /// One stream for each kind of replica (server product and version) that is attached now, or was attached within
     /// the last `repl-backlog-ttl`. There are only a few kinds.
@@ -72,9 +72,9 @@ pub struct Replicas {
     limits: Cell<(BacklogLimits, OutputLimit)>,
 }
 
-impl Replicas {
-    pub fn new(shards: usize) -> Replicas {
-        Replicas {
+impl ReplicationStreams {
+    pub fn new(shards: usize) -> ReplicationStreams {
+        ReplicationStreams {
             merger: RefCell::new(ChangeMerger::new(shards)),
             streams: RefCell::default(),
             limits: Cell::default(),

@@ -18,7 +18,7 @@ use super::full_sync::{Destination, SnapshotJob, check_keyspace_complete};
 use super::merge::ShardChanges;
 use super::pipe::{Pipe, PipeWriter};
 use super::stream::{Replica, ReplicaView};
-use super::{HasReplicas, ReplicaConnection, Replicas};
+use super::{HasReplicas, ReplicaConnection, ReplicationStreams};
 
 /// How often a keepalive newline is sent while a snapshot is prepared.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub enum Message {
 }
 
 /// The provider of the checkpoints that snapshots are made from. The Raft core implements it.
-pub trait Checkpoints {
+pub trait CheckpointProvider {
     /// Whether this node is a witness: a Raft voter that stores no data.
     fn is_witness(&self) -> bool;
 
@@ -68,14 +68,14 @@ pub struct Primary {
     /// The log index up to which the Raft core has this shard's changes.
     sent_index: Option<u64>,
     /// The replication streams. Only the Raft core has them.
-    replicas: Option<Rc<Replicas>>,
+    replicas: Option<Rc<ReplicationStreams>>,
 }
 
 impl Primary {
     pub fn new(
         has_replicas: HasReplicas,
         raft_core: usize,
-        replicas: Option<Rc<Replicas>>,
+        replicas: Option<Rc<ReplicationStreams>>,
     ) -> Primary {
         Primary {
             has_replicas,
@@ -96,11 +96,11 @@ impl Primary {
     pub fn send_changes(&mut self, shard: &mut Shard, out: &mut impl Outbox<Message>) {
         if !self.is_active() {
             if self.sent_index.take().is_some() {
-                drop(shard.take_propagated());
+                drop(shard.take_propagated_commands());
             }
             return;
         }
-        let (applied_index, commands) = (shard.applied_index(), shard.take_propagated());
+        let (applied_index, commands) = (shard.applied_index(), shard.take_propagated_commands());
         if commands.is_empty() && self.sent_index == Some(applied_index) {
             return;
         }
@@ -118,7 +118,9 @@ impl Primary {
     pub fn receive(&self, message: Message, out: &mut impl Outbox<Message>) -> Option<u64> {
         match message {
             Message::ReplicaHasData(client) => return Some(client),
-            Message::Changes(changes) => wake_replica_connections(self.replicas.as_ref()?.add_changes(*changes), out),
+            Message::Changes(changes) => {
+                wake_replica_connections(self.replicas.as_ref()?.add_changes(*changes), out)
+            }
         }
         None
     }
@@ -147,7 +149,7 @@ impl Primary {
     pub fn start_sync(
         &self,
         SyncRequest { eof_mark, kind }: SyncRequest,
-        source: &impl Checkpoints,
+        source: &impl CheckpointProvider,
         catalog: &Catalog,
         now_ms: u64,
     ) -> Result<SyncOutput, Error> {
@@ -164,7 +166,7 @@ impl Primary {
             }
             SyncKind::Stream(request) => {
                 let replicas = self.replicas.as_ref().filter(|_| !source.is_witness());
-                let replicas = replicas.ok_or(Error::fixed(
+                let replicas = replicas.ok_or(Error::from_static(
                     "ERR a witness has no data: replicate from another node",
                 ))?;
                 let (uses_psync, receiver) = (request.uses_psync, request.receiver);
@@ -176,7 +178,8 @@ impl Primary {
                     eof_mark,
                     uses_psync,
                 };
-                let snapshot = (!is_partial).then(|| SnapshotJob::new(destination, receiver, catalog));
+                let snapshot =
+                    (!is_partial).then(|| SnapshotJob::new(destination, receiver, catalog));
                 // Errors get the prefix `LOADING`, which makes a Redis replica retry.
                 (snapshot, Some(replica), "LOADING")
             }
@@ -187,8 +190,8 @@ impl Primary {
 }
 
 /// Writes a checkpoint for a scheduled backup, and passes it to `on_ready` as an RDB stream.
-pub fn back_up(
-    source: &impl Checkpoints,
+pub fn start_backup(
+    source: &impl CheckpointProvider,
     catalog: &Catalog,
     on_ready: impl FnOnce(Result<Pipe, String>) + 'static,
 ) {
@@ -205,7 +208,7 @@ pub fn back_up(
 }
 
 /// Fails unless a snapshot of this node would hold all data.
-fn check_can_snapshot(source: &impl Checkpoints, catalog: &Catalog) -> Result<(), String> {
+fn check_can_snapshot(source: &impl CheckpointProvider, catalog: &Catalog) -> Result<(), String> {
     if source.is_witness() {
         return Err("a witness has no data: ask another node".into());
     }
@@ -214,7 +217,11 @@ fn check_can_snapshot(source: &impl Checkpoints, catalog: &Catalog) -> Result<()
 
 /// Writes a checkpoint and sends it to a connection. A failure before the RDB file begins is sent as an error reply,
 /// with `code` as its prefix.
-fn send_snapshot(snapshot: SnapshotJob, source: &impl Checkpoints, code: &'static str) -> Pipe {
+fn send_snapshot(
+    snapshot: SnapshotJob,
+    source: &impl CheckpointProvider,
+    code: &'static str,
+) -> Pipe {
     let (pipe, writer) = Pipe::new();
     let (writer, store) = (Arc::new(writer), source.store());
     spawn_keep_alive_task(&writer);

@@ -1,7 +1,7 @@
 //! A replication stream: its backlog, and each replica's offset in it.
 //!
 //! The core that runs Raft appends, the cores of the replicas' connections read, and the full-sync threads look up
-//! offsets. The lock is held at most for the time it takes to copy [`BACKLOG_SEND_BYTES`].
+//! offsets. The lock is held at most for the time it takes to copy [`REPL_BACKLOG_SEND_BYTES`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar};
@@ -10,10 +10,10 @@ use std::time::Duration;
 use crate::base::clock;
 use crate::base::config::OutputLimit;
 use crate::base::limits::{
-    BACKLOG_BLOCK_BYTES, BACKLOG_SEND_BYTES, REPLICA_PING_MS, REPLICA_TIMEOUT_MS,
+    REPL_BACKLOG_BLOCK_BYTES, REPL_BACKLOG_SEND_BYTES, REPLICA_PING_MS, REPLICA_TIMEOUT_MS,
 };
 use crate::base::sync::{Mutex, unpoisoned};
-use crate::data::rdb::{Loss, TargetServer};
+use crate::data::rdb::{LostState, TargetServer};
 use crate::rt;
 
 use super::ReplicaConnection;
@@ -150,14 +150,15 @@ impl StreamState {
 
     fn connected_replica(&mut self, replica_id: u64) -> Option<&mut ReplicaState> {
         let mut replicas = self.replicas.iter_mut();
-        replicas.find(|replica| replica.id == replica_id && replica.stage != SyncStage::Disconnected)
+        replicas
+            .find(|replica| replica.id == replica_id && replica.stage != SyncStage::Disconnected)
     }
 
     fn append(&mut self, bytes: Vec<u8>, index: u64) {
         let start_offset = self.end_offset;
         self.end_offset += bytes.len() as u64;
         match self.blocks.back_mut() {
-            Some(last) if last.bytes.len().max(bytes.len()) < BACKLOG_BLOCK_BYTES => {
+            Some(last) if last.bytes.len().max(bytes.len()) < REPL_BACKLOG_BLOCK_BYTES => {
                 last.bytes.extend_from_slice(&bytes);
                 last.index = index;
             }
@@ -171,7 +172,9 @@ impl StreamState {
         let (end, limit) = (self.end_offset, self.limit);
         for replica in &mut self.replicas {
             let lag_bytes = end - replica.first_needed_offset(&self.checkpoint_offsets, end);
-            if replica.stage != SyncStage::Disconnected && limit.is_exceeded(lag_bytes as usize) {
+            if replica.stage != SyncStage::Disconnected
+                && limit.exceeds_hard_limit(lag_bytes as usize)
+            {
                 replica.disconnect("client-output-buffer-limit exceeded (hard limit)");
             }
         }
@@ -283,8 +286,9 @@ impl ReplicationStream {
         let replica_id = state.next_replica_id;
         state.next_replica_id += 1;
         let sent_offset = resume_offset.unwrap_or(state.end_offset);
-        let omitted_count =
-            resume_offset.map_or(0, |_| state.snapshot_omitted_count_max + state.losses.count());
+        let omitted_count = resume_offset.map_or(0, |_| {
+            state.snapshot_omitted_count_max + state.losses.count()
+        });
         state.replicas.push(ReplicaState {
             id: replica_id,
             request,
@@ -324,7 +328,7 @@ impl ReplicationStream {
     }
 
     /// Records that data of `key` is omitted from the next chunk, because the replicas cannot store it.
-    pub fn record_loss(&self, loss: Loss, key: &[u8]) {
+    pub fn record_loss(&self, loss: LostState, key: &[u8]) {
         let mut state = self.0.state.lock();
         state.losses.add("a replica", loss, key);
         state
@@ -400,7 +404,9 @@ impl ReplicationStream {
                 _ => "online",
             },
             acked_index: match replica.stage {
-                SyncStage::Online => state.log_index_at_offset(replica.acked_offset, last_command_index),
+                SyncStage::Online => {
+                    state.log_index_at_offset(replica.acked_offset, last_command_index)
+                }
                 _ => Some(0),
             },
             idle_ms: now_ms.saturating_sub(replica.last_active_ms),
@@ -500,7 +506,7 @@ impl Replica {
             .blocks
             .partition_point(|block| block.end_offset() <= replica.sent_offset);
         for block in state.blocks.range(first..) {
-            let remaining = BACKLOG_SEND_BYTES.saturating_sub(out.len());
+            let remaining = REPL_BACKLOG_SEND_BYTES.saturating_sub(out.len());
             let rest = &block.bytes[(replica.sent_offset - block.start_offset) as usize..];
             let taken = &rest[..rest.len().min(remaining)];
             out.extend_from_slice(taken);
@@ -513,14 +519,26 @@ impl Replica {
 
     /// Records activity: the replica has read data, or sent a keepalive while loading.
     pub fn mark_active(&self, now_ms: u64) {
-        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.replica_id) {
+        if let Some(replica) = self
+            .0
+            .shared
+            .state
+            .lock()
+            .connected_replica(self.0.replica_id)
+        {
             replica.last_active_ms = now_ms;
         }
     }
 
     /// Handles `REPLCONF ACK`. The first ack also signals that the snapshot is loaded.
     pub fn acknowledge(&self, offset: u64, now_ms: u64) {
-        if let Some(replica) = self.0.shared.state.lock().connected_replica(self.0.replica_id) {
+        if let Some(replica) = self
+            .0
+            .shared
+            .state
+            .lock()
+            .connected_replica(self.0.replica_id)
+        {
             replica.acked_offset = offset.min(replica.sent_offset);
             replica.last_active_ms = now_ms;
             if replica.stage == SyncStage::Loading {
@@ -533,7 +551,9 @@ impl Replica {
 impl Drop for ReplicaHandle {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.replicas.retain(|replica| replica.id != self.replica_id);
+        state
+            .replicas
+            .retain(|replica| replica.id != self.replica_id);
     }
 }
 

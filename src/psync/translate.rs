@@ -2,15 +2,15 @@
 //!
 //! The shards propagate commands that preserve all data. Three kinds of command may need rewriting: `RESTORE`, whose
 //! payload must have an RDB type that the receiver can read; `HPEXPIREAT`, which needs hash field expiry; and commands
-//! marked with [`PropagationBuffer::LOSSLESS_PREFIX`], which are sent only to quorate replicas. Redis 7.0
+//! marked with [`PropagationBuffer::QUORATE_ONLY_PREFIX`], which are sent only to quorate replicas. Redis 7.0
 //! understands all others.
 
 use memchr::memmem;
 
 use crate::data::keyspace::PropagationBuffer;
 use crate::data::rdb::{
-    Dialect, Loss, RdbFormat, TargetServer, append_footer, min_version_for_payload, read_value,
-    write_value,
+    LostState, RdbDialect, RdbFormat, TargetServer, append_footer, min_version_for_payload,
+    read_value, write_value,
 };
 use crate::data::value::EncodingLimits;
 use crate::net::resp::Token;
@@ -28,12 +28,12 @@ const FOOTER_BYTES: usize = 10;
 pub(super) fn translate(
     commands: &[u8],
     receiver: TargetServer,
-    on_loss: &mut dyn FnMut(Loss, &[u8]),
+    on_loss: &mut dyn FnMut(LostState, &[u8]),
 ) -> Option<Vec<u8>> {
     let drops_expiry = !receiver.supports_field_expiry();
     let contains = |start| memmem::find(commands, start).is_some();
     if !(contains(RESTORE_PREFIX)
-        || contains(PropagationBuffer::LOSSLESS_PREFIX)
+        || contains(PropagationBuffer::QUORATE_ONLY_PREFIX)
         || (drops_expiry && contains(HPEXPIREAT_PREFIX)))
     {
         return None;
@@ -46,10 +46,10 @@ pub(super) fn translate(
                 rewrite_restore(key, time, payload, receiver, on_loss)
             }
             [b"HPEXPIREAT", key, ..] if drops_expiry => {
-                on_loss(Loss::FieldExpiry, key);
+                on_loss(LostState::FieldExpiry, key);
                 Some(Vec::new())
             }
-            [PropagationBuffer::LOSSLESS_PREFIX, name, ..]
+            [PropagationBuffer::QUORATE_ONLY_PREFIX, name, ..]
                 if receiver == TargetServer::Lossless =>
             {
                 skips_add = name == b"XADD";
@@ -57,12 +57,12 @@ pub(super) fn translate(
                 put_command(&words[1..], &mut command);
                 Some(command)
             }
-            [PropagationBuffer::LOSSLESS_PREFIX, name, key, ..] => {
+            [PropagationBuffer::QUORATE_ONLY_PREFIX, name, key, ..] => {
                 match name {
-                    b"XNACK" => on_loss(Loss::ReleasedEntries, key),
+                    b"XNACK" => on_loss(LostState::ReleasedEntries, key),
                     // No further loss: this `XGROUP` only cleans up after an `XNACK`.
                     b"XGROUP" => {}
-                    _ => on_loss(Loss::Idempotency, key),
+                    _ => on_loss(LostState::Idempotency, key),
                 }
                 Some(Vec::new())
             }
@@ -106,17 +106,17 @@ fn rewrite_restore(
     time: &[u8],
     payload: &[u8],
     receiver: TargetServer,
-    on_loss: &mut dyn FnMut(Loss, &[u8]),
+    on_loss: &mut dyn FnMut(LostState, &[u8]),
 ) -> Option<Vec<u8>> {
-    if receiver.reads_type(*payload.first()?, Dialect::Redis) {
+    if receiver.supports_rdb_type(*payload.first()?, RdbDialect::Redis) {
         return None;
     }
     let content = payload.get(..payload.len().checked_sub(FOOTER_BYTES)?)?;
-    let value = read_value(content, Dialect::Redis, &EncodingLimits::default())?;
+    let value = read_value(content, RdbDialect::Redis, &EncodingLimits::default())?;
     let mut out = Vec::new();
     if receiver.report_losses(value.view(), &mut |loss| on_loss(loss, key)) {
         let mut payload = Vec::new();
-        write_value(value.view(), RdbFormat::For(receiver), &mut payload);
+        write_value(value.view(), RdbFormat::ForServer(receiver), &mut payload);
         let version = min_version_for_payload(&payload);
         append_footer(&mut payload, version);
         let words = [b"RESTORE", key, time, &payload, b"REPLACE", b"ABSTTL"];
@@ -150,6 +150,6 @@ mod tests {
         };
         assert_eq!(translated("valkey-9"), None);
         assert_eq!(translated("valkey-8"), Some(set.repeat(2)));
-        assert_eq!(lost, [(Loss::FieldExpiry, b"h".to_vec())]);
+        assert_eq!(lost, [(LostState::FieldExpiry, b"h".to_vec())]);
     }
 }

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use futures::future::{LocalBoxFuture, ready};
 use futures::stream::LocalBoxStream;
 
-use super::lineage::Split;
+use super::lineage::SplitStep;
 use crate::base::error::Unavailable;
 use crate::storage::log::Position;
 
 /// A checkpoint's content during a transfer between nodes: a stream of opaque chunks.
-pub type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
+pub type CheckpointChunks = LocalBoxStream<'static, io::Result<Bytes>>;
 
 /// Identifies a complete checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointMeta {
     /// The last log entry that the checkpoint includes.
     pub position: Position,
-    /// The newest serialized membership at or before `position`, as passed to [`Applier::skip`]. Empty if
+    /// The newest serialized membership at or before `position`, as passed to [`Applier::on_internal_entry`]. Empty if
     /// there was none.
     pub membership: Bytes,
 }
@@ -27,7 +27,7 @@ pub struct CheckpointMeta {
 /// Applies a group's committed entries. Runs on the group's executor; nothing here is `Send`.
 ///
 /// Every committed index is seen exactly once and in order, by [`apply`](Applier::apply),
-/// [`on_fragment`](Applier::on_fragment) or [`skip`](Applier::skip), starting after the
+/// [`on_fragment`](Applier::on_fragment) or [`on_internal_entry`](Applier::on_internal_entry), starting after the
 /// checkpoint that the group was started from.
 pub trait Applier {
     /// Applies the payload of the committed entry at `position`. `tag` is the id that was passed to `Group::propose`;
@@ -41,12 +41,12 @@ pub trait Applier {
 
     /// Reports a blank or membership entry at `position`. It has no payload to apply, but the newest `membership`,
     /// which is opaque, must be stored with the next checkpoint.
-    fn skip(&self, position: Position, membership: Option<Bytes>);
+    fn on_internal_entry(&self, position: Position, membership: Option<Bytes>);
 
-    /// As [`skip`](Applier::skip), for a membership entry that is a step in splitting the
+    /// As [`on_internal_entry`](Applier::on_internal_entry), for a membership entry that is a step in splitting the
     /// Raft group in two (see `lineage.rs`).
-    fn on_split(&self, position: Position, membership: Bytes, _split: Split) {
-        self.skip(position, Some(membership));
+    fn on_split(&self, position: Position, membership: Bytes, _split: SplitStep) {
+        self.on_internal_entry(position, Some(membership));
     }
 
     /// Whether more can be applied now. While it is false the group awaits
@@ -81,7 +81,7 @@ pub trait Applier {
 
     /// The newest complete checkpoint with its content, for a node that needs entries which this node has purged. The
     /// content must stay stable however long reading takes. Nothing is read until the first chunk is polled.
-    fn export(&self) -> Option<(CheckpointMeta, Chunks)>;
+    fn export_checkpoint(&self) -> Option<(CheckpointMeta, CheckpointChunks)>;
 
     /// Stores a checkpoint from another node in a staging area, without changing the state machine's state. Pass the
     /// result to [`install`](Applier::install), or drop it to discard the checkpoint. By default nothing is staged, and
@@ -93,8 +93,8 @@ pub trait Applier {
     fn receive(
         &self,
         _meta: CheckpointMeta,
-        chunks: Chunks,
-    ) -> LocalBoxFuture<'_, io::Result<Chunks>> {
+        chunks: CheckpointChunks,
+    ) -> LocalBoxFuture<'_, io::Result<CheckpointChunks>> {
         Box::pin(ready(Ok(chunks)))
     }
 
@@ -102,7 +102,11 @@ pub trait Applier {
     ///
     /// # Errors
     /// Any error stops the group: a half-replaced state must not be served.
-    fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>>;
+    fn install(
+        &self,
+        meta: CheckpointMeta,
+        chunks: CheckpointChunks,
+    ) -> LocalBoxFuture<'_, io::Result<()>>;
 
     /// Reports that [`apply`](Applier::apply) will never be called with `tag`: the proposal was refused
     /// ([`Unavailable::NoLeader`]), or its outcome is not known ([`Unavailable::Uncertain`]). Called at most once for a

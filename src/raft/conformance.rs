@@ -30,7 +30,9 @@ impl<F> StoreBuilder<TypeConfig, LogStore, StateMachine, TestResource> for TestS
 where
     F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,
 {
-    async fn build(&self) -> Result<(TestResource, LogStore, StateMachine), StorageError<TypeConfig>> {
+    async fn build(
+        &self,
+    ) -> Result<(TestResource, LogStore, StateMachine), StorageError<TypeConfig>> {
         let (guard, log, votes) = (self.0)().await;
         let applier = TestApplier::new();
         applier.allows_gaps.set(true);

@@ -18,8 +18,8 @@ use super::codec;
 use super::group::{Member, append_offline, write_membership};
 use super::lineage::{SplitTarget, encode_term, epoch_of, group_of};
 use super::types::{
-    KIND_FIRST, KIND_LAST, KIND_MEMBERSHIP, KIND_MIDDLE, KIND_NORMAL, LeaderId, StoredMembership,
-    Vote,
+    KIND_FIRST_FRAGMENT, KIND_LAST_FRAGMENT, KIND_MEMBERSHIP, KIND_MIDDLE_FRAGMENT, KIND_NORMAL,
+    LeaderId, StoredMembership, Vote,
 };
 
 /// The Raft state on one member's disk.
@@ -62,7 +62,7 @@ impl SurvivorState {
         };
         let nodes = state.membership.nodes();
         state.addresses = nodes.map(|(_, node)| node.addr.clone()).collect();
-        let mut next = log.purged().map_or(0, |purged| purged.index + 1);
+        let mut next = log.last_purged().map_or(0, |purged| purged.index + 1);
         let end_index = log.last().map_or(0, |last| last.index + 1);
         while next < end_index {
             let records = log.read(next..end_index, APPLY_READ_BYTES).await?;
@@ -178,9 +178,9 @@ async fn append_payload(log: &dyn Log, position: Position, payload: Bytes) -> io
         },
         kind: match (index == 0, index + 1 == count) {
             (true, true) => KIND_NORMAL,
-            (true, false) => KIND_FIRST,
-            (false, false) => KIND_MIDDLE,
-            (false, true) => KIND_LAST,
+            (true, false) => KIND_FIRST_FRAGMENT,
+            (false, false) => KIND_MIDDLE_FRAGMENT,
+            (false, true) => KIND_LAST_FRAGMENT,
         },
         sync: true,
         payload: payload.slice_ref(part),

@@ -44,7 +44,7 @@ use super::types::{LeaderId, PayloadPart, Proposal, ProposalResponder, TypeConfi
 pub use confirm_leader::CurrentVote;
 use confirm_leader::VoterClient;
 pub use followers::MemberProgress;
-pub use membership::{ChangeError, witness_ratio_error};
+pub use membership::{MembershipChangeError, witness_ratio_error};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
 pub(super) use start::{append_offline, write_membership};
@@ -54,7 +54,7 @@ use vote_state::VoteState;
 
 /// The error text when a checkpoint is requested before any entry was applied, as on a node that has not joined a
 /// cluster yet.
-pub const NOTHING_APPLIED: &str = "nothing is applied yet";
+pub const NOTHING_APPLIED_ERROR: &str = "nothing is applied yet";
 
 /// One member of one Raft group, running on the executor that started it.
 ///
@@ -108,10 +108,10 @@ impl Group {
         if self.vote_state.is_transferring.get() {
             return Err(Unavailable::NoLeader);
         }
-        let (mut payload, mut kind) = (payload, PayloadPart::Unsplit);
+        let (mut payload, mut kind) = (payload, PayloadPart::Whole);
         while payload.len() > PROPOSAL_PART_BYTES {
             kind = match kind {
-                PayloadPart::Unsplit => PayloadPart::First,
+                PayloadPart::Whole => PayloadPart::First,
                 _ => PayloadPart::Middle,
             };
             let part = Proposal {
@@ -119,13 +119,13 @@ impl Group {
                 sync,
                 part: kind,
             };
-            self.submit_entry(term, part, ProposalResponder::for_non_final_part())?;
+            self.submit_entry(term, part, ProposalResponder::for_non_final_fragment())?;
         }
         let last = Proposal {
             payload,
             sync,
             part: match kind {
-                PayloadPart::Unsplit => PayloadPart::Unsplit,
+                PayloadPart::Whole => PayloadPart::Whole,
                 _ => PayloadPart::Last,
             },
         };
@@ -188,7 +188,7 @@ impl Group {
     pub async fn checkpoint(&self) -> io::Result<CheckpointMeta> {
         let applied = self.raft.metrics().borrow_watched().last_applied;
         let applied = self.proposals.last_complete_entry.get().or(applied);
-        let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED))?;
+        let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED_ERROR))?;
         let meta = self.applier.build_checkpoint(applied.into()).await?;
         // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
         self.raft.trigger().snapshot().await.ok();

@@ -75,7 +75,7 @@ pub struct SplitTarget {
 
 /// A split entry or a fork entry, as it is passed to the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Split {
+pub struct SplitStep {
     /// The new group's id.
     pub group: u16,
     /// See [`SplitTarget::epoch`].
@@ -83,20 +83,20 @@ pub struct Split {
     /// False for the split entry, which both groups apply; true for the fork entry, which only the new one has.
     pub is_fork: bool,
     /// The old group's id.
-    pub parent: u16,
+    pub parent_group: u16,
     pub parent_epoch: u32,
-    pub staying: Vec<Member>,
-    pub leaving: Vec<Member>,
+    pub staying_members: Vec<Member>,
+    pub leaving_members: Vec<Member>,
 }
 
-impl Split {
+impl SplitStep {
     /// Interprets the membership entry `id` as a split entry or a fork entry; `None` if it is neither. `before` is the
     /// previous membership with the term of its entry, and `after` is the new membership.
     pub(super) fn from_membership_change(
         before: (u64, &Membership),
         id: LogId,
         after: &Membership,
-    ) -> Option<Split> {
+    ) -> Option<SplitStep> {
         let (term, before) = before;
         let is_fork = is_fork_leader_id(id.leader_id.node_id);
         let marked = match is_fork {
@@ -110,14 +110,14 @@ impl Split {
             nodes.map(|(id, node)| node.to_member(*id)).collect()
         };
         let SplitTarget { group, epoch } = split_target(marked)?;
-        Some(Split {
+        Some(SplitStep {
             group,
             epoch,
             parent_epoch: epoch_of(term),
             is_fork,
-            parent: group_of(term),
-            staying: members(false),
-            leaving: members(true),
+            parent_group: group_of(term),
+            staying_members: members(false),
+            leaving_members: members(true),
         })
     }
 }

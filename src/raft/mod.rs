@@ -56,18 +56,18 @@ pub mod tests;
 mod types;
 mod wire;
 
-pub use applier::{Applier, CheckpointMeta, Chunks, VoteStore};
+pub use applier::{Applier, CheckpointChunks, CheckpointMeta, VoteStore};
 pub use force_new_cluster::{RecoveryPlan, SurvivorState};
 pub use group::{
-    ChangeError, CurrentVote, Group, GroupOptions, GroupState, GroupStatus, Leadership, Member,
-    MemberProgress, MemberState, NOTHING_APPLIED, Role, witness_ratio_error,
+    CurrentVote, Group, GroupOptions, GroupState, GroupStatus, Leadership, Member, MemberProgress,
+    MemberState, MembershipChangeError, NOTHING_APPLIED_ERROR, Role, witness_ratio_error,
 };
 pub use lineage::{
-    EPOCH_MAX, Split, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
+    EPOCH_MAX, SplitStep, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
 };
 pub use network::{
-    Admission, Architecture, CallError, PeerCall, PeerCertificates, PeerConnection, PeerHandler,
-    Transport, TransportCounters, TransportOptions, response,
+    Architecture, CallError, PeerAuthSettings, PeerCall, PeerCertificates, PeerConnection,
+    PeerHandler, Transport, TransportCounters, TransportOptions, response,
 };
 
 /// Allocates the lookup tables that openraft's histograms share, once per process. They take 26 MB in a build that

@@ -67,7 +67,7 @@ impl PendingIo {
 
     /// Whether an append is still pending that starts at or before `last`, and was submitted while the saved vote was
     /// `vote` or an earlier one.
-    pub(super) fn is_writing(&self, vote: Vote, last: LogId) -> bool {
+    pub(super) fn has_pending_append(&self, vote: Vote, last: LogId) -> bool {
         let appends = self.appends.borrow();
         let oldest = appends.front();
         oldest.is_some_and(|oldest| oldest.vote <= Some(vote) && oldest.first_log_id <= last)

@@ -31,7 +31,7 @@ pub enum Guarantee {
 
 /// The contents of a membership log entry. Nodes are identified by their addresses.
 #[derive(Debug)]
-pub struct Members {
+pub struct MembershipEntry {
     /// The set of voters, or two sets in a joint configuration.
     pub voters: Vec<Vec<String>>,
     /// The learners that are being split off into a new Raft group, each with the group that it moves to.
@@ -65,7 +65,7 @@ pub fn decode_vote(stored: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// Decodes a membership entry. Returns `None` if `record` is another kind of entry.
-pub fn decode_members(record: &Record) -> Option<Members> {
+pub fn decode_members(record: &Record) -> Option<MembershipEntry> {
     let EntryPayload::Membership(membership) = types::record_to_entry(record.clone()).ok()?.payload
     else {
         return None;
@@ -74,7 +74,7 @@ pub fn decode_members(record: &Record) -> Option<Members> {
     let sets = membership.get_joint_config().iter();
     let nodes = membership.nodes();
     let leaving = nodes.filter_map(|(_, node)| Some((node.addr.clone(), node.split_target?)));
-    Some(Members {
+    Some(MembershipEntry {
         voters: sets
             .map(|ids| ids.iter().filter_map(address).collect())
             .collect(),
@@ -90,12 +90,12 @@ pub fn reassemble_proposal<'r>(mut records: impl Iterator<Item = &'r Record>) ->
     };
     let mut parts = match last.kind {
         types::KIND_NORMAL => return last.payload.to_vec(),
-        types::KIND_LAST => vec![&last.payload[..]],
+        types::KIND_LAST_FRAGMENT => vec![&last.payload[..]],
         _ => return Vec::new(),
     };
     for record in records {
         parts.insert(0, &record.payload);
-        if record.kind == types::KIND_FIRST {
+        if record.kind == types::KIND_FIRST_FRAGMENT {
             break;
         }
     }

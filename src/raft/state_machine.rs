@@ -12,16 +12,16 @@ use futures::stream::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
-use super::applier::{Applier, CheckpointMeta, Chunks};
+use super::applier::{Applier, CheckpointChunks, CheckpointMeta};
 use super::codec;
-use super::lineage::Split;
+use super::lineage::SplitStep;
 use super::proposals::Proposals;
 use super::runtime::JoinError;
 use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, TypeConfig};
 use crate::storage::log::Position;
 
 type RaftSnapshotMeta = SnapshotMeta<LeaderId, u64, Node>;
-type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
+type Checkpoint = Snapshot<LeaderId, u64, Node, CheckpointChunks>;
 
 /// Adapts an [`Applier`] to openraft's state machine trait.
 pub(super) struct StateMachine {
@@ -50,7 +50,10 @@ impl StateMachine {
         if let Some(checkpoint) = machine.applier.checkpoint() {
             machine.membership = codec::decode_stored_membership(&checkpoint.membership)?;
             machine.last_applied = Some(checkpoint.position.into());
-            machine.proposals.last_complete_entry.set(machine.last_applied);
+            machine
+                .proposals
+                .last_complete_entry
+                .set(machine.last_applied);
         }
         Ok(machine)
     }
@@ -75,20 +78,20 @@ impl StateMachine {
                 self.applier.apply(position, tag, parts.concat().into());
             }
             EntryPayload::Normal(proposal) if proposal.part == PayloadPart::IdOnly => {
-                self.applier.skip(position, None);
+                self.applier.on_internal_entry(position, None);
             }
             EntryPayload::Normal(proposal) => {
                 self.applier.apply(position, tag, proposal.payload);
             }
-            EntryPayload::Blank => self.applier.skip(position, None),
+            EntryPayload::Blank => self.applier.on_internal_entry(position, None),
             EntryPayload::Membership(membership) => {
                 let term = self.membership.log_id().map_or(0, |id| id.leader_id.term);
                 let before = (term, self.membership.membership());
-                let split = Split::from_membership_change(before, entry.log_id, &membership);
+                let split = SplitStep::from_membership_change(before, entry.log_id, &membership);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 let stored = codec::encode_stored_membership(&self.membership);
                 match split {
-                    None => self.applier.skip(position, Some(stored)),
+                    None => self.applier.on_internal_entry(position, Some(stored)),
                     Some(split) => self.applier.on_split(position, stored, split),
                 }
             }
@@ -97,7 +100,7 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = Chunks;
+    type SnapshotData = CheckpointChunks;
     type SnapshotBuilder = CheckpointBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -152,7 +155,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &RaftSnapshotMeta, chunks: Chunks) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &RaftSnapshotMeta,
+        chunks: CheckpointChunks,
+    ) -> io::Result<()> {
         let position = meta.last_log_id.map(Position::from).unwrap_or_default();
         let membership = codec::encode_stored_membership(&meta.last_membership);
         let checkpoint = CheckpointMeta {
@@ -169,7 +176,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Checkpoint>> {
-        let exported = self.applier.export();
+        let exported = self.applier.export_checkpoint();
         exported
             .map(|(meta, chunks)| to_snapshot(&meta, chunks))
             .transpose()
@@ -184,7 +191,7 @@ pub(super) struct CheckpointBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
-    type SnapshotData = Chunks;
+    type SnapshotData = CheckpointChunks;
 
     async fn build_snapshot(&mut self) -> io::Result<Checkpoint> {
         let meta = match self.new_checkpoint_log_id {
@@ -205,7 +212,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     }
 }
 
-fn to_snapshot(meta: &CheckpointMeta, chunks: Chunks) -> io::Result<Checkpoint> {
+fn to_snapshot(meta: &CheckpointMeta, chunks: CheckpointChunks) -> io::Result<Checkpoint> {
     Ok(Snapshot {
         meta: SnapshotMeta {
             last_log_id: Some(meta.position.into()),

@@ -132,7 +132,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         let range = to_half_open_range(&range);
-        let (mut entries, mut removals) = (Vec::<Entry>::new(), self.pending_io.removal_count.get());
+        let (mut entries, mut removals) =
+            (Vec::<Entry>::new(), self.pending_io.removal_count.get());
         // A read may return fewer entries than requested: one from disk stops where the log's in-memory cache begins.
         loop {
             let next = entries.last().map(|last| last.log_id.index + 1);
@@ -197,7 +198,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         Ok(LogState {
-            last_purged_log_id: self.log.purged().map(LogId::from),
+            last_purged_log_id: self.log.last_purged().map(LogId::from),
             last_log_id: self.log.last().map(LogId::from),
         })
     }
@@ -270,7 +271,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let done = move |result: io::Result<()>| {
             match &result {
                 Ok(()) => assert!(
-                    log.upgrade().is_none_or(|log| log.synced() >= sync_index),
+                    log.upgrade()
+                        .is_none_or(|log| log.synced_index() >= sync_index),
                     "the append of entry {sync_index} completed beyond the durable index"
                 ),
                 Err(error) => proposals.poison(error),

@@ -36,9 +36,9 @@ pub(super) const KIND_NORMAL: u8 = 1;
 /// The record kind of a membership change.
 pub(super) const KIND_MEMBERSHIP: u8 = 2;
 /// The record kinds of the first, middle and last fragments of a payload that is too large for one record.
-pub(super) const KIND_FIRST: u8 = 30;
-pub(super) const KIND_MIDDLE: u8 = 31;
-pub(super) const KIND_LAST: u8 = 32;
+pub(super) const KIND_FIRST_FRAGMENT: u8 = 30;
+pub(super) const KIND_MIDDLE_FRAGMENT: u8 = 31;
+pub(super) const KIND_LAST_FRAGMENT: u8 = 32;
 /// The record kind of a proposal on a witness (a voter that stores no data): the log id without the payload.
 pub(super) const KIND_ID_ONLY: u8 = 52;
 
@@ -110,7 +110,7 @@ pub(super) struct Proposal {
 /// entries. After a leader change, its last fragments may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PayloadPart {
-    Unsplit,
+    Whole,
     First,
     Middle,
     Last,
@@ -169,10 +169,10 @@ pub(super) fn entry_to_record(entry: Entry) -> Record {
         EntryPayload::Blank => (KIND_BLANK, true, Bytes::new()),
         EntryPayload::Normal(proposal) => {
             let kind = match proposal.part {
-                PayloadPart::Unsplit => KIND_NORMAL,
-                PayloadPart::First => KIND_FIRST,
-                PayloadPart::Middle => KIND_MIDDLE,
-                PayloadPart::Last => KIND_LAST,
+                PayloadPart::Whole => KIND_NORMAL,
+                PayloadPart::First => KIND_FIRST_FRAGMENT,
+                PayloadPart::Middle => KIND_MIDDLE_FRAGMENT,
+                PayloadPart::Last => KIND_LAST_FRAGMENT,
                 PayloadPart::IdOnly => KIND_ID_ONLY,
             };
             (kind, proposal.sync, proposal.payload)
@@ -203,10 +203,10 @@ pub(super) fn record_to_entry(record: Record) -> io::Result<Entry> {
     };
     let payload = match record.kind {
         KIND_BLANK => EntryPayload::Blank,
-        KIND_NORMAL => normal(PayloadPart::Unsplit),
-        KIND_FIRST => normal(PayloadPart::First),
-        KIND_MIDDLE => normal(PayloadPart::Middle),
-        KIND_LAST => normal(PayloadPart::Last),
+        KIND_NORMAL => normal(PayloadPart::Whole),
+        KIND_FIRST_FRAGMENT => normal(PayloadPart::First),
+        KIND_MIDDLE_FRAGMENT => normal(PayloadPart::Middle),
+        KIND_LAST_FRAGMENT => normal(PayloadPart::Last),
         KIND_ID_ONLY => normal(PayloadPart::IdOnly),
         KIND_MEMBERSHIP => EntryPayload::Membership(codec::decode_membership(&record.payload)?),
         kind => {
@@ -241,7 +241,7 @@ impl ProposalResponder {
     }
 
     /// A no-op responder for any fragment of a payload but the last. The last fragment's responder reports the outcome.
-    pub(super) fn for_non_final_part() -> Self {
+    pub(super) fn for_non_final_fragment() -> Self {
         ProposalResponder {
             tag: 0,
             proposals: None,

@@ -41,7 +41,7 @@ use super::types::{self, Entry, LeaderId, LogId, Node, TypeConfig, Vote};
 use crate::storage::log::{Position, Record};
 
 /// A checkpoint's last log id and membership. A checkpoint is what openraft calls a snapshot.
-pub(super) type Meta = SnapshotMeta<LeaderId, u64, Node>;
+pub(super) type WireCheckpointMeta = SnapshotMeta<LeaderId, u64, Node>;
 
 fn put_log_id(out: &mut Vec<u8>, id: LogId) {
     out.put_u64_le(id.leader_id.term);
@@ -86,7 +86,7 @@ fn read_vote(fields: &mut FieldReader) -> io::Result<Vote> {
     })
 }
 
-pub(super) fn put_append(out: &mut Vec<u8>, request: &AppendEntriesRequest<TypeConfig>) {
+pub(super) fn put_append_request(out: &mut Vec<u8>, request: &AppendEntriesRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_optional_log_id(out, request.prev_log_id);
     put_optional_log_id(out, request.leader_commit);
@@ -101,7 +101,7 @@ pub(super) fn put_append(out: &mut Vec<u8>, request: &AppendEntriesRequest<TypeC
     }
 }
 
-/// The approximate number of bytes that [`put_append`] writes for an entry.
+/// The approximate number of bytes that [`put_append_request`] writes for an entry.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     use openraft::EntryPayload;
     let payload = match &entry.payload {
@@ -115,7 +115,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
 ///
 /// # Errors
 /// `InvalidData` if the request is malformed.
-pub(super) fn decode_append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<TypeConfig>> {
+pub(super) fn decode_append_request(bytes: &Bytes) -> io::Result<AppendEntriesRequest<TypeConfig>> {
     let mut fields = FieldReader::new(bytes, "append request");
     let vote = read_vote(&mut fields)?;
     let prev_log_id = read_optional_log_id(&mut fields)?;
@@ -243,7 +243,7 @@ pub(super) fn decode_bool(bytes: &[u8]) -> io::Result<bool> {
     Ok(value)
 }
 
-pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<TypeConfig>) {
+pub(super) fn put_transfer_request(out: &mut Vec<u8>, request: &TransferLeaderRequest<TypeConfig>) {
     put_vote(out, request.from_leader());
     out.put_u64_le(*request.to_node_id());
     put_optional_log_id(out, request.last_log_id().copied());
@@ -251,7 +251,9 @@ pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<Ty
 
 /// # Errors
 /// `InvalidData` if the request is malformed.
-pub(super) fn decode_transfer(bytes: &[u8]) -> io::Result<TransferLeaderRequest<TypeConfig>> {
+pub(super) fn decode_transfer_request(
+    bytes: &[u8],
+) -> io::Result<TransferLeaderRequest<TypeConfig>> {
     let mut fields = FieldReader::new(bytes, "transfer request");
     let (from, to) = (read_vote(&mut fields)?, fields.u64()?);
     let request = TransferLeaderRequest::new(from, to, read_optional_log_id(&mut fields)?);
@@ -301,7 +303,11 @@ pub(super) fn decode_transfer_response(
 }
 
 /// Encodes the announcement that precedes the data of a checkpoint.
-pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
+pub(super) fn put_checkpoint_announcement(
+    out: &mut Vec<u8>,
+    vote: &Vote,
+    meta: &WireCheckpointMeta,
+) {
     put_vote(out, vote);
     put_optional_log_id(out, meta.last_log_id);
     out.put_slice(&codec::encode_stored_membership(&meta.last_membership));
@@ -309,7 +315,9 @@ pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
 
 /// # Errors
 /// `InvalidData` if the announcement is malformed, or the checkpoint is newer than the leader's vote.
-pub(super) fn decode_checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
+pub(super) fn decode_checkpoint_announcement(
+    bytes: &[u8],
+) -> io::Result<(Vote, WireCheckpointMeta)> {
     let mut fields = FieldReader::new(bytes, "checkpoint announcement");
     let (vote, last_log_id) = (read_vote(&mut fields)?, read_optional_log_id(&mut fields)?);
     // An empty stored membership is valid on disk, but not on the wire.
@@ -318,20 +326,20 @@ pub(super) fn decode_checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
         return Err(fields.invalid_data_error());
     }
     let last_membership = codec::decode_stored_membership(fields.rest())?;
-    let meta = Meta {
+    let meta = WireCheckpointMeta {
         last_log_id,
         last_membership,
     };
     Ok((vote, meta))
 }
 
-pub(super) fn put_install_response(out: &mut Vec<u8>, response: &SnapshotResponse<TypeConfig>) {
+pub(super) fn put_checkpoint_response(out: &mut Vec<u8>, response: &SnapshotResponse<TypeConfig>) {
     put_vote(out, &response.vote);
 }
 
 /// # Errors
 /// `InvalidData` if the response is malformed.
-pub(super) fn decode_install_response(bytes: &[u8]) -> io::Result<SnapshotResponse<TypeConfig>> {
+pub(super) fn decode_checkpoint_response(bytes: &[u8]) -> io::Result<SnapshotResponse<TypeConfig>> {
     let mut fields = FieldReader::new(bytes, "checkpoint reply");
     let response = SnapshotResponse::new(read_vote(&mut fields)?);
     fields.expect_end()?;

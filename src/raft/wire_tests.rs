@@ -38,7 +38,7 @@ fn append_request() -> AppendEntriesRequest<TypeConfig> {
         EntryPayload::Normal(Proposal {
             payload: Bytes::from(vec![9; 3000]),
             sync: true,
-            part: crate::raft::types::PayloadPart::Unsplit,
+            part: crate::raft::types::PayloadPart::Whole,
         }),
         EntryPayload::Membership(membership()),
         EntryPayload::Normal(Proposal {
@@ -69,14 +69,15 @@ fn encoded(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 type MessageCase = (Bytes, fn(&Bytes) -> bool);
 
 fn message_cases() -> Vec<MessageCase> {
-    let meta = Meta {
+    let meta = WireCheckpointMeta {
         last_log_id: Some(id(6, 40)),
         last_membership: StoredMembership::new(Some(id(6, 2)), membership()),
     };
     vec![
-        (encoded(|out| put_append(out, &append_request())), |bytes| {
-            decode_append(bytes).is_ok()
-        }),
+        (
+            encoded(|out| put_append_request(out, &append_request())),
+            |bytes| decode_append_request(bytes).is_ok(),
+        ),
         (
             encoded(|out| {
                 let response = AppendEntriesResponse::PartialSuccess(Some(id(1, 2)));
@@ -99,9 +100,9 @@ fn message_cases() -> Vec<MessageCase> {
         (
             encoded(|out| {
                 let request = TransferLeaderRequest::new(committed_vote(), 2, Some(id(1, 2)));
-                put_transfer(out, &request);
+                put_transfer_request(out, &request);
             }),
-            |bytes| decode_transfer(bytes).is_ok(),
+            |bytes| decode_transfer_request(bytes).is_ok(),
         ),
         (
             encoded(|out| {
@@ -114,12 +115,12 @@ fn message_cases() -> Vec<MessageCase> {
             |bytes| decode_transfer_response(bytes).is_ok(),
         ),
         (
-            encoded(|out| put_checkpoint(out, &committed_vote(), &meta)),
-            |bytes| decode_checkpoint(bytes).is_ok(),
+            encoded(|out| put_checkpoint_announcement(out, &committed_vote(), &meta)),
+            |bytes| decode_checkpoint_announcement(bytes).is_ok(),
         ),
         (
-            encoded(|out| put_install_response(out, &SnapshotResponse::new(committed_vote()))),
-            |bytes| decode_install_response(bytes).is_ok(),
+            encoded(|out| put_checkpoint_response(out, &SnapshotResponse::new(committed_vote()))),
+            |bytes| decode_checkpoint_response(bytes).is_ok(),
         ),
     ]
 }
@@ -127,7 +128,7 @@ fn message_cases() -> Vec<MessageCase> {
 #[test]
 fn requests_round_trip() {
     let request = append_request();
-    let read = decode_append(&encoded(|out| put_append(out, &request))).unwrap();
+    let read = decode_append_request(&encoded(|out| put_append_request(out, &request))).unwrap();
     assert_eq!(read.vote, request.vote);
     assert_eq!(read.prev_log_id, request.prev_log_id);
     assert_eq!(read.leader_commit, request.leader_commit);
@@ -141,15 +142,19 @@ fn requests_round_trip() {
     );
 
     let request = TransferLeaderRequest::<TypeConfig>::new(committed_vote(), 9, Some(id(3, 4)));
-    let read = decode_transfer(&encoded(|out| put_transfer(out, &request))).unwrap();
+    let read =
+        decode_transfer_request(&encoded(|out| put_transfer_request(out, &request))).unwrap();
     assert_eq!(read, request);
 
-    let meta = Meta {
+    let meta = WireCheckpointMeta {
         last_log_id: Some(id(7, 40)),
         last_membership: StoredMembership::new(Some(id(6, 2)), membership()),
     };
-    let bytes = encoded(|out| put_checkpoint(out, &committed_vote(), &meta));
-    assert_eq!(decode_checkpoint(&bytes).unwrap(), (committed_vote(), meta));
+    let bytes = encoded(|out| put_checkpoint_announcement(out, &committed_vote(), &meta));
+    assert_eq!(
+        decode_checkpoint_announcement(&bytes).unwrap(),
+        (committed_vote(), meta)
+    );
 }
 
 #[test]
@@ -182,8 +187,8 @@ fn responses_round_trip() {
         assert_eq!(decode_transfer_response(&bytes).unwrap(), response);
     }
     let response = SnapshotResponse::<TypeConfig>::new(committed_vote());
-    let bytes = encoded(|out| put_install_response(out, &response));
-    assert_eq!(decode_install_response(&bytes).unwrap(), response);
+    let bytes = encoded(|out| put_checkpoint_response(out, &response));
+    assert_eq!(decode_checkpoint_response(&bytes).unwrap(), response);
 }
 
 #[test]
@@ -215,7 +220,7 @@ fn appends_with_inconsistent_log_ids_are_rejected() {
     let refused = |change: fn(&mut AppendEntriesRequest<TypeConfig>)| {
         let mut request = append_request();
         change(&mut request);
-        decode_append(&encoded(|out| put_append(out, &request))).is_err()
+        decode_append_request(&encoded(|out| put_append_request(out, &request))).is_err()
     };
     assert!(refused(|request| request.entries.swap(0, 1)));
     assert!(refused(|request| request.prev_log_id = Some(id(5, 9))));

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 
 use super::discard::discard;
-use super::memory::good_size;
+use super::memory::round_up_to_size_class;
 
 /// A thread adds its local byte count to [`ALLOCATED_BYTES`] once that count reaches this magnitude.
 const FLUSH_THRESHOLD_BYTES: isize = 32 * 1024;
@@ -18,8 +18,8 @@ thread_local! {
     static UNFLUSHED_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The bytes currently allocated through [`Counted`], accurate to 32 KiB per thread. `None` if the process uses another
-/// allocator. O(1).
+/// The bytes currently allocated through [`CountingAllocator`], accurate to 32 KiB per thread. `None` if the process
+/// uses another allocator. O(1).
 #[inline]
 pub fn allocated_bytes() -> Option<u64> {
     let bytes = ALLOCATED_BYTES.load(Relaxed);
@@ -35,14 +35,14 @@ pub fn allocate_uncounted(allocate: impl FnOnce()) {
     UNFLUSHED_BYTES.set(before.1);
 }
 
-/// Wraps an allocator and counts the allocated bytes, each allocation rounded up to its size class ([`good_size`]).
-/// Install it as the global allocator:
+/// Wraps an allocator and counts the allocated bytes, each allocation rounded up to its size class
+/// ([`round_up_to_size_class`]). Install it as the global allocator:
 ///
 /// ```ignore
 /// #[global_allocator]
-/// static ALLOCATOR: Counted<MiMalloc> = Counted(MiMalloc);
+/// static ALLOCATOR: CountingAllocator<MiMalloc> = CountingAllocator(MiMalloc);
 /// ```
-pub struct Counted<A>(pub A);
+pub struct CountingAllocator<A>(pub A);
 
 #[inline]
 fn adjust_allocated(bytes: isize) {
@@ -59,31 +59,33 @@ fn adjust_allocated(bytes: isize) {
 
 // Not inlined: link-time optimization would copy the counting into every allocation and destructor.
 // SAFETY: every call is forwarded unchanged to the inner allocator. Counting neither allocates nor panics.
-unsafe impl<A: GlobalAlloc> GlobalAlloc for Counted<A> {
+unsafe impl<A: GlobalAlloc> GlobalAlloc for CountingAllocator<A> {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        adjust_allocated(good_size(layout.size()) as isize);
+        adjust_allocated(round_up_to_size_class(layout.size()) as isize);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.alloc(layout) }
     }
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        adjust_allocated(good_size(layout.size()) as isize);
+        adjust_allocated(round_up_to_size_class(layout.size()) as isize);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.alloc_zeroed(layout) }
     }
 
     #[inline(never)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        adjust_allocated(-(good_size(layout.size()) as isize));
+        adjust_allocated(-(round_up_to_size_class(layout.size()) as isize));
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.dealloc(block, layout) }
     }
 
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        adjust_allocated(good_size(bytes) as isize - good_size(layout.size()) as isize);
+        adjust_allocated(
+            round_up_to_size_class(bytes) as isize - round_up_to_size_class(layout.size()) as isize,
+        );
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.realloc(block, layout, bytes) }
     }
@@ -129,7 +131,7 @@ pub(super) fn has_hooks() -> bool {
 /// Releases memory once usage has fallen by a quarter, and enables huge pages once usage is high. Each core calls it
 /// about ten times a second. O(1), or O(the thread's pages) when it collects. A background thread returns the memory to
 /// the OS.
-pub fn maintain() {
+pub fn run_periodic_maintenance() {
     let Some(hooks) = HOOKS.get() else { return };
     let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER_BYTES.get());
     let freed = high.saturating_sub(now);
@@ -189,7 +191,7 @@ mod tests {
 
     #[test]
     fn freed_memory_is_no_longer_counted() {
-        let allocator = Counted(System);
+        let allocator = CountingAllocator(System);
         let layout = Layout::from_size_align(1 << 30, 8).unwrap();
         let before = allocated_bytes().unwrap_or(0);
         // SAFETY: each block is freed once, with its layout.

@@ -3,7 +3,7 @@
 //! A synchronous direct write and its flush cost half the CPU time of an asynchronous one, and the completion is seen
 //! at once, because no kernel worker must be woken and scheduled. But nothing else runs on the core meanwhile. So
 //! inline syncs are used only on a fast disk, and only in iterations for which the event loop reports that all its work
-//! waits for the disk anyway ([`allow`]).
+//! waits for the disk anyway ([`set_inline_sync_allowed`]).
 //!
 //! A write is queued here until the event loop has submitted the iteration's other I/O
 //! ([`Ring::run_inline_writes`](super::Ring::run_inline_writes)).
@@ -37,13 +37,14 @@ thread_local! {
 }
 
 /// Sets whether this core may sync inline, until this function is called again.
-pub fn allow(is_allowed: bool) {
+pub fn set_inline_sync_allowed(is_allowed: bool) {
     INLINE_SYNC_ALLOWED.set(is_allowed);
 }
 
 /// Whether durable writes should use [`write()`]: the event loop allows inline syncs, and the disk is fast enough.
-pub fn is_allowed() -> bool {
-    INLINE_SYNC_ALLOWED.get() && AVERAGE_WRITE_LATENCY.get() <= Duration::from_micros(INLINE_SYNC_US_MAX)
+pub fn should_sync_inline() -> bool {
+    INLINE_SYNC_ALLOWED.get()
+        && AVERAGE_WRITE_LATENCY.get() <= Duration::from_micros(INLINE_SYNC_US_MAX)
 }
 
 /// Records the latency of a durable write, inline or not.
@@ -82,7 +83,7 @@ pub(super) fn run_queued_writes() {
 
 /// Called when the event loop exits: disables inline syncs and performs the queued writes.
 pub fn shutdown() {
-    allow(false);
+    set_inline_sync_allowed(false);
     run_queued_writes();
 }
 
@@ -94,18 +95,18 @@ mod tests {
     #[test]
     fn inline_sync_is_allowed_only_on_a_fast_disk() {
         let fast = Duration::from_micros(100);
-        assert!(!is_allowed());
-        allow(true);
-        assert!(is_allowed());
+        assert!(!should_sync_inline());
+        set_inline_sync_allowed(true);
+        assert!(should_sync_inline());
         (0..20).for_each(|_| record_latency(fast));
         record_latency(Duration::from_millis(4));
-        assert!(!is_allowed());
+        assert!(!should_sync_inline());
         (0..3).for_each(|_| record_latency(fast));
-        assert!(is_allowed());
+        assert!(should_sync_inline());
         (0..20).for_each(|_| record_latency(Duration::from_millis(1)));
-        assert!(!is_allowed());
-        allow(false);
+        assert!(!should_sync_inline());
+        set_inline_sync_allowed(false);
         (0..20).for_each(|_| record_latency(fast));
-        assert!(!is_allowed());
+        assert!(!should_sync_inline());
     }
 }

@@ -121,7 +121,11 @@ mod tests {
 
     /// Creates `files` in a temporary directory, and returns the memory and CPU limits. In `mounts`, `@` stands for
     /// that directory.
-    fn read_limits(cgroups: &str, mounts: &str, files: &[(&str, &str)]) -> (Option<u64>, Option<f64>) {
+    fn read_limits(
+        cgroups: &str,
+        mounts: &str,
+        files: &[(&str, &str)],
+    ) -> (Option<u64>, Option<f64>) {
         let root = tempfile::Builder::new().prefix("a b").tempdir().unwrap();
         for (name, text) in files {
             let file = root.path().join(name);
@@ -149,15 +153,27 @@ mod tests {
             ("other.slice/memory.max", "5"),
         ];
         let cgroup = "0::/db.slice/a:b.service\n";
-        assert_eq!(read_limits(cgroup, CGROUP_V2_MOUNTINFO, &files), (Some(1000), Some(1.5)));
-        assert_eq!(read_limits("0::/\n", CGROUP_V2_MOUNTINFO, &files), (None, None));
+        assert_eq!(
+            read_limits(cgroup, CGROUP_V2_MOUNTINFO, &files),
+            (Some(1000), Some(1.5))
+        );
+        assert_eq!(
+            read_limits("0::/\n", CGROUP_V2_MOUNTINFO, &files),
+            (None, None)
+        );
     }
 
     #[test]
     fn a_cgroup_namespace_has_its_limits_at_the_root() {
         let files = [("memory.max", "2000"), ("cpu.max", "max 100000")];
-        assert_eq!(read_limits("0::/\n", CGROUP_V2_MOUNTINFO, &files), (Some(2000), None));
-        assert_eq!(read_limits("0::/../other\n", CGROUP_V2_MOUNTINFO, &files), (None, None));
+        assert_eq!(
+            read_limits("0::/\n", CGROUP_V2_MOUNTINFO, &files),
+            (Some(2000), None)
+        );
+        assert_eq!(
+            read_limits("0::/../other\n", CGROUP_V2_MOUNTINFO, &files),
+            (None, None)
+        );
         assert_eq!(read_limits("", "", &files), (None, None));
     }
 

@@ -10,7 +10,7 @@ const WORD_BITS: usize = libc::c_ulong::BITS as usize;
 type CpuMask = [libc::c_ulong; MASK_WORDS];
 
 /// The CPUs of the main thread's affinity mask. Never empty.
-pub fn allowed() -> Vec<usize> {
+pub fn allowed_cpus() -> Vec<usize> {
     let Some(mask) = process_affinity_mask() else {
         return vec![0];
     };
@@ -79,10 +79,10 @@ mod tests {
         };
         let pinned = std::thread::spawn(move || {
             assert!(pin(usize::MAX).is_err());
-            pin(allowed()[0]).unwrap();
+            pin(allowed_cpus()[0]).unwrap();
             let child = std::thread::spawn(move || (count(), unpin(), count()));
             child.join().unwrap()
         });
-        assert_eq!(pinned.join().unwrap(), (1, (), allowed().len()));
+        assert_eq!(pinned.join().unwrap(), (1, (), allowed_cpus().len()));
     }
 }

@@ -72,7 +72,8 @@ impl Drop for WakeRegistration {
     fn drop(&mut self) {
         if let Some((task_id, _)) = self.0.take() {
             // The thread-local may already be destroyed during thread exit.
-            let removed = WAITING_TASKS.try_with(|tasks| tasks.borrow_mut().wakers.remove(&task_id));
+            let removed =
+                WAITING_TASKS.try_with(|tasks| tasks.borrow_mut().wakers.remove(&task_id));
             drop(removed);
         }
     }
@@ -122,7 +123,10 @@ mod tests {
                     std::thread::sleep(Duration::from_millis(10));
                     sender.send(Instant::now()).expect("the receiver is alive");
                 });
-                let sent = ended.await.expect("the task ends").expect("the thread sends its timestamp");
+                let sent = ended
+                    .await
+                    .expect("the task ends")
+                    .expect("the thread sends its timestamp");
                 latency = latency.min(sent.elapsed());
                 thread.join().expect("the thread ends");
             }

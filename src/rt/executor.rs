@@ -136,7 +136,9 @@ impl<T> Future for JoinHandle<T> {
         match &mut self.0 {
             BackendTask::Glommio(task) => Pin::new(task).poll(context),
             BackendTask::Local(Some(task)) => Pin::new(task).poll(context),
-            BackendTask::Local(None) => unreachable!("the task is taken only when its handle is dropped"),
+            BackendTask::Local(None) => {
+                unreachable!("the task is taken only when its handle is dropped")
+            }
         }
     }
 }

@@ -47,7 +47,7 @@ impl AlignedBuffer {
 
     /// Frees the buffer, with its content, if its capacity exceeds `bytes_max`, so that one huge write does not stay
     /// resident forever.
-    pub fn shrink(&mut self, bytes_max: usize) {
+    pub fn free_if_larger_than(&mut self, bytes_max: usize) {
         if self.capacity() > bytes_max {
             *self = Self::default();
         }
@@ -204,7 +204,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
         // The caller's future may have been dropped.
         let _ = sender.send(done);
     };
-    in_background(guarded);
+    run_in_background(guarded);
     match receive_from_thread(receiver).await {
         Some(Ok(value)) => value,
         Some(Err(panic)) => resume_unwind(panic),
@@ -213,8 +213,9 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 }
 
 /// Like [`blocking`], but does not wait. Jobs of one core run in order. `work` must not panic.
-pub fn in_background(work: impl FnOnce() + Send + 'static) {
-    let sent = HELPER_JOB_QUEUE.with(|helper| helper.get_or_init(spawn_helper_thread).send(Box::new(work)));
+pub fn run_in_background(work: impl FnOnce() + Send + 'static) {
+    let sent = HELPER_JOB_QUEUE
+        .with(|helper| helper.get_or_init(spawn_helper_thread).send(Box::new(work)));
     if let Err(SendError(work)) = sent {
         work();
     }
@@ -266,7 +267,7 @@ mod tests {
         buffer.pad_to(BLOCK_BYTES);
         assert_eq!(buffer.len(), BLOCK_BYTES);
         assert!(buffer[3..].iter().all(|&byte| byte == 0));
-        buffer.shrink(100);
+        buffer.free_if_larger_than(100);
         assert_eq!(buffer.capacity(), 0);
     }
 }

@@ -89,7 +89,9 @@ fn schedule(remote: &Arc<RemoteWakeQueue>, runnable: Runnable) {
     let mut runnable = Some(runnable);
     // The thread-local may already be destroyed during thread exit.
     let _ = CURRENT_EXECUTOR.try_with(|local| match &mut *local.borrow_mut() {
-        Some(local) if Arc::ptr_eq(&local.remote, remote) => local.ready_tasks.extend(runnable.take()),
+        Some(local) if Arc::ptr_eq(&local.remote, remote) => {
+            local.ready_tasks.extend(runnable.take())
+        }
         _ => {}
     });
     let Some(runnable) = runnable else { return };

@@ -39,7 +39,7 @@ pub fn total_bytes() -> u64 {
 ///
 /// # Errors
 /// If there is a limit and `/proc` cannot be read.
-pub fn address_space_free() -> std::io::Result<Option<u64>> {
+pub fn free_address_space_bytes() -> std::io::Result<Option<u64>> {
     let limits = super::rlimits::mapped_bytes_max();
     if limits == [None; 2] {
         return Ok(None);
@@ -65,7 +65,8 @@ pub fn is_usage_per_node() -> bool {
     cfg!(feature = "sim") || super::allocator::has_hooks()
 }
 
-/// The bytes currently allocated, or 0 if the global allocator is not [`Counted`](super::Counted). O(1).
+/// The bytes currently allocated, or 0 if the global allocator is not [`CountingAllocator`](super::CountingAllocator).
+/// O(1).
 #[inline]
 pub fn used_bytes() -> u64 {
     if cfg!(feature = "sim") {
@@ -74,17 +75,18 @@ pub fn used_bytes() -> u64 {
     super::allocator::allocated_bytes().unwrap_or(0)
 }
 
-/// The highest usage that [`sample`] has seen.
+/// The highest usage that [`sample_usage`] has seen.
 pub fn peak_used_bytes() -> u64 {
     PEAK_BYTES.load(Ordering::Relaxed)
 }
 
 /// Samples allocated and resident memory for [`peak_used_bytes`] and [`fragmented_bytes`]. Called about ten times a
 /// second.
-pub fn sample() {
+pub fn sample_usage() {
     let in_use = used_bytes();
     PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
-    let wasted = anonymous_resident_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
+    let wasted =
+        anonymous_resident_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
     let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)
@@ -146,7 +148,7 @@ const SIZE_CLASS_BYTES_MAX: usize = 512 * 1024;
 /// Rounds `bytes` up to its size class in mimalloc, the server's allocator; 0 stays 0. This also approximates an
 /// embedding application's allocator. O(1).
 #[inline]
-pub const fn good_size(bytes: usize) -> usize {
+pub const fn round_up_to_size_class(bytes: usize) -> usize {
     if bytes <= SMALL_SIZE_CLASS_BYTES_MAX {
         return bytes.next_multiple_of(SMALL_SIZE_CLASS_SPACING_BYTES);
     }
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn good_size_rounds_up_to_size_classes() {
+    fn sizes_are_rounded_up_to_mimalloc_size_classes() {
         for (requested, rounded) in [
             (0, 0),
             (1, 8),
@@ -193,8 +195,8 @@ mod tests {
             (66_576, 81_920),
             (3_000_000, 3_002_368),
         ] {
-            assert_eq!(good_size(requested), rounded, "{requested}");
-            assert_eq!(good_size(rounded), rounded);
+            assert_eq!(round_up_to_size_class(requested), rounded, "{requested}");
+            assert_eq!(round_up_to_size_class(rounded), rounded);
         }
     }
 }

@@ -60,7 +60,7 @@ pub mod test_rng;
 mod threads;
 pub mod timer;
 
-pub use allocator::{AllocatorHooks, Counted};
+pub use allocator::{AllocatorHooks, CountingAllocator};
 pub use backend::{Backend, Runtime};
 pub use core_instant::CoreInstant;
 pub use cross::{WakeRegistration, cross_thread};

@@ -19,7 +19,7 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use super::driver::{Action, Op};
 use super::ring::Ring;
 use super::socket;
-use crate::base::limits::{DNS_LOOKUPS_MAX, PEER_BACKLOG};
+use crate::base::limits::{DNS_LOOKUPS_MAX, PEER_LISTEN_BACKLOG};
 
 /// A TCP connection, shared by its clones. It is closed once all clones are dropped and all operations have completed.
 #[derive(Clone)]
@@ -169,15 +169,15 @@ impl Listener {
         if address.port() != 0 {
             socket::check_port_free(address)?;
         }
-        Listener::share(address)
+        Listener::bind_shared(address)
     }
 
     /// Listens on `address`, even if this process already listens on an overlapping address (`SO_REUSEPORT`).
     ///
     /// # Errors
     /// As bind(2) and listen(2), `AddrInUse` among them.
-    pub fn share(address: SocketAddr) -> io::Result<Listener> {
-        let listener = socket::listen(address, PEER_BACKLOG)?;
+    pub fn bind_shared(address: SocketAddr) -> io::Result<Listener> {
+        let listener = socket::listen(address, PEER_LISTEN_BACKLOG)?;
         Ok(Listener(Rc::new(listener)))
     }
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use super::backend::Backend;
 use super::driver::{
-    Action, BusyPoller, CompletionAction, Driver, Epoll, Event, Op, Operations, ReceiveBuffers, Uring,
-    to_io_result,
+    Action, BusyPoller, CompletionAction, Driver, Epoll, Event, Op, Operations, ReceiveBuffers,
+    Uring, to_io_result,
 };
 use super::park::{Doorbell, Parker};
 use super::{blocking, cross, executor, timer};
@@ -243,7 +243,7 @@ impl Ring {
 
     /// Whether a file operation completed since the last call.
     #[inline]
-    pub fn take_file_completed(&self) -> bool {
+    pub fn take_file_io_completed(&self) -> bool {
         std::mem::take(&mut self.0.operations.borrow_mut().file_io_completed)
     }
 
@@ -364,7 +364,7 @@ impl Ring {
         }
     }
 
-    /// Runs a file operation whose completion is reported to the event loop ([`Ring::take_file_completed`]).
+    /// Runs a file operation whose completion is reported to the event loop ([`Ring::take_file_io_completed`]).
     /// `resources` owns the memory that `op` points to.
     ///
     /// # Errors

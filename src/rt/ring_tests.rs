@@ -206,9 +206,9 @@ fn file_writes_and_syncs_complete_or_return_their_errno() {
         for (written, _) in futures::future::join_all(writes).await {
             assert_eq!(written.unwrap(), file::BLOCK_BYTES);
         }
-        assert!(!ring.take_file_completed());
+        assert!(!ring.take_file_io_completed());
         file::fdatasync(file.as_raw_fd()).await.unwrap();
-        assert!(ring.take_file_completed());
+        assert!(ring.take_file_io_completed());
         let mut last = [0];
         file.read_exact_at(&mut last, 9 * 4096).unwrap();
         assert_eq!(last, [9]);

@@ -13,14 +13,14 @@ use super::ring::Ring;
 /// A temporary file, accessed through the core's I/O queue ([`Ring`]). Clones share it; it is deleted when the last one
 /// is dropped or the process exits.
 #[derive(Clone)]
-pub struct Scratch(Rc<File>);
+pub struct ScratchFile(Rc<File>);
 
-impl Scratch {
+impl ScratchFile {
     /// Creates an empty file in `folder`, and the folder if it is missing.
     ///
     /// # Errors
     /// As mkdir(2) and open(2).
-    pub fn create(folder: &Path) -> io::Result<Scratch> {
+    pub fn create(folder: &Path) -> io::Result<ScratchFile> {
         DirBuilder::new().recursive(true).create(folder)?;
         let unnamed = OpenOptions::new()
             .read(true)
@@ -31,12 +31,12 @@ impl Scratch {
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                 Self::create_unlinked(folder)
             }
-            opened => opened.map(|file| Scratch(Rc::new(file))),
+            opened => opened.map(|file| ScratchFile(Rc::new(file))),
         }
     }
 
     /// Fallback for file systems without `O_TMPFILE`: creates a file and unlinks it.
-    fn create_unlinked(folder: &Path) -> io::Result<Scratch> {
+    fn create_unlinked(folder: &Path) -> io::Result<ScratchFile> {
         let path = folder.join(format!("scratch-{}", std::process::id()));
         let file = OpenOptions::new()
             .read(true)
@@ -45,14 +45,14 @@ impl Scratch {
             .truncate(true)
             .open(&path)?;
         std::fs::remove_file(&path)?;
-        Ok(Scratch(Rc::new(file)))
+        Ok(ScratchFile(Rc::new(file)))
     }
 
     /// A file whose writes fail with `ENOSPC`.
     #[cfg(test)]
-    pub fn full() -> Scratch {
+    pub fn on_full_disk() -> ScratchFile {
         let device = OpenOptions::new().read(true).write(true).open("/dev/full");
-        Scratch(Rc::new(device.expect("Linux has /dev/full")))
+        ScratchFile(Rc::new(device.expect("Linux has /dev/full")))
     }
 
     /// Writes all of `bytes` at `offset` and returns the buffer. Does not sync.
@@ -129,8 +129,8 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let inner = folder.path().join("receiving");
             for scratch in [
-                Scratch::create(&inner).unwrap(),
-                Scratch::create_unlinked(&inner).unwrap(),
+                ScratchFile::create(&inner).unwrap(),
+                ScratchFile::create_unlinked(&inner).unwrap(),
             ] {
                 scratch.write(vec![1; 5000], 0).await.0.unwrap();
                 scratch.write(vec![2; 300_000], 5000).await.0.unwrap();

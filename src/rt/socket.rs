@@ -65,7 +65,7 @@ fn reusable_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
 ///
 /// # Errors
 /// `NotFound` if there is no such group; as getgrnam_r(3).
-pub fn group_id(name: &str) -> io::Result<u32> {
+pub fn unix_group_id(name: &str) -> io::Result<u32> {
     let name = std::ffi::CString::new(name)?;
     // The buffer must hold the names of all group members.
     let mut buffer: Vec<libc::c_char> = vec![0; 1 << 20];
@@ -176,7 +176,7 @@ impl Socket {
     }
 
     /// Sends a final message before the socket is closed, best effort and without blocking.
-    pub fn send_last(&self, bytes: &[u8]) {
+    pub fn send_final_message(&self, bytes: &[u8]) {
         let _ = self.0.set_nonblocking(true);
         let _ = std::io::Write::write(&mut &self.0, bytes);
     }

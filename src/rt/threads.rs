@@ -73,7 +73,10 @@ impl CoreThread {
         let thread = thread.spawn(main);
         let thread = thread.map_err(|error| BackendUnavailable(backend, error))?;
         let panicked = |_| BackendUnavailable(backend, io::Error::other("its thread panicked"));
-        let thread = CoreThread { main_sender, thread };
+        let thread = CoreThread {
+            main_sender,
+            thread,
+        };
         match result_rx.recv().map_err(panicked).flatten() {
             Ok(()) => Ok(thread),
             Err(reason) => {

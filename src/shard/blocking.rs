@@ -19,8 +19,8 @@ use super::delivery::{BatchOrigin, Caller, CommandId, WaiterId};
 use super::execute::{Command, ExecResources, Host, finish_command};
 use super::recording_host::RecordingHost;
 use super::waiting::{
-    DEMOTED, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason, WaitUpdate, Waiter,
-    WaiterPosition, WaiterStage,
+    DEMOTED_TO_REPLICA_ERROR, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason,
+    WaitQueueEntry, WaitUpdate, Waiter, WaiterStage,
 };
 use super::wakeup::unserved_reply;
 use super::worker::Shard;
@@ -31,7 +31,7 @@ struct BlockingRequest {
     keys: Arc<[Key]>,
     /// Selects one of a key's wait queues. Commands that do not compete for the same data use different queues.
     queue_name: Vec<u8>,
-    /// See [`WaiterPosition::min_idle_ms`].
+    /// See [`WaitQueueEntry::min_idle_ms`].
     min_idle_ms: Option<u64>,
     /// A timeout of 0 blocks forever.
     timeout_ms: u64,
@@ -46,7 +46,7 @@ impl Shard {
     /// its keys holds a stream.
     pub(super) fn may_unblock_waiters(&mut self, command: &Command<'_>) -> bool {
         let spec = command.spec;
-        if spec.may_serve_waiters() {
+        if spec.may_unblock_clients() {
             return true;
         }
         if !spec.writes() || !self.waiting.may_have_group_readers() {
@@ -75,7 +75,9 @@ impl Shard {
         host: &mut impl Host,
     ) {
         let request = self.blocking_request(command);
-        let is_check_only = request.as_ref().is_some_and(|request| request.is_check_only);
+        let is_check_only = request
+            .as_ref()
+            .is_some_and(|request| request.is_check_only);
         let mut recorder = RecordingHost::new(host, request.is_some());
         if !is_check_only {
             self.run_command(command, others, &mut recorder);
@@ -83,14 +85,14 @@ impl Shard {
         let waits = is_check_only || recorder.must_block();
         let (reply, ready_keys) = (recorder.reply, recorder.ready_keys);
         let waiter = command.caller.and_then(Caller::waiter);
-        let (position, held_reply) = match (waiter, request) {
+        let (queue_entry, held_reply) = match (waiter, request) {
             (Some(id), _) if waits => self.handle_unserved_retry(id, command, host),
             (Some(id), _) => self.complete_waiter(id, command, reply, host),
             (None, Some(request)) if waits => (self.start_wait(command, request, host), None),
             (None, _) => (None, to_held_reply(command, reply)),
         };
         let update = WaitUpdate {
-            position,
+            queue_entry,
             ready_keys,
             hold: None,
         };
@@ -105,7 +107,12 @@ impl Shard {
             return;
         };
         if let Some(id) = caller.waiter() {
-            return self.end_wait_without_retry(id, command, UnblockReason::Failed(DEMOTED), host);
+            return self.end_wait_without_retry(
+                id,
+                command,
+                UnblockReason::Failed(DEMOTED_TO_REPLICA_ERROR),
+                host,
+            );
         }
         let error = read_only_error(command.spec, self.catalog.version());
         host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
@@ -122,9 +129,9 @@ impl Shard {
         if let Some(waiter) = self.waiting.waiters.get_mut(id) {
             waiter.unblock_reason.get_or_insert(reason);
         }
-        let (position, held_reply) = self.handle_unserved_retry(id, command, host);
+        let (queue_entry, held_reply) = self.handle_unserved_retry(id, command, host);
         let update = WaitUpdate {
-            position,
+            queue_entry,
             ..WaitUpdate::default()
         };
         self.wake_and_reply(id, update, held_reply, host);
@@ -142,7 +149,7 @@ impl Shard {
                 keys.push((command.header.db, args.get(index).to_vec()));
             }
         });
-        let reader = waits.group_reader.as_ref();
+        let reader = waits.consumer_group_wakeups.as_ref();
         Some(BlockingRequest {
             caller: *caller,
             keys: keys.into(),
@@ -159,12 +166,12 @@ impl Shard {
         command: &Command<'_>,
         request: BlockingRequest,
         host: &mut impl Host,
-    ) -> Option<WaiterPosition> {
+    ) -> Option<WaitQueueEntry> {
         let id = command.id;
         // If any of the keys exists, retry immediately, whatever its type: the retry reports `WRONGTYPE` if necessary.
         let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
-        let may_end_now = request.is_check_only && request.keys.iter().any(exists);
-        if !host.on_blocked(command.origin, &request.caller, id, may_end_now) {
+        let retries_immediately = request.is_check_only && request.keys.iter().any(exists);
+        if !host.on_blocked(command.origin, &request.caller, id, retries_immediately) {
             return None;
         }
         // Round up, so that the timeout never fires early.
@@ -190,12 +197,12 @@ impl Shard {
             pending_acks: 0,
             ack_error: None,
         };
-        let position = waiter.position(id, self.id, true);
+        let queue_entry = waiter.queue_entry(id, self.id, true);
         self.waiting.waiters.add(id, waiter);
-        if may_end_now {
+        if retries_immediately {
             self.waiting.waiters.wake(id, None);
         }
-        Some(position)
+        Some(queue_entry)
     }
 
     /// The command to retry for a waiter, with state-dependent arguments (such as the id `$` of `XREAD`) resolved at
@@ -215,7 +222,12 @@ impl Shard {
 
     /// When to retry a blocked command even if no key changes, on the monotonic clock.
     fn retry_at_ms(&mut self, command: &Command<'_>) -> Option<u64> {
-        let due_at = command.spec.blocking?.group_reader.as_ref()?.retry_at_ms;
+        let due_at = command
+            .spec
+            .blocking?
+            .consumer_group_wakeups
+            .as_ref()?
+            .retry_at_ms;
         let delay_ms = self.with_command_context(command, |context, args| {
             Some(due_at(context, args)?.saturating_sub(context.now_ms))
         });
@@ -252,7 +264,7 @@ impl Shard {
         id: WaiterId,
         command: &Command<'_>,
         host: &mut impl Host,
-    ) -> (Option<WaiterPosition>, Option<HeldReply>) {
+    ) -> (Option<WaitQueueEntry>, Option<HeldReply>) {
         let retry_at_ms = self.retry_at_ms(command);
         self.waiting.waiters.set_retry_timer(id, retry_at_ms);
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
@@ -261,15 +273,17 @@ impl Shard {
         waiter.pending_acks += isize::from(needs_all_voters(command));
         let Some(reason) = waiter.take_unblock_reason(clock::monotonic_ms()) else {
             waiter.stage = WaiterStage::Blocked;
-            let position = waiter.position(id, self.id, true);
+            let queue_entry = waiter.queue_entry(id, self.id, true);
             let holds = std::mem::take(&mut waiter.holds);
             self.release_holds(holds, host);
-            return (Some(position), None);
+            return (Some(queue_entry), None);
         };
         let waiter = self.waiting.waiters.remove(id);
-        let position = waiter.as_ref().map(|one| one.position(id, self.id, false));
+        let queue_entry = waiter
+            .as_ref()
+            .map(|one| one.queue_entry(id, self.id, false));
         (
-            position,
+            queue_entry,
             waiter.map(|waiter| unserved_reply(waiter, &reason, host)),
         )
     }
@@ -281,14 +295,14 @@ impl Shard {
         command: &Command<'_>,
         reply: Option<Vec<u8>>,
         host: &mut impl Host,
-    ) -> (Option<WaiterPosition>, Option<HeldReply>) {
+    ) -> (Option<WaitQueueEntry>, Option<HeldReply>) {
         let Some(waiter) = self.waiting.waiters.remove(id) else {
             return (None, None);
         };
         if let Some(UnblockReason::Unblocked(_, requester)) = waiter.unblock_reason {
             host.on_unblock_result(requester, false);
         }
-        let position = waiter.position(id, self.id, false);
+        let queue_entry = waiter.queue_entry(id, self.id, false);
         let mut bytes = reply.unwrap_or_default();
         if let Some(error) = waiter.ack_error {
             bytes.clear();
@@ -305,7 +319,7 @@ impl Shard {
                 .then_some(Version(command.version).index()),
             holds: waiter.holds,
         };
-        (Some(position), Some(held_reply))
+        (Some(queue_entry), Some(held_reply))
     }
 
     /// Wakes the waiters on `ready_keys`, after this shard has run command `id`, which runs on every shard.
@@ -332,7 +346,7 @@ impl Shard {
         let woke_waiters = self.waiting.holds.contains(id);
         if woke_waiters {
             self.waiting.holds.acquire(id);
-            self.release_hold_with(id, OnRelease::Notify(0), host);
+            self.set_action_and_release_hold(id, OnRelease::Notify(0), host);
         }
         woke_waiters
     }
@@ -350,7 +364,7 @@ impl Shard {
         finish_command(command, args, timing, reply, &mut recorder);
         if let Some(held_reply) = to_held_reply(command, recorder.reply) {
             self.waiting.holds.acquire(command.id);
-            self.release_hold_with(command.id, OnRelease::Reply(held_reply), host);
+            self.set_action_and_release_hold(command.id, OnRelease::Reply(held_reply), host);
         }
     }
 
@@ -370,17 +384,17 @@ impl Shard {
         }
         self.apply_wait_update(&update, hold, host);
         let has_waiters = !update.ready_keys.is_empty() && lenders.iter().any(|lender| lender.1);
-        if !lenders.is_empty() && (update.position.is_some() || has_waiters) {
+        if !lenders.is_empty() && (update.queue_entry.is_some() || has_waiters) {
             update.hold = hold.map(|id| HoldId { shard: self.id, id });
             // Add one reference to the hold per lender. Each lender releases its reference once it has served its
             // waiters.
             for id in lenders.iter().filter_map(|_| hold) {
                 self.waiting.holds.acquire(id);
             }
-            self.waiting.update = Some(Arc::new(update));
+            self.waiting.update_for_lenders = Some(Arc::new(update));
         }
         if let Some(held_reply) = held_reply {
-            self.release_hold_with(id, OnRelease::Reply(held_reply), host);
+            self.set_action_and_release_hold(id, OnRelease::Reply(held_reply), host);
         }
     }
 }

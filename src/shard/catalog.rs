@@ -9,7 +9,7 @@ use crate::data::value::chunk::{ChunkReader, Record};
 use crate::net::resp::{Args, Reply};
 
 use super::execute::Host;
-use super::unowned::DropProgress;
+use super::unowned::KeyDropProgress;
 use super::worker::Shard;
 
 /// Adds the per-database key counts that precede a chunk's first key to `counts`. Returns whether the chunk has a key.
@@ -39,7 +39,7 @@ impl Shard {
 
     /// An upper bound on the log index of the latest change to the catalog. It holds even while an entry is only partly
     /// applied.
-    pub fn catalog_index(&self) -> u64 {
+    pub fn catalog_log_index(&self) -> u64 {
         self.deliveries
             .front()
             .map_or(self.applied_index, |next| next.index)
@@ -97,8 +97,8 @@ impl Shard {
             if catalog.generation() != self.catalog.generation() {
                 host.on_forced_recovery((version, self.id), catalog.generation());
             }
-            if before != after || !catalog.may_drop_unowned() {
-                self.drop_progress = DropProgress::default();
+            if before != after || !catalog.may_drop_unowned_keys() {
+                self.key_drop_progress = KeyDropProgress::default();
             }
             self.catalog = catalog;
         }
@@ -111,7 +111,7 @@ impl Shard {
         let mut next = Catalog::clone(&self.catalog);
         match next.apply(args.get(1)) {
             Ok(()) => self.catalog = Arc::new(next),
-            Err(reason) => self.fault = Some(reason),
+            Err(reason) => self.fatal_error = Some(reason),
         }
         Reply::Ok
     }

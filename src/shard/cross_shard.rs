@@ -4,10 +4,10 @@
 
 use crate::base::limits::CROSS_SHARD_KEY_NS;
 use crate::base::slot::{ShardSet, shard_of, slot_of};
-use crate::command::group_split::FINISH_DROP_ID;
+use crate::command::group_split::FINISH_KEY_DROP_ID;
 use crate::command::{
     CATALOG_CHANGE_ID, Combine, KeyScope, Rng, Route, combine_replies, for_each_db_key, mutation,
-    run_owned,
+    run_with_owned_reply,
 };
 use crate::data::keyspace::{Keyspace, LentKey};
 use crate::net::resp::{Args, Reply};
@@ -16,7 +16,7 @@ use super::execute::{CallerListener, Command, ExecResources, Host, finish_comman
 use super::gathered::can_run_on_any_shard;
 use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
 use super::recording_host::RecordingHost;
-use super::worker::{Shard, Step};
+use super::worker::{Shard, StepOutcome};
 
 /// A key and its database.
 type DbKey = (u8, Vec<u8>);
@@ -29,19 +29,19 @@ impl Shard {
         command: &Command<'_>,
         coordinator: Option<usize>,
         host: &mut impl Host,
-    ) -> Step {
+    ) -> StepOutcome {
         let mut spans = Vec::new();
         let Some(args) = mutation::parse_args(command.bytes, command.header, &mut spans) else {
-            self.fault = Some(
+            self.fatal_error = Some(
                 "data corruption: the log contains a command with truncated arguments".to_string(),
             );
-            return Step::Stalled;
+            return StepOutcome::Stalled;
         };
         if let Route::ReadAll(combine) | Route::WriteAll(combine) = command.spec.route {
             self.return_keyspaces(None, host);
             return self.step_all_shard_command(command, args, combine, host);
         }
-        if self.gathered.is_some() && can_run_on_any_shard(command.spec) {
+        if self.gathered_keyspaces.is_some() && can_run_on_any_shard(command.spec) {
             return self.run_on_all_keyspaces(command, host);
         }
         let (mut involved, mut first) = (ShardSet::default(), None);
@@ -56,7 +56,7 @@ impl Shard {
                 local_keys.push((db, key.to_vec()));
             }
         });
-        host.charge(keys * CROSS_SHARD_KEY_NS);
+        host.charge_work_ns(keys * CROSS_SHARD_KEY_NS);
         let mut coordinator = coordinator.or(first).unwrap_or(0);
         involved.insert(coordinator);
         // Keys that are known only at run time cannot be lent individually.
@@ -71,13 +71,13 @@ impl Shard {
             self.return_keyspaces(None, host);
         }
         if !involved.contains(self.id) {
-            return Step::Done;
+            return StepOutcome::Done;
         }
         if !self.lent_keys.is_empty()
             && (scope > KeyScope::Named
                 || local_keys.iter().any(|key| self.lent_keys.contains(key)))
         {
-            return Step::Stalled;
+            return StepOutcome::Stalled;
         }
         if self.id == coordinator {
             return match all {
@@ -108,13 +108,18 @@ impl Shard {
                 has_waiters: self.waiting.has_waiters(),
             },
         );
-        Step::Done
+        StepOutcome::Done
     }
 
     /// Runs a cross-shard command once all its loans have arrived, then returns the keys.
-    fn run_as_coordinator(&mut self, command: &Command<'_>, lenders: usize, host: &mut impl Host) -> Step {
+    fn run_as_coordinator(
+        &mut self,
+        command: &Command<'_>,
+        lenders: usize,
+        host: &mut impl Host,
+    ) -> StepOutcome {
         if self.loans.get(&command.id).map_or(0, Vec::len) < lenders {
-            return Step::Stalled;
+            return StepOutcome::Stalled;
         }
         let loans = self.loans.remove(&command.id).unwrap_or_default();
         let lenders = loans.iter().map(|loan| (loan.0, loan.2)).collect();
@@ -146,12 +151,12 @@ impl Shard {
                 },
             );
         }
-        Step::Done
+        StepOutcome::Done
     }
 
     /// Takes back the keys, or the keyspace, that this shard lent for command `id`. If it lent its keyspace, the
     /// coordinator has already run all commands up to `through` on it.
-    pub(super) fn restore_loan(&mut self, id: LoanId, through: LoanId, loan: Loan) {
+    pub(super) fn restore_lent_data(&mut self, id: LoanId, through: LoanId, loan: Loan) {
         match loan {
             Loan::Keys(lent) => {
                 for lent_key in lent {
@@ -161,7 +166,7 @@ impl Shard {
             }
             Loan::Keyspace(keyspace) => {
                 self.keyspace = *keyspace;
-                self.skip_through = Some(through);
+                self.skip_commands_through = Some(through);
                 if self.suspended_by == Some(id) {
                     self.suspended_by = None;
                 }
@@ -179,29 +184,29 @@ impl Shard {
         args: Args<'_>,
         combine: Combine,
         host: &mut impl Host,
-    ) -> Step {
-        let cursor_shard = |args: Args<'_>| {
+    ) -> StepOutcome {
+        let shard_for_cursor = |args: Args<'_>| {
             let cursor = args
                 .try_get(1)
                 .and_then(crate::net::resp::parse_int)
                 .unwrap_or(0);
-            crate::command::cursor_shard(cursor as u64, self.shards)
+            crate::command::shard_for_cursor(cursor as u64, self.shards)
         };
-        if combine == Combine::Cursor {
-            if cursor_shard(args) == self.id {
+        if combine == Combine::ShardInCursor {
+            if shard_for_cursor(args) == self.id {
                 if !self.lent_keys.is_empty() {
-                    return Step::Stalled;
+                    return StepOutcome::Stalled;
                 }
                 self.execute(command, &mut [], host);
             }
-            return Step::Done;
+            return StepOutcome::Done;
         }
         // Wait for lent keys to come back. Otherwise the command would miss them, or they would reappear after a flush.
         if !self.lent_keys.is_empty() {
-            return Step::Stalled;
+            return StepOutcome::Stalled;
         }
-        if command.spec.id == FINISH_DROP_ID && !self.finish_drop(host) {
-            return Step::Stalled;
+        if command.spec.id == FINISH_KEY_DROP_ID && !self.drop_remaining_unowned_keys(host) {
+            return StepOutcome::Stalled;
         }
         if self.id != 0 {
             let reply = self.run_on_own_keyspace(command, args, host);
@@ -215,7 +220,7 @@ impl Shard {
                 },
             );
             self.suspended_by = Some(command.id);
-            return Step::Done;
+            return StepOutcome::Done;
         }
         if !self.cursor.has_run_locally {
             let reply = self.run_on_own_keyspace(command, args, host);
@@ -226,7 +231,7 @@ impl Shard {
             self.cursor.has_run_locally = true;
         }
         if self.partial_replies.get(&command.id).map_or(0, Vec::len) < self.shards {
-            return Step::Stalled;
+            return StepOutcome::Stalled;
         }
         let partial_replies = self.partial_replies.remove(&command.id).unwrap_or_default();
         let timing = host.start_timing(command.spec, args);
@@ -240,7 +245,7 @@ impl Shard {
         for shard in 1..self.shards {
             host.send(shard, ShardMessage::Release { id: command.id });
         }
-        Step::Done
+        StepOutcome::Done
     }
 
     /// Runs an all-shard command on this shard's keyspace, and returns this shard's partial reply.
@@ -266,7 +271,7 @@ impl Shard {
         let caller = command.caller;
         let version = context.version;
         if !self.waiting.has_waiters() {
-            let reply = run_owned(
+            let reply = run_with_owned_reply(
                 command.spec,
                 &mut context,
                 args,
@@ -280,7 +285,7 @@ impl Shard {
             host: &mut recorder,
             caller,
         };
-        let reply = run_owned(command.spec, &mut context, args, &mut listener);
+        let reply = run_with_owned_reply(command.spec, &mut context, args, &mut listener);
         let ready = recorder.ready_keys;
         self.adopt_changed_catalog(version, host);
         self.wake_after_all_shard_command(command.id, ready, host);

@@ -97,7 +97,7 @@ pub struct BatchOrigin {
 
 impl BatchOrigin {
     /// Returns a copy that has only the batch's reads and their callers.
-    pub fn only_reads(&self) -> BatchOrigin {
+    pub fn without_writes(&self) -> BatchOrigin {
         BatchOrigin {
             core: self.core,
             sequence: self.sequence,
@@ -129,7 +129,8 @@ pub struct Caller {
     pub client: u64,
     /// The sequence number of the reply on its connection.
     pub seq: u32,
-    /// The core that owns the connection, and the `CLIENT TRACKING` flag, encoded by [`Caller::pack_core`].
+    /// The core that owns the connection, and the `CLIENT TRACKING` flag, encoded by
+    /// [`Caller::pack_core_and_tracking`].
     pub core: u8,
     /// True for a read, from [`BatchOrigin::reads`]; false for a write, from the payload.
     pub is_read: bool,
@@ -152,7 +153,7 @@ const _: () = assert!(CORES_MAX <= TRACKING_BIT as usize);
 impl Caller {
     /// Encodes the `core` field from a connection's core and whether its reads are tracked (`CLIENT TRACKING`).
     #[inline]
-    pub fn pack_core(core: usize, tracks: bool) -> u8 {
+    pub fn pack_core_and_tracking(core: usize, tracks: bool) -> u8 {
         core as u8 | u8::from(tracks) << 7
     }
 

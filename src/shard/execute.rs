@@ -30,7 +30,7 @@ pub trait Host: Listener {
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>));
 
     /// Like [`Host::reply`], for a bulk string that may be sent without copying.
-    fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
+    fn reply_zero_copy(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
         self.reply(origin, caller, &mut |out| encode_bulk(value, out));
     }
 
@@ -59,7 +59,7 @@ pub trait Host: Listener {
     fn should_yield(&self) -> bool;
 
     /// Charges an estimated `ns` nanoseconds of untimed work to the work budget ([`Host::should_yield`]).
-    fn charge(&mut self, _ns: u64) {}
+    fn charge_work_ns(&mut self, _ns: u64) {}
 
     /// Starts timing a command. Fast commands are sampled, so only some of them are timed.
     fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
@@ -125,13 +125,13 @@ pub trait Host: Listener {
     fn charge_reply_bytes(&mut self, _bytes: usize) {}
 
     /// Reports that `caller` is now blocked on this shard, under the id `waiter`. Returns false if the client has
-    /// disconnected, and must not be queued. If `may_end_now` is set, the command is retried immediately.
+    /// disconnected, and must not be queued. If `retries_immediately` is set, the command is retried immediately.
     fn on_blocked(
         &mut self,
         origin: usize,
         caller: &Caller,
         waiter: WaiterId,
-        may_end_now: bool,
+        retries_immediately: bool,
     ) -> bool;
 
     /// Reports the log index of the write that served the blocked `caller`, just before its reply.
@@ -337,7 +337,7 @@ impl Shard {
     ) {
         let mut spans = std::mem::take(&mut self.spans);
         let Some(args) = mutation::parse_args(command.bytes, command.header, &mut spans) else {
-            self.fault = Some(
+            self.fatal_error = Some(
                 "data corruption: the log contains a command with truncated arguments".to_string(),
             );
             return;
@@ -386,9 +386,9 @@ pub(super) fn finish_command(
     host: &mut impl Host,
 ) {
     // The time to encode a large reply counts toward the command's duration.
-    let timing = timing.or_start_if(reply.is_long());
+    let timing = timing.ensure_started_if(reply.is_large_bulk());
     match (command.caller, reply) {
-        (Some(caller), Reply::Shared(value)) => host.reply_shared(command.origin, caller, value),
+        (Some(caller), Reply::Shared(value)) => host.reply_zero_copy(command.origin, caller, value),
         (Some(caller), _) => host.reply(command.origin, caller, &mut |out| {
             encode(reply, caller.protocol, out)
         }),

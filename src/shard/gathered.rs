@@ -14,7 +14,7 @@ use crate::data::keyspace::Keyspace;
 use super::execute::{Command, Host};
 use super::loan::{Loan, LoanId, ShardMessage};
 use super::waiting::WaitUpdate;
-use super::worker::{Shard, Step};
+use super::worker::{Shard, StepOutcome};
 
 /// The other shards' keyspaces, while they are on loan to the shard that runs commands on all of them.
 pub(super) struct GatheredKeyspaces {
@@ -39,8 +39,11 @@ pub(super) fn can_run_on_any_shard(spec: &Spec) -> bool {
 impl Shard {
     /// Whether this shard holds all keyspaces, and command `id` directly follows the last command that ran on them.
     #[inline]
-    pub(super) fn continues_gathered_run(&self, id: LoanId) -> bool {
-        let through = self.gathered.as_ref().map(|gathered| gathered.last_command);
+    pub(super) fn can_reuse_gathered_keyspaces(&self, id: LoanId) -> bool {
+        let through = self
+            .gathered_keyspaces
+            .as_ref()
+            .map(|gathered| gathered.last_command);
         through.is_some_and(|through| id == (through.0, through.1 + 1))
     }
 
@@ -49,23 +52,23 @@ impl Shard {
         &mut self,
         command: &Command<'_>,
         host: &mut impl Host,
-    ) -> Step {
-        let mut gathered = match self.gathered.take() {
+    ) -> StepOutcome {
+        let mut gathered = match self.gathered_keyspaces.take() {
             Some(gathered) => gathered,
             None if self.loans.get(&command.id).map_or(0, Vec::len) < self.shards - 1 => {
-                return Step::Stalled;
+                return StepOutcome::Stalled;
             }
             None => self.gather_keyspaces(command.id),
         };
         self.waiting.set_lenders(gathered.lenders.clone());
         self.execute(command, &mut gathered.others, host);
         gathered.last_command = command.id;
-        self.gathered = Some(gathered);
+        self.gathered_keyspaces = Some(gathered);
         let update = self.waiting.take_update();
         if update.is_some() || !can_run_on_any_shard(command.spec) {
             self.return_keyspaces(update, host);
         }
-        Step::Done
+        StepOutcome::Done
     }
 
     /// Collects the keyspaces lent for command `id`.
@@ -94,7 +97,7 @@ impl Shard {
         update: Option<Arc<WaitUpdate>>,
         host: &mut impl Host,
     ) {
-        let Some(gathered) = self.gathered.take() else {
+        let Some(gathered) = self.gathered_keyspaces.take() else {
             return;
         };
         let catalog_changed = !Arc::ptr_eq(&gathered.catalog, &self.catalog);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::storage::checkpoint::{SnapshotPoll, SnapshotReader};
 
 use super::execute::Host;
-use super::unowned::DropProgress;
+use super::unowned::KeyDropProgress;
 use super::worker::Shard;
 
 /// The result of [`Shard::install_snapshot_step`].
@@ -16,24 +16,24 @@ pub enum InstallStep {
     /// No snapshot is being installed.
     Idle,
     /// A chunk was loaded.
-    Chunk,
+    ChunkLoaded,
     /// No chunk is available. Resume when the reader has the next chunk for this shard.
     Pending(Arc<SnapshotReader>),
     /// Every shard has loaded its part and work resumes, or this shard has hit a fatal error.
-    End,
+    Finished,
 }
 
 impl Shard {
     /// Drops the old keyspace and blocks all work. Does nothing if already started, or while another shard has borrowed
     /// some of this shard's keys for a cross-shard command: those old keys would be returned into the new keyspace.
-    pub(super) fn start_install(&mut self) {
+    pub(super) fn start_snapshot_install(&mut self) {
         if self.is_installing_snapshot || !self.lent_keys.is_empty() {
             return;
         }
         self.is_installing_snapshot = true;
         // Any checkpoint that this node was writing has been abandoned for the newer incoming one.
         self.snapshot = None;
-        self.drop_progress = DropProgress::default();
+        self.key_drop_progress = KeyDropProgress::default();
         drop(self.keyspace.take());
     }
 
@@ -53,7 +53,7 @@ impl Shard {
 
     /// Loads the next chunk, if one is available. Resumes the blocked work once all shards are done.
     pub fn install_snapshot_step(&mut self, now_ms: u64, host: &mut impl Host) -> InstallStep {
-        if !self.is_installing_snapshot || self.fault.is_some() {
+        if !self.is_installing_snapshot || self.fatal_error.is_some() {
             return InstallStep::Idle;
         }
         let Some(reader) = self
@@ -66,14 +66,14 @@ impl Shard {
         match reader.poll_chunk(self.id) {
             SnapshotPoll::Pending => return InstallStep::Pending(reader),
             SnapshotPoll::Chunk(chunk) => match self.install_chunk(&chunk) {
-                Ok(()) => return InstallStep::Chunk,
+                Ok(()) => return InstallStep::ChunkLoaded,
                 Err(error) => {
                     let reason = format!("cannot load the received checkpoint: {error}");
                     reader.fail(reason.clone());
-                    self.fault = Some(reason);
+                    self.fatal_error = Some(reason);
                 }
             },
-            SnapshotPoll::Failed(reason) => self.fault = Some(reason),
+            SnapshotPoll::Failed(reason) => self.fatal_error = Some(reason),
             SnapshotPoll::Complete => {
                 self.is_installing_snapshot = false;
                 if let Some(delivery) = self.deliveries.front() {
@@ -81,10 +81,10 @@ impl Shard {
                     self.mark_loaded(index);
                 }
                 self.end_delivery();
-                self.check_all_keys(host);
+                self.wake_waiters_on_all_keys(host);
                 self.resume(now_ms, host);
             }
         }
-        InstallStep::End
+        InstallStep::Finished
     }
 }

@@ -56,5 +56,5 @@ pub use ownership::ForwardedCommand;
 pub use plan::{Plan, PlanOptions};
 pub use router::{Fences, Router};
 pub use snapshot::SnapshotStep;
-pub use waiting::{DEMOTED, UnblockReason, WaiterRetry};
+pub use waiting::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, WaiterRetry};
 pub use worker::Shard;

@@ -48,7 +48,7 @@ impl ForwardedCommand {
 impl Shard {
     /// Returns where the command must run, if that is outside `slots`.
     #[inline]
-    pub(super) fn placement_outside(
+    pub(super) fn placement_if_outside_slots(
         &mut self,
         command: &Command<'_>,
         slots: SlotRange,
@@ -60,12 +60,12 @@ impl Shard {
                 placement(command.spec, args)
             }
         };
-        (!target.is_within(slots)).then_some(target)
+        (!target.can_run_in_slots(slots)).then_some(target)
     }
 
     /// Rejects or forwards a command whose keys lie outside this group's slots.
     #[cold]
-    pub(super) fn reject_misplaced(
+    pub(super) fn reject_or_forward_misrouted(
         &mut self,
         command: &Command<'_>,
         target: Placement,
@@ -77,12 +77,12 @@ impl Shard {
         if let Some(id) = caller.waiter() {
             return self.end_wait_without_retry(id, command, unblock_reason(target), host);
         }
-        if target.is_refused() {
+        if target.is_unroutable() {
             let error = placement_error(target);
             return host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
         }
         // Do not forward the node's own deletions: each group expires and evicts its own keys.
-        if caller.client == INTERNAL_CLIENT && target != Placement::Shared {
+        if caller.client == INTERNAL_CLIENT && target != Placement::FirstGroup {
             return;
         }
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
@@ -106,11 +106,11 @@ impl Shard {
     }
 
     /// Unblocks the clients blocked on keys whose slots this group no longer serves.
-    pub fn end_misplaced_waits(&mut self, host: &mut impl Host) {
+    pub fn unblock_clients_on_moved_slots(&mut self, host: &mut impl Host) {
         let slots = self.catalog.slots();
         let misplaced = |(id, waiter): (_, &Waiter)| {
             let target = placement_of_waiter(waiter);
-            (!target.is_within(slots)).then_some((id, target))
+            (!target.can_run_in_slots(slots)).then_some((id, target))
         };
         let mut ended: Vec<_> = self.waiting.waiters.iter().filter_map(misplaced).collect();
         ended.sort_unstable_by_key(|(id, _)| *id);
@@ -126,7 +126,7 @@ impl Shard {
     pub(super) fn report_served_slot(&mut self, command: &Command<'_>) {
         use crate::raft::probe::{Guarantee, report};
         let none = SlotRange { start: 0, end: 0 };
-        if let Some(Placement::Slot(slot)) = self.placement_outside(command, none) {
+        if let Some(Placement::Slot(slot)) = self.placement_if_outside_slots(command, none) {
             let (group, index) = (self.catalog.slots().start, self.applied_index);
             report(Guarantee::ServesSlot { group, slot, index });
         }
@@ -134,11 +134,12 @@ impl Shard {
 
     /// The slots that the group serves. `None` while a group split or cluster bootstrap is unfinished, or while this
     /// shard still stores a key of another group.
-    pub fn converged_slots(&self) -> Option<SlotRange> {
+    pub fn owned_slots_if_stable(&self) -> Option<SlotRange> {
         let (catalog, slots) = (&self.catalog, self.catalog.slots());
         let mut entries = self.keyspace.databases().flat_map(|db| db.table().iter());
         let is_clean = entries.all(|entry| slots.contains(slot_of(entry.key())));
-        (is_clean && !catalog.has_unowned_keys() && catalog.planned_groups() == 1).then_some(slots)
+        (is_clean && !catalog.has_unowned_keys() && catalog.planned_group_count() == 1)
+            .then_some(slots)
     }
 }
 
@@ -150,7 +151,7 @@ fn placement_of_waiter(waiter: &Waiter) -> Placement {
 }
 
 fn unblock_reason(target: Placement) -> UnblockReason {
-    match target.is_refused() {
+    match target.is_unroutable() {
         true => UnblockReason::Failed(placement_error(target)),
         false => UnblockReason::Moved(target),
     }

@@ -14,7 +14,7 @@ use std::ops::Range;
 use crate::base::layout::Layout;
 use crate::base::slot::{SLOTS, ShardSet, shard_of, slot_of};
 use crate::command::{
-    KeyScope, MultiShardKind, ScriptName, Spec, by_id, decode_queued_command,
+    KeyScope, MultiShardKind, ScriptIdentity, Spec, by_id, decode_queued_command,
     for_each_db_key_without_catalog, mutation,
 };
 use crate::net::resp::{Args, Span};
@@ -32,7 +32,7 @@ pub struct PlanOptions {
 
 impl PlanOptions {
     /// The options for a node without a change feed or keyspace notifications.
-    pub fn unobserved(layout: Layout) -> PlanOptions {
+    pub fn without_change_order(layout: Layout) -> PlanOptions {
         PlanOptions {
             layout,
             keeps_change_order: false,
@@ -52,7 +52,7 @@ pub struct Plan {
     pub(super) multi_shard_commands: Vec<MultiShardCommand>,
     /// For each unit (key, pair or queued command) of the multi-shard commands, the shard that owns it.
     owners: Vec<u8>,
-    scripts: Vec<ScriptName>,
+    scripts: Vec<ScriptIdentity>,
     /// The number of commands in the batch, reads included.
     pub(super) command_count: u32,
     pub(super) write_count: u32,
@@ -72,12 +72,12 @@ pub(super) struct WorkItem {
     /// The number of earlier commands in the batch, reads included.
     pub ordinal: u32,
     pub writes_before: u32,
-    pub work: Work,
+    pub work: WorkKind,
 }
 
 /// A shard's role in a command.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Work {
+pub(super) enum WorkKind {
     /// All keys are on this shard.
     SingleShard,
     /// The shard runs the command on its own keys. `command_index` indexes the plan's multi-shard commands, and
@@ -92,7 +92,7 @@ pub(super) enum Work {
     /// A script whose declared keys are all in one slot, which shard `home` owns. `name` indexes the plan's scripts.
     Script { name: u32, home: u8 },
     /// The shard's role is determined only when the command is applied.
-    Unplanned,
+    DecidedAtApply,
 }
 
 /// A command that runs as one subrequest per shard.
@@ -140,7 +140,7 @@ impl Plan {
                 offset: *at as u32,
                 ordinal,
                 writes_before: planner.plan.write_count,
-                work: Work::Unplanned,
+                work: WorkKind::DecidedAtApply,
             };
             let Some(length) = planner.route(
                 item,
@@ -180,7 +180,7 @@ impl Plan {
     }
 
     #[inline]
-    pub(super) fn script(&self, name: u32) -> &ScriptName {
+    pub(super) fn script(&self, name: u32) -> &ScriptIdentity {
         &self.scripts[name as usize]
     }
 }
@@ -212,18 +212,22 @@ impl Planner {
     ) -> Option<usize> {
         let header = mutation::parse_header(bytes)?;
         if usize::from(header.slot) < SLOTS {
-            self.push(shard_of(header.slot, self.shards), item, Work::SingleShard);
+            self.push(
+                shard_of(header.slot, self.shards),
+                item,
+                WorkKind::SingleShard,
+            );
             return Some(header.length);
         }
         let (spec, args) = (
             by_id(header.id)?,
             mutation::parse_args(bytes, header, spans)?,
         );
-        if let Some((name, slot)) = ScriptName::from_request(spec, args) {
+        if let Some((name, slot)) = ScriptIdentity::from_request(spec, args) {
             if self.plan.scripts.last() != Some(&name) {
                 self.plan.scripts.push(name);
             }
-            let work = Work::Script {
+            let work = WorkKind::Script {
                 name: self.plan.scripts.len() as u32 - 1,
                 home: shard_of(slot, self.shards) as u8,
             };
@@ -237,19 +241,23 @@ impl Planner {
     /// Routes a command as subrequests, or undivided if one shard has all its keys. `None` if it cannot be divided.
     fn route_subrequests(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
         let kind = MultiShardKind::for_request(spec, args)?;
-        let (first, step) = kind.unit_layout();
+        let (first, step) = kind.item_layout();
         let mut shards = ShardSet::default();
         self.units.clear();
         for at in (first..args.len()).step_by(step) {
             let shard = match kind {
-                MultiShardKind::Queued => self.shard_of_queued_command(args.get(at))?,
+                MultiShardKind::Transaction => self.shard_of_queued_command(args.get(at))?,
                 _ => shard_of(slot_of(args.get(at)), self.shards),
             };
             shards.insert(shard);
             self.units.push((shard as u8, at as u32));
         }
         if shards.len() < 2 {
-            self.push(shards.iter().next().unwrap_or(0), item, Work::SingleShard);
+            self.push(
+                shards.iter().next().unwrap_or(0),
+                item,
+                WorkKind::SingleShard,
+            );
             return Some(());
         }
         let plan = &mut self.plan;
@@ -268,10 +276,11 @@ impl Planner {
             let start = plan.subrequest_spans.len() as u32;
             plan.subrequest_spans.push(args.spans()[0]);
             for (_, at) in units {
-                plan.subrequest_spans.extend(&args.spans()[*at as usize..][..step]);
+                plan.subrequest_spans
+                    .extend(&args.spans()[*at as usize..][..step]);
             }
             let end = plan.subrequest_spans.len() as u32;
-            let work = Work::Subrequest {
+            let work = WorkKind::Subrequest {
                 command_index,
                 start,
                 end,
@@ -285,7 +294,7 @@ impl Planner {
     fn shard_of_queued_command(&mut self, queued: &[u8]) -> Option<usize> {
         let (spec, db, args) = decode_queued_command(queued, &mut self.queued_spans)?;
         let (shards, first) = key_shards(spec, db, args, self.shards)?;
-        (MultiShardKind::is_independent(spec) && shards.len() == 1).then_some(first)
+        (MultiShardKind::affects_only_keys(spec) && shards.len() == 1).then_some(first)
     }
 
     fn route_by_keys(&mut self, item: WorkItem, spec: &Spec, db: u8, args: Args<'_>) {
@@ -293,7 +302,7 @@ impl Planner {
             return self.push_to_all_shards(item);
         };
         if shards.len() < 2 {
-            return self.push(first, item, Work::SingleShard);
+            return self.push(first, item, WorkKind::SingleShard);
         }
         // A blocked client's command must run on the same shard each time.
         let coordinator = match spec.blocking {
@@ -303,12 +312,12 @@ impl Planner {
         shards.insert(coordinator);
         let coordinator = coordinator as u8;
         for shard in shards.iter() {
-            self.push(shard, item, Work::Loan { coordinator });
+            self.push(shard, item, WorkKind::Loan { coordinator });
         }
     }
 
     #[inline]
-    fn push(&mut self, shard: usize, item: WorkItem, work: Work) {
+    fn push(&mut self, shard: usize, item: WorkItem, work: WorkKind) {
         self.items.push((shard as u8, WorkItem { work, ..item }));
     }
 

@@ -24,7 +24,7 @@ impl Shard {
 
     /// Whether a new read must wait for a delivery, or queue behind earlier reads that are still waiting for one.
     #[inline]
-    pub fn is_fenced(&self) -> bool {
+    pub fn must_wait_for_fence(&self) -> bool {
         self.fences.get(self.id) > self.finished_delivery_id || !self.fenced_reads.is_empty()
     }
 
@@ -37,8 +37,14 @@ impl Shard {
         fence <= self.finished_delivery_id
     }
 
-    /// Defers a read until the shard has passed its current fence. Call it only if [`Shard::is_fenced`].
-    pub fn fence_read(&mut self, origin: usize, caller: Caller, bytes: Vec<u8>, now_ms: u64) {
+    /// Defers a read until the shard has passed its current fence. Call it only if [`Shard::must_wait_for_fence`].
+    pub fn defer_read_until_fence(
+        &mut self,
+        origin: usize,
+        caller: Caller,
+        bytes: Vec<u8>,
+        now_ms: u64,
+    ) {
         let read = DeferredRead {
             origin,
             caller,
@@ -58,8 +64,8 @@ impl Shard {
         now_ms: u64,
         host: &mut impl Host,
     ) {
-        match self.is_fenced() {
-            true => self.fence_read(origin, caller, bytes.to_vec(), now_ms),
+        match self.must_wait_for_fence() {
+            true => self.defer_read_until_fence(origin, caller, bytes.to_vec(), now_ms),
             false => self.read_past_fence(origin, caller, bytes, now_ms, host),
         }
     }
@@ -76,7 +82,7 @@ impl Shard {
     }
 
     /// Runs the reads that were waiting for lent keys, if those keys have been returned.
-    pub(super) fn run_held_reads(&mut self, now_ms: u64, host: &mut impl Host) {
+    pub(super) fn run_reads_awaiting_lent_keys(&mut self, now_ms: u64, host: &mut impl Host) {
         for _ in 0..self.held_reads.len() {
             if let Some(read) = self.held_reads.pop_front() {
                 self.read_past_fence(read.origin, read.caller, &read.bytes, now_ms, host);
@@ -93,7 +99,7 @@ impl Shard {
         now_ms: u64,
         host: &mut impl Host,
     ) {
-        if !self.is_readable() && self.touches_lent_key(bytes) {
+        if !self.can_read_any_key() && self.touches_lent_key(bytes) {
             self.held_reads.push_back(DeferredRead {
                 origin,
                 caller,
@@ -119,9 +125,9 @@ impl Shard {
             version: 0,
         };
         if self.catalog.is_partitioned()
-            && let Some(placement) = self.placement_outside(&command, self.catalog.slots())
+            && let Some(placement) = self.placement_if_outside_slots(&command, self.catalog.slots())
         {
-            return self.reject_misplaced(&command, placement, host);
+            return self.reject_or_forward_misrouted(&command, placement, host);
         }
         self.execute(&command, &mut [], host);
     }

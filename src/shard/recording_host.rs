@@ -91,7 +91,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         args: Args<'_>,
         mut changes: Vec<Change>,
     ) {
-        let may_serve = spec.may_serve_waiters();
+        let may_serve = spec.may_unblock_clients();
         let may_end_wait = |change: &&Change| match change.event {
             Event::Expired => true,
             // The previous value may have been a stream, whose removal unblocks `XREADGROUP` with an error.
@@ -178,9 +178,10 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         origin: usize,
         caller: &Caller,
         waiter: WaiterId,
-        may_end_now: bool,
+        retries_immediately: bool,
     ) -> bool {
-        self.host.on_blocked(origin, caller, waiter, may_end_now)
+        self.host
+            .on_blocked(origin, caller, waiter, retries_immediately)
     }
 
     fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64) {

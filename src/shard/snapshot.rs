@@ -40,11 +40,11 @@ pub enum SnapshotStep {
     /// No snapshot is in progress, or no slice is due.
     Idle,
     /// A slice was written.
-    Slice,
+    SliceWritten,
     /// The sink is full. Resume when it has capacity for this many bytes.
-    Full(ChunkSink, usize),
+    SinkFull(ChunkSink, usize),
     /// The shard has written its whole snapshot, or the checkpoint failed.
-    End(Result<(), String>),
+    Finished(Result<(), String>),
 }
 
 impl Shard {
@@ -57,7 +57,7 @@ impl Shard {
         }
         if let (Some(sink), None) = (&delivery.snapshot_sink, &self.snapshot) {
             let since_version = sink
-                .previous_index()
+                .previous_checkpoint_index()
                 .map(|index| Version::last_in_entry(index).0);
             let upto_version = Version::last_in_entry(delivery.index).0;
             let databases = self.keyspace.start_snapshot(since_version, upto_version);
@@ -87,7 +87,7 @@ impl Shard {
                     slot_first: slots.start,
                     slot_end: slots.end,
                 };
-                chunk::put_inherited(&mut chunk, kept);
+                chunk::put_inherited_range(&mut chunk, kept);
             }
         }
         (chunk.len() > 1).then_some(chunk)
@@ -139,9 +139,9 @@ impl Shard {
         let late = started.saturating_duration_since(snapshot.next_slice_at);
         loop {
             match self.snapshot_step(CATCH_UP_SLICE_BYTES) {
-                SnapshotStep::Slice => {}
-                SnapshotStep::End(result) => return self.snapshot_result = Some(result),
-                SnapshotStep::Idle | SnapshotStep::Full(..) => return,
+                SnapshotStep::SliceWritten => {}
+                SnapshotStep::Finished(result) => return self.snapshot_result = Some(result),
+                SnapshotStep::Idle | SnapshotStep::SinkFull(..) => return,
             }
             let has_caught_up = started.elapsed() * SNAPSHOT_TIME_DIVISOR >= late.min(CATCH_UP_MAX);
             match &mut self.snapshot {
@@ -154,7 +154,7 @@ impl Shard {
     /// Writes the next slice of about `slice_bytes`, if one is due.
     pub fn snapshot_step(&mut self, slice_bytes: usize) -> SnapshotStep {
         if let Some(result) = self.snapshot_result.take() {
-            return SnapshotStep::End(result);
+            return SnapshotStep::Finished(result);
         }
         // The snapshot's progress is stored in the keyspace, which another shard may have borrowed.
         if self.suspended_by.is_some() {
@@ -183,13 +183,13 @@ impl Shard {
         let bytes = chunk.len();
         match snapshot.sink.try_put(chunk) {
             Ok(()) => {
-                snapshot.next_slice_at =
-                    started + started.elapsed().max(Duration::from_micros(1)) * SNAPSHOT_TIME_DIVISOR;
-                SnapshotStep::Slice
+                snapshot.next_slice_at = started
+                    + started.elapsed().max(Duration::from_micros(1)) * SNAPSHOT_TIME_DIVISOR;
+                SnapshotStep::SliceWritten
             }
             Err(PutError::Full(chunk)) => {
                 snapshot.pending_chunk = Some(chunk);
-                SnapshotStep::Full(snapshot.sink.clone(), bytes)
+                SnapshotStep::SinkFull(snapshot.sink.clone(), bytes)
             }
             Err(PutError::Failed(error)) => self.end_snapshot(Err(error.to_string())),
         }
@@ -198,6 +198,6 @@ impl Shard {
     fn end_snapshot(&mut self, result: Result<(), String>) -> SnapshotStep {
         self.snapshot = None;
         self.keyspace.end_snapshot();
-        SnapshotStep::End(result)
+        SnapshotStep::Finished(result)
     }
 }

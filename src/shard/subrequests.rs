@@ -25,8 +25,8 @@ use super::worklist::locate_command;
 #[derive(Default)]
 pub struct SubrequestOutputs {
     /// For each subrequest, the numbers of its result, followed by its execution time in ns. The result is one count
-    /// for [`MultiShardKind::Sum`], the byte length of each reply for [`MultiShardKind::Values`] and
-    /// [`MultiShardKind::Queued`], and empty for [`MultiShardKind::Pairs`].
+    /// for [`MultiShardKind::SumOfCounts`], the byte length of each reply for [`MultiShardKind::ValuePerKey`] and
+    /// [`MultiShardKind::Transaction`], and empty for [`MultiShardKind::KeyValuePairs`].
     numbers: Vec<u64>,
     /// The encoded replies, concatenated.
     replies: Vec<u8>,
@@ -97,7 +97,9 @@ impl Shard {
             if self.waiting.holds.contains(command.id) {
                 // Delay the reply until the collector knows that this command woke a blocked client.
                 self.waiting.holds.acquire(command.id);
-                self.subrequest_outputs.unblocking_command_ordinals.push(command.id.1);
+                self.subrequest_outputs
+                    .unblocking_command_ordinals
+                    .push(command.id.1);
             }
         } else {
             self.run_local_keys_or_commands(command, multi_shard.kind, owners, args, host);
@@ -134,8 +136,10 @@ impl Shard {
         let (caller, outputs) = (command.caller, &mut self.subrequest_outputs);
         let before = outputs.replies.len();
         let mut keep = |reply: &Reply<'_>| match (caller, kind, reply) {
-            (None, ..) | (_, MultiShardKind::Pairs, _) => {}
-            (_, MultiShardKind::Sum, Reply::Int(count)) => outputs.numbers.push(*count as u64),
+            (None, ..) | (_, MultiShardKind::KeyValuePairs, _) => {}
+            (_, MultiShardKind::SumOfCounts, Reply::Int(count)) => {
+                outputs.numbers.push(*count as u64)
+            }
             (Some(caller), ..) => {
                 let start = outputs.replies.len();
                 encode(reply, caller.protocol, &mut outputs.replies);
@@ -143,7 +147,7 @@ impl Shard {
             }
         };
         let mut listener = CallerListener { host, caller };
-        if kind == MultiShardKind::Queued {
+        if kind == MultiShardKind::Transaction {
             let mut local_args = args.iter_from(1);
             for owner in owners {
                 let queued = (usize::from(*owner) == self.id)
@@ -194,7 +198,7 @@ impl Shard {
             outputs,
         });
         if plan.collector == self.id {
-            self.collect_results(*results);
+            self.collect_subrequest_results(*results);
             self.reply_to_completed_batches(host);
         } else {
             host.send(plan.collector, ShardMessage::SubrequestResults(results));
@@ -203,13 +207,15 @@ impl Shard {
             let id = (delivery.id, ordinal);
             match plan.collector == self.id {
                 true => self.release_hold(id, host),
-                false => self.release_hold_with(id, OnRelease::Notify(plan.collector), host),
+                false => {
+                    self.set_action_and_release_hold(id, OnRelease::Notify(plan.collector), host)
+                }
             }
         }
     }
 
     /// On the collector: stores one shard's results until all results of the batch have arrived.
-    pub(super) fn collect_results(&mut self, results: SubrequestResults) {
+    pub(super) fn collect_subrequest_results(&mut self, results: SubrequestResults) {
         let (delivery, batch_index) = (&results.delivery, results.batch_index);
         if results.from_shard != self.id {
             for ordinal in &results.outputs.unblocking_command_ordinals {
@@ -281,21 +287,23 @@ impl Shard {
             values.clear();
             if matches!(
                 multi_shard.kind,
-                MultiShardKind::Values | MultiShardKind::Queued
+                MultiShardKind::ValuePerKey | MultiShardKind::Transaction
             ) {
                 let owners = plan.owners(multi_shard).iter();
                 values.extend(owners.map(|owner| readers[usize::from(*owner)].next_reply()));
             }
             for shard in multi_shard.shards.iter() {
-                if multi_shard.kind == MultiShardKind::Sum {
+                if multi_shard.kind == MultiShardKind::SumOfCounts {
                     sum += readers[shard].next_number();
                 }
                 ns += readers[shard].next_number();
             }
             let mut write = |out: &mut Vec<u8>| match multi_shard.kind {
-                MultiShardKind::Pairs => encode(&Reply::Ok, caller.protocol, out),
-                MultiShardKind::Sum => encode(&Reply::Int(sum as i64), caller.protocol, out),
-                MultiShardKind::Values | MultiShardKind::Queued => {
+                MultiShardKind::KeyValuePairs => encode(&Reply::Ok, caller.protocol, out),
+                MultiShardKind::SumOfCounts => {
+                    encode(&Reply::Int(sum as i64), caller.protocol, out)
+                }
+                MultiShardKind::ValuePerKey | MultiShardKind::Transaction => {
                     encode_array_header(values.len(), out);
                     out.reserve(values.iter().map(|value| value.len()).sum());
                     values.iter().for_each(|value| out.extend_from_slice(value));
@@ -313,7 +321,7 @@ impl Shard {
                     index: None,
                     holds: Vec::new(),
                 };
-                self.release_hold_with(id, OnRelease::Reply(held_reply), host);
+                self.set_action_and_release_hold(id, OnRelease::Reply(held_reply), host);
             } else {
                 host.reply(origin, caller, &mut write);
             }

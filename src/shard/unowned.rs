@@ -13,17 +13,20 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::limits::{DROP_CATCH_UP_US_MAX, DROP_KEY_NS, DROP_STEP_KEYS, DROP_TIME_DIVISOR};
+use crate::base::limits::{
+    SLOT_CLEANUP_BURST_US_MAX, SLOT_CLEANUP_KEY_NS, SLOT_CLEANUP_STEP_KEYS,
+    SLOT_CLEANUP_TIME_DIVISOR,
+};
 use crate::base::slot::SlotRange;
-use crate::data::keyspace::DropCursor;
+use crate::data::keyspace::UnownedKeysCursor;
 
 use super::execute::Host;
 use super::worker::Shard;
 
 /// A shard's progress in dropping unowned keys.
 #[derive(Default)]
-pub(super) struct DropProgress {
-    cursor: DropCursor,
+pub(super) struct KeyDropProgress {
+    cursor: UnownedKeysCursor,
     /// When the next bounded deletion step is due; `None` before the first step.
     next_step_at: Option<Instant>,
 }
@@ -32,12 +35,13 @@ impl Shard {
     /// Whether this shard may delete unowned keys and has not finished doing so.
     #[inline]
     pub(super) fn is_dropping_unowned_keys(&self) -> bool {
-        self.catalog.may_drop_unowned() && !self.drop_progress.cursor.is_at_end()
+        self.catalog.may_drop_unowned_keys() && !self.key_drop_progress.cursor.is_at_end()
     }
 
     /// The slots of this node's Raft group, if this shard has no keys outside them.
     pub fn slots_if_no_unowned_keys(&self) -> Option<SlotRange> {
-        let is_clean = !self.catalog.has_unowned_keys() || self.drop_progress.cursor.is_at_end();
+        let is_clean =
+            !self.catalog.has_unowned_keys() || self.key_drop_progress.cursor.is_at_end();
         is_clean.then(|| self.catalog.slots())
     }
 
@@ -45,9 +49,9 @@ impl Shard {
     /// because another shard has borrowed the keyspace, a snapshot is being installed, or writing a snapshot has fallen
     /// behind.
     #[inline]
-    pub fn next_drop_delay(&self) -> Option<Duration> {
+    pub fn next_key_drop_delay(&self) -> Option<Duration> {
         if !self.is_dropping_unowned_keys()
-            || self.is_lent()
+            || self.is_keyspace_lent()
             || self.is_installing_snapshot
             || self.is_snapshot_lagging()
         {
@@ -55,7 +59,7 @@ impl Shard {
         }
         let remaining = |due: Instant| due.saturating_duration_since(Instant::now());
         Some(
-            self.drop_progress
+            self.key_drop_progress
                 .next_step_at
                 .map_or(Duration::ZERO, remaining),
         )
@@ -63,30 +67,32 @@ impl Shard {
 
     /// Runs one deletion step if one is due, or several if it is overdue. Returns whether any step ran.
     #[inline]
-    pub fn poll_drop(&mut self) -> bool {
-        if self.next_drop_delay() != Some(Duration::ZERO) {
+    pub fn poll_unowned_key_drop(&mut self) -> bool {
+        if self.next_key_drop_delay() != Some(Duration::ZERO) {
             return false;
         }
         let started = Instant::now();
-        let late =
-            started.saturating_duration_since(self.drop_progress.next_step_at.unwrap_or(started));
-        let budget = (late / DROP_TIME_DIVISOR).min(Duration::from_micros(DROP_CATCH_UP_US_MAX));
+        let late = started
+            .saturating_duration_since(self.key_drop_progress.next_step_at.unwrap_or(started));
+        let budget = (late / SLOT_CLEANUP_TIME_DIVISOR)
+            .min(Duration::from_micros(SLOT_CLEANUP_BURST_US_MAX));
         self.run_key_drop_step();
         let step = started.elapsed().max(Duration::from_micros(1));
-        while self.next_drop_delay().is_some() && started.elapsed() + step < budget {
+        while self.next_key_drop_delay().is_some() && started.elapsed() + step < budget {
             self.run_key_drop_step();
         }
-        self.drop_progress.next_step_at = Some(Instant::now() + step * (DROP_TIME_DIVISOR - 1));
+        self.key_drop_progress.next_step_at =
+            Some(Instant::now() + step * (SLOT_CLEANUP_TIME_DIVISOR - 1));
         true
     }
 
     /// Deletes the remaining unowned keys without pausing between steps. Returns false if the work budget of this
     /// event-loop iteration runs out first.
     #[cold]
-    pub(super) fn finish_drop(&mut self, host: &mut impl Host) -> bool {
+    pub(super) fn drop_remaining_unowned_keys(&mut self, host: &mut impl Host) -> bool {
         while self.is_dropping_unowned_keys() {
             self.run_key_drop_step();
-            host.charge(DROP_STEP_KEYS as u64 * DROP_KEY_NS);
+            host.charge_work_ns(SLOT_CLEANUP_STEP_KEYS as u64 * SLOT_CLEANUP_KEY_NS);
             if host.should_yield() {
                 self.is_interrupted = true;
                 return false;
@@ -96,7 +102,8 @@ impl Shard {
     }
 
     pub(super) fn run_key_drop_step(&mut self) {
-        let (cursor, slots) = (&mut self.drop_progress.cursor, self.catalog.slots());
-        self.keyspace.drop_unowned(cursor, slots, DROP_STEP_KEYS);
+        let (cursor, slots) = (&mut self.key_drop_progress.cursor, self.catalog.slots());
+        self.keyspace
+            .drop_keys_outside_slots(cursor, slots, SLOT_CLEANUP_STEP_KEYS);
     }
 }

@@ -14,8 +14,8 @@ use super::execute::Host;
 use super::loan::ShardMessage;
 use super::ownership::redirect;
 use super::waiting::{
-    DEMOTED, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason, WaitMessage, WaitUpdate,
-    Waiter, WaiterRetry, WaiterStage, WakeAction,
+    DEMOTED_TO_REPLICA_ERROR, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason,
+    WaitMessage, WaitUpdate, Waiter, WaiterRetry, WaiterStage, WakeAction,
 };
 use super::worker::Shard;
 
@@ -31,13 +31,13 @@ impl Shard {
         let (id, shards) = (self.id, self.shards);
         let is_local = |key: &[u8]| shard_of_key(key, shards) == id;
         let (queues, mut keys) = (&mut self.waiting.queues, Vec::new());
-        if let Some(position) = &update.position {
-            for key in position.keys.iter().filter(|key| is_local(&key.1)) {
-                match position.spec.blocking {
-                    Some(waits) if position.is_queued => {
-                        queues.enqueue(key, position, waits);
+        if let Some(queue_entry) = &update.queue_entry {
+            for key in queue_entry.keys.iter().filter(|key| is_local(&key.1)) {
+                match queue_entry.spec.blocking {
+                    Some(waits) if queue_entry.is_queued => {
+                        queues.enqueue(key, queue_entry, waits);
                     }
-                    _ if queues.dequeue(key, position.waiter) => keys.push(key.clone()),
+                    _ if queues.dequeue(key, queue_entry.waiter) => keys.push(key.clone()),
                     _ => {}
                 }
             }
@@ -109,7 +109,7 @@ impl Shard {
 
     /// Sets the action of the hold `id`, then releases the reference that the caller kept while it woke waiters.
     /// `on_release` runs when the count reaches zero, which may be now.
-    pub(super) fn release_hold_with(
+    pub(super) fn set_action_and_release_hold(
         &mut self,
         id: CommandId,
         on_release: OnRelease,
@@ -142,7 +142,7 @@ impl Shard {
     }
 
     /// Wakes the waiters that can be served on any key. Called after a snapshot installation has replaced the keyspace.
-    pub(super) fn check_all_keys(&mut self, host: &mut impl Host) {
+    pub(super) fn wake_waiters_on_all_keys(&mut self, host: &mut impl Host) {
         self.waiting.unchecked_keys.clear();
         for key in self.waiting.queues.keys(None) {
             self.wake_key_waiters(key, None, host);
@@ -161,12 +161,12 @@ impl Shard {
                     }
                     self.apply_wait_update(&update, hold, host);
                     if let Some(HoldId { shard, id }) = update.hold {
-                        self.release_hold_with(id, OnRelease::Notify(shard), host);
+                        self.set_action_and_release_hold(id, OnRelease::Notify(shard), host);
                     }
                 }
-                WaitMessage::Dequeue(position) => {
+                WaitMessage::Dequeue(queue_entry) => {
                     let update = WaitUpdate {
-                        position: Some(position),
+                        queue_entry: Some(queue_entry),
                         ..WaitUpdate::default()
                     };
                     self.apply_wait_update(&update, None, host);
@@ -273,7 +273,7 @@ impl Shard {
     pub fn expire_waits(&mut self, host: &mut impl Host) {
         if self.has_become_replica_with_waiters() {
             for id in self.waiting.waiters.take_waiters_started_on_primary() {
-                self.end_wait(id, UnblockReason::Failed(DEMOTED), host);
+                self.end_wait(id, UnblockReason::Failed(DEMOTED_TO_REPLICA_ERROR), host);
             }
         }
         let now_ms = clock::monotonic_ms();
@@ -303,7 +303,7 @@ impl Shard {
     }
 
     /// The number of keys with waiters, and the number of this shard's waiters that have a timeout.
-    pub fn wait_counts(&self) -> (usize, usize) {
+    pub fn blocking_key_and_timeout_counts(&self) -> (usize, usize) {
         (
             self.waiting.queues.len(),
             self.waiting.waiters.count_with_timeout(),
@@ -315,8 +315,8 @@ impl Shard {
         let Some(waiter) = self.waiting.waiters.remove(id) else {
             return;
         };
-        let position = waiter.position(id, self.id, false);
-        let shards = position
+        let queue_entry = waiter.queue_entry(id, self.id, false);
+        let shards = queue_entry
             .keys
             .iter()
             .map(|key| shard_of_key(&key.1, self.shards));
@@ -326,11 +326,11 @@ impl Shard {
         for shard in shards.into_iter().filter(|shard| *shard != self.id) {
             host.send(
                 shard,
-                ShardMessage::Waiting(WaitMessage::Dequeue(position.clone())),
+                ShardMessage::Waiting(WaitMessage::Dequeue(queue_entry.clone())),
             );
         }
         let update = WaitUpdate {
-            position: Some(position),
+            queue_entry: Some(queue_entry),
             ..WaitUpdate::default()
         };
         self.apply_wait_update(&update, None, host);

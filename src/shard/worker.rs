@@ -17,13 +17,13 @@ use crate::base::clock;
 use crate::base::config::EvictionOrder;
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
-use crate::command::group_split::FINISH_DROP_ID;
+use crate::command::group_split::FINISH_KEY_DROP_ID;
 use crate::command::{
     ConfinementCache, Context, KeyScope, Rng, Spec, by_id, custom, for_each_db_key,
     is_rejected_while_replicating, mutation,
 };
 use crate::data::keyspace::{
-    AccessTracking, ChangeSink, Compaction, EvictionPool, Keyspace, PREFETCH_BATCH,
+    AccessTracking, ChangeSink, CompactionProgress, EvictionPool, Keyspace, PREFETCH_BATCH_LEN,
     PropagationBuffer, ScanOrderRange, Victims,
 };
 use crate::net::resp::{Reply, Span};
@@ -37,7 +37,7 @@ use super::reads::DeferredRead;
 use super::router::Fences;
 use super::snapshot::RunningSnapshot;
 use super::subrequests::{SubrequestOutputs, SubrequestResults};
-use super::unowned::DropProgress;
+use super::unowned::KeyDropProgress;
 use super::waiting::WaitState;
 
 /// One core's part of the keyspace, with the state needed to run commands on it in log order.
@@ -69,10 +69,10 @@ pub struct Shard {
     pub(super) loans: HashMap<LoanId, Vec<(usize, Loan, bool)>>,
     /// Set while this shard has borrowed the keyspaces of all other shards, for consecutive commands that may touch any
     /// key.
-    pub(super) gathered: Option<GatheredKeyspaces>,
+    pub(super) gathered_keyspaces: Option<GatheredKeyspaces>,
     /// This shard skips the commands up to and including this id: they already ran on the shard that borrowed its
     /// keyspace.
-    pub(super) skip_through: Option<LoanId>,
+    pub(super) skip_commands_through: Option<LoanId>,
     /// On shard 0: the replies collected so far for each command that runs on every shard.
     pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
     /// This shard's results for its *subrequests* in the current batch. A subrequest is one shard's portion of a
@@ -83,7 +83,7 @@ pub struct Shard {
     pub(super) pending_results: HashMap<(u64, usize), Vec<SubrequestResults>>,
     pub(super) complete_results: VecDeque<Vec<SubrequestResults>>,
     /// Caches which scripts access only the slot of their declared keys, and so can run on a single shard.
-    pub(super) confinement: ConfinementCache,
+    pub(super) confinement_cache: ConfinementCache,
     /// Reads that bypass the log and wait for a lent key.
     pub(super) held_reads: VecDeque<DeferredRead>,
     /// Reads that bypass the log and wait for a delivery, each with the id of the delivery that must finish first (the
@@ -97,9 +97,9 @@ pub struct Shard {
     pub(super) waiting: WaitState,
     /// Eviction candidates sampled earlier.
     eviction_pool: EvictionPool,
-    compaction: Compaction,
+    compaction: CompactionProgress,
     /// The progress of deleting keys whose slots have moved to another Raft group.
-    pub(super) drop_progress: DropProgress,
+    pub(super) key_drop_progress: KeyDropProgress,
     /// The copy-on-write snapshot that is being written to a checkpoint, if any.
     pub(super) snapshot: Option<RunningSnapshot>,
     /// The result of a snapshot that ended in [`Shard::catch_up_snapshot`], kept until the event loop collects it.
@@ -116,7 +116,7 @@ pub struct Shard {
     /// The slots that this Raft group serves during the current delivery. `None` unless the cluster has several groups.
     pub(super) served_slots: Option<SlotRange>,
     /// Set after a fatal error, such as a command in the log that this version cannot run. The node must stop.
-    pub(super) fault: Option<String>,
+    pub(super) fatal_error: Option<String>,
 }
 
 /// A shard's position within the delivery that it is running.
@@ -143,7 +143,7 @@ pub(super) struct DeliveryCursor {
 
 /// The result of trying to run a command.
 #[derive(PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum StepOutcome {
     Done,
     /// The command waits for another shard.
     Stalled,
@@ -167,21 +167,21 @@ impl Shard {
             lent_keys: HashSet::default(),
             suspended_by: None,
             loans: HashMap::default(),
-            gathered: None,
-            skip_through: None,
+            gathered_keyspaces: None,
+            skip_commands_through: None,
             partial_replies: HashMap::default(),
             subrequest_outputs: SubrequestOutputs::default(),
             pending_results: HashMap::default(),
             complete_results: VecDeque::new(),
-            confinement: ConfinementCache::default(),
+            confinement_cache: ConfinementCache::default(),
             held_reads: VecDeque::new(),
             fenced_reads: VecDeque::new(),
             fences: Fences::new(shards),
             finished_delivery_id: 0,
             waiting: WaitState::default(),
             eviction_pool: EvictionPool::default(),
-            compaction: Compaction::default(),
-            drop_progress: DropProgress::default(),
+            compaction: CompactionProgress::default(),
+            key_drop_progress: KeyDropProgress::default(),
             snapshot: None,
             snapshot_result: None,
             is_installing_snapshot: false,
@@ -189,7 +189,7 @@ impl Shard {
             spans: Vec::new(),
             cluster_version_if_replica: None,
             served_slots: None,
-            fault: None,
+            fatal_error: None,
         }
     }
 
@@ -216,8 +216,8 @@ impl Shard {
     }
 
     /// The fatal error that stopped the shard, if any.
-    pub fn fault(&self) -> Option<&str> {
-        self.fault.as_deref()
+    pub fn fatal_error(&self) -> Option<&str> {
+        self.fatal_error.as_deref()
     }
 
     /// The number of unfinished deliveries.
@@ -233,13 +233,13 @@ impl Shard {
 
     /// Whether a read of any key can run immediately: no key is lent and the shard is not suspended.
     #[inline]
-    pub fn is_readable(&self) -> bool {
+    pub fn can_read_any_key(&self) -> bool {
         self.lent_keys.is_empty() && !self.is_suspended()
     }
 
     /// Whether a cross-shard command has suspended this shard, in which case another shard may hold its keyspace.
     #[inline]
-    pub fn is_lent(&self) -> bool {
+    pub fn is_keyspace_lent(&self) -> bool {
         self.suspended_by.is_some()
     }
 
@@ -263,7 +263,10 @@ impl Shard {
     pub fn run(&mut self, host: &mut impl Host) {
         self.is_interrupted = false;
         while let Some(delivery) = self.deliveries.front().cloned() {
-            if self.suspended_by.is_some() || self.fault.is_some() || self.is_snapshot_lagging() {
+            if self.suspended_by.is_some()
+                || self.fatal_error.is_some()
+                || self.is_snapshot_lagging()
+            {
                 return;
             }
             if delivery.snapshot_sink.is_some() && !self.start_snapshot(&delivery) {
@@ -271,7 +274,7 @@ impl Shard {
             }
             if delivery.snapshot_to_install.is_some() {
                 // `install_snapshot_step` completes this delivery.
-                return self.start_install();
+                return self.start_snapshot_install();
             }
             host.set_delivery(Some(&delivery));
             let has_run = self.run_delivery(&delivery, host);
@@ -340,7 +343,7 @@ impl Shard {
     /// Selects keys to evict according to the eviction policy, enough to free `bytes` bytes. Selects none while the
     /// keyspace is lent or a snapshot is being installed.
     pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
-        if self.is_lent() || self.is_installing_snapshot {
+        if self.is_keyspace_lent() || self.is_installing_snapshot {
             return Victims::default();
         }
         let eviction = self.catalog.eviction();
@@ -355,7 +358,10 @@ impl Shard {
     pub fn compact(&mut self, now_ms: u64, work_units: usize) {
         // Skip this while the keys of other Raft groups are being deleted: that would free the keys just relocated, and
         // fragment memory again.
-        if !self.is_lent() && !self.is_installing_snapshot && !self.catalog.may_drop_unowned() {
+        if !self.is_keyspace_lent()
+            && !self.is_installing_snapshot
+            && !self.catalog.may_drop_unowned_keys()
+        {
             self.keyspace.compact(
                 &mut self.compaction,
                 now_ms,
@@ -411,10 +417,10 @@ impl Shard {
                 loan,
                 update,
             } => {
-                self.restore_loan(id, through, loan);
+                self.restore_lent_data(id, through, loan);
                 self.waiting.receive_update(update);
             }
-            ShardMessage::SubrequestResults(results) => self.collect_results(*results),
+            ShardMessage::SubrequestResults(results) => self.collect_subrequest_results(*results),
             ShardMessage::Waiting(wait_message) => self.waiting.receive(wait_message),
             ShardMessage::PartialReply {
                 id,
@@ -442,10 +448,10 @@ impl Shard {
     pub fn resume(&mut self, now_ms: u64, host: &mut impl Host) {
         self.reply_to_completed_batches(host);
         self.handle_wait_messages(host);
-        self.run_held_reads(now_ms, host);
+        self.run_reads_awaiting_lent_keys(now_ms, host);
         self.run_fenced_reads(host);
         self.run_within_budget(host);
-        self.run_held_reads(now_ms, host);
+        self.run_reads_awaiting_lent_keys(now_ms, host);
     }
 
     /// Parses the header of the command at the start of `bytes`. An unknown command is a fatal error, and gives `None`.
@@ -457,7 +463,7 @@ impl Shard {
         let found =
             mutation::parse_header(bytes).and_then(|header| Some((header, by_id(header.id)?)));
         if found.is_none() {
-            self.fault = Some(
+            self.fatal_error = Some(
                 "the log contains a command unknown to this version: run the version that wrote it, or a later \
                  one"
                     .to_string(),
@@ -466,7 +472,7 @@ impl Shard {
         if let Some((_, spec)) = found
             && let Some(name) = custom::unregistered_name(spec, bytes)
         {
-            self.fault = Some(format!(
+            self.fatal_error = Some(format!(
                 "the log contains the custom command '{name}', which this application has not registered: \
                  register it, or run the application that does"
             ));
@@ -494,13 +500,13 @@ impl Shard {
             while let Some((caller, bytes)) =
                 self.command_at_cursor(commands, batch.local.as_deref())
             {
-                if self.cursor.item_index.is_multiple_of(PREFETCH_BATCH) {
+                if self.cursor.item_index.is_multiple_of(PREFETCH_BATCH_LEN) {
                     self.prefetch(bytes);
                 }
                 let Some((header, spec)) = self.decode(bytes) else {
                     return false;
                 };
-                if spec.id == FINISH_DROP_ID && !self.finish_drop(host) {
+                if spec.id == FINISH_KEY_DROP_ID && !self.drop_remaining_unowned_keys(host) {
                     return false;
                 }
                 let ordinals = (self.cursor.ordinal, self.cursor.write_ordinal);
@@ -513,9 +519,9 @@ impl Shard {
                 );
                 match self
                     .served_slots
-                    .and_then(|slots| self.placement_outside(&command, slots))
+                    .and_then(|slots| self.placement_if_outside_slots(&command, slots))
                 {
-                    Some(placement) => self.reject_misplaced(&command, placement, host),
+                    Some(placement) => self.reject_or_forward_misrouted(&command, placement, host),
                     None if self.is_write_on_replica(&command) => {
                         self.reject_write_on_replica(&command, host)
                     }
@@ -647,7 +653,7 @@ impl Shard {
 impl Shard {
     /// Takes the commands recorded for propagation to Redis replicas since the last call. They are recorded only while
     /// the [`Host`] asks for that.
-    pub fn take_propagated(&mut self) -> PropagationBuffer {
+    pub fn take_propagated_commands(&mut self) -> PropagationBuffer {
         std::mem::take(&mut self.sink.propagated)
     }
 }

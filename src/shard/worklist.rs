@@ -7,12 +7,12 @@ use std::sync::Arc;
 use crate::base::layout::Layout;
 use crate::base::slot::{Placement, shard_of};
 use crate::command::{MultiShardKind, mutation};
-use crate::data::keyspace::PREFETCH_BATCH;
+use crate::data::keyspace::PREFETCH_BATCH_LEN;
 
 use super::delivery::{Caller, DeliveredBatch, Delivery};
 use super::execute::{Command, Host};
-use super::plan::{Plan, PlanOptions, Work, WorkItem};
-use super::worker::{DeliveryCursor, Shard, Step};
+use super::plan::{Plan, PlanOptions, WorkItem, WorkKind};
+use super::worker::{DeliveryCursor, Shard, StepOutcome};
 
 /// How many keys of a subrequest are prefetched here. The command's handler prefetches any further keys.
 const SUBREQUEST_PREFETCH_KEYS: usize = 2;
@@ -41,7 +41,7 @@ impl Shard {
     pub(super) fn plan_of<'d>(&self, delivery: &Delivery, batch: &'d DeliveredBatch) -> &'d Plan {
         batch.plan(
             &delivery.payload,
-            PlanOptions::unobserved(Layout::new(self.shards, false)),
+            PlanOptions::without_change_order(Layout::new(self.shards, false)),
         )
     }
 
@@ -55,7 +55,8 @@ impl Shard {
                     self.cursor.prefetch_end_index =
                         self.cursor.item_index + self.prefetch_worklist(delivery, batch, plan);
                 }
-                if self.try_run_work_item(delivery, batch, plan, item, host) == Step::Stalled {
+                if self.try_run_work_item(delivery, batch, plan, item, host) == StepOutcome::Stalled
+                {
                     return false;
                 }
                 self.cursor.item_index += 1;
@@ -84,13 +85,16 @@ impl Shard {
 
     /// Prefetches the keys of the next worklist items. Returns the number of items that it has looked at.
     fn prefetch_worklist(&self, delivery: &Delivery, batch: &DeliveredBatch, plan: &Plan) -> usize {
-        let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH], 0, 0);
+        let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH_LEN], 0, 0);
         for item in &plan.worklist(self.id)[self.cursor.item_index..] {
-            if count + SUBREQUEST_PREFETCH_KEYS > PREFETCH_BATCH {
+            if count + SUBREQUEST_PREFETCH_KEYS > PREFETCH_BATCH_LEN {
                 break;
             }
             items += 1;
-            if !matches!(item.work, Work::SingleShard | Work::Subrequest { .. }) {
+            if !matches!(
+                item.work,
+                WorkKind::SingleShard | WorkKind::Subrequest { .. }
+            ) {
                 continue;
             }
             let (_, bytes) = locate_command(delivery, batch, item.ordinal, item.offset);
@@ -101,7 +105,7 @@ impl Shard {
                 );
                 count += 1;
             };
-            let Work::Subrequest {
+            let WorkKind::Subrequest {
                 command_index,
                 start,
                 end,
@@ -114,10 +118,10 @@ impl Shard {
             let units = plan
                 .args(bytes, start, end)
                 .iter_from(1)
-                .step_by(kind.unit_layout().1);
+                .step_by(kind.item_layout().1);
             for unit in units.take(SUBREQUEST_PREFETCH_KEYS) {
                 match kind {
-                    MultiShardKind::Queued => {
+                    MultiShardKind::Transaction => {
                         push(unit, mutation::first_argument(unit).unwrap_or_default())
                     }
                     _ => push(bytes, unit),
@@ -136,47 +140,51 @@ impl Shard {
         plan: &Plan,
         item: &WorkItem,
         host: &mut impl Host,
-    ) -> Step {
+    ) -> StepOutcome {
         let id = (delivery.id, self.cursor.ordinal + item.ordinal);
-        if Some(id) <= self.skip_through {
-            return Step::Done;
+        if Some(id) <= self.skip_commands_through {
+            return StepOutcome::Done;
         }
         let is_confined = match item.work {
             // If this shard has already borrowed all keyspaces for the previous command, the script runs on them too.
-            Work::Script { .. } if self.continues_gathered_run(id) => false,
-            Work::Script { name, .. } => self
-                .confinement
+            WorkKind::Script { .. } if self.can_reuse_gathered_keyspaces(id) => false,
+            WorkKind::Script { name, .. } => self
+                .confinement_cache
                 .is_confined(&self.catalog, plan.script(name)),
             _ => false,
         };
-        let may_need_all =
-            matches!(item.work, Work::Script { .. } | Work::Unplanned) && !is_confined;
-        if self.gathered.is_some() && !(may_need_all && self.continues_gathered_run(id)) {
+        let may_need_all = matches!(
+            item.work,
+            WorkKind::Script { .. } | WorkKind::DecidedAtApply
+        ) && !is_confined;
+        if self.gathered_keyspaces.is_some()
+            && !(may_need_all && self.can_reuse_gathered_keyspaces(id))
+        {
             self.return_keyspaces(None, host);
         }
         // The one shard that sends the error or redirect if the command is rejected.
         let replier = match item.work {
-            Work::SingleShard => self.id,
-            Work::Script { home, .. } if is_confined => usize::from(home),
-            Work::Subrequest { command_index, .. } => {
+            WorkKind::SingleShard => self.id,
+            WorkKind::Script { home, .. } if is_confined => usize::from(home),
+            WorkKind::Subrequest { command_index, .. } => {
                 usize::from(plan.owners(&plan.multi_shard_commands[command_index as usize])[0])
             }
-            Work::Loan { coordinator } => usize::from(coordinator),
-            Work::Script { .. } | Work::Unplanned => 0,
+            WorkKind::Loan { coordinator } => usize::from(coordinator),
+            WorkKind::Script { .. } | WorkKind::DecidedAtApply => 0,
         };
         if is_confined && replier != self.id {
-            return Step::Done;
+            return StepOutcome::Done;
         }
         let (caller, bytes) = locate_command(delivery, batch, item.ordinal, item.offset);
         let Some((header, spec)) = self.decode(bytes) else {
-            return Step::Stalled;
+            return StepOutcome::Stalled;
         };
         let ordinals = (id.1, self.cursor.write_ordinal + item.writes_before);
         let command =
             Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
         let misplaced = self
             .served_slots
-            .and_then(|slots| self.placement_outside(&command, slots));
+            .and_then(|slots| self.placement_if_outside_slots(&command, slots));
         if misplaced.is_some() || self.is_write_on_replica(&command) {
             // If another Raft group serves a slot, a single shard forwards all commands for that slot, so that they
             // stay in order.
@@ -186,21 +194,21 @@ impl Shard {
             };
             match misplaced {
                 _ if replier != self.id => {}
-                Some(placement) => self.reject_misplaced(&command, placement, host),
+                Some(placement) => self.reject_or_forward_misrouted(&command, placement, host),
                 None => self.reject_write_on_replica(&command, host),
             }
-            if matches!(item.work, Work::Subrequest { .. }) && caller.is_some() {
+            if matches!(item.work, WorkKind::Subrequest { .. }) && caller.is_some() {
                 self.subrequest_outputs.rejected_ordinals.push(item.ordinal);
             }
-            return Step::Done;
+            return StepOutcome::Done;
         }
         match item.work {
             _ if may_need_all => return self.step_cross_shard(&command, None, host),
-            Work::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
+            WorkKind::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
             _ if !self.lent_keys.is_empty() && self.touches_lent_key(bytes) => {
-                return Step::Stalled;
+                return StepOutcome::Stalled;
             }
-            Work::Subrequest {
+            WorkKind::Subrequest {
                 command_index,
                 start,
                 end,
@@ -211,6 +219,6 @@ impl Shard {
             }
             _ => self.execute(&command, &mut [], host),
         }
-        Step::Done
+        StepOutcome::Done
     }
 }

@@ -15,7 +15,7 @@ const READ_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// If `visit` fails, or if the file is corrupt. The message for a corrupt file includes the offset.
-pub fn each_command(
+pub fn for_each_aof_command(
     file: impl Read,
     file_offset: u64,
     visit: &mut RecordVisitor<'_>,

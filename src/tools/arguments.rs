@@ -145,7 +145,10 @@ impl Arguments {
 /// Separates options from positional arguments, and joins each option with its value as `--name=value`. Otherwise
 /// `clap` would parse a file name such as `-old.rdb` as short options, and `--` after `--pass` as the end of the
 /// options.
-fn separate_options_from_positionals(command: &Command, args: &[String]) -> (Vec<String>, Vec<String>) {
+fn separate_options_from_positionals(
+    command: &Command,
+    args: &[String],
+) -> (Vec<String>, Vec<String>) {
     let (mut options, mut positional) = (Vec::new(), Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -223,7 +226,9 @@ mod tests {
             "-x", "-", "--", "--help", "-h", "--tls", "", "=a=b", "a,b c",
         ] {
             for option in [format!("--pass '{value}'"), format!("'--pass={value}'")] {
-                let arguments = parse_command_line(&format!("import {option} f")).unwrap().unwrap();
+                let arguments = parse_command_line(&format!("import {option} f"))
+                    .unwrap()
+                    .unwrap();
                 assert_eq!(arguments.value("--pass"), Some(value));
                 assert!(arguments.positional == ["f"] && !arguments.has("--tls"));
             }
@@ -238,10 +243,15 @@ mod tests {
         assert_eq!(arguments.value("--to"), Some("b"));
         assert_eq!(arguments.values("--db").collect::<Vec<_>>(), ["1", "2"]);
         assert!(arguments.has("--flush") && !arguments.has("--restart"));
-        let arguments = parse_command_line("compare - --tls -- --b").unwrap().unwrap();
+        let arguments = parse_command_line("compare - --tls -- --b")
+            .unwrap()
+            .unwrap();
         assert_eq!(arguments.positional, ["-", "--b"]);
         let line = "export f --from a --format other --format rdb";
-        assert_eq!(parse_command_line(line).unwrap().unwrap().value("--format"), Some("rdb"));
+        assert_eq!(
+            parse_command_line(line).unwrap().unwrap().value("--format"),
+            Some("rdb")
+        );
     }
 
     #[test]

@@ -4,17 +4,17 @@
 use clap::Command;
 
 use crate::catalog::{Catalog, version_of_setting};
-use crate::data::rdb::AUX_VERSION;
+use crate::data::rdb::AUX_FIELDS_RDB_VERSION;
 use crate::net::resp_client::Info;
-use crate::storage::backup_store::{Location, Metadata, WRITE_FAILED};
+use crate::storage::backup_store::{BackupMetadata, Location, WRITE_ERROR_PREFIX};
 
 use super::arguments::Arguments;
 use super::export::copy_snapshot;
-use super::options::{option, positional, with_server};
+use super::options::{option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::snapshot::{NO_GROUP_ERROR, SnapshotSource, omit_group};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "backup",
@@ -28,18 +28,18 @@ Of a partitioned cluster, each group's file goes into the subfolder slots-FIRST-
 +cluster|slots. With --allow-partial, a group that is down is left out, and keeps its older backups.
 
 For scheduled backups, set backup-dir on a node.",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
 /// The first major version of Redis with ACL users.
 const ACL_MAJOR_VERSION_MIN: u32 = 6;
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     let folder = "A folder, or s3://bucket/folder, configured by the standard AWS variables\n\
                   (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY, ..)";
     let keep = "Remove older backups, so that N remain of each slot; not after one that ends with status 3";
-    with_server(command.args([
+    with_server_options(command.args([
         positional("FOLDER", folder),
         option("--from", "SERVER", "The server to back up").required(true),
         option("--keep", "N", keep),
@@ -98,13 +98,13 @@ fn write_group_backup(
     let metadata = fetch_metadata(source, omissions).map_err(BackupError::Source)?;
     let (name, mut target) = location.start_backup().map_err(BackupError::Target)?;
     let path = location.path(&name);
-    let version = source.sync(source.may_need_valkey_dialect());
-    if version.map_err(BackupError::Source)? >= AUX_VERSION {
-        target = metadata.annotate(target);
+    let version = source.sync(source.may_need_valkey_rdb_format());
+    if version.map_err(BackupError::Source)? >= AUX_FIELDS_RDB_VERSION {
+        target = metadata.wrap_writer(target);
     }
     let copied = copy_snapshot(source, target, omissions).map_err(|reason| {
         let named = format!("{}: {reason}", path.display());
-        match reason.starts_with(WRITE_FAILED) {
+        match reason.starts_with(WRITE_ERROR_PREFIX) {
             true => BackupError::Target(named),
             false => BackupError::Source(named),
         }
@@ -118,8 +118,8 @@ fn write_group_backup(
 fn fetch_metadata(
     source: &mut SnapshotSource,
     omissions: &mut Omissions,
-) -> Result<Metadata, String> {
-    let mut metadata = Metadata::default();
+) -> Result<BackupMetadata, String> {
+    let mut metadata = BackupMetadata::default();
     match source.link.call(&["ACL", "LIST"])?.into_result() {
         Ok(lines) => {
             for line in lines.items() {

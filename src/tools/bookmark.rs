@@ -123,7 +123,7 @@ fn target_has_identical_keys(
     let requests = keys
         .iter()
         .flat_map(|(key, _)| [[b"DUMP", &key[..]], [b"PEXPIRETIME", key]]);
-    let mut replies = loader.pipeline.call_all(requests)?.into_iter();
+    let mut replies = loader.pipeline.call_pipelined(requests)?.into_iter();
     Ok(keys.iter().all(|(_, expected)| {
         replies
             .next()

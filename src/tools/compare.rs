@@ -7,12 +7,12 @@ use clap::Command;
 
 use super::arguments::Arguments;
 use super::difference::{Verdict, compare_dumps};
-use super::options::{option, positional, with_two_servers};
+use super::options::{option, positional, with_two_server_options};
 use super::outcome::{Failure, Omissions, format_key};
 use super::output::outln;
 use super::progress::Progress;
 use super::servers::{Scan, Servers};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "compare",
@@ -20,8 +20,8 @@ pub const TOOL: Tool = Tool {
     details: "\
 Compares the keys of every database of either server, with their values and expiries, and the functions. A node
 of a Redis Cluster stands for all its masters. A difference gives status 1.",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
 /// A key that differs may be changing, so it is reread up to this many times. After the first confirmed difference the
@@ -41,9 +41,9 @@ struct Comparison {
     omissions: Omissions,
 }
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     let tolerance = "Accept expiries that differ by this much; 0, or 2000 with Redis before 7.0";
-    with_two_servers(command.args([
+    with_two_server_options(command.args([
         positional("SOURCE", "The first server"),
         positional("TARGET", "The second server"),
         option(
@@ -65,7 +65,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         difference_count: 0,
         omissions: Omissions::default(),
     };
-    comparison.check_coverage()?;
+    comparison.record_coverage_risks()?;
     comparison.compare_libraries()?;
     let mut progress = Progress::start("comparing", 0);
     let mut databases = comparison
@@ -79,7 +79,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     for db in databases {
         comparison.compare_database(db, sample, &mut progress)?;
     }
-    comparison.check_coverage()?;
+    comparison.record_coverage_risks()?;
     let (keys, differences) = (comparison.key_count, comparison.difference_count);
     progress.finish(keys, 0);
     let result = comparison.omissions.finish(arguments);
@@ -97,9 +97,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 impl Comparison {
-    fn check_coverage(&mut self) -> Result<(), String> {
-        self.first.check_coverage(&mut self.omissions)?;
-        self.second.check_coverage(&mut self.omissions)
+    fn record_coverage_risks(&mut self) -> Result<(), String> {
+        self.first.record_coverage_risks(&mut self.omissions)?;
+        self.second.record_coverage_risks(&mut self.omissions)
     }
 
     fn report_difference(&mut self, subject: &str, difference: &str) {

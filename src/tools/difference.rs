@@ -82,7 +82,7 @@ pub fn compare_dumps(
 /// Whether the key is a hash whose fields have all expired, but which the server has not removed yet.
 fn is_fully_expired_hash(dump: &Dump, now_ms: u64) -> bool {
     dump.value().is_some_and(
-        |value| matches!(value.view(), ValueRef::Hash(hash) if hash.fields_at(now_ms).is_empty()),
+        |value| matches!(value.view(), ValueRef::Hash(hash) if hash.live_fields_at(now_ms).is_empty()),
     )
 }
 
@@ -125,7 +125,10 @@ impl Comparator {
     }
 
     fn compare_hashes(&self, left: &Hash, right: &Hash) -> ComparisonResult {
-        let (fields, others) = (left.fields_at(self.now_ms), right.fields_at(self.now_ms));
+        let (fields, others) = (
+            left.live_fields_at(self.now_ms),
+            right.live_fields_at(self.now_ms),
+        );
         require_same(fields.len() == others.len(), "value")?;
         fields.iter().try_for_each(|(field, value)| {
             require_same(others.get(field) == Some(value), "value")?;
@@ -165,7 +168,11 @@ impl Comparator {
         )
     }
 
-    fn compare_consumer_groups(&self, left: &ConsumerGroup, right: &ConsumerGroup) -> ComparisonResult {
+    fn compare_consumer_groups(
+        &self,
+        left: &ConsumerGroup,
+        right: &ConsumerGroup,
+    ) -> ComparisonResult {
         require_same(
             left.last_id == right.last_id,
             "last-delivered-id of a group",
@@ -177,7 +184,7 @@ impl Comparator {
                     entry.id,
                     entry.delivery_count,
                     entry.is_released(),
-                    group.consumer_of(entry),
+                    group.pending_owner_name(entry),
                 )
             })
         });

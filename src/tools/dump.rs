@@ -1,10 +1,10 @@
 //! A key's value and expiry, as read from a running server with `DUMP`, `PEXPIRETIME` or `PTTL`, and `XINFO`.
 
-use crate::data::rdb::{Dialect, RdbFormat, read_value, strip_footer, write_value};
+use crate::data::rdb::{RdbDialect, RdbFormat, read_value, strip_footer, write_value};
 use crate::data::value::{EncodingLimits, StreamId, Value};
 use crate::net::resp_client::Reply;
 
-use super::json_read::parse_id;
+use super::json_read::parse_stream_id;
 
 /// RDB type of a stream without `entries-added`, `max-deleted-entry-id` and `entries-read`.
 const RDB_TYPE_STREAM_LISTPACKS: u8 = 15;
@@ -21,7 +21,7 @@ pub struct Dump {
     /// The value's RDB type and content.
     pub content: Vec<u8>,
     /// Whether `content` is in the Redis or the Valkey RDB format.
-    pub dialect: Dialect,
+    pub dialect: RdbDialect,
     /// The expiry as a Unix time in milliseconds, or 0 if the key does not expire.
     pub expires_at_ms: u64,
     /// Whether the expiry was computed from a time to live and this machine's clock.
@@ -85,7 +85,9 @@ impl Dump {
         {
             return Err(format!("XINFO failed: {reason}"));
         }
-        let id = |reply: &Reply, name| -> Option<StreamId> { parse_id(&reply.field(name)?.text()) };
+        let id = |reply: &Reply, name| -> Option<StreamId> {
+            parse_stream_id(&reply.field(name)?.text())
+        };
         let count = |reply: &Reply, name| u64::try_from(reply.field(name)?.as_int()?).ok();
         let (Some(Value::Stream(mut stream)), Some(mut added)) =
             (self.value(), count(&info, "entries-added"))
@@ -98,7 +100,7 @@ impl Dump {
             return Ok(());
         }
         added = added.max(stream.len() as u64);
-        stream.set_ids(last_id, id(&info, "max-deleted-entry-id"), Some(added));
+        stream.set_id_metadata(last_id, id(&info, "max-deleted-entry-id"), Some(added));
         for listed in groups.items() {
             let name = listed.field("name").map_or(&[][..], Reply::bytes);
             stream.update_group(name, |group| {
@@ -113,7 +115,7 @@ impl Dump {
             RdbFormat::Redis72,
             &mut self.content,
         );
-        self.dialect = Dialect::Redis;
+        self.dialect = RdbDialect::Redis;
         Ok(())
     }
 }

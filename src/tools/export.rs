@@ -10,7 +10,7 @@ use clap::Command;
 
 use crate::base::limits::RDB_PART_BYTES;
 use crate::base::slot::SlotRange;
-use crate::data::rdb::{Converter, Dialect, FileReader, Item, RdbError, TargetServer};
+use crate::data::rdb::{Converter, FileReader, Item, RdbDialect, RdbError, TargetServer};
 use crate::net::resp_client::RespClient;
 use crate::storage::backup_store::{
     self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, subtract_slots,
@@ -18,12 +18,12 @@ use crate::storage::backup_store::{
 
 use super::arguments::Arguments;
 use super::json::JsonWriter;
-use super::options::{Choices, option, positional, with_server};
+use super::options::{SuggestedValues, option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
 use super::progress::Progress;
 use super::snapshot::{NO_GROUP_ERROR, Product, SnapshotSource, omit_group};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "export",
@@ -32,8 +32,8 @@ pub const TOOL: Tool = Tool {
 Writes a snapshot as an RDB file, or as a line of JSON for each key. Reads and writes continue meanwhile.
 The groups of a partitioned cluster are read one after the other, into one file. With --allow-partial, a
 group that is down is left out, and the file records its slots as missing.",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
 /// The output format.
@@ -44,14 +44,14 @@ enum Format {
     Jsonl,
 }
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     let file = "A file, s3://bucket/file, a FIFO, or - for standard output. A name that ends in .gz or .zst\n\
                 is compressed";
     let target = "The server that is to load it: redis-X[.Y] (from 5; redis-8 means 8.0), valkey-X[.Y],\n\
                   or redis or valkey for the newest. What it cannot hold is left out and named. By default\n\
                   nothing is left out, and each value has the oldest Redis format that holds it";
-    let formats = Choices(vec!["rdb", "jsonl"]);
-    with_server(command.args([
+    let formats = SuggestedValues(vec!["rdb", "jsonl"]);
+    with_server_options(command.args([
         positional("FILE", file),
         option("--from", "SERVER", "The server to read").required(true),
         option("--target", "NAME", target),
@@ -73,7 +73,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         };
         // Unless the tool announces support for the Valkey RDB format, a Valkey server sends an RDB file that Redis can
         // load too.
-        match source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect()) {
+        match source.sync(format != Format::Rdb(None) || source.may_need_valkey_rdb_format()) {
             Ok(version) => break version,
             Err(reason) => omit_group(
                 sources.remove(0).group.slots,
@@ -88,7 +88,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     // A file from quorate may contain types that are newer than the RDB version in its header. So only a file from
     // Redis or Valkey can skip the conversion based on that version.
     let loads_unchanged = |receiver: TargetServer| {
-        source.product == Product::Other && receiver.reads_version(version)
+        source.product == Product::Other && receiver.supports_rdb_version(version)
     };
     let exported = match format {
         Format::Jsonl => write_jsonl(&mut sources, target, arguments, &mut omissions),
@@ -207,13 +207,13 @@ fn transcode_snapshots(
     mut target: Box<dyn BackupWriter>,
     arguments: &Arguments,
     omissions: &mut Omissions,
-    mut encode: impl FnMut(&Item<'_>, Dialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
+    mut encode: impl FnMut(&Item<'_>, RdbDialect, &mut Vec<u8>, &mut Omissions) -> Result<(), String>,
 ) -> Result<CopyStats, String> {
     let corrupt = |damage: RdbError| format!("the server's snapshot: {damage}");
     let unwritable = |error: std::io::Error| format!("write failed: {error}");
     let mut progress = Progress::start("exporting", 0);
     let (mut out, mut written) = (Vec::new(), CopyStats::default());
-    let (mut covered, mut dialect) = (Vec::new(), Dialect::Redis);
+    let (mut covered, mut dialect) = (Vec::new(), RdbDialect::Redis);
     for (index, source) in sources.iter_mut().enumerate() {
         if index > 0
             && let Err(reason) = source.sync(false)

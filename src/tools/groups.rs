@@ -43,7 +43,9 @@ impl Group {
     ///
     /// # Errors
     /// If `CLUSTER SLOTS` fails, or the node reports two groups for a slot.
-    pub fn list_with_missing_slots(link: &mut Link) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
+    pub fn list_with_missing_slots(
+        link: &mut Link,
+    ) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
         let seed = link.endpoint.clone();
         let ranges = link.slot_ranges(&seed)?.into_iter();
         let groups = ranges.map(|(first, last, host, port)| Group {

@@ -12,7 +12,7 @@ use crate::base::config::Durability;
 use crate::base::slot::SlotRange;
 use crate::data::rdb::{Entry, Item, SkippedEntry};
 use crate::net::resp_client::{Endpoint, Url};
-use crate::storage::backup_store::{Metadata, SLOTS_FIELD};
+use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
 
 use super::arguments::Arguments;
 use super::bookmark::Bookmark;
@@ -20,7 +20,7 @@ use super::filter::Filter;
 use super::groups::record_missing_slots;
 use super::input::{Input, open_all};
 use super::loader::Loader;
-use super::options::{flag, option, positional, with_two_servers};
+use super::options::{flag, option, positional, with_two_server_options};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
 use super::pipeline::Pipeline;
@@ -30,7 +30,7 @@ use super::records::{InputRecord, each_record};
 use super::replay::Replay;
 use super::scan;
 use super::servers::Servers;
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "import",
@@ -43,8 +43,8 @@ SOURCE is one of:
   FILE           RDB, AOF or JSON lines, plain, gzip or zstd; - for standard input; s3://bucket/file
   appendonlydir  a multi-part AOF: its folder or its manifest
   redis://HOST   a live server or Redis Cluster, copied with SCAN and DUMP; not a point-in-time copy",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
 /// Reply timeout of the target; long, because large values are slow.
@@ -55,14 +55,15 @@ pub type AuxFields = [(Vec<u8>, Vec<u8>)];
 
 /// A hook for an import into a new data directory. It is called with the endpoint of the temporary node, after the keys
 /// are loaded and before the node writes its checkpoint.
-pub type AfterLoadHook<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
+pub type AfterLoadHook<'f> =
+    dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     let flush = "If the AOF has FLUSHALL or FLUSHDB, first delete the target's keys in those\n\
                  databases, within --db and --match";
     let usage = "quorate import [OPTIONS] <SOURCE> --to <SERVER>\n       \
                  quorate import [OPTIONS] <SOURCE> --dir <DIRECTORY>";
-    with_two_servers(command.override_usage(usage).args([
+    with_two_server_options(command.override_usage(usage).args([
         positional("SOURCE", "What to load"),
         option("--to", "SERVER", "Load into this server or cluster"),
         option("--dir", "DIRECTORY", "Load into this new data directory"),
@@ -101,13 +102,15 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             record_missing(&target, source.aux_fields(), &mut omissions)?;
             omissions.finish(arguments)
         }
-        (None, Some(directory)) => import_into_directory(arguments, &open, directory, &record_missing),
+        (None, Some(directory)) => {
+            import_into_directory(arguments, &open, directory, &record_missing)
+        }
         _ => Err("exactly one of --to and --dir is required; see --help".into()),
     }
 }
 
 fn warn_if_backup_has_users(aux: &AuxFields) {
-    if !Metadata::from_fields(aux).users.is_empty() {
+    if !BackupMetadata::from_fields(aux).users.is_empty() {
         errln!("this backup also has users and settings, which only `quorate restore` applies");
     }
 }

@@ -74,7 +74,7 @@ impl Input {
             may_be_empty: false,
             slots: SlotRange::ALL,
         };
-        if !backup_store::is_remote(path) {
+        if !backup_store::is_s3_url(path) {
             input
                 .open_local()
                 .map_err(|error| format!("{input}: {error}"))?;
@@ -113,7 +113,10 @@ impl Input {
 
     /// The path and metadata of a regular local file.
     pub fn regular_file(&self) -> Option<(&Path, fs::Metadata)> {
-        let (file, _) = self.local_file.as_ref().filter(|_| !self.is_buffered_pipe)?;
+        let (file, _) = self
+            .local_file
+            .as_ref()
+            .filter(|_| !self.is_buffered_pipe)?;
         Some((&self.path, file.metadata().ok()?))
     }
 

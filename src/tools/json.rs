@@ -1,9 +1,9 @@
 //! Writes keys as JSON lines, one key per line. `json_read.rs` reads them back without loss; `docs/migration.md` has
 //! the format.
 
-use crate::data::rdb::{Dialect, Entry, Item, read_value};
+use crate::data::rdb::{Entry, Item, RdbDialect, read_value};
 use crate::data::value::{
-    ConsumerGroup, EncodingLimits, Hash, Idempotency, Stream, StreamId, Value, ValueRef,
+    ConsumerGroup, EncodingLimits, Hash, IdempotencyState, Stream, StreamId, Value, ValueRef,
 };
 use crate::net::resp::format_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
@@ -34,7 +34,7 @@ impl JsonWriter {
     pub fn write(
         &mut self,
         item: &Item<'_>,
-        dialect: Dialect,
+        dialect: RdbDialect,
         out: &mut Vec<u8>,
     ) -> Result<(), String> {
         match item {
@@ -71,7 +71,7 @@ impl JsonWriter {
     }
 }
 
-fn write_entry(entry: &Entry<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<(), String> {
+fn write_entry(entry: &Entry<'_>, dialect: RdbDialect, out: &mut Vec<u8>) -> Result<(), String> {
     let value = read_value(entry.content, dialect, &EncodingLimits::default());
     let value = value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))?;
     push_str(out, "\"db\":");
@@ -257,7 +257,10 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
 fn write_consumer_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
     push_str(out, r#"{"name":"#);
     write_bytes(name, out);
-    let (last, read) = (format_stream_id(group.last_id), number_or_null(group.entries_read));
+    let (last, read) = (
+        format_stream_id(group.last_id),
+        number_or_null(group.entries_read),
+    );
     push_str(
         out,
         &format!(r#","last_id":{last},"entries_read":{read},"consumers":"#),
@@ -303,7 +306,7 @@ fn write_consumer_group(name: &[u8], group: &ConsumerGroup, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-fn write_idempotency(idempotency: &Idempotency, out: &mut Vec<u8>) {
+fn write_idempotency(idempotency: &IdempotencyState, out: &mut Vec<u8>) {
     let (window, added, duplicates) = (
         idempotency.window(),
         idempotency.added_count,
@@ -347,9 +350,9 @@ mod tests {
                 has_more: false,
             };
             let (mut writer, mut out) = (JsonWriter::default(), Vec::new());
-            writer.write(&Item::Entry(entry), Dialect::Redis, &mut out)?;
+            writer.write(&Item::Entry(entry), RdbDialect::Redis, &mut out)?;
             writer
-                .write(&Item::End, Dialect::Redis, &mut out)
+                .write(&Item::End, RdbDialect::Redis, &mut out)
                 .map(|()| out)
         };
         assert_eq!(

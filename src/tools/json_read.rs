@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Read};
 use serde_json::Value as Json;
 
 use crate::base::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
-use crate::data::rdb::{Dialect, Entry, Item, RdbFormat, write_value};
+use crate::data::rdb::{Entry, Item, RdbDialect, RdbFormat, write_value};
 use crate::data::value::{
-    ConsumerGroup, Custom, EncodingLimits, Hash, Idempotency, IdempotencyWindow, List, Set,
-    SortedSet, Stream, StreamId, Text, Value, ValueKind,
+    ConsumerGroup, Custom, EncodingLimits, Hash, IdempotencyState, IdempotencyWindow, List, Set,
+    SortedSet, Stream, StreamId, Text, Value, ValueVariant,
 };
 use crate::net::resp::parse_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
@@ -93,7 +93,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
         if end.is_none() || line.get("type").is_some() || line.get("key").is_some() {
             let key = ParsedKey::parse(&line, &previous).map_err(|reason| invalid(&reason))?;
             visit(
-                InputRecord::Item(Item::Entry(key.entry()), Dialect::Redis),
+                InputRecord::Item(Item::Entry(key.entry()), RdbDialect::Redis),
                 line_offset,
             )?;
             previous = Some(key);
@@ -103,7 +103,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
                 .ok_or_else(|| invalid(&"invalid \"end\""))?;
             for code in libraries {
                 visit(
-                    InputRecord::Item(Item::Library(&code), Dialect::Redis),
+                    InputRecord::Item(Item::Library(&code), RdbDialect::Redis),
                     line_offset,
                 )?;
             }
@@ -112,7 +112,7 @@ pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, 
             let missing = missing.ok_or_else(|| invalid(&"invalid \"end\""))?;
             for slots in missing.unwrap_or_default() {
                 let field = Item::Aux(MISSING_SLOTS_FIELD.as_bytes(), &slots);
-                visit(InputRecord::Item(field, Dialect::Redis), line_offset)?;
+                visit(InputRecord::Item(field, RdbDialect::Redis), line_offset)?;
             }
             awaits_end = !bytes.ends_with(b"\n");
         }
@@ -144,7 +144,9 @@ impl ParsedKey {
     fn parse(line: &Json, previous: &Option<ParsedKey>) -> Result<ParsedKey, String> {
         let invalid = |member: &str| format!("\"{member}\" is missing or invalid");
         let mut members = line.as_object().ok_or("expected an object")?.keys();
-        if let Some(unknown) = members.find(|member| !ALLOWED_JSON_MEMBERS.contains(&member.as_str())) {
+        if let Some(unknown) =
+            members.find(|member| !ALLOWED_JSON_MEMBERS.contains(&member.as_str()))
+        {
             return Err(format!("unknown member \"{unknown}\""));
         }
         let name = parse_bytes(&line["key"]).ok_or_else(|| invalid("key"))?;
@@ -236,7 +238,9 @@ fn has_legacy_escapes(line: &Json) -> bool {
 fn decode_name(name: &str, line: &Json) -> Option<Vec<u8>> {
     match &line["escaped"] {
         Json::Bool(true) => unescape(name),
-        escaped if *escaped == LEGACY_ESCAPES_MARKER => decode_legacy_name(name).or(Some(name.into())),
+        escaped if *escaped == LEGACY_ESCAPES_MARKER => {
+            decode_legacy_name(name).or(Some(name.into()))
+        }
         _ => Some(name.into()),
     }
 }
@@ -261,7 +265,7 @@ fn unescape(name: &str) -> Option<Vec<u8>> {
 fn parse_value(kind: &str, line: &Json) -> Option<Value> {
     let (json, limits) = (&line["value"], &EncodingLimits::default());
     Some(match kind {
-        "string" => Text::from_value(&parse_bytes(json)?).into_value(),
+        "string" => Text::from_bytes_detect_int(&parse_bytes(json)?).into_value(),
         "list" => {
             let mut elements = List::default();
             parse_array(json, parse_bytes)?
@@ -314,7 +318,7 @@ fn parse_value(kind: &str, line: &Json) -> Option<Value> {
 }
 
 /// Parses a stream id of the form `MS-SEQ`.
-pub fn parse_id(text: &str) -> Option<StreamId> {
+pub fn parse_stream_id(text: &str) -> Option<StreamId> {
     let (ms, seq) = text.split_once('-')?;
     Some(StreamId {
         ms: ms.parse().ok()?,
@@ -323,7 +327,7 @@ pub fn parse_id(text: &str) -> Option<StreamId> {
 }
 
 fn parse_json_stream_id(json: &Json) -> Option<StreamId> {
-    parse_id(json.as_str()?)
+    parse_stream_id(json.as_str()?)
 }
 
 fn parse_stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -> Option<Stream> {
@@ -345,7 +349,7 @@ fn parse_stream(entries: &Json, state: Option<&Json>, limits: &EncodingLimits) -
     let added = state["entries_added"]
         .as_u64()
         .filter(|added| *added >= stream.len() as u64)?;
-    stream.set_ids(
+    stream.set_id_metadata(
         last_id,
         Some(parse_json_stream_id(&state["max_deleted_id"])?),
         Some(added),
@@ -385,18 +389,21 @@ fn parse_consumer_group(json: &Json) -> Option<ConsumerGroup> {
         group.set_active_time(&name, parse_optional(&consumer["active_ms"], Json::as_u64)?);
     }
     for entry in json["released"].as_array()? {
-        group.release(parse_json_stream_id(&entry["id"])?, entry["deliveries"].as_u64()?);
+        group.release(
+            parse_json_stream_id(&entry["id"])?,
+            entry["deliveries"].as_u64()?,
+        );
     }
     Some(group)
 }
 
-fn parse_idempotency(json: &Json) -> Option<Idempotency> {
+fn parse_idempotency(json: &Json) -> Option<IdempotencyState> {
     let setting = |name: &str, max: u32| {
         u32::try_from(json[name].as_u64()?)
             .ok()
             .filter(|value| (1..=max).contains(value))
     };
-    let mut idempotency = Idempotency::new(IdempotencyWindow {
+    let mut idempotency = IdempotencyState::new(IdempotencyWindow {
         duration_s: setting("duration_s", STREAM_IDMP_DURATION_S_MAX)?,
         messages_max: setting("messages_max", STREAM_IDMP_MESSAGES_MAX)?,
     });

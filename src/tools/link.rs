@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::slot::SLOTS;
-use crate::command::session::TOOL_NAME;
+use crate::command::session::TOOL_CLIENT_NAME;
 use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
 
 /// A slot range and its master: the first slot, the last slot, and the master's host and port.
@@ -20,7 +20,7 @@ impl Link {
         let mut link = Link { endpoint, client };
         // Set the client name with `HELLO`, which unlike `CLIENT SETNAME` needs no ACL permission. Ignore an error
         // reply: only a quorate server uses the name, to recognize its tools.
-        link.call(&["HELLO", "2", "SETNAME", TOOL_NAME])?;
+        link.call(&["HELLO", "2", "SETNAME", TOOL_CLIENT_NAME])?;
         Ok(link)
     }
 

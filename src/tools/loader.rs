@@ -6,8 +6,8 @@
 use crate::base::clock;
 use crate::base::limits::RDB_PART_BYTES;
 use crate::data::rdb::{
-    Dialect, Entry, RdbFormat, SkippedEntry, append_footer, read_value, version_for_dialect,
-    write_value,
+    Entry, RdbDialect, RdbFormat, SkippedEntry, append_footer, payload_version_for_dialect,
+    read_value, write_value,
 };
 use crate::data::value::{EncodingLimits, Value, ValueRef};
 use crate::features::replicaof::emit_append_commands;
@@ -76,7 +76,7 @@ impl Loader {
     ///
     /// # Errors
     /// If the value is corrupt, or the pipeline fails.
-    pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
+    pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: RdbDialect) -> Result<(), String> {
         if !entry.is_continuation {
             self.is_key_admitted = self.admit_key(entry.db, entry.key, entry.expires_at_ms)?;
         }
@@ -137,7 +137,7 @@ impl Loader {
             self.pipeline.push(&[b"UNLINK", key])?;
             return self.send_append_commands(key, expires_at_ms, &value.to_value());
         }
-        self.send_restore(key, expires_at_ms, Dialect::Redis)
+        self.send_restore(key, expires_at_ms, RdbDialect::Redis)
     }
 
     /// Sends a string with `SET`, which is cheaper than `RESTORE`. Most keys are strings.
@@ -156,8 +156,13 @@ impl Loader {
     }
 
     /// Sends the value in `self.payload` with `RESTORE`.
-    fn send_restore(&mut self, key: &[u8], expires_at_ms: u64, dialect: Dialect) -> Result<(), String> {
-        let version = version_for_dialect(&self.payload, dialect);
+    fn send_restore(
+        &mut self,
+        key: &[u8],
+        expires_at_ms: u64,
+        dialect: RdbDialect,
+    ) -> Result<(), String> {
+        let version = payload_version_for_dialect(&self.payload, dialect);
         append_footer(&mut self.payload, version);
         let mut digits = itoa::Buffer::new();
         let expires_at_ms = digits.format(expires_at_ms).as_bytes();
@@ -173,7 +178,12 @@ impl Loader {
     }
 
     /// Adds the elements of `value` to the key with commands such as `RPUSH`, then sets the key's expiry, if any.
-    fn send_append_commands(&mut self, key: &[u8], expires_at_ms: u64, value: &Value) -> Result<(), String> {
+    fn send_append_commands(
+        &mut self,
+        key: &[u8],
+        expires_at_ms: u64,
+        value: &Value,
+    ) -> Result<(), String> {
         emit_append_commands(key, value, &mut |args| self.pipeline.push(args))?;
         match expires_at_ms {
             0 => Ok(()),

@@ -13,39 +13,39 @@ use clap_mangen::Man;
 use crate::base::config::{VERSION, help};
 
 use super::arguments::Arguments;
-use super::options::{Choices, flag, option};
+use super::options::{SuggestedValues, flag, option};
 use super::outcome::Failure;
 use super::output::write_stdout;
-use super::{Run, TOOLS, Tool};
+use super::{EntryPoint, TOOLS, Tool};
 
 pub const HELP: Tool = Tool {
     name: "help",
     summary: "Print this help, or that of a tool",
     details: "Prints the help of the server, with every directive, or that of a tool.",
-    define: |command| command.arg(tool_name_arg()),
-    run: Run::Parsed(print_help),
+    define_arguments: |command| command.arg(tool_name_arg()),
+    run: EntryPoint::Parsed(print_help),
 };
 
 pub const COMPLETIONS: Tool = Tool {
     name: "completions",
     summary: "Print a completion script for bash, zsh or fish",
     details: "Prints a script that completes tools, their options, and the server's directives.",
-    define: |command| {
+    define_arguments: |command| {
         let shell = Arg::new("SHELL").required(true).help("The shell");
         command.arg(shell.value_parser(["bash", "zsh", "fish"]))
     },
-    run: Run::Parsed(print_completions),
+    run: EntryPoint::Parsed(print_completions),
 };
 
 pub const MAN: Tool = Tool {
     name: "man",
     summary: "Print a man page, or write all of them",
     details: "Prints the man page of the server, or that of a tool. To read it: quorate man | man -l -",
-    define: |command| {
+    define_arguments: |command| {
         let all = option("--dir", "DIRECTORY", "Write all pages into this directory");
         command.arg(tool_name_arg()).arg(all.conflicts_with("TOOL"))
     },
-    run: Run::Parsed(print_man),
+    run: EntryPoint::Parsed(print_man),
 };
 
 fn tool_name_arg() -> Arg {
@@ -91,7 +91,7 @@ fn server_command() -> Command {
 }
 
 fn directive_arg(entry: &help::DirectiveHelp, text: &str) -> Arg {
-    let option = option(&format!("--{}", entry.name), &entry.range, text);
+    let option = option(&format!("--{}", entry.name), &entry.accepted_values, text);
     option.help_heading(entry.section)
 }
 
@@ -101,16 +101,16 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
         match &entry.choices[..] {
             [] if entry.is_path => option.value_hint(ValueHint::AnyPath),
             [] => option,
-            choices => option.value_parser(Choices(choices.to_vec())),
+            choices => option.value_parser(SuggestedValues(choices.to_vec())),
         }
     };
-    let directives: Vec<Arg> = help::entries().iter().map(completed).collect();
+    let directives: Vec<Arg> = help::all_directives().iter().map(completed).collect();
     let mut tools: Vec<&Tool> = TOOLS.iter().collect();
     // In the zsh script, the `case` arm of `check-config` must come last: `adapt_completions` makes it the catch-all.
-    tools.sort_by_key(|tool| matches!(tool.run, Run::ServerArguments(_)));
+    tools.sort_by_key(|tool| matches!(tool.run, EntryPoint::ServerArguments(_)));
     let tools = tools.into_iter().map(|tool| match tool.run {
-        Run::Parsed(_) => tool.command(),
-        Run::ServerArguments(_) => tool.command().args(&directives),
+        EntryPoint::Parsed(_) => tool.command(),
+        EntryPoint::ServerArguments(_) => tool.command().args(&directives),
     });
     let mut command = server_command().args(&directives).subcommands(tools);
     let shell: Shell = arguments.positional[0].parse()?;
@@ -148,7 +148,9 @@ fn adapt_completions(shell: Shell, script: &str) -> String {
 
 fn print_man(arguments: &Arguments) -> Result<(), Failure> {
     let Some(directory) = arguments.value("--dir") else {
-        write_stdout(&render_man_page(tool_from_arguments(arguments)).map_err(|error| error.to_string())?);
+        write_stdout(
+            &render_man_page(tool_from_arguments(arguments)).map_err(|error| error.to_string())?,
+        );
         return Ok(());
     };
     let write = |name: String, tool| {
@@ -170,9 +172,9 @@ fn render_man_page(tool: Option<&Tool>) -> io::Result<Vec<u8>> {
             command.display_name(format!("quorate-{}", tool.name))
         }
         None => {
-            let entries = help::entries();
+            let entries = help::all_directives();
             let directives = entries.iter().map(|entry| {
-                let mark = if entry.is_live { "* " } else { "" };
+                let mark = if entry.is_runtime_settable { "* " } else { "" };
                 directive_arg(entry, &format!("{mark}{}", entry.description))
             });
             let tools = TOOLS.iter().map(Tool::command);

@@ -88,12 +88,12 @@ struct Tool {
     /// The description at the start of the tool's help.
     details: &'static str,
     /// Adds the tool's arguments to its `clap` command.
-    define: fn(Command) -> Command,
-    run: Run,
+    define_arguments: fn(Command) -> Command,
+    run: EntryPoint,
 }
 
 /// A tool's main function, by the kind of arguments that it takes.
-enum Run {
+enum EntryPoint {
     /// The tool takes the arguments that its `clap` definition has parsed.
     Parsed(fn(&Arguments) -> Result<(), Failure>),
     /// The tool takes the same command line as the server, unparsed.
@@ -129,21 +129,23 @@ impl Tool {
     fn command(&self) -> Command {
         let command = Command::new(self.name).about(self.summary);
         let command = command.bin_name(format!("quorate {}", self.name));
-        (self.define)(command.args_override_self(true))
+        (self.define_arguments)(command.args_override_self(true))
     }
 
     fn run(&self, args: &[String]) -> Result<(), Failure> {
         allow_unknown_types();
         match self.run {
-            Run::Parsed(run) => {
+            EntryPoint::Parsed(run) => {
                 if let Some(arguments) = Arguments::parse(self.command(), args)? {
                     return run(&arguments);
                 }
             }
-            Run::ServerArguments(run) if InfoFlag::from_args(args) != Some(InfoFlag::Help) => {
+            EntryPoint::ServerArguments(run)
+                if InfoFlag::from_args(args) != Some(InfoFlag::Help) =>
+            {
                 return run(args);
             }
-            Run::ServerArguments(_) => {}
+            EntryPoint::ServerArguments(_) => {}
         }
         write_stdout(manual::tool_help(self).as_bytes());
         Ok(())
@@ -159,7 +161,11 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
     if let Some(tool) = Tool::by_name(word).filter(|_| !is_file) {
         return Some(exit_code(&format!("quorate {word}"), tool.run(rest)));
     }
-    let similar = if is_file { None } else { suggest_tool_name(word) };
+    let similar = if is_file {
+        None
+    } else {
+        suggest_tool_name(word)
+    };
     if let Some(name) = &similar {
         errln!("quorate: no tool or configuration file '{word}'; did you mean '{name}'?");
     }

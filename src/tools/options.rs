@@ -60,25 +60,25 @@ pub fn connection_args() -> Vec<Arg> {
 }
 
 /// Adds the options and the help footer of a tool that moves data from or to one server.
-pub fn with_server(command: Command) -> Command {
+pub fn with_server_options(command: Command) -> Command {
     let command = command.arg(allow_partial_flag()).args(connection_args());
     command.after_help(format!("{SERVER_ADDRESS_HELP}\n\n{EXIT_STATUS_HELP}"))
 }
 
-/// Like [`with_server`], for a tool that connects to both a source and a target server.
-pub fn with_two_servers(command: Command) -> Command {
+/// Like [`with_server_options`], for a tool that connects to both a source and a target server.
+pub fn with_two_server_options(command: Command) -> Command {
     let source = connection_options(
         SOURCE_PREFIX,
         SOURCE_PASSWORD_ENV,
         "Connection to the source",
     );
-    with_server(command).args(source).after_help(format!(
+    with_server_options(command).args(source).after_help(format!(
         "{SERVER_ADDRESS_HELP}\nThe source uses the target's certificates unless it has its own.\n\n{EXIT_STATUS_HELP}"
     ))
 }
 
-/// Like [`with_server`], for a tool that only reads files. Connection options are accepted but hidden, because scripts
-/// pass the same ones to every tool.
+/// Like [`with_server_options`], for a tool that only reads files. Connection options are accepted but hidden, because
+/// scripts pass the same ones to every tool.
 pub fn with_file_only_options(command: Command) -> Command {
     let unused = connection_args()
         .into_iter()
@@ -108,9 +108,9 @@ fn connection_options(prefix: &str, variable: &str, heading: &'static str) -> Ve
 /// A `clap` value parser that lists values for help and completion only. Any other value is accepted too, and left to
 /// the tool to validate.
 #[derive(Clone)]
-pub struct Choices(pub Vec<&'static str>);
+pub struct SuggestedValues(pub Vec<&'static str>);
 
-impl TypedValueParser for Choices {
+impl TypedValueParser for SuggestedValues {
     type Value = String;
 
     fn parse_ref(

@@ -129,6 +129,10 @@ pub fn format_key(db: u64, key: &[u8]) -> String {
         }
         text.push_str(&chunk.invalid().escape_ascii().to_string());
     }
-    let more = if key.len() > PRINTED_KEY_BYTES_MAX { "..." } else { "" };
+    let more = if key.len() > PRINTED_KEY_BYTES_MAX {
+        "..."
+    } else {
+        ""
+    };
     format!("database {db}: '{text}{more}'")
 }

@@ -124,7 +124,8 @@ impl Pipeline {
         let infos = self.call_every_group(&["INFO", "cluster"])?;
         let mut groups = self.groups.iter().zip(infos);
         groups.try_for_each(|(group, info)| {
-            own_group_slots(&Info::from_reply(&info)).map_or(Ok(()), |slots| group.check_slots(slots))
+            own_group_slots(&Info::from_reply(&info))
+                .map_or(Ok(()), |slots| group.check_slots(slots))
         })
     }
 
@@ -209,7 +210,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// As [`Pipeline::push`].
-    pub fn call_all<'w>(
+    pub fn call_pipelined<'w>(
         &mut self,
         commands: impl Iterator<Item = [&'w [u8]; 2]>,
     ) -> Result<Vec<Reply>, String> {
@@ -223,7 +224,11 @@ impl Pipeline {
         for (remote, requests) in self.clients.iter_mut().zip(requests) {
             remote.send(&requests).map_err(connection_lost_error)?;
         }
-        let reply = |group: usize| self.clients[group].read_reply().map_err(connection_lost_error);
+        let reply = |group: usize| {
+            self.clients[group]
+                .read_reply()
+                .map_err(connection_lost_error)
+        };
         order.into_iter().map(reply).collect()
     }
 
@@ -307,7 +312,10 @@ impl Pipeline {
     fn read_errors(&mut self, group: usize, count: usize) -> Result<Vec<(usize, String)>, String> {
         let mut errors = Vec::new();
         for index in 0..count {
-            let Some(error) = self.clients[group].skip_reply().map_err(connection_lost_error)? else {
+            let Some(error) = self.clients[group]
+                .skip_reply()
+                .map_err(connection_lost_error)?
+            else {
                 continue;
             };
             if FATAL_ERRORS.iter().any(|code| error.starts_with(code)) {

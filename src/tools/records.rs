@@ -2,10 +2,10 @@
 
 use std::io::{Cursor, Read};
 
-use crate::data::rdb::{Dialect, FileReader, Item};
+use crate::data::rdb::{FileReader, Item, RdbDialect};
 use crate::net::resp::Args;
 
-use super::aof::each_command;
+use super::aof::for_each_aof_command;
 use super::input::{Input, peek};
 use super::json_read::each_line;
 
@@ -14,7 +14,7 @@ const EOF_MARK_BYTES: usize = 40;
 
 /// One element of an input file.
 pub enum InputRecord<'p> {
-    Item(Item<'p>, Dialect),
+    Item(Item<'p>, RdbDialect),
     /// An AOF command, as its name and arguments. The commands of a transaction appear only if it is complete.
     Command(Args<'p>),
     /// The file ends too early, but the preceding records are usable. The text describes the truncation.
@@ -59,7 +59,7 @@ fn read_records(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, Str
     match magic.first() {
         None if input.may_be_empty => Ok(0),
         None => Err("empty input: end of file at byte 0".into()),
-        Some(b'*' | b'#') => each_command(file, 0, visit),
+        Some(b'*' | b'#') => for_each_aof_command(file, 0, visit),
         // 0xEF begins a byte order mark.
         Some(b'{' | b' ' | b'\r' | b'\n' | 0xEF) => each_line(file, visit),
         _ if magic.starts_with(b"REDIS") || magic == b"VALKEY" => read_rdb(file, visit),
@@ -85,6 +85,6 @@ fn read_rdb(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, Strin
     let (head, rest) = rest.map_err(|error| error.to_string())?;
     match head.len() == EOF_MARK_BYTES && head.iter().all(u8::is_ascii_alphanumeric) {
         true => Ok(position),
-        false => each_command(rest, position, visit),
+        false => for_each_aof_command(rest, position, visit),
     }
 }

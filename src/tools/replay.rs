@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::limits::DATABASES;
-use crate::catalog::{Catalog, Change, version};
+use crate::catalog::{Catalog, CatalogChange, version};
 use crate::command::{Context, Flags, Group, Rng, Route, Spec, resolve, run, runs_script};
 use crate::data::keyspace::{ChangeSink, Keyspace};
-use crate::data::rdb::{Dialect, Entry, read_value};
+use crate::data::rdb::{Entry, RdbDialect, read_value};
 use crate::features::replicaof::{emit_append_commands, with_absolute_expiry};
 use crate::net::resp::{Args, OwnedArgs, Reply, parse_int};
 
@@ -37,7 +37,8 @@ impl Replay {
     /// If the catalog rejects the cluster version.
     pub fn new() -> Result<Replay, String> {
         let mut catalog = Catalog::default();
-        catalog.apply_change(Change::from_settings(&[]).with_version(version::supported()))?;
+        catalog
+            .apply_change(CatalogChange::from_settings(&[]).with_version(version::supported()))?;
         Ok(Replay {
             keyspace: Keyspace::new(rand::random()),
             catalog: Arc::new(catalog),
@@ -57,7 +58,7 @@ impl Replay {
     ///
     /// # Errors
     /// If the value is corrupt.
-    pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
+    pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: RdbDialect) -> Result<(), String> {
         let value = read_value(entry.content, dialect, self.catalog.encodings());
         let value = value.ok_or_else(|| corrupt_value_error(entry.db, entry.key))?;
         if entry.is_continuation {

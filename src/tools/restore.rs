@@ -12,7 +12,7 @@ use crate::catalog::Catalog;
 use crate::catalog::directory::RESTORED_SLOTS_FILE;
 use crate::net::resp_client::{Endpoint, Reply};
 use crate::storage::backup_store::{
-    Location, Metadata, missing_slots, parse_slots, subtract_slots,
+    BackupMetadata, Location, missing_slots, parse_slots, subtract_slots,
 };
 use crate::storage::log::directory::replace_file;
 
@@ -20,11 +20,11 @@ use super::arguments::Arguments;
 use super::filter::Filter;
 use super::import::{AuxFields, Source, TIMEOUT, import_into_directory};
 use super::loader::Loader;
-use super::options::{option, positional, with_server};
+use super::options::{option, positional, with_server_options};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
 use super::pipeline::Pipeline;
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "restore",
@@ -35,19 +35,19 @@ on it; others join that node. With --to it fills a running cluster that has no k
 
 The backup of a partitioned cluster is a file for each group. Together they must hold every slot exactly once.
 With --slots, only the keys of those slots are restored, each from the newest backup in the folder that holds it.",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
 /// Extensions by which an S3 path is recognized as a file rather than a folder.
 const FILE_EXTENSIONS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     let backup = "A file (also .gz or .zst), one for each group, - for standard input, or a folder or\n\
                   s3://bucket/folder, of which the newest backup of each group is taken";
     let usage = "quorate restore [OPTIONS] <BACKUP>... --dir <DIRECTORY>\n       \
                  quorate restore [OPTIONS] <BACKUP>... --to <SERVER>";
-    with_server(command.override_usage(usage).args([
+    with_server_options(command.override_usage(usage).args([
         positional("BACKUP", backup).num_args(1..),
         option("--dir", "DIRECTORY", "The new data directory"),
         option("--to", "SERVER", "A node of the empty cluster"),
@@ -207,10 +207,10 @@ fn apply_metadata(
     aux: &AuxFields,
     omissions: &mut Omissions,
 ) -> Result<(), String> {
-    let Metadata {
+    let BackupMetadata {
         mut users,
         settings,
-    } = Metadata::from_fields(aux);
+    } = BackupMetadata::from_fields(aux);
     let node = &mut Pipeline::connect(target, TIMEOUT)?;
     let defaults = Catalog::default();
     for (name, value) in &settings {

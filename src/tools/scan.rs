@@ -4,7 +4,7 @@ use std::io::Read;
 
 use crate::base::limits::RDB_PART_BYTES;
 use crate::data::rdb::{
-    Dialect, Entry, FileReader, Item, REDIS_VERSION_MAX, VALKEY_VERSION_MAX, put_string,
+    Entry, FileReader, Item, REDIS_VERSION_MAX, RdbDialect, VALKEY_VERSION_MAX, put_string,
 };
 
 use super::dump::{Dump, FetchResult};
@@ -26,7 +26,7 @@ pub fn copy_live_server(source: &mut Servers, loader: &mut Loader) -> Result<(),
          Stop the writers first, or check with `quorate compare` afterwards.",
         source.describe()
     );
-    source.check_coverage(loader.omissions())?;
+    source.record_coverage_risks(loader.omissions())?;
     if source.is_stale_replica()? {
         loader
             .omissions()
@@ -59,7 +59,7 @@ pub fn copy_live_server(source: &mut Servers, loader: &mut Loader) -> Result<(),
         }
     }
     progress.finish(loader.sent_keys, bytes);
-    source.check_coverage(loader.omissions())
+    source.record_coverage_risks(loader.omissions())
 }
 
 fn load_dump(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), String> {
@@ -80,8 +80,8 @@ fn load_dump(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<()
     // Wrap the dump as a one-key RDB file: the RDB reader splits a large collection into chunks, and names the module
     // of a module value.
     let mut header = match dialect {
-        Dialect::Redis => format!("REDIS{REDIS_VERSION_MAX:04}").into_bytes(),
-        Dialect::Valkey => format!("VALKEY{VALKEY_VERSION_MAX:03}").into_bytes(),
+        RdbDialect::Redis => format!("REDIS{REDIS_VERSION_MAX:04}").into_bytes(),
+        RdbDialect::Valkey => format!("VALKEY{VALKEY_VERSION_MAX:03}").into_bytes(),
     };
     header.push(*kind);
     put_string(b"", &mut header);

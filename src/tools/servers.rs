@@ -122,7 +122,7 @@ impl Servers {
     ///
     /// # Errors
     /// If a connection fails.
-    pub fn check_coverage(&mut self, omissions: &mut Omissions) -> Result<(), String> {
+    pub fn record_coverage_risks(&mut self, omissions: &mut Omissions) -> Result<(), String> {
         let (seed, mut problems) = (&self.seed, BTreeSet::new());
         if self.slot_ranges.is_empty() {
             let link = &mut self.masters[0].link;
@@ -132,13 +132,18 @@ impl Servers {
             }
             return Ok(());
         }
-        let unassigned = self.slot_owners.iter().filter(|owner| owner.is_none()).count();
+        let unassigned = self
+            .slot_owners
+            .iter()
+            .filter(|owner| owner.is_none())
+            .count();
         if unassigned > 0 {
             problems.insert(format!("{unassigned} slots have no master"));
         }
         for (index, master) in self.masters.iter_mut().enumerate() {
             // A quorate node knows of its own group's split before the other groups do.
-            let local = own_group_slots(&Info::from_reply(&master.link.call(&["INFO", "cluster"])?));
+            let local =
+                own_group_slots(&Info::from_reply(&master.link.call(&["INFO", "cluster"])?));
             let mut slot_owners = (0..).zip(&self.slot_owners);
             if local.is_some_and(|local| {
                 slot_owners.any(|(slot, owner)| local.contains(slot) != (*owner == Some(index)))
@@ -322,8 +327,8 @@ impl Servers {
             } else {
                 "PTTL"
             };
-            let replies =
-                master.call_for_each_key(&["DUMP", expiry], indexes.iter().map(|index| &keys[*index]))?;
+            let replies = master
+                .call_for_each_key(&["DUMP", expiry], indexes.iter().map(|index| &keys[*index]))?;
             let (mut replies, now_ms) = (replies.into_iter(), clock::now_ms());
             let ttl_base_ms = (!master.has_pexpiretime).then_some(now_ms);
             for &index in indexes {

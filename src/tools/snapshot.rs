@@ -9,7 +9,7 @@ use crate::base::slot::SlotRange;
 use crate::command::session::EVENTUAL_DATABASES_QUERY;
 use crate::data::rdb::{FileReader, Item};
 use crate::net::resp_client::{Endpoint, Info, Reply, request_full_sync};
-use crate::psync::SLOTS_QUERY;
+use crate::psync::REPLCONF_SLOTS_OPTION;
 use crate::storage::backup_store::{SLOTS_FIELD, parse_slots};
 
 use super::arguments::Arguments;
@@ -108,7 +108,10 @@ impl SnapshotSource {
         omissions: &mut Omissions,
     ) -> Result<Vec<SnapshotSource>, String> {
         let mut link = Link::connect(seed.clone(), TIMEOUT)?;
-        let slots = parse_slots(link.call(&["REPLCONF", SLOTS_QUERY, "?"])?.bytes());
+        let slots = parse_slots(
+            link.call(&["REPLCONF", REPLCONF_SLOTS_OPTION, "?"])?
+                .bytes(),
+        );
         if slots.unwrap_or_default() == SlotRange::ALL {
             return Ok(vec![SnapshotSource::new(
                 link,
@@ -244,7 +247,7 @@ impl SnapshotSource {
     }
 
     /// Whether the server may be Valkey with hash field TTLs, which it sends only in the Valkey RDB format.
-    pub fn may_need_valkey_dialect(&self) -> bool {
+    pub fn may_need_valkey_rdb_format(&self) -> bool {
         self.info.as_ref().is_none_or(|info| {
             let mut counts = info.0.split(['\r', '\n', ',']);
             counts.any(|count| {

@@ -20,7 +20,7 @@ use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::records::{InputRecord, each_record};
 use super::replay::{is_ignored_command, resolve_aof_command};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "verify",
@@ -28,11 +28,11 @@ pub const TOOL: Tool = Tool {
     details: "\
 Reads a backup, or any file that `quorate import` takes, to its end: checksums, and every value. Names the
 types, commands and databases that quorate does not have. It runs no command and compiles no function.",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     with_file_only_options(command.arg(positional("FILE", "The file; - for standard input")))
 }
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use quorate::data::value::{
-    ByteReader, EncodingLimits, Hash, List, Set, SortedSet, Value, ValueKind,
+    ByteReader, EncodingLimits, Hash, List, Set, SortedSet, Value, ValueVariant,
 };
 
 /// The most members that one step adds or removes: enough to cross every encoding threshold.
@@ -44,7 +44,7 @@ impl Model {
 }
 
 /// A collection under test.
-trait TestedCollection: ValueKind + Clone + Default + 'static {
+trait TestedCollection: ValueVariant + Clone + Default + 'static {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool;
     fn remove(&mut self, name: &[u8]) -> bool;
     fn members(&self) -> Vec<(Vec<u8>, Vec<u8>)>;
@@ -182,7 +182,7 @@ pub fn check(data: &[u8]) {
     }
 }
 
-fn round_trip<K: ValueKind + Clone + 'static>(collection: &K) -> K {
+fn round_trip<K: ValueVariant + Clone + 'static>(collection: &K) -> K {
     let mut encoded = Vec::new();
     let value = collection.clone().into_value();
     value.serialize(&mut encoded);

@@ -15,37 +15,38 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 /// Upper bound on the server's handshake output, given its small certificate.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 
-static SERVER_AND_CLIENT_CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(|| {
-    let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_string()]);
-    let generated = generated.expect("the certificate is generated");
-    let name = format!("quorate-fuzz-{}", std::process::id());
-    let files = ["pem", "key"].map(|kind| std::env::temp_dir().join(format!("{name}.{kind}")));
-    fs::write(&files[0], generated.cert.pem()).expect("the file is written");
-    fs::write(&files[1], generated.signing_key.serialize_pem()).expect("the file is written");
-    let paths = files.each_ref().map(|path| path.display().to_string());
-    let pairs = [
-        ("tls-cert-file", &paths[0][..]),
-        ("tls-key-file", &paths[1]),
-        ("tls-auth-clients", "no"),
-    ];
-    let pairs = pairs.map(|(name, value)| (name.to_string(), value.to_string()));
-    let config = Config::from_pairs(&pairs).expect("the TLS settings are valid");
-    let server = Settings::from_config(&config)
-        .load_server_config()
-        .expect("the server configuration loads");
-    files.iter().for_each(|path| drop(fs::remove_file(path)));
-    let mut roots = RootCertStore::empty();
-    roots
-        .add(generated.cert.der().clone())
-        .expect("the certificate is a valid root");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let client = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the default TLS versions are supported")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    (server, client.into())
-});
+static SERVER_AND_CLIENT_CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> =
+    LazyLock::new(|| {
+        let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_string()]);
+        let generated = generated.expect("the certificate is generated");
+        let name = format!("quorate-fuzz-{}", std::process::id());
+        let files = ["pem", "key"].map(|kind| std::env::temp_dir().join(format!("{name}.{kind}")));
+        fs::write(&files[0], generated.cert.pem()).expect("the file is written");
+        fs::write(&files[1], generated.signing_key.serialize_pem()).expect("the file is written");
+        let paths = files.each_ref().map(|path| path.display().to_string());
+        let pairs = [
+            ("tls-cert-file", &paths[0][..]),
+            ("tls-key-file", &paths[1]),
+            ("tls-auth-clients", "no"),
+        ];
+        let pairs = pairs.map(|(name, value)| (name.to_string(), value.to_string()));
+        let config = Config::from_pairs(&pairs).expect("the TLS settings are valid");
+        let server = Settings::from_config(&config)
+            .load_server_config()
+            .expect("the server configuration loads");
+        files.iter().for_each(|path| drop(fs::remove_file(path)));
+        let mut roots = RootCertStore::empty();
+        roots
+            .add(generated.cert.der().clone())
+            .expect("the certificate is a valid root");
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("the default TLS versions are supported")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        (server, client.into())
+    });
 
 /// Feeds `bytes` to the server side of a handshake. Then runs a real client's handshake, mutated according to `bytes`.
 /// `split` selects the size of the reads.
@@ -54,7 +55,8 @@ static SERVER_AND_CLIENT_CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>
 /// When one of the properties above does not hold.
 pub fn check(split: u8, bytes: &[u8]) {
     let step = usize::from(split % 61) + 1;
-    let mut handshake = Handshake::new(SERVER_AND_CLIENT_CONFIGS.0.clone()).expect("the handshake starts");
+    let mut handshake =
+        Handshake::new(SERVER_AND_CLIENT_CONFIGS.0.clone()).expect("the handshake starts");
     for piece in bytes.chunks(step) {
         match handshake.receive(piece) {
             Ok(is_done) => assert!(!is_done, "arbitrary bytes completed a handshake"),
@@ -101,12 +103,14 @@ fn inject_into_session(
 /// for the offset, one for the XOR mask.
 fn run_mutated_handshake(changes: &[u8], step: usize) {
     let name = ServerName::try_from("localhost").expect("the server name is valid");
-    let mut client = ClientConnection::new(SERVER_AND_CLIENT_CONFIGS.1.clone(), name).expect("the client connection is created");
+    let mut client = ClientConnection::new(SERVER_AND_CLIENT_CONFIGS.1.clone(), name)
+        .expect("the client connection is created");
     client
         .writer()
         .write_all(b"PING\r\n")
         .expect("the send buffer has space");
-    let mut handshake = Handshake::new(SERVER_AND_CLIENT_CONFIGS.0.clone()).expect("the handshake starts");
+    let mut handshake =
+        Handshake::new(SERVER_AND_CLIENT_CONFIGS.0.clone()).expect("the handshake starts");
     let (mut is_done, mut sent_before) = (false, 0);
     // Two round trips are enough for TLS 1.2.
     for _ in 0..4 {

@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use quorate::data::rdb::{Dialect, FileReader, Item, RdbFormat, read_value, write_value};
+use quorate::data::rdb::{FileReader, Item, RdbDialect, RdbFormat, read_value, write_value};
 use quorate::data::value::{EncodingLimits, Value};
 
 /// Heap bytes that a value may use per input byte, in addition to a fixed allowance. LZF expands by a factor of up to
@@ -44,7 +44,7 @@ pub fn check(version: u8, data: &[u8]) {
                 };
                 assert!(value.heap_bytes() <= file.len() * HEAP_BYTES_PER_INPUT_BYTE_MAX + 4096);
                 let first = serialize(&value);
-                let again = read_value(&first, Dialect::Redis, &limits)
+                let again = read_value(&first, RdbDialect::Redis, &limits)
                     .expect("a serialized value can be read back");
                 assert!(
                     serialize(&again) == first,

@@ -27,12 +27,12 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
     let health = [Health::Stalled, Health::Full][sim::below(2) as usize];
     if sim::below(2) == 0 {
         // The transfer may pick the victim, which accepts it and then cannot persist its vote.
-        Device::Votes.set(victim.number, health);
+        Device::Votes.set_health(victim.number, health);
         transfer_leadership(cluster);
         sleep_random_ms(200, 300).await;
     }
     for device in Device::ALL {
-        device.set(victim.number, health);
+        device.set_health(victim.number, health);
     }
     let condition = format!("disk {} is {health:?}", victim.number);
     expect_all_nodes_serve(cluster, client, &condition).await;
@@ -55,7 +55,11 @@ pub async fn scenario(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) ->
 }
 
 /// Reports a violation unless every data node serves a write and a read within [`RECOVERY_TIMEOUT`].
-async fn expect_all_nodes_serve(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker, condition: &str) {
+async fn expect_all_nodes_serve(
+    cluster: &Rc<Cluster>,
+    client: &impl Fn(u64) -> Worker,
+    condition: &str,
+) {
     let started = Instant::now();
     for machine in cluster.data_machines() {
         loop {

@@ -61,7 +61,10 @@ fn stricter_history(ops: &[&KeyRequest]) -> Vec<KeyRequest> {
     let narrowed = |request: &&KeyRequest| match &request.op {
         KeyOp::Set(value) | KeyOp::Append(value, _) if request.ended_ns == u64::MAX => {
             let showing = ops.iter().filter(|other| shows(other, value));
-            let ended_ns = showing.map(|other| other.ended_ns).min()?.max(request.started_ns);
+            let ended_ns = showing
+                .map(|other| other.ended_ns)
+                .min()?
+                .max(request.started_ns);
             Some(KeyRequest {
                 ended_ns,
                 ..(*request).clone()
@@ -127,8 +130,9 @@ pub fn check_linearizable_keys(ops: &[KeyRequest]) -> Result<(), String> {
         // Drop a read if another read with the same result lies within its time interval: both can linearize at the
         // same point, and each extra read would double the search space.
         let is_implied = |read: &KeyRequest| {
-            let is_within =
-                |request: &KeyRequest| read.started_ns < request.started_ns && request.ended_ns < read.ended_ns;
+            let is_within = |request: &KeyRequest| {
+                read.started_ns < request.started_ns && request.ended_ns < read.ended_ns
+            };
             matches!(read.op, KeyOp::Get(_))
                 && ops
                     .iter()

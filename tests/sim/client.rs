@@ -13,7 +13,7 @@ use quorate::client::Flow;
 use quorate::client::{Client, ClientView, Clients, WaitHandle};
 use quorate::net::resp::{Args, Decoded, Decoder};
 use quorate::node::Engine;
-use quorate::node::simulated::SimulatedFront;
+use quorate::node::simulated::SimulatedClients;
 
 use crate::reply::Reply;
 
@@ -116,7 +116,7 @@ impl Clients for SimConnections {
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
 }
 
-impl SimulatedFront for SimConnections {
+impl SimulatedClients for SimConnections {
     fn open(&mut self) {
         self.is_serving = true;
     }
@@ -134,7 +134,7 @@ impl SimulatedFront for SimConnections {
                     let resolved = engine.resolve(&connection.client, args);
                     engine.dispatch(&mut connection.client, *id, &resolved, args)
                 });
-                if flow == Flow::Wait {
+                if flow == Flow::Retry {
                     break;
                 }
                 made_progress = true;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
-use quorate::base::config::{Config, Recovery, Startup};
+use quorate::base::config::{Config, RecoveryOptions, Startup};
 use quorate::base::layout::Layout;
-use quorate::node::simulated::{self, Disks, Running};
+use quorate::node::simulated::{self, Disks, SimulatedNode};
 use quorate::raft::{Role, probe};
 use quorate::rt;
 use quorate::rt::sim::{self, Process};
@@ -102,7 +102,7 @@ pub struct Machine {
     /// The disk of the metadata store, which holds the Raft vote.
     meta: Rc<MetaDisk>,
     process: Cell<Option<Process>>,
-    running_node: RefCell<Option<Rc<Running>>>,
+    running_node: RefCell<Option<Rc<SimulatedNode>>>,
     /// The client connections of each core.
     connections: RefCell<Vec<Rc<RefCell<SimConnections>>>>,
     pub start_count: Cell<u64>,
@@ -148,7 +148,9 @@ impl Cluster {
             meta.skips_vote_sync.set(setup.skips_vote_sync);
             Rc::new(Machine {
                 number,
-                cohort: number.saturating_sub(setup.bootstrap_node_count()).div_ceil(3) as usize,
+                cohort: number
+                    .saturating_sub(setup.bootstrap_node_count())
+                    .div_ceil(3) as usize,
                 is_spare: Cell::new(number > setup.bootstrap_node_count()),
                 group_id: Cell::new(0),
                 disk,
@@ -232,8 +234,11 @@ impl Cluster {
     /// Whether the node's stop `reason` is expected: its split was aborted, or a forced recovery excluded it. Updates
     /// `is_fenced`.
     fn is_expected_fencing(&self, machine: &Machine, reason: &str) -> bool {
-        let is_aborted =
-            self.entry_tracker.splits.aborted_split_count(machine.number) > machine.split_aborts_at_last_wipe.get();
+        let is_aborted = self
+            .entry_tracker
+            .splits
+            .aborted_split_count(machine.number)
+            > machine.split_aborts_at_last_wipe.get();
         // A learner of an aborted split may learn of the next attempt before it learns of the abort.
         let is_expected = reason.contains("was aborted") && is_aborted
             || reason.contains("without this node") && (is_aborted || machine.is_superseded.get());
@@ -242,7 +247,9 @@ impl Cluster {
     }
 
     fn config(&self, machine: &Machine) -> Config {
-        let all: Vec<String> = (1..=self.setup.bootstrap_node_count()).map(address).collect();
+        let all: Vec<String> = (1..=self.setup.bootstrap_node_count())
+            .map(address)
+            .collect();
         let mut line = format!(
             "--dir /nowhere --port 7000 --bind 10.0.0.{} --cluster-secret known --durability {}",
             machine.number, self.setup.durability
@@ -305,7 +312,8 @@ impl Cluster {
         let process = sim::start_process(machine.number, async move {
             let machine = started;
             let disks = machine.open_disks();
-            match Running::start(config, layout, disks, |core| core_connections[core].clone()).await
+            match SimulatedNode::start(config, layout, disks, |core| core_connections[core].clone())
+                .await
             {
                 Ok(running) if machine.start_count.get() == start => {
                     *machine.running_node.borrow_mut() = Some(Rc::new(running));
@@ -323,7 +331,11 @@ impl Cluster {
     ///
     /// # Errors
     /// The recovery failed, or its process was killed.
-    pub async fn recover(&self, machine: &Rc<Machine>, recovery: Recovery) -> Result<(), String> {
+    pub async fn recover(
+        &self,
+        machine: &Rc<Machine>,
+        recovery: RecoveryOptions,
+    ) -> Result<(), String> {
         assert!(machine.process.get().is_none());
         self.entry_tracker.is_recovering.set(true);
         // A new start count invalidates the existing client sessions.
@@ -334,7 +346,7 @@ impl Cluster {
             let recovered = simulated::recover(
                 &config,
                 survivor.open_disks(),
-                &Recovery {
+                &RecoveryOptions {
                     is_confirmed: true,
                     ..recovery
                 },
@@ -376,7 +388,7 @@ impl Cluster {
     /// Restores a machine's power, without starting its node.
     pub fn power_up(&self, machine: &Machine) {
         if machine.is_powered_off.replace(false) {
-            sim::net::machine_restarted(machine.number);
+            sim::net::reset_half_open_connections(machine.number);
         }
     }
 
@@ -414,7 +426,7 @@ impl Cluster {
             return;
         };
         if running
-            .fault()
+            .fatal_error()
             .is_some_and(|reason| self.is_expected_fencing(machine, &reason))
         {
             // A real node would exit now, so end its process.
@@ -426,7 +438,7 @@ impl Cluster {
         let failure = failure.filter(|_| !machine.disk.has_failed());
         let disks = durability::check_disk_invariants(self, machine).err();
         let disks = disks.filter(|_| self.setup.checks_acks_against_disks);
-        if let Some(reason) = running.fault().or(failure).or(disks) {
+        if let Some(reason) = running.fatal_error().or(failure).or(disks) {
             self.report_violation(format!("node {}: {reason}", machine.number));
         }
     }
@@ -469,7 +481,11 @@ impl Machine {
     /// Whether the log entry at `position` is in the machine's log or covered by its checkpoint. If `synced` is set, an
     /// entry that is only in the page cache does not count.
     pub fn has_entry(&self, position: Position, synced: bool) -> bool {
-        let covers = |end: Position| self.disk.entry_tracker.is_covered_by_checkpoint(position, end);
+        let covers = |end: Position| {
+            self.disk
+                .entry_tracker
+                .is_covered_by_checkpoint(position, end)
+        };
         self.disk.has_entry(position, synced)
             || self.checkpoint_position().is_some_and(covers)
             || self.wiped_checkpoint.get().is_some_and(covers)
@@ -495,13 +511,14 @@ impl Machine {
         self.process.get().is_some()
     }
 
-    pub fn running_node(&self) -> Option<Rc<Running>> {
+    pub fn running_node(&self) -> Option<Rc<SimulatedNode>> {
         self.running_node.borrow().clone()
     }
 
     /// The node's Raft id, or 0 while the node is down.
     pub fn node_id(&self) -> u64 {
-        self.running_node().map_or(0, |running| running.state().node_id)
+        self.running_node()
+            .map_or(0, |running| running.state().node_id)
     }
 
     pub fn is_leader(&self) -> bool {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate::data::value::Digest;
 use quorate::rt;
 
-use crate::cluster::{Cluster, Machine, ClientSession};
+use crate::cluster::{ClientSession, Cluster, Machine};
 use crate::history::EventKind;
 use crate::nemesis;
 use crate::outages;
@@ -29,7 +29,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// Nodes diverge, do not converge in time, or have violated an invariant.
-pub async fn heal_and_converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String, String> {
+pub async fn heal_and_converge(
+    cluster: &Rc<Cluster>,
+    clients: &Cell<u64>,
+) -> Result<String, String> {
     nemesis::reset_all_links(cluster);
     for machine in &cluster.machines {
         machine.disk.sync_us_max.set(2000);

@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 
-use quorate::base::config::Recovery;
+use quorate::base::config::RecoveryOptions;
 use quorate::base::slot::SlotRange;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
-use crate::cluster::{Cluster, Machine, ClusterSetup, address};
+use crate::cluster::{Cluster, ClusterSetup, Machine, address};
 use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::nemesis::{heal_partitions, isolate, restart_later, sleep_random_ms};
 use crate::record::History;
-use crate::run::{RunStats, Plan};
+use crate::run::{Plan, RunStats};
 use crate::seeds::{env_number, run_seeds_in_parallel};
 use crate::splitting::SplitDriver;
 use crate::workload::Worker;
@@ -107,7 +107,7 @@ fn stable_slots_of_cohort(cluster: &Cluster, cohort: usize) -> Result<SlotRange,
         if !state.has_quorum || state.voters.len() != 3 || state.members.len() != 3 {
             return Err(format!("cohort {cohort} has not settled: {state:?}"));
         }
-        all.extend(running.converged_slots());
+        all.extend(running.owned_slots_if_stable());
     }
     all.dedup();
     match all[..] {
@@ -173,7 +173,7 @@ impl Disaster {
         global_clients.check_convergence().await?;
         cluster.violation.take().map_or(Ok(()), Err)?;
         Ok(RunStats {
-            steps: sim::steps(),
+            steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests: history.request_counts.get(),
             digest: String::new(),
@@ -203,7 +203,8 @@ impl Disaster {
             }
             if seen < 2 {
                 let split =
-                    rt::net::with_timeout(WAIT_TIMEOUT, splitter.clone().run_operator(seen + 1)).await;
+                    rt::net::with_timeout(WAIT_TIMEOUT, splitter.clone().run_operator(seen + 1))
+                        .await;
                 split.ok_or("a split did not complete in time")?;
             }
         }
@@ -230,7 +231,7 @@ impl Disaster {
         slots: &[SlotRange],
     ) -> Result<(), String> {
         let (cluster, first) = (&splitter.cluster, &victims[0]);
-        let mut recovery = Recovery::default();
+        let mut recovery = RecoveryOptions::default();
         let offline = if self.has_offline_cohort {
             cluster.cohort(2)
         } else {
@@ -238,7 +239,7 @@ impl Disaster {
         };
         offline.iter().for_each(|one| cluster.kill(one));
         recovery
-            .down
+            .assumed_down_groups
             .extend(offline.first().map(|_| slots[2].start));
         victims.iter().for_each(|one| cluster.kill(one));
         if self.has_offline_cohort && self.failed_cohort == 0 {
@@ -328,7 +329,7 @@ fn disaster_seeds_pass() {
 
 #[test]
 #[ignore = "runs for a quarter of QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
-fn disasters_at_length() {
+fn disaster_seeds_pass_in_a_long_run() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     run_seeds_in_parallel(
         first..u64::MAX,
@@ -341,7 +342,7 @@ fn disasters_at_length() {
 #[test]
 fn checkers_detect_a_forced_recovery_that_does_not_query_the_other_groups() {
     let mut plan = plan(0);
-    plan.bug = Some(Bug::RecoverWithoutSurvey);
+    plan.bug = Some(Bug::RecoverWithoutQueryingOtherGroups);
     let reason = plan.run().unwrap_err();
     assert!(
         reason.contains("two owners") || reason.contains("second history"),

@@ -154,7 +154,8 @@ impl Disk {
             .iter()
             .rposition(|pending| pending.is_in_page_cache);
         let written_count = written_count.map_or(0, |last| last + 1);
-        let kept = written_count + sim::below((unsynced_changes.len() - written_count) as u64 + 1) as usize;
+        let kept = written_count
+            + sim::below((unsynced_changes.len() - written_count) as u64 + 1) as usize;
         let mut changes = Vec::from(unsynced_changes);
         let torn = changes.split_off(kept);
         let mut kept: VecDeque<UnsyncedChange> = changes.into();
@@ -337,9 +338,9 @@ impl DiskLogState {
             while self.disk.is_stalled.get() {
                 rt::sleep(Duration::from_millis(1)).await;
             }
-            if Device::Log.writable().await.is_err() {
+            if Device::Log.wait_until_writable().await.is_err() {
                 self.is_full.set(true);
-                Device::Log.healthy().await;
+                Device::Log.wait_until_healthy().await;
                 self.is_full.set(false);
             }
             if self.disk.is_broken.get() {
@@ -395,7 +396,7 @@ impl DiskLogState {
 
 impl Log for DiskLog {
     /// The simulated disk is in memory, so there is no separate cache.
-    fn recent_bytes(&self) -> usize {
+    fn cached_bytes(&self) -> usize {
         0
     }
 
@@ -434,9 +435,13 @@ impl Log for DiskLog {
         bytes_max: usize,
     ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>> {
         let visible_content = self.0.visible_content.borrow();
-        let first = visible_content.records.front().map_or(0, |one| one.position.index);
+        let first = visible_content
+            .records
+            .front()
+            .map_or(0, |one| one.position.index);
         let skip = range.start.saturating_sub(first) as usize;
-        let evicted = (self.synced() + 1).saturating_sub(self.0.disk.cached_entries_max as u64);
+        let evicted =
+            (self.synced_index() + 1).saturating_sub(self.0.disk.cached_entries_max as u64);
         let first_cached_index = self.0.first_cached_index.get().max(evicted);
         let (mut bytes, mut read) = (0, Vec::new());
         for record in visible_content.records.iter().skip(skip) {
@@ -448,7 +453,7 @@ impl Log for DiskLog {
             // As in both real log backends, the disk does not store a record's `sync` flag. An entry that is read from
             // disk therefore has the flag set, unless the test has injected the bug of leaving it clear.
             let sync = match record.position.index < first_cached_index {
-                true => !sim::has_bug(sim::Bug::ColdEntriesUnsynced),
+                true => !sim::has_bug(sim::Bug::NoFsyncForEntriesReadFromDisk),
                 false => record.sync,
             };
             read.push(Record {
@@ -468,11 +473,11 @@ impl Log for DiskLog {
         self.0.visible_content.borrow().last()
     }
 
-    fn purged(&self) -> Option<Position> {
+    fn last_purged(&self) -> Option<Position> {
         self.0.visible_content.borrow().purged
     }
 
-    fn synced(&self) -> u64 {
+    fn synced_index(&self) -> u64 {
         self.0.synced_index.get()
     }
 
@@ -482,7 +487,7 @@ impl Log for DiskLog {
 
     /// Clears `has_unsynced_acks` as soon as everything is synced. The real log first waits for a period without
     /// unsynced writes, which only lengthens the time in which a power failure counts as a possible loss.
-    fn report_synced(&self) {
+    fn on_sync_tick(&self) {
         if self.0.disk.unsynced_changes.borrow().is_empty() {
             self.0.disk.has_unsynced_acks.set(false);
         }
@@ -498,7 +503,7 @@ impl Log for DiskLog {
         Ok(())
     }
 
-    fn bytes(&self) -> u64 {
+    fn disk_bytes(&self) -> u64 {
         let visible_content = self.0.visible_content.borrow();
         let bytes = visible_content
             .records

@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use quorate::base::slot::slot_of;
 use quorate::node::simulated::{self, SplitAttempt, SplitDecision};
-use quorate::raft::probe::{self, GroupEpoch, Guarantee, Members, group_epoch_of};
+use quorate::raft::probe::{self, GroupEpoch, Guarantee, MembershipEntry, group_epoch_of};
 use quorate::rt::sim;
 use quorate::storage::log::{Position, Record};
 
@@ -32,7 +32,7 @@ pub struct EntryTracker {
     created_entries: RefCell<BTreeMap<Position, TrackedEntry>>,
     /// The committed positions of each group's log, by log index.
     committed: RefCell<BTreeMap<GroupEpoch, Vec<Position>>>,
-    memberships: RefCell<BTreeMap<Position, Members>>,
+    memberships: RefCell<BTreeMap<Position, MembershipEntry>>,
     pub splits: SplitTracker,
     slot_owners: SlotOwnerChecker,
     /// The simulation destroys a group's quorum or all its disks, so acknowledged entries may be lost.
@@ -98,7 +98,8 @@ impl EntryTracker {
     /// The entry at `index` of the log that ends at `last`.
     fn position_at_index(&self, last: Position, index: u64) -> Position {
         let created_entries = self.created_entries.borrow();
-        let mut log = std::iter::successors(Some(last), |position| created_entries[position].previous);
+        let mut log =
+            std::iter::successors(Some(last), |position| created_entries[position].previous);
         log.find(|position| position.index == index)
             .expect("a log has no holes")
     }
@@ -114,10 +115,12 @@ impl EntryTracker {
         let log = std::iter::successors(Some(last), |position| created_entries[position].previous);
         let log: Vec<Position> = log.take_while(|position| position.index > index).collect();
         let of = |position: Position| {
-            let log = std::iter::successors(Some(position), |position| created_entries[position].previous);
+            let log = std::iter::successors(Some(position), |position| {
+                created_entries[position].previous
+            });
             let payload =
                 probe::reassemble_proposal(log.map(|position| &created_entries[&position].record));
-            let found = simulated::decisions(&payload).into_iter();
+            let found = simulated::decode_split_decisions(&payload).into_iter();
             found.map(move |(handover, decision)| (position.index, handover, decision))
         };
         log.into_iter().rev().flat_map(of).collect()
@@ -166,17 +169,22 @@ impl EntryTracker {
 
     /// The entries that a node's disk must have once the node has acknowledged the entry at `last`, and whether each
     /// must be synced.
-    fn entries_required_on_disk(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
+    fn entries_required_on_disk(
+        &self,
+        last: Position,
+    ) -> impl Iterator<Item = (Position, bool)> + use<> {
         let synced = self.created_entries.borrow()[&last].last_requiring_sync;
         std::iter::once((last, false)).chain(synced.map(|position| (position, true)))
     }
 
     /// Extends the committed log to `last`. Returns `Ok(false)` if `last` was already committed.
     fn record_commit(&self, last: Position) -> Result<bool, String> {
-        let (created_entries, mut committed) = (self.created_entries.borrow(), self.committed.borrow_mut());
+        let (created_entries, mut committed) =
+            (self.created_entries.borrow(), self.committed.borrow_mut());
         let committed = committed.entry(group_epoch_of(last.term)).or_default();
         let is_new = |position: &Position| committed.get(position.index as usize) != Some(position);
-        let chain = std::iter::successors(Some(last), |position| created_entries[position].previous);
+        let chain =
+            std::iter::successors(Some(last), |position| created_entries[position].previous);
         let new: Vec<Position> = chain.take_while(is_new).collect();
         let Some(first) = new.last() else {
             return Ok(false);
@@ -232,9 +240,11 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
         }
         if let Guarantee::Committed(last) = promise {
             let at_index = |index| entry_tracker.position_at_index(last, index);
-            entry_tracker.splits.record_commit(node, last, at_index, |index| {
-                entry_tracker.split_decisions(last, index)
-            });
+            entry_tracker
+                .splits
+                .record_commit(node, last, at_index, |index| {
+                    entry_tracker.split_decisions(last, index)
+                });
         }
         if entry_tracker.allows_data_loss.get() {
             if let Guarantee::Committed(last) = promise
@@ -245,7 +255,10 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
                 ));
             }
         } else if let Guarantee::ServesSlot { group, slot, index } = promise {
-            if let Err(reason) = entry_tracker.splits.check_may_serve_slot(node, group, slot, index) {
+            if let Err(reason) = entry_tracker
+                .splits
+                .check_may_serve_slot(node, group, slot, index)
+            {
                 cluster.report_violation(format!("ownership: node {node} {reason}"));
             }
         } else if cluster.setup.checks_acks_against_disks
@@ -259,9 +272,9 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
 fn check_guarantee(cluster: &Cluster, machine: &Machine, promise: Guarantee) -> Result<(), String> {
     let entry_tracker = &cluster.entry_tracker;
     match promise {
-        Guarantee::Vote(vote) if machine.durable_vote() < Some(vote) => {
-            Err(format!("replied to the vote request {vote:?} before saving it"))
-        }
+        Guarantee::Vote(vote) if machine.durable_vote() < Some(vote) => Err(format!(
+            "replied to the vote request {vote:?} before saving it"
+        )),
         Guarantee::Vote(_) | Guarantee::ServesSlot { .. } => Ok(()),
         Guarantee::ReadIndex { committed, index } => {
             match entry_tracker
@@ -291,14 +304,19 @@ fn check_guarantee(cluster: &Cluster, machine: &Machine, promise: Guarantee) -> 
                 return Ok(());
             }
             let mut required = entry_tracker.entries_required_on_disk(last);
-            let checked =
-                required.try_for_each(|(position, synced)| check_quorum_has_entry(cluster, position, synced));
+            let checked = required.try_for_each(|(position, synced)| {
+                check_quorum_has_entry(cluster, position, synced)
+            });
             checked.map_err(|reason| format!("committed {reason}"))
         }
     }
 }
 
-fn check_quorum_has_entry(cluster: &Cluster, position: Position, synced: bool) -> Result<(), String> {
+fn check_quorum_has_entry(
+    cluster: &Cluster,
+    position: Position,
+    synced: bool,
+) -> Result<(), String> {
     let quorum = match cluster.entry_tracker.is_recovering.get() {
         true => 1,
         false => cluster.machines.len() / 2 + 1,
@@ -320,14 +338,22 @@ fn check_quorum_has_entry(cluster: &Cluster, position: Position, synced: bool) -
 
 /// Checks that the disks hold a write that was just acknowledged to a client. The client wrote the unique value
 /// `marker` to `key` at durability `level`, and sent the request at time `sent_at`.
-pub fn check_acknowledged_write(cluster: &Cluster, key: &str, marker: &str, level: &str, sent_at: u64) {
+pub fn check_acknowledged_write(
+    cluster: &Cluster,
+    key: &str,
+    marker: &str,
+    level: &str,
+    sent_at: u64,
+) {
     let (slot, entry_tracker) = (slot_of(key.as_bytes()), &cluster.entry_tracker);
     let checked = entry_tracker.find_marker(marker, sent_at);
     let checked = checked.ok_or_else(|| "no committed entry".to_string());
     let checked = checked.and_then(|position| {
-        entry_tracker
-            .slot_owners
-            .check_acknowledgement(group_epoch_of(position.term), slot, sent_at)?;
+        entry_tracker.slot_owners.check_acknowledgement(
+            group_epoch_of(position.term),
+            slot,
+            sent_at,
+        )?;
         if entry_tracker.allows_data_loss.get() {
             return Ok(());
         }
@@ -336,7 +362,10 @@ pub fn check_acknowledged_write(cluster: &Cluster, key: &str, marker: &str, leve
         // If the slot has moved since, it is enough that the voters of its new group have the entry.
         let splits = cluster.entry_tracker.splits.completed_splits();
         let has_taken_over = |split: &Split| {
-            let slots = cluster.entry_tracker.splits.slots_of_group(split.group, u64::MAX);
+            let slots = cluster
+                .entry_tracker
+                .splits
+                .slots_of_group(split.group, u64::MAX);
             let has = |number: &u64| cluster.machine(*number).has_entry(position, true);
             let is_owner = slots.is_some_and(|slots| slots.contains(&slot));
             is_owner && split.position.index > position.index && split.leaving.iter().all(has)

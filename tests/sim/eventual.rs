@@ -13,7 +13,7 @@ use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::cluster::{Cluster, Machine};
-use crate::nemesis::{reset_all_links, isolate, sleep_random_ms};
+use crate::nemesis::{isolate, reset_all_links, sleep_random_ms};
 use crate::reply::Reply;
 use crate::run::Plan;
 
@@ -49,7 +49,9 @@ struct Oracle {
 async fn send(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
     let session = machine.connect().ok_or("the node is down")?;
     let requests = ["SELECT 14".to_string(), request.to_string()];
-    session.send_and_await_last_reply(&requests, REPLY_TIMEOUT).await
+    session
+        .send_and_await_last_reply(&requests, REPLY_TIMEOUT)
+        .await
 }
 
 /// Retries on errors, such as while the node is loading.
@@ -105,9 +107,14 @@ impl Oracle {
     }
 
     /// Waits until all nodes agree, and returns the value of each key.
-    async fn await_agreement(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
+    async fn await_agreement(
+        &self,
+        cluster: &Rc<Cluster>,
+    ) -> Result<BTreeMap<String, Reply>, String> {
         let keys = (0..KEYS_PER_KIND).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
-        let keys: Vec<String> = keys.chain(self.deleted_keys.borrow().iter().cloned()).collect();
+        let keys: Vec<String> = keys
+            .chain(self.deleted_keys.borrow().iter().cloned())
+            .collect();
         let (started, mut all, mut since) = (Instant::now(), Vec::new(), Instant::now());
         while started.elapsed() < CONVERGE_TIMEOUT {
             let mut now = Vec::new();
@@ -141,7 +148,10 @@ impl Oracle {
         }
         for (key, sum) in self.counter_sums.borrow().iter() {
             if found[key] != Reply::Text(sum.to_string()) {
-                return Err(format!("{key} is {:?}, but {sum} increments were acknowledged", found[key]));
+                return Err(format!(
+                    "{key} is {:?}, but {sum} increments were acknowledged",
+                    found[key]
+                ));
             }
         }
         for (key, all) in self.acked_sets.borrow().iter() {
@@ -186,7 +196,7 @@ async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), Stri
         // Only one clock is skewed. The cluster-wide time is the median of the nodes' clocks, so two skewed clocks of
         // three would move it.
         let off_ms = [0, 3_600_000, -3_600_000, 5000][sim::below(4) as usize];
-        sim::set_clock(1 + seed % 3, off_ms);
+        sim::set_clock_offset(1 + seed % 3, off_ms);
         let doomed: Vec<String> = (0..KEYS_PER_KIND)
             .map(|n| format!("gone{number}:{n}"))
             .collect();
@@ -243,7 +253,7 @@ async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), Stri
             _ => sleep_random_ms(1000, 5000).await,
         }
         let jumps_ms = [0, 3_600_000, -3_600_000][sim::below(3) as usize];
-        sim::set_clock(1 + seed % 3, jumps_ms);
+        sim::set_clock_offset(1 + seed % 3, jumps_ms);
         sleep_random_ms(500, 1000).await;
         reset_all_links(&cluster);
         cluster.power_up(&victim);
@@ -293,8 +303,14 @@ fn eventually_consistent_databases_converge_under_faults() {
 /// Injects a bug to show that the checks can fail.
 #[test]
 fn checkers_detect_tombstones_that_are_purged_too_early() {
-    let found = (0..10)
-        .find_map(|seed| run(seed, &[RoundFault::Partition], Some(Bug::PurgeTombstonesEarly)).err());
+    let found = (0..10).find_map(|seed| {
+        run(
+            seed,
+            &[RoundFault::Partition],
+            Some(Bug::PurgeTombstonesEarly),
+        )
+        .err()
+    });
     assert!(
         found
             .as_ref()

@@ -9,7 +9,7 @@ use futures::future::{join, join_all, join3};
 
 use quorate::rt::{self, sim};
 
-use crate::cluster::{Machine, ClientSession};
+use crate::cluster::{ClientSession, Machine};
 use crate::nemesis::sleep_random_ms;
 use crate::record::History;
 use crate::reply::Reply;
@@ -53,7 +53,10 @@ impl GlobalClients {
         join(clients, join_all(subscribers)).await;
     }
 
-    async fn repeat_on_random_nodes(&self, once: impl AsyncFn(&Self, &ClientSession) -> Option<()>) {
+    async fn repeat_on_random_nodes(
+        &self,
+        once: impl AsyncFn(&Self, &ClientSession) -> Option<()>,
+    ) {
         while !self.worker.stop.get() {
             if let Some(session) = self.worker.cluster.random_machine().connect() {
                 once(self, &session).await;
@@ -146,7 +149,8 @@ impl GlobalClients {
         let is_checkable = cluster.setup.is_durable()
             && cluster.setup.checks_acks_against_disks
             && !cluster.has_changed_voters.get();
-        let position = is_checkable.then(|| cluster.entry_tracker.find_marker(&marker, sent_at))??;
+        let position =
+            is_checkable.then(|| cluster.entry_tracker.find_marker(&marker, sent_at))??;
         let holders = cluster
             .machines
             .iter()
@@ -215,7 +219,10 @@ impl GlobalClients {
         }
     }
 
-    async fn check_message_reaches_all_nodes(&self, sessions: &[ClientSession]) -> Result<(), String> {
+    async fn check_message_reaches_all_nodes(
+        &self,
+        sessions: &[ClientSession],
+    ) -> Result<(), String> {
         let mut messages = Vec::new();
         for session in sessions {
             self.request(session, "SUBSCRIBE last".into()).await;

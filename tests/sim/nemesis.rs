@@ -254,7 +254,7 @@ fn reset_random_connections(cluster: &Cluster) {
         cluster.random_machine().number,
         cluster.random_machine().number,
     );
-    net::reset_between(first, second);
+    net::reset_connections_between(first, second);
 }
 
 /// After a random delay of up to `ms_max`, restores the machine's power and disk, and starts its node if it is still
@@ -300,7 +300,7 @@ fn stop_node_gracefully(cluster: &Rc<Cluster>) {
     let start = machine.start_count.get();
     let (left, has_left) = oneshot::channel();
     spawn_on_node(machine, move |running| async move {
-        running.leave().await;
+        running.prepare_shutdown().await;
         let _ = left.send(());
     });
     rt::spawn(async move {
@@ -357,13 +357,13 @@ fn degrade_disk(cluster: &Rc<Cluster>) {
 
 fn skew_clock(cluster: &Cluster) {
     let offset_ms = [0, 5000, -5000, 3_600_000, -3_600_000, 40, -40][sim::below(7) as usize];
-    sim::set_clock(cluster.random_machine().number, offset_ms);
+    sim::set_clock_offset(cluster.random_machine().number, offset_ms);
 }
 
 /// Spawns `task` in the node's process, if it is up. The task may never finish.
 pub fn spawn_on_node<F>(
     machine: &Rc<Machine>,
-    task: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F,
+    task: impl FnOnce(Rc<quorate::node::simulated::SimulatedNode>) -> F,
 ) where
     F: Future<Output = ()> + 'static,
 {
@@ -382,7 +382,7 @@ fn trigger_checkpoint(cluster: &Cluster) {
 pub fn transfer_leadership(cluster: &Cluster) {
     for machine in cluster.machines.iter().filter(|one| one.is_leader()) {
         spawn_on_node(machine, |running| async move {
-            let _ = running.transfer().await;
+            let _ = running.transfer_leadership().await;
         });
     }
 }
@@ -402,9 +402,9 @@ async fn demote_and_promote(cluster: &Rc<Cluster>) {
     let id = any().node_id();
     let target = any().clone();
     spawn_on_node(&target, move |running| async move {
-        let _ = running.change(&format!("DEMOTE {id}")).await;
+        let _ = running.change_membership(&format!("DEMOTE {id}")).await;
         sleep_random_ms(100, 2000).await;
-        let promoted = running.change(&format!("PROMOTE {id}")).await;
+        let promoted = running.change_membership(&format!("PROMOTE {id}")).await;
         // If the promotion failed, its outcome is unknown, so the membership change stays counted as pending.
         if promoted.is_ok() {
             shared
@@ -417,7 +417,10 @@ async fn demote_and_promote(cluster: &Rc<Cluster>) {
 fn wipe(cluster: &Rc<Cluster>) {
     let victim = cluster.random_machine().clone();
     let group = cluster.group_voters(&victim);
-    if !victim.is_up() || !are_healthy_voters(&group) || cluster.pending_membership_changes.get() > 0 {
+    if !victim.is_up()
+        || !are_healthy_voters(&group)
+        || cluster.pending_membership_changes.get() > 0
+    {
         return;
     }
     // A witness stores no keys, so in a cluster with one, another data node must have synced every entry that is on

@@ -35,8 +35,8 @@ pub fn schedule_fault_end(end: impl FnOnce() + 'static) {
 /// Stalls or fills `device` on some machines. Each recovers independently.
 pub fn degrade_device(cluster: &Cluster, device: Device, health: Health) {
     for machine in pick_victims(cluster) {
-        device.set(machine.number, health);
-        schedule_fault_end(move || device.set(machine.number, Health::Healthy));
+        device.set_health(machine.number, health);
+        schedule_fault_end(move || device.set_health(machine.number, Health::Healthy));
     }
 }
 
@@ -75,7 +75,7 @@ pub fn exhaust_file_descriptors(cluster: &Cluster) {
     for machine in pick_victims(cluster) {
         let number = machine.number;
         sim::net::set_out_of_descriptors(number, true);
-        sim::net::reset_between(number, cluster.random_machine().number);
+        sim::net::reset_connections_between(number, cluster.random_machine().number);
         schedule_fault_end(move || sim::net::set_out_of_descriptors(number, false));
     }
 }
@@ -84,7 +84,7 @@ pub fn exhaust_file_descriptors(cluster: &Cluster) {
 pub fn end_outages(machine: &Machine) {
     sim::net::set_out_of_descriptors(machine.number, false);
     for device in Device::ALL {
-        device.set(machine.number, Health::Healthy);
+        device.set_health(machine.number, Health::Healthy);
     }
     if let Some(process) = machine.process() {
         sim::resume(process);

@@ -18,7 +18,7 @@ use futures::channel::mpsc::UnboundedSender;
 
 use quorate::base::slot::SlotRange;
 use quorate::node::simulated::{SplitAttempt, SplitDecision};
-use quorate::raft::probe::{GroupEpoch, Members, group_epoch_of};
+use quorate::raft::probe::{GroupEpoch, MembershipEntry, group_epoch_of};
 use quorate::raft::{SplitTarget, group_of};
 use quorate::rt::sim;
 use quorate::storage::log::Position;
@@ -91,9 +91,9 @@ impl SplitTracker {
     pub fn record_append(
         &self,
         previous: Position,
-        before: &Members,
+        before: &MembershipEntry,
         position: Position,
-        after: &Members,
+        after: &MembershipEntry,
     ) {
         let Some(&(_, SplitTarget { group, epoch })) =
             before.leaving.first().or(after.leaving.first())
@@ -229,7 +229,10 @@ impl SplitTracker {
             .clone()
             .find(|one| one.group == group && one.is_final())
         {
-            Some(birth) => self.slots_of_group(birth.parent(), birth.position.index - 1)?.end,
+            Some(birth) => {
+                self.slots_of_group(birth.parent(), birth.position.index - 1)?
+                    .end
+            }
             None if group == 0 => SlotRange::ALL.end,
             None => return None,
         };
@@ -238,7 +241,13 @@ impl SplitTracker {
     }
 
     /// Checks that `machine`, having applied the log of `group` up to `index`, may run a command on `slot`.
-    pub fn check_may_serve_slot(&self, machine: u64, group: u16, slot: u16, index: u64) -> Result<(), String> {
+    pub fn check_may_serve_slot(
+        &self,
+        machine: u64,
+        group: u16,
+        slot: u16,
+        index: u64,
+    ) -> Result<(), String> {
         let committed = self.committed.borrow();
         let has_left = |one: &&Split| {
             one.is_final()
@@ -246,7 +255,10 @@ impl SplitTracker {
                 && one.position.index < index
                 && one.leaving.contains(&machine)
         };
-        let reason = match (self.slots_of_group(group, index), committed.iter().find(has_left)) {
+        let reason = match (
+            self.slots_of_group(group, index),
+            committed.iter().find(has_left),
+        ) {
             (None, _) => "which no split has given slots to".to_string(),
             (Some(slots), _) if !slots.contains(&slot) => format!("which owns {slots:?}"),
             (_, Some(split)) => format!("which it left by {split:?}"),
@@ -266,7 +278,12 @@ pub struct SlotOwnerChecker(RefCell<BTreeMap<GroupEpoch, u64>>);
 impl SlotOwnerChecker {
     /// Records that the log `owner` acknowledged a write to `slot`, sent at `sent_at`. Fails if the slot had been taken
     /// over before then, by a group split off from `owner` or by a later epoch of the same group.
-    pub fn check_acknowledgement(&self, owner: GroupEpoch, slot: u16, sent_at: u64) -> Result<(), String> {
+    pub fn check_acknowledgement(
+        &self,
+        owner: GroupEpoch,
+        slot: u16,
+        sent_at: u64,
+    ) -> Result<(), String> {
         let mut first = self.0.borrow_mut();
         first.entry(owner).or_insert_with(History::now_ns);
         let mut others = first.iter();

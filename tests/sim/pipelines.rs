@@ -50,8 +50,11 @@ impl Worker {
     }
 
     async fn send_pipeline(&self, session: &ClientSession) {
-        let (pipeline_id, started_ns, first) =
-            (self.history.next_unique_id(), History::now_ns(), sim::below(KEY_COUNT));
+        let (pipeline_id, started_ns, first) = (
+            self.history.next_unique_id(),
+            History::now_ns(),
+            sim::below(KEY_COUNT),
+        );
         let random_command = |_| {
             let value = (sim::below(3) > 0).then(|| format!("{};", self.history.next_unique_id()));
             ((first + sim::below(3)) % KEY_COUNT, value)
@@ -86,7 +89,11 @@ impl Worker {
     }
 
     /// Reads a key's final value, and records it with the number of commands that had completed before the read.
-    pub async fn read_pipelined(&self, session: &ClientSession, key: u64) -> Result<(), RequestError> {
+    pub async fn read_pipelined(
+        &self,
+        session: &ClientSession,
+        key: u64,
+    ) -> Result<(), RequestError> {
         let known = self.history.pipelined_ops.borrow().len();
         let text = match self.request(session, &[format!("GET p{key}")]).await? {
             Reply::Nil => String::new(),
@@ -109,7 +116,8 @@ pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), 
     texts.iter().try_for_each(|(key, known, text)| {
         let commands: Vec<&PipelinedOp> =
             ops[..*known].iter().filter(|op| op.key == *key).collect();
-        check_key_linearizable(&commands, text).map_err(|reason| format!("p{key} is not linearizable: {reason}"))
+        check_key_linearizable(&commands, text)
+            .map_err(|reason| format!("p{key} is not linearizable: {reason}"))
     })
 }
 
@@ -125,7 +133,9 @@ fn check_key_linearizable(commands: &[&PipelinedOp], text: &str) -> Result<(), S
         let found = op.value.as_deref().map(|value| ends.get(value).copied());
         let end_offset = match (op.length, found) {
             (Ok(length), Some(found)) if found != Some(length) => {
-                return Err(format!("{op:?} was acknowledged, but its value ends at offset {found:?}"));
+                return Err(format!(
+                    "{op:?} was acknowledged, but its value ends at offset {found:?}"
+                ));
             }
             (Ok(length), None) if length > text.len() => {
                 return Err(format!("{op:?} has read data that was later lost"));
@@ -138,8 +148,9 @@ fn check_key_linearizable(commands: &[&PipelinedOp], text: &str) -> Result<(), S
         };
         let start = end_offset - op.value.as_ref().map_or(0, String::len);
         // Commands are recorded on completion, so every predecessor has a lower index.
-        let precedes =
-            |other: &PipelinedOp| other.ended_ns < op.started_ns || other.pipeline_id == op.pipeline_id;
+        let precedes = |other: &PipelinedOp| {
+            other.ended_ns < op.started_ns || other.pipeline_id == op.pipeline_id
+        };
         let is_later = |other: &PipelinedOp| other.length.is_ok_and(|length| length > start);
         let mut earlier = commands[..index].iter();
         if let Some(other) = earlier.find(|other| precedes(other) && is_later(other)) {

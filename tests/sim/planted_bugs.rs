@@ -57,7 +57,7 @@ fn checkers_detect_a_follower_that_acknowledges_before_appending() {
 fn checkers_detect_reads_without_a_read_index() {
     let faults = [Fault::Partition, Fault::SlowLink];
     let broken = |seed| Plan {
-        bug: Some(Bug::ReadWithoutIndex),
+        bug: Some(Bug::SkipReadIndex),
         ..Plan::three_nodes(seed, &faults)
     };
     expect_bug_detected(

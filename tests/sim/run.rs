@@ -19,7 +19,7 @@ use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::nemesis::{self, Fault};
 use crate::record::{History, RequestCounts};
-use crate::splitting::{SplitFault, SplitDriver};
+use crate::splitting::{SplitDriver, SplitFault};
 use crate::workload::Worker;
 
 /// The parameters of a run.
@@ -254,11 +254,13 @@ and: {other}"
         let reader = |home_machine| worker(home_machine, 1000 + history.next_unique_id());
         let run_nemesis = |_| nemesis::inject_faults(&cluster, &self.faults, &stop, &reader);
         // Waits until every fault injector has finished its last fault, before the faults are healed.
-        let (scenarios, ()) = join(join_all((0..self.nemesis_count).map(run_nemesis)), watched).await;
+        let (scenarios, ()) =
+            join(join_all((0..self.nemesis_count).map(run_nemesis)), watched).await;
         let converged = convergence::heal_and_converge(&cluster, &clients).await;
         let (requests, generations) = (history.request_counts.get(), history.generations());
         let last = |number| worker(number, 500 + number);
-        convergence::check_all_nodes_serve(&cluster, last, generations, converged.map(drop)).await?;
+        convergence::check_all_nodes_serve(&cluster, last, generations, converged.map(drop))
+            .await?;
         if self.setup.has_multiple_groups() {
             global_clients.check_convergence().await?;
         }
@@ -266,7 +268,7 @@ and: {other}"
         let digest = convergence::heal_and_converge(&cluster, &clients).await?;
         let terms = cluster.machines.iter().filter_map(|one| one.running_node());
         Ok(RunStats {
-            steps: sim::steps(),
+            steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests,
             digest,

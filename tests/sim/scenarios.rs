@@ -9,7 +9,7 @@ use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{
-    all_nodes_are_voters, cut_between, cut_link, heal_between, heal_partitions, heal_link, isolate,
+    all_nodes_are_voters, cut_between, cut_link, heal_between, heal_link, heal_partitions, isolate,
     restart_later, sleep_random_ms,
 };
 use crate::workload::Worker;

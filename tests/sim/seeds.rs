@@ -10,9 +10,9 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::nemesis::{BASIC_FAULTS, Fault, BACKGROUND_FAULTS, SCRIPTED_SCENARIOS};
+use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault, SCRIPTED_SCENARIOS};
 use crate::record::RequestCounts;
-use crate::run::{RunStats, Plan};
+use crate::run::{Plan, RunStats};
 use crate::{disasters, splits, swarm};
 
 /// The number of seeds in a default test run.
@@ -49,12 +49,19 @@ fn plan(seed: u64) -> Plan {
 pub fn with_env_overrides(mut plan: Plan) -> Plan {
     if let Ok(names) = std::env::var("QUORATE_SIM_FAULTS") {
         let fault = |name: &str| {
-            let mut all = BASIC_FAULTS.iter().chain(BACKGROUND_FAULTS).chain(SCRIPTED_SCENARIOS);
+            let mut all = BASIC_FAULTS
+                .iter()
+                .chain(BACKGROUND_FAULTS)
+                .chain(SCRIPTED_SCENARIOS);
             let found = all.find(|fault| name == format!("{fault:?}"));
             *found.unwrap_or_else(|| panic!("no fault is named `{name}`"))
         };
         plan.faults = names.split(',').map(fault).collect();
-        if plan.faults.iter().any(|fault| SCRIPTED_SCENARIOS.contains(fault)) {
+        if plan
+            .faults
+            .iter()
+            .any(|fault| SCRIPTED_SCENARIOS.contains(fault))
+        {
             plan.setup.nodes = 3;
         }
     }
@@ -69,9 +76,14 @@ pub fn with_env_overrides(mut plan: Plan) -> Plan {
 
 /// Runs seeds on all CPUs; each must pass. Also checks overall availability, unless there are too few seeds or the
 /// environment selects the faults.
-fn run_seeds_and_check_availability(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
+fn run_seeds_and_check_availability(
+    seeds: std::ops::Range<u64>,
+    steps_max: u64,
+    plan: impl Fn(u64) -> Plan + Sync,
+) {
     let (passed, requests) = run_seeds_in_parallel(seeds, steps_max, plan, check_availability);
-    let is_significant = passed >= LEASE_SEED_COUNT && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
+    let is_significant =
+        passed >= LEASE_SEED_COUNT && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
     let is_available = requests.has_acknowledged_percent(OVERALL_ACKNOWLEDGED_PERCENT_MIN);
     assert!(
         is_available || !is_significant,
@@ -147,7 +159,11 @@ pub fn env_number(name: &str, default: u64) -> u64 {
 
 #[test]
 fn default_seeds_pass() {
-    run_seeds_and_check_availability(0..env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT), u64::MAX, plan);
+    run_seeds_and_check_availability(
+        0..env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT),
+        u64::MAX,
+        plan,
+    );
 }
 
 /// With leases, leaders serve reads without contacting a quorum. Wall clocks may jump, but the monotonic clocks that
@@ -182,7 +198,9 @@ fn seeds_pass_with_a_witness_or_zones() {
 /// Runs `plan`, which must pass and must complete its scripted scenario at least once.
 pub fn expect_scenario_passes(plan: &Plan) {
     let outcome = plan.run();
-    let completed = outcome.as_ref().is_ok_and(|outcome| outcome.completed_scenarios > 0);
+    let completed = outcome
+        .as_ref()
+        .is_ok_and(|outcome| outcome.completed_scenarios > 0);
     assert!(completed, "{}: {outcome:?}", describe_plan(plan));
 }
 
@@ -251,7 +269,7 @@ fn a_seed_runs_deterministically() {
 
 #[test]
 #[ignore = "long; configured by QUORATE_SIM_STEPS, QUORATE_SIM_SEED"]
-fn seeds_at_length() {
+fn default_seeds_pass_in_a_long_run() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_seeds_and_check_availability(first..u64::MAX, steps_max, plan);

@@ -58,7 +58,7 @@ fn split_seeds_pass() {
 
 #[test]
 #[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
-fn splits_at_length() {
+fn split_seeds_pass_in_a_long_run() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_seeds_in_parallel(first..u64::MAX, steps_max, plan, Ok);
@@ -91,7 +91,8 @@ fn expect_bug_detected(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
         let reason = plan.run().err().filter(|reason| reason.contains(symptom))?;
         Some((seed, reason))
     });
-    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS_TO_DETECT_MAX} seeds"));
+    let (seed, reason) =
+        found.unwrap_or_else(|| panic!("{bug:?}: not found by {SEEDS_TO_DETECT_MAX} seeds"));
     let first = reason.lines().next().unwrap_or_default();
     eprintln!("{bug:?}: found by seed {seed}: {first}");
     let outcome = plan(seed).run();
@@ -108,7 +109,7 @@ fn checkers_detect_a_group_that_serves_before_its_split_is_committed() {
         plan
     };
     expect_bug_detected(
-        Bug::ForkBeforeCommit,
+        Bug::StartNewGroupBeforeSplitCommits,
         plan,
         "which no split has given slots to",
     );
@@ -127,8 +128,12 @@ fn checkers_detect_a_group_that_serves_after_its_split_was_aborted() {
 #[test]
 fn an_aborted_split_is_retried() {
     for fault in [SplitFault::Abort, SplitFault::LeavingNodesDown] {
-        let mut outcomes = (0..SEEDS_TO_DETECT_MAX).map(|seed| plan_with_one_split(seed, &[fault]).run().unwrap());
-        assert!(outcomes.any(|outcome| outcome.aborted_splits > 0), "{fault:?}");
+        let mut outcomes =
+            (0..SEEDS_TO_DETECT_MAX).map(|seed| plan_with_one_split(seed, &[fault]).run().unwrap());
+        assert!(
+            outcomes.any(|outcome| outcome.aborted_splits > 0),
+            "{fault:?}"
+        );
     }
 }
 

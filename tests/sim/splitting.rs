@@ -82,7 +82,11 @@ impl SplitDriver {
         }
         self.spawn(self.global_clients.clone().run());
         let (listener, mut events) = mpsc::unbounded();
-        self.cluster.entry_tracker.splits.listener.replace(Some(listener));
+        self.cluster
+            .entry_tracker
+            .splits
+            .listener
+            .replace(Some(listener));
         rt::spawn(async move {
             while let Some(event) = events.next().await.filter(|_| !self.stop.get()) {
                 self.spawn(self.clone().maybe_inject_fault(event));
@@ -108,9 +112,13 @@ impl SplitDriver {
     pub async fn run_operator(self: Rc<Self>, cohort: usize) {
         let cluster = &self.cluster;
         let splits = &cluster.entry_tracker.splits;
-        let (leaving, parent) = (cluster.cohort(cohort), cluster.setup.split_parent_cohorts[cohort - 1]);
+        let (leaving, parent) = (
+            cluster.cohort(cohort),
+            cluster.setup.split_parent_cohorts[cohort - 1],
+        );
         let staying = cluster.cohort(parent);
-        let has_left = |one: &Rc<Machine>| splits.new_group_of(one.number) == Some(one.group_id.get());
+        let has_left =
+            |one: &Rc<Machine>| splits.new_group_of(one.number) == Some(one.group_id.get());
         while parent > 0 && !staying.iter().all(has_left) {
             sleep_random_ms(50, 100).await;
         }
@@ -122,7 +130,9 @@ impl SplitDriver {
         sleep_random_ms(300, 1800).await;
         let addresses: Vec<String> = leaving.iter().map(|one| address(one.number)).collect();
         while splits.new_group_of(leaving[0].number).is_none() {
-            if splits.aborted_split_count(leaving[0].number) > leaving[0].split_aborts_at_last_wipe.get() {
+            if splits.aborted_split_count(leaving[0].number)
+                > leaving[0].split_aborts_at_last_wipe.get()
+            {
                 wipe_and_rejoin(cluster, &leaving).await;
             }
             let mut change = format!("SPLIT {}", addresses.join(" "));
@@ -139,7 +149,7 @@ impl SplitDriver {
             }
             let (sender, outcome) = oneshot::channel();
             spawn_on_node(target, |running| async move {
-                drop(sender.send(running.change(&format!("{change} FORCE")).await));
+                drop(sender.send(running.change_membership(&format!("{change} FORCE")).await));
             });
             match outcome.await {
                 Ok(Ok(())) if splits.new_group_of(leaving[0].number).is_none() => {
@@ -187,10 +197,14 @@ impl SplitDriver {
             .map_or(0, |origin| cluster.setup.split_parent_cohorts[origin]);
         let leaves = |machine: &Machine| split.leaving.contains(&machine.number);
         let is_victim = |machine: &&Rc<Machine>| match (fault, kind) {
-            (SplitFault::EntryReachesOnlyLeavingNodes, _) => machine.number != origin && !leaves(machine),
+            (SplitFault::EntryReachesOnlyLeavingNodes, _) => {
+                machine.number != origin && !leaves(machine)
+            }
             (SplitFault::Abort, _) => machine.number == cluster.cohort(parent)[0].number + kind % 2,
             (SplitFault::LeavingNodesDown, _) => leaves(machine),
-            (SplitFault::WipeLeavingNode | SplitFault::RemoveLeavingNode, _) | (_, 0) => machine.number == one,
+            (SplitFault::WipeLeavingNode | SplitFault::RemoveLeavingNode, _) | (_, 0) => {
+                machine.number == one
+            }
             (_, 1) => leaves(machine) && machine.number != one,
             (_, 2) => leaves(machine),
             (_, 3) => machine.number == origin,
@@ -214,7 +228,9 @@ async fn wipe_and_rejoin(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
         cluster.wipe(machine);
         machine.should_join.set(false);
         machine.group_id.set(0);
-        machine.split_aborts_at_last_wipe.set(splits.aborted_split_count(machine.number));
+        machine
+            .split_aborts_at_last_wipe
+            .set(splits.aborted_split_count(machine.number));
         splits.forget_fork_entry(machine.number);
         restart_later(cluster, machine, 300);
     }
@@ -232,7 +248,9 @@ fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, 
     };
     match fault {
         SplitFault::Kill => cluster.kill(victim),
-        SplitFault::Crash if nemesis::may_safely_lose_power(cluster, victim) => cluster.crash(victim),
+        SplitFault::Crash if nemesis::may_safely_lose_power(cluster, victim) => {
+            cluster.crash(victim)
+        }
         SplitFault::WipeLeavingNode if may_wipe(cluster, victim) => cluster.wipe(victim),
         SplitFault::Crash | SplitFault::WipeLeavingNode => {}
         SplitFault::Partition => {
@@ -241,10 +259,12 @@ fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, 
             let links = |other| [(number, other), (other, number)][directions.clone()].to_vec();
             cut_for_a_while(others.flat_map(links).collect());
         }
-        SplitFault::EntryReachesOnlyLeavingNodes => cut_for_a_while(vec![(origin, number), (number, origin)]),
+        SplitFault::EntryReachesOnlyLeavingNodes => {
+            cut_for_a_while(vec![(origin, number), (number, origin)])
+        }
         SplitFault::Stall(device) => {
-            device.set(number, Health::Stalled);
-            schedule_fault_end(move || device.set(number, Health::Healthy));
+            device.set_health(number, Health::Stalled);
+            schedule_fault_end(move || device.set_health(number, Health::Healthy));
         }
         SplitFault::Pause => {
             victim.pause_count.update(|count| count + 1);
@@ -252,7 +272,7 @@ fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, 
             schedule_fault_end(move || sim::resume(process));
         }
         SplitFault::Abort => spawn_on_node(victim, |running| async move {
-            drop(running.change("SPLIT ABORT").await);
+            drop(running.change_membership("SPLIT ABORT").await);
         }),
         SplitFault::LeavingNodesDown => {
             cluster.kill(victim);
@@ -280,7 +300,9 @@ fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, 
                         .any(|one| one.member.id == id && one.destination_group.is_some());
                     if is_marked
                         && state.leader == Some(state.node_id)
-                        && running.try_change(&format!("REMOVEPEER {id}")).await
+                        && running
+                            .try_change_membership(&format!("REMOVEPEER {id}"))
+                            .await
                     {
                         cluster.report_violation(format!(
                             "node {number} was removed while it was leaving"
@@ -293,7 +315,7 @@ fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, 
             drop(running.checkpoint().await);
         }),
         SplitFault::TransferLeadership => spawn_on_node(victim, |running| async move {
-            drop(running.transfer().await);
+            drop(running.transfer_leadership().await);
         }),
     }
     if !victim.is_up() {
@@ -317,7 +339,9 @@ pub fn check_splits_complete(cluster: &Cluster) -> Result<(), String> {
     let mut served = Vec::new();
     for machine in &cluster.machines {
         let (number, group) = (machine.number, splits.new_group_of(machine.number));
-        let running = machine.running_node().ok_or(format!("node {number} is down"))?;
+        let running = machine
+            .running_node()
+            .ok_or(format!("node {number} is down"))?;
         let (state, group) = (running.state(), group.unwrap_or(0));
         let is_member = state
             .members
@@ -331,7 +355,7 @@ pub fn check_splits_complete(cluster: &Cluster) -> Result<(), String> {
             return Err(format!("node {number} has not settled in group {group}"));
         }
         let expected = splits.slots_of_group(group, u64::MAX);
-        for slots in running.converged_slots() {
+        for slots in running.owned_slots_if_stable() {
             let slots = slots.map(|slots| slots.start..slots.end);
             if slots != expected && !machine.is_witness {
                 return Err(format!("node {number} has {slots:?}, not {expected:?}"));

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::ClusterSetup;
-use crate::nemesis::{BASIC_FAULTS, Fault, BACKGROUND_FAULTS};
+use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault};
 use crate::run::Plan;
 use crate::seeds::{env_number, run_seeds_in_parallel, with_env_overrides};
 
@@ -66,7 +66,7 @@ fn swarm_seeds_pass() {
 
 #[test]
 #[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
-fn swarm_at_length() {
+fn swarm_seeds_pass_in_a_long_run() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
     run_seeds_in_parallel(first..u64::MAX, steps_max, plan, Ok);
@@ -81,7 +81,8 @@ fn expect_bug_detected(bug: Bug, symptoms: &[&str]) {
         let is_symptom = symptoms.iter().any(|symptom| reason.contains(symptom));
         is_symptom.then_some((seed, reason))
     });
-    let (seed, reason) = found.unwrap_or_else(|| panic!("{bug:?}: not found by {DEFAULT_SEED_COUNT} seeds"));
+    let (seed, reason) =
+        found.unwrap_or_else(|| panic!("{bug:?}: not found by {DEFAULT_SEED_COUNT} seeds"));
     eprintln!(
         "{bug:?}: found by seed {seed}: {}",
         reason.lines().next().unwrap()
@@ -95,7 +96,7 @@ fn checkers_detect_a_vote_saved_before_earlier_appends_are_on_disk() {
 
 #[test]
 fn checkers_detect_entries_replicated_without_their_fsync_flag() {
-    expect_bug_detected(Bug::ColdEntriesUnsynced, &["is not on its disk"]);
+    expect_bug_detected(Bug::NoFsyncForEntriesReadFromDisk, &["is not on its disk"]);
 }
 
 #[test]
@@ -120,7 +121,10 @@ fn checkers_detect_a_vote_for_a_candidate_with_a_shorter_log() {
 
 #[test]
 fn checkers_detect_a_checkpoint_acknowledged_before_it_is_installed() {
-    expect_bug_detected(Bug::InstallInBackground, &["is not on its disk"]);
+    expect_bug_detected(
+        Bug::AcknowledgeCheckpointBeforeInstall,
+        &["is not on its disk"],
+    );
 }
 
 #[test]
@@ -136,5 +140,5 @@ fn checkers_detect_a_checkpoint_ahead_of_the_log() {
 
 #[test]
 fn checkers_detect_a_witness_ahead_of_the_data_nodes() {
-    expect_bug_detected(Bug::WitnessAheadOfData, &["only the witness has"]);
+    expect_bug_detected(Bug::WitnessAheadOfDataNodes, &["only the witness has"]);
 }

@@ -16,7 +16,7 @@ fn timespec(ns: u64) -> libc::timespec {
 extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let ns = match clock {
         libc::CLOCK_MONOTONIC => sim::now_ns(),
-        libc::CLOCK_REALTIME => sim::clock_ns(),
+        libc::CLOCK_REALTIME => sim::wall_clock_ns(),
         _ => None,
     };
     match ns {

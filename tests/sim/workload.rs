@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use quorate::rt::{self, sim};
 
-use crate::cluster::{Cluster, ClientSession};
+use crate::cluster::{ClientSession, Cluster};
 use crate::durability;
 use crate::history::{Event, EventKind, MicroOp};
-use crate::record::{KeyGenerations, History, KEYS_PER_GENERATION, KeyOp, KeyRequest, PopResult, StreamDelivery};
+use crate::record::{
+    History, KEYS_PER_GENERATION, KeyGenerations, KeyOp, KeyRequest, PopResult, StreamDelivery,
+};
 use crate::reply::Reply;
 
 /// A running node must reply within this time, even if only with `UNCERTAIN` (the outcome is unknown).
@@ -154,13 +156,20 @@ impl Worker {
         requests: &[String],
     ) -> Result<Reply, RequestError> {
         let request = requests.last().map_or("", String::as_str);
-        let reply = session.send_and_await_last_reply(requests, REPLY_TIMEOUT).await;
+        let reply = session
+            .send_and_await_last_reply(requests, REPLY_TIMEOUT)
+            .await;
         self.expect_reply(session, request, &reply);
         classify_reply(&self.cluster, reply, request)
     }
 
     /// Fails the run if a running node did not reply.
-    pub fn expect_reply(&self, session: &ClientSession, request: &str, reply: &Result<Reply, String>) {
+    pub fn expect_reply(
+        &self,
+        session: &ClientSession,
+        request: &str,
+        reply: &Result<Reply, String>,
+    ) {
         if let Err(reason) = reply
             && session.is_alive()
         {
@@ -244,21 +253,26 @@ impl Worker {
         let (op, ended_ns, result) = match (reply, op) {
             (Err(failure), _) if failure.kind == EventKind::Fail => return Err(failure),
             (Err(failure), op) => (op, u64::MAX, Err(failure)),
-            (Ok(Reply::Int(length)), KeyOp::Append(value, _)) => {
-                (KeyOp::Append(value, Some(length)), History::now_ns(), Ok(()))
-            }
+            (Ok(Reply::Int(length)), KeyOp::Append(value, _)) => (
+                KeyOp::Append(value, Some(length)),
+                History::now_ns(),
+                Ok(()),
+            ),
             (Ok(Reply::Text(text)), KeyOp::Get(_)) => {
                 (KeyOp::Get(Some(text)), History::now_ns(), Ok(()))
             }
             (Ok(_), op) => (op, History::now_ns(), Ok(())),
         };
-        self.history.register_requests.borrow_mut().push(KeyRequest {
-            client: self.id,
-            key,
-            started_ns,
-            ended_ns,
-            op,
-        });
+        self.history
+            .register_requests
+            .borrow_mut()
+            .push(KeyRequest {
+                client: self.id,
+                key,
+                started_ns,
+                ended_ns,
+                op,
+            });
         result
     }
 
@@ -318,7 +332,8 @@ impl Worker {
         let generation = self.history.generations().queues;
         let (one, other) = (Self::random_key(generation), Self::random_key(generation));
         if sim::below(2) == 0 {
-            let values = (0..1 + sim::below(2)).map(|_| format!("{};", self.history.next_unique_id()));
+            let values =
+                (0..1 + sim::below(2)).map(|_| format!("{};", self.history.next_unique_id()));
             let values: Vec<String> = values.collect();
             let request = format!("RPUSH {} {}", self.key_name('q', one), values.join(" "));
             let op = KeyOp::Append(values.concat(), None);
@@ -410,12 +425,15 @@ impl Worker {
                 .acked_stream_entries
                 .borrow()
                 .contains(&entry_id);
-            self.history.stream_deliveries.borrow_mut().push(StreamDelivery {
-                key,
-                id: id.clone(),
-                client: self.id,
-                was_acked,
-            });
+            self.history
+                .stream_deliveries
+                .borrow_mut()
+                .push(StreamDelivery {
+                    key,
+                    id: id.clone(),
+                    client: self.id,
+                    was_acked,
+                });
             if sim::below(3) > 0 {
                 self.request(session, &[format!("XACK x{key} g {id}")])
                     .await?;
@@ -474,12 +492,14 @@ impl Worker {
     async fn random_string_transaction(&self, session: &ClientSession) -> Result<(), RequestError> {
         let generation = self.history.generations().strings;
         let (writes, first) = (sim::below(2) == 0, sim::below(KEYS_PER_GENERATION));
-        let keys = (0..1 + sim::below(KEYS_PER_GENERATION)).map(|n| generation * KEYS_PER_GENERATION + (first + n) % KEYS_PER_GENERATION);
+        let keys = (0..1 + sim::below(KEYS_PER_GENERATION))
+            .map(|n| generation * KEYS_PER_GENERATION + (first + n) % KEYS_PER_GENERATION);
         let part = |key| match writes {
             true => MicroOp::Write(key, self.history.next_unique_id()),
             false => MicroOp::Read(key, None),
         };
-        self.run_string_transaction(session, keys.map(part).collect()).await
+        self.run_string_transaction(session, keys.map(part).collect())
+            .await
     }
 
     /// Sends one `MSET` or `MGET` and records it.
@@ -554,7 +574,11 @@ impl Worker {
             .await
     }
 
-    pub async fn read_register(&self, session: &ClientSession, key: u64) -> Result<(), RequestError> {
+    pub async fn read_register(
+        &self,
+        session: &ClientSession,
+        key: u64,
+    ) -> Result<(), RequestError> {
         let request = format!("GET k{key}");
         self.run_register_request(session, key, &request, KeyOp::Get(None))
             .await

@@ -170,7 +170,10 @@ fn link_resolves(document: &str, link: &str) -> bool {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = match path {
         "" => repository_root().join(document),
-        _ => repository_root().join(document).with_file_name("").join(path),
+        _ => repository_root()
+            .join(document)
+            .with_file_name("")
+            .join(path),
     };
     let has_heading = || anchors(&read(&target)).iter().any(|one| one == anchor);
     match anchor {
@@ -206,11 +209,16 @@ fn looks_like_repository_path(word: &str, bases: &[PathBuf]) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
     let Some((folder, _)) = word.split_once('/') else {
         return word.chars().all(is_plain)
-            && FILE_EXTENSIONS.iter().any(|extension| word.ends_with(extension));
+            && FILE_EXTENSIONS
+                .iter()
+                .any(|extension| word.ends_with(extension));
     };
     let is_in_repository = !folder.is_empty()
         && !folder.starts_with('.')
         && bases.iter().any(|base| base.join(folder).is_dir());
     word.chars().all(is_plain)
-        && (is_in_repository || FILE_EXTENSIONS.iter().any(|extension| word.ends_with(extension)))
+        && (is_in_repository
+            || FILE_EXTENSIONS
+                .iter()
+                .any(|extension| word.ends_with(extension)))
 }

@@ -9,7 +9,8 @@ const BANNED_FILE_NAME_WORDS: &[&str] = &[
 ];
 
 /// Macros and calls that are banned outside test code.
-const BANNED_MACROS_AND_CALLS: &[&str] = &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "dbg!("];
+const BANNED_MACROS_AND_CALLS: &[&str] =
+    &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "dbg!("];
 
 /// Exceptions to that ban. Each has the file, a substring of the line, and the justification.
 const ALLOWED_PANICS: &[(&str, &str, &str)] = &[(
@@ -25,7 +26,10 @@ fn no_file_has_a_generic_name() {
         for file in sources(folder) {
             for part in file.path.split('/') {
                 let name = part.strip_suffix(".rs").unwrap_or(part);
-                if name.split('_').any(|word| BANNED_FILE_NAME_WORDS.contains(&word)) {
+                if name
+                    .split('_')
+                    .any(|word| BANNED_FILE_NAME_WORDS.contains(&word))
+                {
                     violations.push(file.path.clone());
                 }
             }
@@ -63,7 +67,10 @@ fn identifier_words(identifier: &str) -> Vec<String> {
 
 #[test]
 fn declared_names_contain_no_banned_words() {
-    assert_eq!(identifier_words("BatchId_TTL_ms"), ["batch", "id", "ttl", "ms"]);
+    assert_eq!(
+        identifier_words("BatchId_TTL_ms"),
+        ["batch", "id", "ttl", "ms"]
+    );
     let keywords = [
         "const", "enum", "fn", "let", "mod", "mut", "static", "struct", "trait", "type",
     ];
@@ -79,7 +86,10 @@ fn declared_names_contain_no_banned_words() {
                 .collect();
             let declarations = tokens.windows(2).filter(|pair| keywords.contains(&pair[0]));
             for word in declarations.flat_map(|pair| identifier_words(pair[1])) {
-                if let Some((_, term)) = BANNED_IDENTIFIER_WORDS.iter().find(|(banned, _)| *banned == word) {
+                if let Some((_, term)) = BANNED_IDENTIFIER_WORDS
+                    .iter()
+                    .find(|(banned, _)| *banned == word)
+                {
                     violations.push(format!("{}:{line_number}: {word}, for {term}", file.path));
                 }
             }
@@ -95,7 +105,9 @@ fn non_test_code_has_only_allowed_panics() {
         for (line_number, line) in file.non_test_code_lines() {
             let reviewed =
                 |(path, part, _): &(&str, &str, &str)| file.path == *path && line.contains(part);
-            if BANNED_MACROS_AND_CALLS.iter().any(|word| line.contains(word))
+            if BANNED_MACROS_AND_CALLS
+                .iter()
+                .any(|word| line.contains(word))
                 && !ALLOWED_PANICS.iter().any(reviewed)
             {
                 violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));

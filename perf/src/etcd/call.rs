@@ -51,7 +51,10 @@ impl Connection {
             .map_err(|error| failed(&error))?;
         // Ignore the result: a connection error also fails the calls on the connection, which report it.
         tokio::task::spawn_local(async move { drop(connection.await) });
-        Ok(Self { request_sender, address })
+        Ok(Self {
+            request_sender,
+            address,
+        })
     }
 
     /// Returns a handle for the gRPC method at `path`, such as `/etcdserverpb.KV/Put`.
@@ -167,8 +170,13 @@ pub(super) fn encode_frame(message: &impl Message) -> Bytes {
 
 fn decode_frame<Response: Message + Default>(mut framed: &[u8]) -> Result<Response, String> {
     let whole = framed.len();
-    if whole < MESSAGE_PREFIX_BYTES || framed.get_u8() != 0 || framed.get_u32() as usize != framed.len() {
-        return Err(format!("{whole} bytes that are not one uncompressed gRPC message"));
+    if whole < MESSAGE_PREFIX_BYTES
+        || framed.get_u8() != 0
+        || framed.get_u32() as usize != framed.len()
+    {
+        return Err(format!(
+            "{whole} bytes that are not one uncompressed gRPC message"
+        ));
     }
     Response::decode(framed).map_err(|error| error.to_string())
 }

@@ -210,7 +210,9 @@ async fn get(endpoint: &mut Endpoint, key: u64, value_bytes: usize) -> Result<()
     };
     let response: RangeResponse = endpoint.call(&request).await?;
     match &response.kvs[..] {
-        [found] if found.key == request.key && found.value == value_for_key(key, value_bytes) => Ok(()),
+        [found] if found.key == request.key && found.value == value_for_key(key, value_bytes) => {
+            Ok(())
+        }
         found => Err(format!("a get of key {key} found {found:?}")),
     }
 }

@@ -109,5 +109,10 @@ fn wrong_responses_and_errors_end_the_run() {
     assert_fails(Command::Put, None, "14", "gRPC status 14");
     assert_fails(Command::Get, get_response(b"else".into()), "0", "found");
     let truncated = put_response(2).map(|whole| whole.slice(..6));
-    assert_fails(Command::Put, truncated, "0", "not one uncompressed gRPC message");
+    assert_fails(
+        Command::Put,
+        truncated,
+        "0",
+        "not one uncompressed gRPC message",
+    );
 }

@@ -76,7 +76,10 @@ impl Changes {
         poll_fn(|context| self.poll_change_set(context)).await
     }
 
-    fn poll_change_set(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ChangeSet, Gone>>> {
+    fn poll_change_set(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<ChangeSet, Gone>>> {
         loop {
             if let Some(set) = self.buffered_sets.pop_front() {
                 return Poll::Ready(Some(Ok(set)));

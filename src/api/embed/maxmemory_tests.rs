@@ -58,7 +58,9 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 fn assert_evicted_down_to_maxmemory(node: &Node) {
-    eventually("eviction brings the key count within maxmemory", || key_count(node) <= KEYS_AT_MAXMEMORY);
+    eventually("eviction brings the key count within maxmemory", || {
+        key_count(node) <= KEYS_AT_MAXMEMORY
+    });
     let keys = key_count(node);
     assert!(keys > KEYS_AT_MAXMEMORY / 2, "only {keys} keys are left");
 }

@@ -11,10 +11,10 @@ use crate::base::error::Fatal;
 use crate::base::slot::{shard_of, slot_of};
 use crate::command::Spec;
 use crate::data::acl::Users;
-use crate::features::changes::group_of;
+use crate::features::changes::group_of_position;
 use crate::node::ClusterView;
-use crate::server::assembly::{self, Ending, Handle, Parts, Running};
-use crate::server::inprocess::{Call, CallQueue, Calls, Error, Origin, Request};
+use crate::server::assembly::{self, Ending, NodeHandle, Parts, Running};
+use crate::server::inprocess::{Call, CallOrigin, CallQueue, Calls, Error, Request};
 use crate::server::socket::ConnectionEvents;
 
 use super::builder::Builder;
@@ -29,7 +29,7 @@ use super::watch::Watch;
 /// A `Node` is a handle that is cheap to clone and usable from any thread. Dropping the last handle and the last
 /// [`Session`] requests a shutdown. Use [`Node::stop`] to also wait for it.
 #[derive(Clone)]
-pub struct Node(Arc<Handle>);
+pub struct Node(Arc<NodeHandle>);
 
 /// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts commands
 /// immediately, and replies to them once it is ready.
@@ -73,7 +73,7 @@ impl Node {
         match checked {
             Ok((request, spec)) => {
                 let queue = self.queue_for_request(&request, spec).clone();
-                Call::new(Origin::Standalone(queue), request)
+                Call::new(CallOrigin::Standalone(queue), request)
             }
             Err(error) => Call::refused(error),
         }
@@ -190,8 +190,8 @@ impl Node {
             Error::Command(text.into())
         };
         let changes = self.0.changes.as_ref().ok_or_else(disabled)?;
-        let group = group_of(from);
-        if self.0.node_state.has_split_off(group) {
+        let group = group_of_position(from);
+        if self.0.node_state.is_split_off_group(group) {
             let text =
                 format!("ERR {from} is in the change feed of group {group}: ask one of its nodes");
             return Err(Error::Command(text));

@@ -7,8 +7,10 @@ use crate::base::config::Durability;
 use crate::base::sync::block_on;
 use crate::command::Rng;
 use crate::command::golden::differences::KnownDifferences;
-use crate::command::golden::fuzz::{replies_match_except, round_count};
-use crate::command::golden::grammar::{COLLECTIONS, KEY_NAMES, STRINGS, generate, pick, with_args};
+use crate::command::golden::fuzz::{replies_match_except_known_differences, round_count};
+use crate::command::golden::grammar::{
+    COLLECTION_TEMPLATES, KEY_NAMES, STRING_TEMPLATES, generate, pick, with_args,
+};
 use crate::command::golden::redis::{Connection, Redis};
 use crate::server::inprocess::parse;
 
@@ -89,10 +91,15 @@ fn first_mismatch(
                 let mut replies = queued.iter().zip(ours.iter().zip(redis_reply));
                 ours.len() == redis_reply.len()
                     && replies.all(|(words, (a, b))| {
-                        replies_match_except(known, words, &format_reply(a), &format_reply(b))
+                        replies_match_except_known_differences(
+                            known,
+                            words,
+                            &format_reply(a),
+                            &format_reply(b),
+                        )
                     })
             }
-            (_, ours, redis_reply) => replies_match_except(
+            (_, ours, redis_reply) => replies_match_except_known_differences(
                 known,
                 words,
                 &format_reply(ours),
@@ -147,7 +154,12 @@ fn run_random_pipeline_or_transaction(
         }
         between.insert(0, watch);
     }
-    let transaction = [vec![parse_command("MULTI")], commands, vec![parse_command("EXEC")]].concat();
+    let transaction = [
+        vec![parse_command("MULTI")],
+        commands,
+        vec![parse_command("EXEC")],
+    ]
+    .concat();
     let replies = client.run_on_both(&transaction);
     first_mismatch(known, &transaction, &replies)
         .map(|text| format!("after {between:?}, in {transaction:?}\n{text}"))
@@ -167,14 +179,20 @@ fn redis_replies_match_for_pipelines_and_transactions() {
         let mut differing = Vec::new();
         for seed in 0..round_count() {
             let mut rng = Rng::new(seed);
-            let vocabulary = [STRINGS, COLLECTIONS][(seed % 2) as usize];
+            let vocabulary = [STRING_TEMPLATES, COLLECTION_TEMPLATES][(seed % 2) as usize];
             let (mut client, mut other) = (
                 MirroredClient::new(&node, &redis),
                 MirroredClient::new(&node, &redis),
             );
             client.run_on_both(&[parse_command("FLUSHALL")]);
             let found = (0..10).find_map(|_| {
-                run_random_pipeline_or_transaction(&known, &mut rng, vocabulary, &mut client, &mut other)
+                run_random_pipeline_or_transaction(
+                    &known,
+                    &mut rng,
+                    vocabulary,
+                    &mut client,
+                    &mut other,
+                )
             });
             differing.extend(found.map(|text| format!("{cores} cores, seed {seed}: {text}")));
         }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::base::config::{Consistency, Durability};
-use crate::server::inprocess::{Call, CallQueue, Calls, Origin, Request, SessionKey};
+use crate::server::inprocess::{Call, CallOrigin, CallQueue, Calls, Request, SessionKey};
 
 use super::node::Node;
 
@@ -119,7 +119,7 @@ impl Session {
                 request.durability = self.durability;
                 request.remote_address = self.remote_address.clone();
                 request.bypasses_acl = bypasses_acl;
-                Call::new(Origin::Session(self.session_key.clone()), request)
+                Call::new(CallOrigin::Session(self.session_key.clone()), request)
             }
         }
     }

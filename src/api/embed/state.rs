@@ -164,7 +164,7 @@ impl<T: State> CustomData for CustomDataAdapter<T> {
         append_or_panic(self.0.digest(), out);
     }
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         self.0.memory()
     }
 
@@ -219,14 +219,20 @@ impl Replica<'_> {
             return Err(Error::Command(text));
         }
         let (mut change, mut output) = (Some(change), None);
-        let create = || Custom::new(type_descriptor::<T>(), Box::new(CustomDataAdapter(T::default())));
+        let create = || {
+            Custom::new(
+                type_descriptor::<T>(),
+                Box::new(CustomDataAdapter(T::default())),
+            )
+        };
         let changed = self.0.update_value(
             key.as_ref(),
             type_descriptor::<T>(),
             &create,
             &mut |custom| {
                 if let Some(change) = change.take() {
-                    output = custom.change(|stored: &mut CustomDataAdapter<T>| change(&mut stored.0));
+                    output =
+                        custom.change(|stored: &mut CustomDataAdapter<T>| change(&mut stored.0));
                 }
             },
         );

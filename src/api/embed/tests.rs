@@ -15,7 +15,7 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::sync::block_on;
 use crate::raft::Role;
 use crate::rt::free_port::free_port;
-use crate::server::inprocess::{CallQueue, Origin, Request, Stage};
+use crate::server::inprocess::{CallOrigin, CallQueue, CallStage, Request};
 
 use super::*;
 
@@ -212,7 +212,7 @@ fn dropped_call_futures_are_freed_and_do_not_block_other_commands_or_shutdown() 
     // Commands are dequeued in order: once this one completes, the event loop has dequeued the earlier ones.
     node.execute(["PING"]).wait().unwrap();
     let dropped = [&queued, &endless, &standalone].map(|call| match &call.stage {
-        Stage::Sent(_, pending) => Arc::downgrade(pending),
+        CallStage::Sent(_, pending) => Arc::downgrade(pending),
         _ => panic!("{call:?} was not sent"),
     });
     drop((endless, session, standalone));
@@ -254,7 +254,7 @@ fn dropping_call_futures_removes_their_commands_from_the_queue() {
     let mut calls: Vec<Call> = (0..1000)
         .map(|_| {
             let request = Request::new(["INCR", "n"]).unwrap();
-            Call::new(Origin::Standalone(queue.clone()), request)
+            Call::new(CallOrigin::Standalone(queue.clone()), request)
         })
         .collect();
     calls
@@ -284,12 +284,16 @@ fn concurrent_commands_from_several_threads_are_all_applied() {
             let node = node.clone();
             std::thread::spawn(move || {
                 let key = |number: usize| format!("{thread}:{}", number % 100);
-                let calls = (0..COMMANDS_PER_THREAD).map(|number| node.execute(["INCR", &key(number)]));
+                let calls =
+                    (0..COMMANDS_PER_THREAD).map(|number| node.execute(["INCR", &key(number)]));
                 let done = block_on(join_all(calls));
                 assert!(done.iter().all(Result::is_ok));
                 let calls = (0..100).map(|number| node.execute(["GET", &key(number)]));
                 for reply in block_on(join_all(calls)) {
-                    assert_eq!(reply.unwrap().as_int(), Some(COMMANDS_PER_THREAD as i64 / 100));
+                    assert_eq!(
+                        reply.unwrap().as_int(),
+                        Some(COMMANDS_PER_THREAD as i64 / 100)
+                    );
                 }
             })
         })
@@ -502,7 +506,8 @@ fn ready_waits_for_eventually_consistent_databases() {
 
 /// Without a checkpoint, the restarted node learns only from the log that database 0 is eventually consistent.
 #[test]
-fn an_early_write_to_an_eventually_consistent_database_after_restart_is_readable_or_fails_with_loading() {
+fn an_early_write_to_an_eventually_consistent_database_after_restart_is_readable_or_fails_with_loading()
+ {
     let cluster = Cluster::new(2);
     let start = |number| {
         let builder = cluster.builder(number).setting("eventual-databases", "0");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 
-use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_TIMEOUT_S, HTTP_BODY_CHUNK_BYTES};
+use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_BODY_TIMEOUT_S};
 
 use super::connections::RequestGuard;
 use super::response::HttpError;
@@ -63,7 +63,10 @@ impl ResponseBody {
 ///
 /// # Errors
 /// The memory budget is exhausted.
-pub fn reserve_body_memory(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
+pub fn reserve_body_memory(
+    budget: &BodyBudget,
+    bytes: usize,
+) -> Result<BodyReservation, HttpError> {
     budget.reserve(bytes).ok_or_else(busy_error)
 }
 

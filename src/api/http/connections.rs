@@ -112,7 +112,10 @@ mod tests {
         drop(requests);
         drop((first, third));
         assert_eq!(
-            (connections.count.get(), connections.idle_connections.borrow().len()),
+            (
+                connections.count.get(),
+                connections.idle_connections.borrow().len()
+            ),
             (0, 0)
         );
         assert!(connections.admit(handles[4].clone()).is_some());

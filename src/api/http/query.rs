@@ -152,7 +152,8 @@ mod tests {
         assert!(query.reject_unknown_parameters().is_ok());
         for invalid in ["db=16", "db=x", "db=1&db=1", "durability=hi", "x=1"] {
             let mut query = Query::parse(Some(invalid)).unwrap();
-            let taken = RequestOptions::take_from(&mut query).and_then(|_| query.reject_unknown_parameters());
+            let taken = RequestOptions::take_from(&mut query)
+                .and_then(|_| query.reject_unknown_parameters());
             assert!(taken.is_err(), "{invalid}");
         }
         for invalid in ["%", "%4", "%+1", "%zz", "a%C3%A"] {

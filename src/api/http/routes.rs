@@ -122,7 +122,10 @@ async fn route(
         ));
     };
     if !endpoint.allows(&parts.method) {
-        let text = format!("method not allowed: {path} takes {}", endpoint.allowed_methods());
+        let text = format!(
+            "method not allowed: {path} takes {}",
+            endpoint.allowed_methods()
+        );
         let error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, text);
         return Err(error.with_header(header::ALLOW, endpoint.allowed_methods()));
     }
@@ -130,7 +133,9 @@ async fn route(
     if matches!(endpoint, Route::Liveness | Route::Readiness) {
         auth::check_origin(connection, &parts)?;
         return match endpoint {
-            Route::Liveness => query.reject_unknown_parameters().map(|()| health::liveness(state)),
+            Route::Liveness => query
+                .reject_unknown_parameters()
+                .map(|()| health::liveness(state)),
             _ => health::readiness(state, query).await,
         };
     }

@@ -101,7 +101,12 @@ impl Server {
             match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => {
                     let (state, tls) = (state.clone(), tls.clone());
-                    spawn_local(accept_connections(listener, state, tls, connections.clone()));
+                    spawn_local(accept_connections(
+                        listener,
+                        state,
+                        tls,
+                        connections.clone(),
+                    ));
                 }
                 Err(error) => tracing::error!("HTTP: {error}"),
             }
@@ -118,11 +123,7 @@ impl fmt::Display for Server {
             .iter()
             .flat_map(|listener| listener.local_addr());
         let texts: Vec<String> = addresses.map(|address| address.to_string()).collect();
-        let secured = if self.tls.is_some() {
-            " (TLS)"
-        } else {
-            ""
-        };
+        let secured = if self.tls.is_some() { " (TLS)" } else { "" };
         write!(f, "{}{secured}", texts.join(", "))
     }
 }
@@ -147,7 +148,7 @@ async fn accept_connections(
                 continue;
             }
         };
-        if !descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
+        if !descriptor_budget().is_below_reserve(socket.as_raw_fd(), 0) {
             continue;
         }
         let (abort, registration) = AbortHandle::new_pair();

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use crate::api::embed::{Call, Error, Reply, Session};
-use crate::command::session::TOOL_NAME;
-use crate::data::acl::{DEFAULT, Password, Permission, User};
+use crate::command::session::TOOL_CLIENT_NAME;
+use crate::data::acl::{DEFAULT_USER_NAME, Password, Permission, User};
 
 use super::auth::{ClaimedIdentity, Credentials};
 use super::query::RequestOptions;
@@ -95,14 +95,20 @@ impl<'s> HttpSession<'s> {
                 .await?;
         }
         if options.db != 0 {
-            session.execute(&["SELECT", &options.db.to_string()]).await?;
+            session
+                .execute(&["SELECT", &options.db.to_string()])
+                .await?;
         }
         Ok(session)
     }
 
     /// Checks that the user's ACL rules would allow choosing this consistency or durability level over RESP, with
     /// either `WITH <kind> <level>` or `CLIENT <kind> <level>`. `kind` is `CONSISTENCY` or `DURABILITY`.
-    async fn check_consistency_or_durability_permission(&self, kind: &str, level: &str) -> Result<(), HttpError> {
+    async fn check_consistency_or_durability_permission(
+        &self,
+        kind: &str,
+        level: &str,
+    ) -> Result<(), HttpError> {
         let words = || {
             std::iter::once(kind)
                 .chain(level.split(' '))
@@ -124,7 +130,9 @@ impl<'s> HttpSession<'s> {
     }
 
     fn user_name(&self) -> &[u8] {
-        self.credentials.as_ref().map_or(DEFAULT, |[name, _]| name)
+        self.credentials
+            .as_ref()
+            .map_or(DEFAULT_USER_NAME, |[name, _]| name)
     }
 
     /// Checks that the session is authenticated, without requiring any permission.
@@ -144,7 +152,7 @@ impl<'s> HttpSession<'s> {
     pub async fn identify_as_builtin_tool(&self) {
         let name = self
             .session
-            .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
+            .execute_freely(["CLIENT", "SETNAME", TOOL_CLIENT_NAME]);
         // Ignore a failure: its only effect is that the session's commands are not exempt.
         let _ = name.ignoring_renames().await;
     }
@@ -174,15 +182,19 @@ impl<'s> HttpSession<'s> {
     ) -> Result<Vec<Reply>, HttpError> {
         self.queue_transaction(commands).await?;
         let replies = self.exec_queued_transaction().await?;
-        replies
-            .ok_or_else(|| HttpError::from_resp_error("TRYAGAIN the transaction was aborted".into()))
+        replies.ok_or_else(|| {
+            HttpError::from_resp_error("TRYAGAIN the transaction was aborted".into())
+        })
     }
 
     /// Sends `MULTI` and queues the commands.
     ///
     /// # Errors
     /// The same as for [`HttpSession::execute_transaction`].
-    pub async fn queue_transaction(&self, commands: &[TransactionCommand<'_>]) -> Result<(), HttpError> {
+    pub async fn queue_transaction(
+        &self,
+        commands: &[TransactionCommand<'_>],
+    ) -> Result<(), HttpError> {
         let commands = commands.iter().map(|command| match command {
             TransactionCommand::User(args) => self.execute(args),
             TransactionCommand::Internal(args) => self.execute_without_acl(args),
@@ -226,7 +238,7 @@ impl<'s> HttpSession<'s> {
     /// The process has no file descriptors left, apart from those reserved for the node's own use.
     pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
         let socket = self.state.node.connect(&self.address.ip().to_string())?;
-        if !crate::rt::descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
+        if !crate::rt::descriptor_budget().is_below_reserve(socket.as_raw_fd(), 0) {
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }
         let auth_command = self
@@ -253,7 +265,7 @@ pub fn may_access(user: &User, key: &[u8]) -> bool {
     let selectors = user.selectors().iter();
     let mut kinds = selectors
         .flat_map(|selector| [(selector, Permission::READ), (selector, Permission::WRITE)]);
-    kinds.any(|(selector, permission)| selector.may_touch(key, permission))
+    kinds.any(|(selector, permission)| selector.may_access_key(key, permission))
 }
 
 fn noauth_error(text: &str) -> HttpError {
@@ -284,7 +296,7 @@ async fn user_name_for_token(
 
 /// The only user whose password is `token`, if there is exactly one. O(passwords), each compared in constant time.
 fn token_owner(state: &HttpState, token: &[u8]) -> Option<Vec<u8>> {
-    let password = Password::of(token);
+    let password = Password::from_plaintext(token);
     let users = state.node.users();
     let owners = users
         .iter()

@@ -14,7 +14,7 @@ pub struct HttpState {
     pub node: Node,
     /// The host names that are accepted in the `Host` header.
     pub host_names: Vec<String>,
-    pub budget: BodyBudget,
+    pub body_budget: BodyBudget,
     /// Limits how many requests execute commands concurrently.
     pub command_permits: Semaphore,
     /// Whether a readiness probe (`/readyz`) has completed a linearizable read since startup, which proves that the
@@ -27,7 +27,7 @@ impl HttpState {
         HttpState {
             node,
             host_names,
-            budget: BodyBudget::default(),
+            body_budget: BodyBudget::default(),
             command_permits: Semaphore::new(HTTP_CONCURRENCY_MAX),
             has_caught_up: Cell::new(false),
         }

@@ -28,7 +28,7 @@ pub enum EvictionOrder {
     LeastFrequentlyUsed,
     Random,
     /// The keys that expire soonest.
-    ShortestLived,
+    SoonestToExpire,
 }
 
 const fn policy(volatile: bool, order: EvictionOrder) -> Option<Policy> {
@@ -46,7 +46,7 @@ const POLICIES_BY_NAME: [(&str, Option<Policy>); 8] = [
         policy(true, EvictionOrder::LeastFrequentlyUsed),
     ),
     ("volatile-random", policy(true, EvictionOrder::Random)),
-    ("volatile-ttl", policy(true, EvictionOrder::ShortestLived)),
+    ("volatile-ttl", policy(true, EvictionOrder::SoonestToExpire)),
     (
         "allkeys-lru",
         policy(false, EvictionOrder::LeastRecentlyUsed),

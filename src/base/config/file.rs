@@ -210,7 +210,11 @@ impl ConfigReader {
 
     /// If only Redis supports the given value, returns the nearest supported value and records a notice for the startup
     /// log.
-    fn substitute_unsupported_value(&mut self, name: Option<Name>, values: &[String]) -> Option<Vec<String>> {
+    fn substitute_unsupported_value(
+        &mut self,
+        name: Option<Name>,
+        values: &[String],
+    ) -> Option<Vec<String>> {
         let (Some(name), [value]) = (name, values) else {
             return None;
         };
@@ -371,7 +375,10 @@ mod tests {
     #[test]
     fn an_unknown_directive_gets_the_closest_known_name_as_a_hint() {
         assert_eq!(edit_distance("kitten", "sitting"), 3);
-        assert_eq!(did_you_mean_hint("durabilty"), "; did you mean 'durability'?");
+        assert_eq!(
+            did_you_mean_hint("durabilty"),
+            "; did you mean 'durability'?"
+        );
         assert_eq!(did_you_mean_hint("prot"), "; did you mean 'port'?");
         assert_eq!(did_you_mean_hint("zzzzzzzz"), "; see --help");
     }

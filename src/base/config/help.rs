@@ -66,12 +66,12 @@ pub struct DirectiveHelp {
     pub name: &'static str,
     pub section: &'static str,
     /// A description of the accepted values, such as `0..65535` or `yes|no`.
-    pub range: String,
+    pub accepted_values: String,
     /// The values to offer in shell completions. Empty unless they form a small fixed set.
     pub choices: Vec<&'static str>,
     pub is_path: bool,
     /// Whether `CONFIG SET` can change the directive at runtime.
-    pub is_live: bool,
+    pub is_runtime_settable: bool,
     pub summary: &'static str,
     /// The summary, followed by the default or by the reason why the directive has no effect.
     pub description: String,
@@ -96,20 +96,21 @@ pub fn help_text(tools: &str) -> String {
     }
     out += &format!("\n{NOTES}\n");
     let mut section = "";
-    for entry in entries() {
+    for entry in all_directives() {
         if section != entry.section {
             section = entry.section;
             out += &format!("\n{section}\n");
         }
-        let mark = if entry.is_live { '*' } else { ' ' };
-        let (name, range, description) = (entry.name, entry.range, entry.description);
-        out += &format!("{mark} --{name} <{range}>\n        {description}\n");
+        let mark = if entry.is_runtime_settable { '*' } else { ' ' };
+        let (name, accepted_values, description) =
+            (entry.name, entry.accepted_values, entry.description);
+        out += &format!("{mark} --{name} <{accepted_values}>\n        {description}\n");
     }
     out + "\nOther Redis directives are accepted and have no effect.\n"
 }
 
 /// The documentation of every directive, in the order of the `--help` sections.
-pub fn entries() -> Vec<DirectiveHelp> {
+pub fn all_directives() -> Vec<DirectiveHelp> {
     let (mut entries, mut section) = (Vec::new(), "");
     for directive in DIRECTIVES {
         let new_section = HELP_SECTIONS
@@ -119,13 +120,13 @@ pub fn entries() -> Vec<DirectiveHelp> {
         entries.push(directive_help(directive, section));
     }
     entries.extend(
-        PARSER_ONLY_DIRECTIVES.map(|(name, range, summary)| DirectiveHelp {
+        PARSER_ONLY_DIRECTIVES.map(|(name, accepted_values, summary)| DirectiveHelp {
             name,
             section,
-            range: range.into(),
+            accepted_values: accepted_values.into(),
             choices: Vec::new(),
-            is_path: range == "path",
-            is_live: false,
+            is_path: accepted_values == "path",
+            is_runtime_settable: false,
             summary,
             description: summary.into(),
         }),
@@ -144,7 +145,7 @@ fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp
         (_, ValueKind::Consistency) => Consistency::NAMES.to_vec(),
         _ => Vec::new(),
     };
-    let (range, description) = match directive.effect {
+    let (accepted_values, description) = match directive.effect {
         Effect::DefaultOnly(reason) | Effect::Fixed(reason) => {
             (default.into(), format!("{help} Fixed: {reason}."))
         }
@@ -160,7 +161,7 @@ fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp
     DirectiveHelp {
         name,
         section,
-        range,
+        accepted_values,
         // Shell completion offers only the first word of a choice such as `bounded <ms>`.
         choices: choices
             .iter()
@@ -169,7 +170,7 @@ fn directive_help(directive: &Directive, section: &'static str) -> DirectiveHelp
         is_path: ["file", "dir", "socket"]
             .iter()
             .any(|end| name.ends_with(end)),
-        is_live: matches!(
+        is_runtime_settable: matches!(
             directive.effect,
             Effect::Runtime | Effect::ClusterWide | Effect::AclUsers
         ),

@@ -8,7 +8,7 @@ use super::directive::{Directive, Effect, ValueKind};
 use super::keyspace_events::UNSUPPORTED_CLASSES;
 use super::table::{Name, int, memory};
 
-use Effect::{Fixed, Ignored, DefaultOnly};
+use Effect::{DefaultOnly, Fixed, Ignored};
 use ValueKind::{Flag, List, Text, Word};
 
 const ANY_INTEGER: ValueKind = int(i64::MIN, i64::MAX);
@@ -17,7 +17,8 @@ const ANY_BYTE_SIZE: ValueKind = memory(0, i64::MAX);
 // Each constant below is named after a topic, and gives the reason why the directives on that topic have no effect.
 const TLS_CIPHERS: Effect = Ignored("the client's preference among the supported ciphers is used");
 const TLS_SESSIONS: Effect = Ignored("sessions resume by tickets, which clients keep for hours");
-const TLS_CLIENT_CERTIFICATE: Effect = Ignored("outgoing connections to peers present tls-cert-file");
+const TLS_CLIENT_CERTIFICATE: Effect =
+    Ignored("outgoing connections to peers present tls-cert-file");
 const REPLICA_BEHAVIOUR: Effect = Ignored("replicas are members of the Raft group");
 const REPLICATION_DEFAULTS: Effect = Ignored("Redis replicas are served with Redis' default");
 const ANNOUNCE_ADDRESS: Effect = Ignored("see announce-address");
@@ -32,7 +33,8 @@ const LAZY_FREE: Effect = Ignored("lazy freeing is not configurable");
 const MEMORY_MANAGEMENT: Effect = Ignored("memory management differs from Redis'");
 const ENCODINGS: Effect = Ignored("this encoding does not exist here");
 const CPU_AFFINITY: Effect = Ignored("see core-list");
-const OUTGOING_SOCKETS: Effect = Ignored("the kernel chooses the source address of connections to peers");
+const OUTGOING_SOCKETS: Effect =
+    Ignored("the kernel chooses the source address of connections to peers");
 const SYSLOG: Effect = Ignored("messages go to logfile or standard error");
 const SHUTDOWN: Effect = Ignored("shutdown always persists acknowledged writes");
 const CERTIFICATE_LOGIN: Effect = DefaultOnly(
@@ -301,7 +303,9 @@ pub(super) fn canonical_name(name: &str) -> Option<&'static str> {
 
 /// Whether `name` is an obsolete Redis directive, ignoring case.
 pub(super) fn is_obsolete(name: &str) -> bool {
-    OBSOLETE_DIRECTIVES.iter().any(|old| old.eq_ignore_ascii_case(name))
+    OBSOLETE_DIRECTIVES
+        .iter()
+        .any(|old| old.eq_ignore_ascii_case(name))
 }
 
 /// Maps a value that only Redis supports to the nearest supported value and the reason for the change. The substitution

@@ -106,9 +106,9 @@ impl fmt::Display for KeyspaceEvents {
         if is_all {
             f.write_str("A")?;
         }
-        let letters = CLASS_LETTERS
-            .iter()
-            .filter(|(_, class)| self.has(*class) && !(is_all && *class as u16 & ALIAS_A_CLASSES != 0));
+        let letters = CLASS_LETTERS.iter().filter(|(_, class)| {
+            self.has(*class) && !(is_all && *class as u16 & ALIAS_A_CLASSES != 0)
+        });
         letters
             .into_iter()
             .try_for_each(|(letter, _)| write!(f, "{letter}"))

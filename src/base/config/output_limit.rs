@@ -17,7 +17,7 @@ pub struct OutputLimit {
 impl OutputLimit {
     /// Whether `bytes` of buffered output exceed the hard limit.
     #[inline]
-    pub fn is_exceeded(&self, bytes: usize) -> bool {
+    pub fn exceeds_hard_limit(&self, bytes: usize) -> bool {
         self.hard_bytes > 0 && bytes as u64 > self.hard_bytes
     }
 }
@@ -42,7 +42,7 @@ impl OutputLimits {
     ///
     /// # Errors
     /// Returns Redis' error message if the arguments are invalid.
-    pub fn with(mut self, words: &[String]) -> Result<OutputLimits, String> {
+    pub fn updated_from_args(mut self, words: &[String]) -> Result<OutputLimits, String> {
         if words.is_empty() || !words.len().is_multiple_of(4) {
             return Err(ARGUMENT_COUNT_ERROR.into());
         }
@@ -111,7 +111,7 @@ mod tests {
 
     fn parse_limits(text: &str) -> Result<OutputLimits, String> {
         let words: Vec<String> = text.split(' ').map(String::from).collect();
-        OutputLimits::default().with(&words)
+        OutputLimits::default().updated_from_args(&words)
     }
 
     #[test]

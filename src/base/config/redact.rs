@@ -57,7 +57,9 @@ pub fn redact(text: &str) -> Cow<'_, str> {
         // `host:port@peerport` and `dns:name@server` have no credentials.
         return match text.rsplit_once('@') {
             Some((login, host))
-                if login.contains(':') && host.parse::<u16>().is_err() && !is_dns_discovery_source(text) =>
+                if login.contains(':')
+                    && host.parse::<u16>().is_err()
+                    && !is_dns_discovery_source(text) =>
             {
                 format!("{REDACTED}@{}", redact_query(host)).into()
             }

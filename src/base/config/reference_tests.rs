@@ -81,7 +81,9 @@ fn format_accepted_values(directive: &Directive) -> String {
 /// The reason why setting a directive has no effect; `None` if it does take effect.
 fn no_effect_reason(directive: &Directive) -> Option<String> {
     match directive.effect {
-        Effect::DefaultOnly(explanation) => Some(format!("Other values are refused: {explanation}.")),
+        Effect::DefaultOnly(explanation) => {
+            Some(format!("Other values are refused: {explanation}."))
+        }
         Effect::Fixed(explanation) => Some(format!("Fixed: {explanation}.")),
         Effect::Ignored(explanation) => Some(format!("Ignored: {explanation}.")),
         _ => None,

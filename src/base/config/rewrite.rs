@@ -232,7 +232,10 @@ mod tests {
         config.set(&[("durability", "low")]).unwrap();
         config.rewrite().unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        assert_eq!(text, format!("{old}{GENERATED_SECTION_HEADER}\ndurability low\n"));
+        assert_eq!(
+            text,
+            format!("{old}{GENERATED_SECTION_HEADER}\ndurability low\n")
+        );
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
         fs::remove_file(&path).unwrap();
     }

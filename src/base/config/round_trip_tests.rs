@@ -73,7 +73,11 @@ fn random_values_round_trip_through_config_rewrite() {
                 "seed {seed}: {name}"
             );
         }
-        assert_eq!(reparsed.rewrite_file_content(&written), written, "seed {seed}");
+        assert_eq!(
+            reparsed.rewrite_file_content(&written),
+            written,
+            "seed {seed}"
+        );
     }
 }
 

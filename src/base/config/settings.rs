@@ -29,7 +29,7 @@ pub struct Config {
 
 /// The effects of a `CONFIG SET`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Changes {
+pub struct ConfigChanges {
     /// The node-local settings that changed, without duplicates.
     pub local: Vec<Name>,
     /// The requested cluster-wide settings and their values, to be written to the catalog (the replicated state other
@@ -236,7 +236,7 @@ impl Config {
     ///
     /// # Errors
     /// Reports the first setting that is rejected. All settings are then unchanged.
-    pub fn set(&mut self, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
+    pub fn set(&mut self, pairs: &[(&str, &str)]) -> Result<ConfigChanges, SetError> {
         let mut next = self.clone();
         let mut seen: Vec<DirectiveIndex> = Vec::new();
         let (mut cluster_wide, mut password) = (Vec::new(), None);
@@ -268,7 +268,9 @@ impl Config {
             let value = directive.parse(&words, current).map_err(refused)?;
             let is_new = value != *current;
             match directive.effect {
-                Effect::ClusterWide => cluster_wide.push((directive.name.to_string(), value.format())),
+                Effect::ClusterWide => {
+                    cluster_wide.push((directive.name.to_string(), value.format()))
+                }
                 Effect::AclUsers => {
                     password = Some(value.format());
                     // `CONFIG REWRITE` must not write the previous password.
@@ -304,14 +306,15 @@ impl Config {
             .filter_map(|directive| directive.id)
             .filter(|&name| {
                 let text = next.show(name);
-                let needs_reload = TLS_RELOAD_DIRECTIVES.contains(&name) && seen.contains(&name.into());
+                let needs_reload =
+                    TLS_RELOAD_DIRECTIVES.contains(&name) && seen.contains(&name.into());
                 (needs_reload && !text.is_empty()) || self.show(name) != text
             })
             .collect();
         // Notices are logged only at startup.
         next.notices.clone_from(&self.notices);
         *self = next;
-        Ok(Changes {
+        Ok(ConfigChanges {
             local: changed,
             cluster_wide,
             password,

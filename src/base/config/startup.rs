@@ -18,21 +18,24 @@ pub enum Startup {
     /// Start a node.
     Run(Config),
     /// Force a new cluster from the data of a stopped node (`--cluster-recover`).
-    Recover { config: Config, recovery: Recovery },
+    Recover {
+        config: Config,
+        recovery: RecoveryOptions,
+    },
     /// Print this text and exit (`--help`, `--version`).
     Print(String),
 }
 
 /// The flags after `--cluster-recover`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub struct RecoveryOptions {
     /// Whether `--yes` was given. Without it, the recovery is a dry run.
     pub is_confirmed: bool,
     /// `--as-group`: the lost Raft group that this node replaces.
     pub as_group: Option<u16>,
     /// `--assume-down`: the ids of the Raft groups that are assumed to be down, so that the recovery does not wait for
     /// their responses.
-    pub down: Vec<u16>,
+    pub assumed_down_groups: Vec<u16>,
 }
 
 /// Parses the comma-separated Raft group ids in the value of `flag`.
@@ -76,7 +79,7 @@ struct CommandLine {
     options: Vec<(String, Vec<String>)>,
     info_flag: Option<InfoFlag>,
     is_recovery: bool,
-    recovery: Recovery,
+    recovery: RecoveryOptions,
 }
 
 impl Config {
@@ -90,7 +93,10 @@ impl Config {
     ///
     /// # Errors
     /// Returns a [`Fatal`] that lists every error with its location: file and line, or the command line.
-    pub fn from_args_and_rename(args: &[String], rename: RenameCommandHook) -> Result<Startup, Fatal> {
+    pub fn from_args_and_rename(
+        args: &[String],
+        rename: RenameCommandHook,
+    ) -> Result<Startup, Fatal> {
         let startup = Self::from_args_and_stdin(args, rename, || {
             let mut text = String::new();
             std::io::stdin()
@@ -187,7 +193,7 @@ impl CommandLine {
                     let ids = parse_group_ids(arg, args.get(index))?;
                     match arg == "--as-group" {
                         true => line.recovery.as_group = Some(ids[0]),
-                        false => line.recovery.down.extend(ids),
+                        false => line.recovery.assumed_down_groups.extend(ids),
                     }
                 }
                 option if option.starts_with("--") && !expects_value => {
@@ -268,7 +274,7 @@ mod tests {
             Ok(Startup::Run(config)) => Ok(config),
             Ok(Startup::Recover { recovery, .. }) => Err(format!(
                 "recover {} {:?} {:?}",
-                recovery.is_confirmed, recovery.as_group, recovery.down
+                recovery.is_confirmed, recovery.as_group, recovery.assumed_down_groups
             )),
             Ok(Startup::Print(text)) => Err(text),
             Err(error) => Err(error.to_string()),

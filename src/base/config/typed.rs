@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::base::limits::{BACKLOG_BLOCK_BYTES, DescriptorBudget};
+use crate::base::limits::{DescriptorBudget, REPL_BACKLOG_BLOCK_BYTES};
 
 use super::keyspace_events::KeyspaceEvents;
 use super::level::{Consistency, Durability};
@@ -265,7 +265,7 @@ impl Config {
     /// node has no listener for clients.
     pub fn clients_fitting(&self, budget: DescriptorBudget, cores: usize) -> Option<usize> {
         let listens = self.port() != 0 || self.tls_port() != 0 || self.unix_socket().is_some();
-        listens.then(|| budget.clients(cores, self.descriptor_shares(budget)))
+        listens.then(|| budget.clients_max(cores, self.descriptor_shares(budget)))
     }
 
     /// The number of file descriptors in `budget` that are set aside for HTTP connections and TLS handshakes.
@@ -276,7 +276,7 @@ impl Config {
 
     /// Size of the replication backlog for Redis replicas.
     pub fn backlog_bytes(&self) -> u64 {
-        (self.int_value(Name::ReplBacklogSize) as u64).max(BACKLOG_BLOCK_BYTES as u64)
+        (self.int_value(Name::ReplBacklogSize) as u64).max(REPL_BACKLOG_BLOCK_BYTES as u64)
     }
 
     /// How long the backlog is kept after the last replica disconnects. `None` means forever.
@@ -477,7 +477,10 @@ impl Config {
     /// The maximum number of arguments in a slow log entry, and the maximum size of each.
     pub fn slowlog_entry_max(&self) -> (usize, usize) {
         let arguments = self.int_value(Name::SlowlogEntryMaxArgc) as usize;
-        (arguments, self.int_value(Name::SlowlogEntryMaxStringLen) as usize)
+        (
+            arguments,
+            self.int_value(Name::SlowlogEntryMaxStringLen) as usize,
+        )
     }
 
     /// The run time after which a script is logged as slow; 0 means never.

@@ -112,7 +112,9 @@ impl Directive {
             (ValueKind::Databases, words) => parse_databases(words),
             (ValueKind::SavePoints, words) => parse_save_points(words),
             (ValueKind::OutputLimits, words) => match current {
-                Value::OutputLimits(limits) => limits.with(words).map(Value::OutputLimits),
+                Value::OutputLimits(limits) => {
+                    limits.updated_from_args(words).map(Value::OutputLimits)
+                }
                 other => Ok(other.clone()),
             },
             (ValueKind::Consistency, words) => Consistency::parse(words)

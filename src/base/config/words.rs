@@ -19,7 +19,10 @@ pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
         };
         line = &line[start..];
         let mut word = Vec::new();
-        while let Some((&byte, rest)) = line.split_first().filter(|(byte, _)| !is_c_whitespace(**byte)) {
+        while let Some((&byte, rest)) = line
+            .split_first()
+            .filter(|(byte, _)| !is_c_whitespace(**byte))
+        {
             line = rest;
             // A quote may open in the middle of a word (`a"b c"`), as in Redis.
             if matches!(byte, b'"' | b'\'') {

@@ -78,13 +78,13 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Whether the process or the system is out of file descriptors.
-pub fn lacks_descriptors(error: &io::Error) -> bool {
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 /// Whether the error is a shortage of space or descriptors, which may end without a restart.
 pub fn is_shortage(error: &io::Error) -> bool {
-    is_full(error) || lacks_descriptors(error)
+    is_full(error) || is_out_of_descriptors(error)
 }
 
 /// Retries `open` while it fails for lack of descriptors. Blocks, so it must not run on an event-loop thread.
@@ -95,7 +95,7 @@ pub fn retry_open<T>(path: &Path, mut open: impl FnMut() -> io::Result<T>) -> io
     let mut is_logged = false;
     loop {
         match open() {
-            Err(error) if lacks_descriptors(&error) => {
+            Err(error) if is_out_of_descriptors(&error) => {
                 if !std::mem::replace(&mut is_logged, true) {
                     let path = path.display();
                     tracing::warn!("waiting for a file descriptor to open {path}: {error}");

@@ -10,9 +10,9 @@ const LEAF_MEMBERS_MAX: usize = 64;
 pub const MEMBERS_MAX: usize = LEAF_MEMBERS_MAX * LEAF_MEMBERS_MAX / 2;
 
 /// The B+ tree leaves that the legacy release built when it inserted or loaded a sorted set's members.
-pub struct Leaves<'a>(Vec<Vec<(f64, &'a [u8])>>);
+pub struct LegacyTreeLeaves<'a>(Vec<Vec<(f64, &'a [u8])>>);
 
-impl<'a> Leaves<'a> {
+impl<'a> LegacyTreeLeaves<'a> {
     /// Builds the leaves by inserting `members` in the given order. There must be at most [`MEMBERS_MAX`] of them.
     pub fn new(members: impl Iterator<Item = (&'a [u8], f64)>) -> Self {
         let mut leaves: Vec<Vec<(f64, &[u8])>> = vec![Vec::new()];
@@ -26,7 +26,7 @@ impl<'a> Leaves<'a> {
                 leaves.insert(leaf_index + 1, right);
             }
         }
-        Leaves(leaves)
+        LegacyTreeLeaves(leaves)
     }
 
     /// The rank at which the legacy binary search finds the first member for which `before` is false.

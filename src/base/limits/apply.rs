@@ -12,7 +12,7 @@ pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;
 
 /// The most that one entry adds to the backlog's size, however large it is. Otherwise a single huge command would fill
 /// the backlog and block the commands for other shards.
-pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
+pub const APPLY_BACKLOG_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 
 /// The number of committed but unapplied entries at which a follower temporarily stops adopting the leader's commit
 /// index. Each advance of the commit index would queue another apply request for openraft's state machine.
@@ -23,4 +23,4 @@ pub const CROSS_SHARD_KEY_NS: u64 = 250;
 
 /// Once this many messages are queued for the change feed's thread, shards postpone their progress reports: messages
 /// that contain no key changes, only the shard's applied log index.
-pub const CHANGES_PROGRESS_QUEUED_MAX: usize = 4096;
+pub const CHANGE_FEED_PROGRESS_QUEUED_MAX: usize = 4096;

@@ -19,7 +19,7 @@ const DESCRIPTORS_PER_CORE: usize = 8;
 /// Descriptors just below the reserve that RESP listeners leave to HTTP health probes. They are needed because a burst
 /// of connections can exceed a RESP listener's quota while the connections are queued for the TLS handshake thread or
 /// for another event-loop thread.
-pub const DESCRIPTORS_FOR_PROBES: usize = 4;
+pub const DESCRIPTORS_FOR_HEALTH_PROBES: usize = 4;
 
 /// The maximum number of concurrent HTTP connections. Each takes about 10 KB; a browser opens six. At the limit, a new
 /// connection evicts the one that has been idle longest.
@@ -43,7 +43,7 @@ impl DescriptorBudget {
 
     /// Whether a new connection's descriptor number lies below the reserve, with at least `spare` descriptors in
     /// between.
-    pub fn leaves_reserve(self, descriptor: i32, spare: usize) -> bool {
+    pub fn is_below_reserve(self, descriptor: i32, spare: usize) -> bool {
         descriptor as usize + spare + self.reserve_size() < self.limit
     }
 
@@ -67,20 +67,21 @@ impl DescriptorBudget {
     /// addresses and to unknown ones. Even members' connections start unauthenticated, so these connections come out of
     /// the reserve: both kinds together may use a quarter of it.
     pub fn unauthenticated_peers(self) -> usize {
-        super::PEER_UNAUTHENTICATED_MAX.min(self.reserve_size() / 8)
+        super::PEER_PENDING_HANDSHAKES_MAX.min(self.reserve_size() / 8)
     }
 
     /// The number of checkpoint SST files that fjall keeps open: a quarter of the reserve, clamped between fjall's
     /// minimum and its default.
-    pub fn cached_files(self) -> usize {
+    pub fn cached_sst_files_max(self) -> usize {
         (self.reserve_size() / 4).clamp(10, 900)
     }
 
     /// The largest `maxclients` that fits on a node with `cores` event-loop threads, whose HTTP connections and TLS
     /// handshakes may take `other_quotas` descriptors. The result may be 0.
-    pub fn clients(self, cores: usize, other_quotas: usize) -> usize {
+    pub fn clients_max(self, cores: usize, other_quotas: usize) -> usize {
         let fixed = DESCRIPTORS_PER_NODE + DESCRIPTORS_PER_CORE * cores;
-        self.limit.saturating_sub(self.reserve_size() + fixed + other_quotas)
+        self.limit
+            .saturating_sub(self.reserve_size() + fixed + other_quotas)
     }
 }
 
@@ -93,12 +94,12 @@ mod tests {
         for limit in [256, 1024, 4096, 65_536, 1 << 30] {
             let budget = DescriptorBudget { limit };
             let other_quotas = budget.http_descriptors() + budget.tls_handshakes();
-            let clients = budget.clients(2, other_quotas);
+            let clients = budget.clients_max(2, other_quotas);
             assert!(clients > 0, "{limit}");
-            assert!(budget.leaves_reserve((clients + DESCRIPTORS_PER_NODE) as i32, other_quotas));
-            assert!(!budget.leaves_reserve((limit - budget.reserve_size()) as i32, 0));
+            assert!(budget.is_below_reserve((clients + DESCRIPTORS_PER_NODE) as i32, other_quotas));
+            assert!(!budget.is_below_reserve((limit - budget.reserve_size()) as i32, 0));
             assert!(budget.unauthenticated_peers() * 2 <= budget.reserve_size() / 4);
         }
-        assert_eq!(DescriptorBudget { limit: 16 }.clients(1, 0), 0);
+        assert_eq!(DescriptorBudget { limit: 16 }.clients_max(1, 0), 0);
     }
 }

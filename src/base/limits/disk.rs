@@ -11,14 +11,14 @@ pub const CHECKPOINT_LOG_SYNC_MS_MAX: u64 = 30_000;
 
 /// Disk space reserved for the meta store, which holds the Raft vote: enough for several hundred elections on a full
 /// disk.
-pub const META_RESERVE_BYTES: u64 = 128 * 1024;
+pub const META_STORE_RESERVE_BYTES: u64 = 128 * 1024;
 
-/// The part of [`META_RESERVE_BYTES`] that is freed for one write: a few blocks, including file system metadata.
-pub const META_WRITE_BYTES: u64 = 32 * 1024;
+/// The part of [`META_STORE_RESERVE_BYTES`] that is freed for one write: a few blocks, including file system metadata.
+pub const META_STORE_WRITE_BYTES: u64 = 32 * 1024;
 
 /// The retry interval for reopening a failed checkpoint store, and for making a checkpoint that was received from a
 /// peer the current one.
-pub const CHECKPOINT_REOPEN_MS: u64 = 500;
+pub const CHECKPOINT_STORE_RETRY_MS: u64 = 500;
 
 /// How often the log checks whether it may grow again, while it is throttled until a checkpoint completes. The interval
 /// adds to the latency of writes.
@@ -26,17 +26,17 @@ pub const LOG_THROTTLE_POLL_MS: u64 = 10;
 
 /// A new log segment takes at most the free disk space divided by this. Only whole segments are deleted, so a small
 /// disk needs small segments.
-pub const SEGMENT_FREE_DIVISOR: u64 = 8;
+pub const SEGMENT_FREE_SPACE_DIVISOR: u64 = 8;
 
 /// The minimum size of a log segment when the disk is low on space.
 pub const SEGMENT_BYTES_MIN: u64 = 256 * 1024;
 
 /// On a nearly full disk, the log must grow by at least the free space divided by this before another checkpoint is
 /// due. A larger divisor leaves more space for the checkpoint, but causes more checkpoints.
-pub const LOG_STEP_FREE_DIVISOR: u64 = 16;
+pub const LOG_GROWTH_FREE_SPACE_DIVISOR: u64 = 16;
 
 /// The lower bound of the log growth that makes another checkpoint due on a nearly full disk.
-pub const LOG_STEP_BYTES_MIN: u64 = 1024 * 1024;
+pub const LOG_GROWTH_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Disk space that a checkpoint leaves free, for its own manifest, for Raft votes, and for the log purge that follows
 /// it.

@@ -9,30 +9,30 @@ pub const EVENTUAL_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The number of keys that one sweep step visits, which takes about 0.1 ms. Also the minimum number of tombstones that
 /// one garbage collection step visits.
-pub const EVENTUAL_STEP_KEYS: usize = 500;
+pub const EVENTUAL_SWEEP_STEP_KEYS: usize = 500;
 
 /// The maximum number of tombstones that one garbage collection step visits, which takes a few milliseconds.
-pub const EVENTUAL_GC_STEP_MAX: usize = 20_000;
+pub const EVENTUAL_GC_STEP_TOMBSTONES_MAX: usize = 20_000;
 
 /// Eviction does not shrink the eventual databases below `maxmemory` divided by this, even if the Raft-replicated
 /// databases fill the memory.
-pub const EVENTUAL_RESERVE_DIVISOR: u64 = 8;
+pub const EVENTUAL_MEMORY_RESERVE_DIVISOR: u64 = 8;
 
 /// The maximum number of sweep steps that eviction runs per event-loop iteration while memory is full: about 2 ms of
 /// work.
 pub const EVENTUAL_EVICTION_STEPS: usize = 20;
 
 /// The number of keys that eviction samples to find the oldest ones.
-pub const EVENTUAL_EVICTION_SAMPLE: usize = 64;
+pub const EVENTUAL_EVICTION_SAMPLE_KEYS: usize = 64;
 /// The number of evicted keys at which one eviction step stops, under a `volatile-*` policy.
-pub const EVENTUAL_EVICTED_MAX: usize = 2000;
+pub const EVENTUAL_EVICTION_STEP_KEYS_MAX: usize = 2000;
 
 /// The minimum age at which a tombstone may be collected, so that new writes get a later timestamp than the tombstone
 /// on every node despite clock skew.
 pub const EVENTUAL_TOMBSTONE_AGE_MS_MIN: u64 = if cfg!(feature = "sim") { 500 } else { 10_000 };
 
 /// The bytes of changed data that one event-loop iteration serializes for replication: about 0.5 ms of work.
-pub const EVENTUAL_FLUSH_BYTES: usize = 128 * 1024;
+pub const EVENTUAL_REPLICATION_STEP_BYTES: usize = 128 * 1024;
 
 /// The maximum size of the changes queued for one peer. Further changes are dropped, and anti-entropy repairs the loss.
 pub const EVENTUAL_PEER_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -55,14 +55,14 @@ pub const EVENTUAL_ANTI_ENTROPY_MS: u64 = if cfg!(feature = "sim") { 2000 } else
 pub const EVENTUAL_ANTI_ENTROPY_RETRY_MS: u64 = 1000;
 
 /// The number of keys that two nodes compare in one anti-entropy step. Their list takes about 60 kB.
-pub const EVENTUAL_SLICE_KEYS: usize = 2048;
+pub const EVENTUAL_ANTI_ENTROPY_STEP_KEYS: usize = 2048;
 
 /// The pause between two anti-entropy steps, unless changes are known to be lost. At this pace, comparing a million
 /// keys takes a few seconds.
-pub const EVENTUAL_SLICE_PAUSE_MS: u64 = 5;
+pub const EVENTUAL_ANTI_ENTROPY_PAUSE_MS: u64 = 5;
 
 /// The rate limit for data that anti-entropy sends and fetches: 32 MB/s.
-pub const EVENTUAL_BYTES_PER_MS: usize = 32 * 1024;
+pub const EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS: usize = 32 * 1024;
 
 /// How long a node may be unreachable before the others collect tombstones that it has not received: one day, or less
 /// in the simulator.

@@ -16,7 +16,7 @@ pub const READ_REPORTS_QUEUED_MAX: usize = 64;
 
 /// How long keys that were chosen for eviction remain candidates while their removal is not yet proposed to the Raft
 /// log. The time is limited because clients may access the keys meanwhile.
-pub const VICTIMS_VALID_MS: u64 = 100;
+pub const EVICTION_CANDIDATE_TTL_MS: u64 = 100;
 
 /// The retry delay after none of the leader's shards found an evictable key.
 pub const EVICTION_RETRY_MS: u64 = 10;
@@ -24,4 +24,4 @@ pub const EVICTION_RETRY_MS: u64 = 10;
 /// After a node's `maxmemory` is raised, how long its writes wait instead of failing with `-OOM`. The lowest limit
 /// among the voters applies, so the wait (a few timer ticks and commits) gives time to raise the other members' limits
 /// too, and for the leader to report that memory is no longer full.
-pub const RAISED_LIMIT_WAIT_MS: u64 = 2000;
+pub const MAXMEMORY_RAISED_GRACE_MS: u64 = 2000;

@@ -8,22 +8,22 @@
 use super::BATCH_TIMEOUT_MS;
 
 /// The gossip interval: how often a node refreshes its map of the groups, their slots and their leaders.
-pub const GOSSIP_MS: u64 = 1000;
+pub const GOSSIP_INTERVAL_MS: u64 = 1000;
 
 /// How long a gossip request waits for one node's response before another node is tried.
 pub const GOSSIP_TIMEOUT_MS: u64 = 500;
 
 /// A group counts as down after this long without contact. The value allows for a follower's map of the groups being up
 /// to two gossip intervals old, because a follower hears of other groups only indirectly.
-pub const GROUP_DOWN_AFTER_MS: u64 = 4 * GOSSIP_MS;
+pub const GROUP_DOWN_AFTER_MS: u64 = 4 * GOSSIP_INTERVAL_MS;
 
 /// The maximum number of forwarding RPCs that one node has in flight to one group. Below the limit, a command is sent
 /// without waiting for other connections' commands. At the limit, further commands are batched into larger RPCs.
-pub const FORWARD_CALLS_MAX: usize = 8;
+pub const FORWARD_RPCS_IN_FLIGHT_MAX: usize = 8;
 
 /// The bytes of forwarded, unanswered commands above which a client connection is paused until replies arrive. The
 /// bound is per connection, so a group that is down holds up only the connections that use it.
-pub const FORWARD_CLIENT_BYTES: usize = 1024 * 1024;
+pub const FORWARD_BYTES_PER_CLIENT_MAX: usize = 1024 * 1024;
 
 /// The first and the longest pause before a group without a known leader is tried again. A new group elects a leader
 /// within a few fsyncs.
@@ -45,32 +45,32 @@ pub const DEPOSED_LEADER_TIMEOUT_MS: u64 = 1000;
 pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 
 /// The maximum number of keys in one step of an incremental scan over the whole keyspace: about a millisecond of work.
-pub const WALK_STEP_KEYS_MAX: u64 = 2000;
+pub const KEYSPACE_WALK_STEP_KEYS_MAX: u64 = 2000;
 
 /// After a split, each group deletes the keys of the slots that it does not own, in steps. One step visits this many
 /// keys. That takes about 50 us, during which requests wait.
-pub const DROP_STEP_KEYS: usize = 256;
+pub const SLOT_CLEANUP_STEP_KEYS: usize = 256;
 
 /// The estimated time to visit one key while deleting the keys of unowned slots.
-pub const DROP_KEY_NS: u64 = 200;
+pub const SLOT_CLEANUP_KEY_NS: u64 = 200;
 
 /// Deleting the keys of unowned slots may use a shard's time divided by this. The fraction is small because all members
 /// delete them at the same time, and may share CPUs.
-pub const DROP_TIME_DIVISOR: u32 = 16;
+pub const SLOT_CLEANUP_TIME_DIVISOR: u32 = 16;
 
 /// The longest that a shard deletes the keys of unowned slots without a pause, when it has fallen behind the rate that
-/// [`DROP_TIME_DIVISOR`] allows.
-pub const DROP_CATCH_UP_US_MAX: u64 = 500;
+/// [`SLOT_CLEANUP_TIME_DIVISOR`] allows.
+pub const SLOT_CLEANUP_BURST_US_MAX: u64 = 500;
 
 /// How often a leader checks whether the members of its group have finished deleting the keys of unowned slots.
-pub const DROP_POLL_MS: u64 = 10;
+pub const SLOT_CLEANUP_POLL_MS: u64 = 10;
 
 /// How long `RAFT SPLIT` waits for one of its preconditions to hold, and for the new group's first leader.
 pub const SPLIT_WAIT_MS: u64 = 5000;
 
 /// How long the old group's leader waits for the new group's first commit before it aborts the split. The slots being
 /// moved are unavailable meanwhile. The timeout is long enough for a restart of the new nodes and an election.
-pub const SPLIT_DECISION_MS: u64 = 10_000;
+pub const SPLIT_ABORT_TIMEOUT_MS: u64 = 10_000;
 
 /// How long a node listens before it bootstraps a cluster, in case an existing cluster claims its address for a group
 /// that is down. A claim takes up to one timer tick of its sender plus the longest reconnect backoff to arrive.
@@ -89,21 +89,21 @@ pub const RECOVERY_EPOCH_STEP: u32 = 100;
 
 /// A forced recovery also adds a node-specific offset to the epoch. There are this many possible offsets for the
 /// group's former members, and as many again for other nodes.
-pub const RECOVERY_OFFSETS: u32 = 32;
-const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCH_STEP);
+pub const RECOVERY_EPOCH_OFFSET_COUNT: u32 = 32;
+const _: () = assert!(2 * RECOVERY_EPOCH_OFFSET_COUNT < RECOVERY_EPOCH_STEP);
 
 /// How long `--cluster-recover` at least listens for messages from groups that it does not know of.
-pub const RECOVERY_SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
+pub const RECOVERY_GROUP_DISCOVERY_MS_MIN: u64 = GOSSIP_INTERVAL_MS + CLAIM_LISTEN_MS;
 /// How long `--cluster-recover` keeps trying to reach the known groups that have not responded.
-pub const RECOVERY_SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
+pub const RECOVERY_GROUP_DISCOVERY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_INTERVAL_MS;
 
 /// How long `RAFT SPLIT` requires `FORCE` after a client used a command that is incompatible with partitioning, such as
 /// one with keys in several slots.
-pub const INCOMPATIBLE_USE_WINDOW_MS: u64 = 10 * 60 * 1000;
+pub const SPLIT_INCOMPATIBLE_COMMAND_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// The maximum number of command names that `INFO` shows for each kind of incompatibility with partitioning.
-pub const INCOMPATIBLE_NAMES_MAX: usize = 16;
+pub const SPLIT_INCOMPATIBLE_COMMAND_NAMES_MAX: usize = 16;
 
 /// The percentage of `maxmemory` in use at which the server log recommends a split. The advice comes early because the
 /// new nodes must hold all the data before the split.
-pub const SPLIT_ADVICE_PERCENT: u64 = 70;
+pub const SPLIT_ADVICE_MEMORY_PERCENT: u64 = 70;

@@ -80,7 +80,7 @@ pub const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// The maximum number of ACL users. It is limited because every change to a user scans all users, on every shard.
 pub const USERS_MAX: usize = 10_000;
 /// The maximum size of one ACL user's rules: about a thousand key patterns.
-pub const USER_BYTES_MAX: usize = 64 * 1024;
+pub const USER_RULES_BYTES_MAX: usize = 64 * 1024;
 
 /// Delay of the reply to a failed `AUTH`: tolerable for a person, but limits a connection to two guesses a second. The
 /// delay is multiplied by the number of replies that are being delayed for the same host, up to a maximum that is
@@ -166,10 +166,10 @@ pub const ALL_VOTERS_TIMEOUT_MS: u64 = 3000;
 
 /// How long the Raft core waits on behalf of a `WAIT` command before the client's core must send the request again.
 /// This bounds the time spent waiting for a connection that has closed.
-pub const WAIT_ROUND_MS: u64 = 1000;
+pub const WAIT_LONG_POLL_MS: u64 = 1000;
 
 /// The pause before peers are asked again to fsync their logs, after too few of them did.
-pub const SYNC_RETRY_MS: u64 = 100;
+pub const PEER_FSYNC_RETRY_MS: u64 = 100;
 
 /// The number of recent batches for which a core remembers the log index, for `WAIT`. For an older batch a later index
 /// is used, so `WAIT` waits for more entries than necessary.
@@ -185,7 +185,7 @@ pub const ACK_REQUEST_ENTRIES_MAX: usize = 64;
 pub const ACK_LONG_POLL_MS: u64 = 50;
 
 /// The retry delay after a rejected RPC to the leader, or after a failed ReadIndex request.
-pub const FORWARD_RETRY_MS: u64 = 20;
+pub const LEADER_REQUEST_RETRY_MS: u64 = 20;
 
 /// How far the node's freshness timestamp (the time as of which its data is known to be current) must advance before it
 /// is broadcast to the other cores. Otherwise every ReadIndex response would wake those cores, although only reads with
@@ -201,13 +201,13 @@ pub const LOG_ZERO_FILL_BYTES_PER_SYNC_MAX: u64 = 256 * 1024;
 
 /// Size of the in-memory cache of recent log payloads, for replication and apply: enough to serve a follower that lags
 /// by a second without reading the disk.
-pub const LOG_RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub const LOG_CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The size of the cache of recent log payloads on a standalone node, which needs only the entries about to be applied.
 /// Also the lower bound when the cache is reduced to a sixteenth of `maxmemory`.
-pub const LOG_RECENT_BYTES_MIN: usize = 2 * 1024 * 1024;
+pub const LOG_CACHE_BYTES_MIN: usize = 2 * 1024 * 1024;
 
-const _: () = assert!(LOG_RECENT_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
+const _: () = assert!(LOG_CACHE_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
 
 /// The soft limit on the size of a log *frame*, which is the set of records in one write to a segment file. It is large
 /// enough for the disk's full throughput, and small enough not to delay the frame's first record.
@@ -246,7 +246,7 @@ pub const LOG_READ_BYTES: usize = 256 * 1024;
 
 /// The capacity of the request queue of the meta store (the small durable store for the Raft vote and the node's
 /// identity). Callers await each request, so there are only a few per task.
-pub const META_REQUESTS_MAX: usize = 256;
+pub const META_STORE_REQUESTS_MAX: usize = 256;
 
 const _: () = assert!(ENTRY_BYTES_SOFT as u64 * 4 <= SEGMENT_BYTES);
 const _: () = assert!(ENTRY_BATCHES_MAX <= u16::MAX as usize);
@@ -257,11 +257,11 @@ pub const REPLIES_OUTSTANDING_MAX: usize = 64 * 1024;
 
 /// The total size of a core's submitted but unanswered write commands at which its connections are paused. A single
 /// larger command is still accepted.
-pub const SUBMITTED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const WRITES_IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Unsent reply bytes at which a connection's requests are paused, which bounds a client that never reads. The limit
 /// also applies to finished replies that are queued behind the reply to an unfinished request.
-pub const OUTPUT_BYTES_PAUSE: usize = 4 * 1024 * 1024;
+pub const OUTPUT_PAUSE_BYTES: usize = 4 * 1024 * 1024;
 
 /// How many reads a connection may initially have in flight to other cores or to the Raft core, while the size of its
 /// replies is unknown. Each small reply doubles this window.
@@ -273,7 +273,7 @@ pub const REPLY_BYTES_PER_US: u64 = 4096;
 /// Buffered request bytes at which the node stops reading from a connection, as back-pressure. A connection that is
 /// paused because of unsent replies is still read, because its client may send all its requests before it reads any
 /// reply.
-pub const INPUT_BYTES_PAUSE: usize = 1024 * 1024;
+pub const INPUT_PAUSE_BYTES: usize = 1024 * 1024;
 
 /// The time budget for commands in one event-loop iteration. Remaining commands are deferred, so that heartbeats, other
 /// connections and the log get to run. The budget exceeds what 50 clients with pipelines of 64 need.
@@ -292,7 +292,7 @@ pub const LINGER_IDLE_MS: u64 = 2000;
 
 /// The maximum number of rejected connections per core that stay open for draining, so that their clients can read the
 /// error. Further ones are closed at once.
-pub const REJECTED_LINGERING_MAX: usize = 128;
+pub const LINGERING_REJECTED_CONNECTIONS_MAX: usize = 128;
 
 /// The smallest string that `GET` sends zero-copy from the keyspace. For a smaller string, a copy costs less than the
 /// reference and the vectored send.
@@ -308,16 +308,16 @@ pub const CLIENT_MEMORY_SLACK_BYTES: usize = 1024 * 1024;
 /// The maximum number of *calls* (requests through the in-process embedding API) without a session that are in flight
 /// per core; the rest stay queued. It equals the maximum pipeline depth of one connection, which is enough to fill any
 /// batch.
-pub const CALLS_IN_FLIGHT_MAX: usize = REPLIES_OUTSTANDING_MAX;
+pub const INPROCESS_CALLS_IN_FLIGHT_MAX: usize = REPLIES_OUTSTANDING_MAX;
 
 /// The maximum number of in-process calls that a core dequeues per iteration, which keeps an iteration at 1 to 2 ms.
-pub const CALLS_PER_ITERATION_MAX: usize = 1024;
+pub const INPROCESS_CALLS_PER_ITERATION_MAX: usize = 1024;
 
 /// The maximum number of embedding API sessions per core. The application holds a handle for each, so a higher number
 /// indicates a leak.
-pub const SESSIONS_MAX: usize = 1 << 20;
+pub const INPROCESS_SESSIONS_MAX: usize = 1 << 20;
 
-const _: () = assert!(CALLS_IN_FLIGHT_MAX + SESSIONS_MAX < 1 << 24);
+const _: () = assert!(INPROCESS_CALLS_IN_FLIGHT_MAX + INPROCESS_SESSIONS_MAX < 1 << 24);
 
 /// The maximum number of one session's in-process calls that are dequeued but not yet dispatched: enough for an
 /// iteration, and few enough that dropping a future usually still cancels its call.
@@ -422,14 +422,14 @@ pub const WITNESS_LOG_BYTES: u64 = 2 * WITNESS_SEGMENT_BYTES;
 
 /// The number of entries by which a learner may still lag when it is promoted to voter: the usual number in flight
 /// under load. With a larger lag, the first commit that needs the new voter would stall.
-pub const CAUGHT_UP_ENTRIES_MAX: u64 = 32;
+pub const PROMOTION_LAG_ENTRIES_MAX: u64 = 32;
 
 /// By how many checkpoints a reachable follower may lag before the leader purges the log entries that it still needs.
 /// This lets a follower with a slow disk or link install one checkpoint while the next is written. Each checkpoint of
 /// lag costs the leader the disk space of the log between two checkpoints: `checkpoint-log-size`, or the last
 /// checkpoint's size if that is larger. For a large dataset, the retained log can therefore be several times the
 /// dataset's size.
-pub const LAGGING_CHECKPOINTS_MAX: usize = 4;
+pub const FOLLOWER_LAG_CHECKPOINTS_MAX: usize = 4;
 
 /// How long to wait for openraft to register a finished checkpoint, so that the log can be purged. After this time, the
 /// purge is left to the next checkpoint.
@@ -441,7 +441,7 @@ pub const FOLLOWER_REACHABLE_LEASES: u32 = 4;
 
 /// How long a promotion waits for the learner to catch up: enough for a new learner with a moderate dataset. A learner
 /// that installs a large checkpoint is promoted later.
-pub const CATCH_UP_MS_MAX: u64 = 60_000;
+pub const LEARNER_CATCH_UP_MS_MAX: u64 = 60_000;
 
 /// How long a membership change may take to commit before its outcome is reported as uncertain: many round trips, and
 /// about as long as its client waits.
@@ -482,7 +482,7 @@ pub const CHECKPOINT_SORT_BYTES_MIN: usize = 4 * 1024 * 1024;
 pub const CHECKPOINT_SORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The sort buffer's size is the used memory divided by this.
-pub const CHECKPOINT_SORT_DIVISOR: u64 = 32;
+pub const CHECKPOINT_SORT_MEMORY_DIVISOR: u64 = 32;
 
 /// Maximum number of incremental layers on a checkpoint's base. It is limited because loading reads all layers in
 /// parallel, and because deleting layers consumes fjall sequence numbers, of which the checkpoint store sets aside only
@@ -491,7 +491,7 @@ pub const CHECKPOINT_LAYERS_MAX: usize = 16;
 
 /// Once the total size of the incremental layers exceeds the size of the checkpoint's base divided by this, the next
 /// checkpoint is a full one. This bounds the disk space of obsolete rows.
-pub const CHECKPOINT_LAYERS_DIVISOR: u64 = 2;
+pub const CHECKPOINT_LAYER_BYTES_DIVISOR: u64 = 2;
 
 /// The maximum total size of the deleted keys that a shard tracks per database for the next incremental checkpoint:
 /// about 400,000 keys. Beyond that, the checkpoint is a full one.
@@ -523,26 +523,26 @@ pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 /// The maximum size of the key changes queued for the thread that writes the change feed (the stored record of key
 /// changes). If a slow disk or a single huge entry makes the queue exceed this, the feed restarts after that point and
 /// reports a gap to its consumers.
-pub const CHANGES_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const CHANGE_FEED_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Size of one change feed file: an eighth of `change-feed-size`, within these bounds. One file is read completely at
 /// startup.
-pub const CHANGES_FILE_BYTES_MIN: u64 = 64 * 1024;
-pub const CHANGES_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub const CHANGE_FEED_FILE_BYTES_MIN: u64 = 64 * 1024;
+pub const CHANGE_FEED_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The bytes of the change feed that are read for a consumer at a time. The changes of a single log entry are always
 /// read together, even if they are larger.
-pub const CHANGES_READ_BYTES: usize = 64 * 1024;
+pub const CHANGE_FEED_READ_BYTES: usize = 64 * 1024;
 
 /// The maximum bytes of an RDB file that are buffered for a client that downloads it. Above this, the thread that
 /// produces the file blocks.
 pub const RDB_BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Block size of the replication backlog for Redis replicas, which is trimmed block by block.
-pub const BACKLOG_BLOCK_BYTES: usize = 16 * 1024;
+pub const REPL_BACKLOG_BLOCK_BYTES: usize = 16 * 1024;
 
 /// The bytes of the replication backlog that are sent to a Redis replica at a time: enough to keep a socket busy.
-pub const BACKLOG_SEND_BYTES: usize = 256 * 1024;
+pub const REPL_BACKLOG_SEND_BYTES: usize = 256 * 1024;
 
 /// The ping interval and the timeout for Redis replicas, as in Redis. A replica reports its offset every second.
 pub const REPLICA_PING_MS: u64 = 10_000;
@@ -555,11 +555,11 @@ const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_MESSAGE_BYTES);
 const _: () = assert!(SNAPSHOT_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
 /// How long a follower waits for the leader to report which members are reachable: about as long as an election takes.
-pub const PRESENCE_TIMEOUT_MS: u64 = 300;
+pub const REACHABILITY_QUERY_TIMEOUT_MS: u64 = 300;
 
 /// The maximum number of closed connections' subscriptions, or of excess `CLIENT TRACKING` keys, that a core removes
 /// per iteration: about 0.5 ms of work.
-pub const CLEANUP_PER_ITERATION_MAX: usize = 1024;
+pub const CLEANUP_ITEMS_PER_ITERATION_MAX: usize = 1024;
 
 /// Memory limit of the `CLIENT TRACKING` table: enough for several tracking clients on each of a million keys, the
 /// default of `tracking-table-max-keys`. A separate limit is needed because that setting counts neither clients nor key

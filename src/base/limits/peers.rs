@@ -32,13 +32,13 @@ pub const PEER_APPEND_BYTES_IN_FLIGHT: usize = 4 * REPLICATE_BYTES_MAX;
 pub const PEER_APPENDS_IN_FLIGHT: usize = 64;
 
 /// For a ReadIndex, the leader first asks only the nearest voters to confirm its leadership. It asks all voters after a
-/// timeout: `READ_ROUND_MS`, or `READ_ROUND_TRIPS` typical round trips if that is longer.
-pub const READ_ROUND_MS: u64 = 5;
-pub const READ_ROUND_TRIPS: u32 = 4;
+/// timeout: `READ_INDEX_FALLBACK_MS_MIN`, or `READ_INDEX_FALLBACK_ROUND_TRIPS` typical round trips if that is longer.
+pub const READ_INDEX_FALLBACK_MS_MIN: u64 = 5;
+pub const READ_INDEX_FALLBACK_ROUND_TRIPS: u32 = 4;
 
 /// After a voter has failed to confirm the leadership for a ReadIndex, how long the leader stops choosing it as one of
 /// the nearest voters. The voter may run an older release, which closes the connection on such a request.
-pub const READ_ROUND_BACKOFF_MS: u64 = 10_000;
+pub const READ_INDEX_VOTER_BACKOFF_MS: u64 = 10_000;
 
 /// How long the leader delays sending a new commit index so that it can piggyback on the next AppendEntries request, if
 /// the follower is not waiting for it. Longer than a busy leader's gap between entries, and short enough to keep
@@ -67,14 +67,14 @@ pub const PEER_CONNECTIONS_MAX: usize = 512;
 
 /// The maximum number of peer connections that have not authenticated yet; further ones are dropped. Connections from
 /// known member addresses have a separate quota of the same size.
-pub const PEER_UNAUTHENTICATED_MAX: usize = 64;
+pub const PEER_PENDING_HANDSHAKES_MAX: usize = 64;
 
 /// The maximum number of IP addresses that are remembered as belonging to members: several for each possible member.
 pub const PEER_ADDRESSES_MAX: usize = 256;
 
 /// The listen backlog of the peer port. It should absorb a typical connection flood, because a member whose SYN is
 /// dropped retries only after a second.
-pub const PEER_BACKLOG: i32 = 4096;
+pub const PEER_LISTEN_BACKLOG: i32 = 4096;
 
 /// How often a node checks that it is connected to all other voters, so that an election need not wait for connections.
 /// The interval is far shorter than the time between two node failures.
@@ -111,9 +111,9 @@ pub const PEER_BACKOFF_MS_MAX: u64 = 320;
 pub const PEER_IDLE_MS: u64 = 60_000;
 
 /// How often peer connections are checked for timeouts.
-pub const PEER_SWEEP_MS: u64 = 200;
+pub const PEER_TIMEOUT_CHECK_MS: u64 = 200;
 
-const _: () = assert!(PEER_SWEEP_MS * 2 < PEER_VOTE_TIMEOUT_MS);
+const _: () = assert!(PEER_TIMEOUT_CHECK_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
 /// How long a reachable voter may lack a log entry before it counts as out of sync. Until then, writes that need this
 /// voter wait. Afterwards, a witness (a voter that stores no data) can take its place in the quorum, and writes no

@@ -4,12 +4,12 @@
 /// been acknowledged without fsync. After a machine crash, the node can vote at once only if the flag is clear. The
 /// flag is cleared once the log has had no unsynced records for the quiet period. The period starts at the minimum, and
 /// doubles whenever unsynced records reappear within the maximum.
-pub const MARKER_QUIET_S_MIN: u32 = 2;
-pub const MARKER_QUIET_S_MAX: u32 = 60;
+pub const SHUTDOWN_MARKER_QUIET_S_MIN: u32 = 2;
+pub const SHUTDOWN_MARKER_QUIET_S_MAX: u32 = 60;
 
 /// For how long after a client's write at durability `low` or `medium` the node also skips the fsync for its internal
 /// log entries (for expiry, eviction and consistency checksums). Such clients would otherwise wait behind those fsyncs.
-pub const UNSYNCED_GRACE_MS: u64 = 500;
+pub const INTERNAL_ENTRY_NO_FSYNC_MS: u64 = 500;
 
 /// A node *withholds its vote* if a machine crash may have destroyed log entries that it had acknowledged. This is how
 /// long a peer's report of that stays valid. The peer repeats the report after each round of requests to the other

@@ -10,7 +10,7 @@ pub const EVAL_SCRIPTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Total size of the scripts from `SCRIPT LOAD`. They are in every shard's copy of the catalog (the replicated state
 /// other than keys) and in every checkpoint.
-pub const SCRIPTS_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub const LOADED_SCRIPTS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Total size of all function libraries, which are in the catalog too.
 pub const LIBRARIES_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -53,10 +53,10 @@ pub const SCRIPT_WORK_SLICE: u64 = 1_000_000;
 pub const SCRIPT_PREEMPT_MS: u64 = 2;
 
 /// The run time after which a script counts as long-running. Request timeouts are suspended while such a script runs.
-pub const SCRIPT_LONG_MS: u64 = 100;
+pub const SCRIPT_LONG_RUNNING_MS: u64 = 100;
 /// How long request timeouts stay suspended after a long-running script was last seen running. It is longer than the
 /// slowest command that a script can call, and than the interval at which a follower polls the leader.
-pub const SCRIPT_BUSY_MS: u64 = 2000;
+pub const SCRIPT_TIMEOUT_SUSPENSION_MS: u64 = 2000;
 
 /// How long a request waits on a follower before the follower checks whether the leader is running a long script.
 pub const SCRIPT_POLL_LEADER_MS: u64 = 1000;
@@ -67,10 +67,10 @@ pub const SCRIPT_IN_DOUBT_GRACE_MS_MAX: u64 = 120_000;
 
 /// Before a script runs, its arguments up to this length are treated as possible channel names, and their subscribers
 /// are counted in case the script calls `PUBLISH`. Longer arguments are assumed not to be channel names.
-pub const SCRIPT_CHANNEL_BYTES_MAX: usize = 4096;
+pub const SCRIPT_CHANNEL_NAME_BYTES_MAX: usize = 4096;
 
 /// Lua memory that is retained between scripts. The few scripts that need more allocate it again.
-pub const SCRIPT_IDLE_BYTES_MAX: usize = 1024 * 1024;
+pub const SCRIPT_IDLE_VM_BYTES_MAX: usize = 1024 * 1024;
 
 /// The maximum size of a script's source. The largest scripts of known applications have 40 KB, but generated scripts
 /// may embed data.
@@ -86,13 +86,13 @@ pub const SCRIPT_REPLY_BYTES_MIN: usize = 128 * 1024 * 1024;
 pub const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The assumed memory overhead per key and per collection element, for estimating how much data a script has added.
-pub const SCRIPT_KEY_BYTES: u64 = 64;
-pub const SCRIPT_ELEMENT_BYTES: u64 = 32;
+pub const SCRIPT_KEY_OVERHEAD_BYTES: u64 = 64;
+pub const SCRIPT_ELEMENT_OVERHEAD_BYTES: u64 = 32;
 
 /// Until a script has written this many bytes, the growth of the dataset is only estimated from its commands'
 /// arguments. After that, the growth from each write is measured, which costs two key lookups. Few scripts write that
 /// much.
-pub const SCRIPT_UNMEASURED_BYTES: u64 = 4 * 1024 * 1024;
+pub const SCRIPT_ESTIMATED_WRITE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Maximum nesting of a script's reply. A Lua table can contain itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;

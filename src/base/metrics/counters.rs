@@ -28,7 +28,7 @@ pub struct Counters {
     /// Subscribers that were closed because a message for them was dropped.
     pub subscribers_disconnected: u64,
     /// Pub/sub messages that this core dropped. A message counts once for each node that it did not reach.
-    pub messages_dropped: u64,
+    pub pubsub_messages_dropped: u64,
     pub commands_processed: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
@@ -36,7 +36,7 @@ pub struct Counters {
     pub socket_reads: u64,
     pub socket_writes: u64,
     /// Messages received from other cores. Each message carries a batch of work.
-    pub core_messages: u64,
+    pub core_messages_received: u64,
     /// Successful and failed key lookups by reads.
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
@@ -46,18 +46,18 @@ pub struct Counters {
     pub scripts_evicted: u64,
     /// Keys evicted because of `maxmemory`.
     pub keys_evicted: u64,
-    pub errors_replied: u64,
+    pub error_replies: u64,
     /// Failed authentications, and ACL denials of commands, keys and channels.
-    pub refused_logins: u64,
-    pub refused_commands: u64,
-    pub refused_keys: u64,
-    pub refused_channels: u64,
+    pub auth_failures: u64,
+    pub acl_denied_commands: u64,
+    pub acl_denied_keys: u64,
+    pub acl_denied_channels: u64,
     /// Raft log entries proposed, and the number of commands in them.
     pub entries_proposed: u64,
     pub commands_proposed: u64,
     /// Messages sent to other cores, and the number of commands in them.
-    pub messages_sent: u64,
-    pub commands_sent: u64,
+    pub core_messages_sent: u64,
+    pub core_commands_sent: u64,
 }
 
 impl Counters {
@@ -71,28 +71,28 @@ impl Counters {
             query_limit_disconnections,
             connections_evicted,
             subscribers_disconnected,
-            messages_dropped,
+            pubsub_messages_dropped,
             commands_processed,
             input_bytes,
             output_bytes,
             socket_reads,
             socket_writes,
-            core_messages,
+            core_messages_received,
             keyspace_hits,
             keyspace_misses,
             keys_expired,
             fields_expired,
             scripts_evicted,
             keys_evicted,
-            errors_replied,
-            refused_logins,
-            refused_commands,
-            refused_keys,
-            refused_channels,
+            error_replies,
+            auth_failures,
+            acl_denied_commands,
+            acl_denied_keys,
+            acl_denied_channels,
             entries_proposed,
             commands_proposed,
-            messages_sent,
-            commands_sent,
+            core_messages_sent,
+            core_commands_sent,
         } = other;
         self.connections_received += connections_received;
         self.connections_rejected += connections_rejected;
@@ -100,28 +100,28 @@ impl Counters {
         self.query_limit_disconnections += query_limit_disconnections;
         self.connections_evicted += connections_evicted;
         self.subscribers_disconnected += subscribers_disconnected;
-        self.messages_dropped += messages_dropped;
+        self.pubsub_messages_dropped += pubsub_messages_dropped;
         self.commands_processed += commands_processed;
         self.input_bytes += input_bytes;
         self.output_bytes += output_bytes;
         self.socket_reads += socket_reads;
         self.socket_writes += socket_writes;
-        self.core_messages += core_messages;
+        self.core_messages_received += core_messages_received;
         self.keyspace_hits += keyspace_hits;
         self.keyspace_misses += keyspace_misses;
         self.keys_expired += keys_expired;
         self.fields_expired += fields_expired;
         self.scripts_evicted += scripts_evicted;
         self.keys_evicted += keys_evicted;
-        self.errors_replied += errors_replied;
-        self.refused_logins += refused_logins;
-        self.refused_commands += refused_commands;
-        self.refused_keys += refused_keys;
-        self.refused_channels += refused_channels;
+        self.error_replies += error_replies;
+        self.auth_failures += auth_failures;
+        self.acl_denied_commands += acl_denied_commands;
+        self.acl_denied_keys += acl_denied_keys;
+        self.acl_denied_channels += acl_denied_channels;
         self.entries_proposed += entries_proposed;
         self.commands_proposed += commands_proposed;
-        self.messages_sent += messages_sent;
-        self.commands_sent += commands_sent;
+        self.core_messages_sent += core_messages_sent;
+        self.core_commands_sent += core_commands_sent;
     }
 }
 
@@ -226,7 +226,7 @@ impl CoreMetrics {
     /// Counts an error reply.
     #[cold]
     pub fn record_error_reply(&mut self, text: &str) {
-        self.counters.errors_replied += 1;
+        self.counters.error_replies += 1;
         self.errors.record(text);
     }
 
@@ -241,10 +241,10 @@ impl CoreMetrics {
     ) {
         let counters = &mut self.counters;
         *match entry.reason {
-            "auth" => &mut counters.refused_logins,
-            "command" => &mut counters.refused_commands,
-            "key" => &mut counters.refused_keys,
-            _ => &mut counters.refused_channels,
+            "auth" => &mut counters.auth_failures,
+            "command" => &mut counters.acl_denied_commands,
+            "key" => &mut counters.acl_denied_keys,
+            _ => &mut counters.acl_denied_channels,
         } += 1;
         self.acl_log
             .push(entry, core_and_count.0, core_and_count.1, len_max);
@@ -278,7 +278,7 @@ mod tests {
         for core in 1..=3u64 {
             let mut metrics = CoreMetrics::default();
             metrics.counters.commands_processed = core;
-            metrics.counters.commands_sent = 10 * core;
+            metrics.counters.core_commands_sent = 10 * core;
             metrics
                 .commands
                 .record_call(1, false, Some((100 * core, 1)));
@@ -288,7 +288,7 @@ mod tests {
         }
         assert_eq!(sum.counters.commands_processed, 6);
         assert_eq!(
-            (sum.counters.commands_sent, sum.counters.errors_replied),
+            (sum.counters.core_commands_sent, sum.counters.error_replies),
             (60, 3)
         );
         assert_eq!(sum.commands.iter().next().unwrap().1.total_ns, 600);

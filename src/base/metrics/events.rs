@@ -17,7 +17,7 @@ pub struct LatencyEvent {
     /// Pairs of a Unix time in seconds and the highest latency in ms during that second, oldest first.
     pub samples: VecDeque<(u64, u64)>,
     /// The highest latency ever recorded for this event, in ms.
-    pub ms_max: u64,
+    pub max_latency_ms: u64,
 }
 
 /// The latency histories of all events, either of one core (event-loop thread) or merged from all cores. There are only
@@ -33,12 +33,12 @@ impl LatencyEvents {
             self.0.push(LatencyEvent {
                 name,
                 samples: VecDeque::new(),
-                ms_max: 0,
+                max_latency_ms: 0,
             });
             self.0.len() - 1
         });
         let event = &mut self.0[at];
-        event.ms_max = event.ms_max.max(ms);
+        event.max_latency_ms = event.max_latency_ms.max(ms);
         let index = event
             .samples
             .partition_point(|(second, _)| *second < time_s);
@@ -58,7 +58,7 @@ impl LatencyEvents {
                 self.record(event.name, *time_s, *ms);
             }
             if let Some(local) = self.0.iter_mut().find(|local| local.name == event.name) {
-                local.ms_max = local.ms_max.max(event.ms_max);
+                local.max_latency_ms = local.max_latency_ms.max(event.max_latency_ms);
             }
         }
     }
@@ -91,7 +91,7 @@ mod tests {
         events.merge(&others);
         let command = events.iter().next().unwrap();
         assert_eq!(command.samples, [(5, 30), (6, 99), (7, 15)]);
-        assert_eq!(command.ms_max, 99);
+        assert_eq!(command.max_latency_ms, 99);
         assert_eq!(
             events.remove_if(|name| name == COMMAND_EVENT),
             [COMMAND_EVENT]

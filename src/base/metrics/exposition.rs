@@ -7,7 +7,7 @@ use crate::base::disk;
 use crate::base::slot::SLOTS;
 
 use super::histogram::Histogram;
-use super::snapshot::{Fields, Snapshot};
+use super::snapshot::{Fields, MetricsSnapshot};
 
 /// The range of base-2 exponents for the upper bounds of the histogram buckets, in nanoseconds. Every second exponent
 /// is used, which gives 1 us, 4 us, .. 17 s.
@@ -21,7 +21,7 @@ type ScalarMetric = (
     &'static str,
     &'static str,
     &'static str,
-    fn(&Snapshot) -> f64,
+    fn(&MetricsSnapshot) -> f64,
 );
 
 #[rustfmt::skip]
@@ -50,12 +50,12 @@ const REDIS_METRICS: &[ScalarMetric] = &[
     ("keyspace_misses_total", COUNTER, "Failed key lookups.", |stats| stats.counters.keyspace_misses as f64),
     ("expired_keys_total", COUNTER, "Expired keys.", |stats| stats.counters.keys_expired as f64),
     ("evicted_keys_total", COUNTER, "Keys evicted because of maxmemory.", |stats| stats.counters.keys_evicted as f64),
-    ("acl_access_denied_auth_total", COUNTER, "Authentication failures.", |stats| stats.counters.refused_logins as f64),
+    ("acl_access_denied_auth_total", COUNTER, "Authentication failures.", |stats| stats.counters.auth_failures as f64),
     ("cpu_sys_seconds_total", COUNTER, "System CPU time in seconds.", |stats| stats.cpu.system_s),
     ("cpu_user_seconds_total", COUNTER, "User CPU time in seconds.", |stats| stats.cpu.user_s),
     ("pubsub_channels", GAUGE, "Channels with subscribers.", |stats| stats.stats.pubsub_counts[0] as f64),
     ("pubsub_patterns", GAUGE, "Patterns with subscribers.", |stats| stats.stats.pubsub_counts[1] as f64),
-    ("pubsub_dropped_messages_total", COUNTER, "Dropped pub/sub messages.", |stats| stats.counters.messages_dropped as f64),
+    ("pubsub_dropped_messages_total", COUNTER, "Dropped pub/sub messages.", |stats| stats.counters.pubsub_messages_dropped as f64),
     ("pubsub_gap_disconnections_total", COUNTER, "Subscribers disconnected because they missed a message.", |stats| stats.counters.subscribers_disconnected as f64),
     ("rdb_last_save_timestamp_seconds", GAUGE, "Unix time of the last checkpoint.", |stats| (stats.persistence.checkpoint_last_ms / 1000) as f64),
     ("rdb_last_bgsave_status", GAUGE, "Whether the last checkpoint succeeded.", |stats| bool_to_f64(!stats.persistence.checkpoint_last_failed)),
@@ -90,12 +90,12 @@ fn bool_to_f64(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
-fn uptime_s(snapshot: &Snapshot) -> f64 {
+fn uptime_s(snapshot: &MetricsSnapshot) -> f64 {
     let now_ms = snapshot.server.now_us / 1000;
     (now_ms.saturating_sub(snapshot.server.started_ms) / 1000) as f64
 }
 
-fn fragmentation_ratio(snapshot: &Snapshot) -> f64 {
+fn fragmentation_ratio(snapshot: &MetricsSnapshot) -> f64 {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes).max(1);
     memory.rss_bytes as f64 / used as f64
@@ -141,7 +141,7 @@ fn has_leader(group: &Fields) -> f64 {
     bool_to_f64(field_text(group, "state") == "ok")
 }
 
-fn slots_served(snapshot: &Snapshot) -> f64 {
+fn slots_served(snapshot: &MetricsSnapshot) -> f64 {
     if !snapshot.server.is_multi_group {
         return bool_to_f64(snapshot.has_quorum) * SLOTS as f64;
     }
@@ -150,7 +150,7 @@ fn slots_served(snapshot: &Snapshot) -> f64 {
 }
 
 /// Renders all metrics in Prometheus' text format.
-pub fn render_prometheus(snapshot: &Snapshot) -> String {
+pub fn render_prometheus(snapshot: &MetricsSnapshot) -> String {
     let mut page = MetricsWriter(String::new());
     for (prefix, values) in [("redis_", REDIS_METRICS), ("quorate_raft_", RAFT_METRICS)] {
         for (name, kind, help, value) in values {
@@ -171,7 +171,7 @@ pub fn render_prometheus(snapshot: &Snapshot) -> String {
     page.0
 }
 
-fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     let (server, replication) = (&snapshot.server, &snapshot.replication);
     page.write_family_header(
         "redis_instance_info",
@@ -182,7 +182,7 @@ fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
         ("role", field_text(replication, "role")),
         ("redis_version", crate::base::compat::REDIS_VERSION),
         ("redis_build_id", ""),
-        ("redis_mode", server.mode()),
+        ("redis_mode", server.redis_mode()),
         ("os", &server.os),
         ("maxmemory_policy", snapshot.memory.policy),
         ("tcp_port", &server.port.to_string()),
@@ -346,7 +346,7 @@ fn write_raft_group_metrics(page: &mut MetricsWriter, cluster: &Fields) {
     }
 }
 
-fn write_disk_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_disk_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     let mut gauge = |name: &str, help: &str, value: u64| {
         let name = format!("quorate_disk_{name}");
         page.write_family_header(&name, GAUGE, help);
@@ -382,7 +382,7 @@ fn write_disk_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
 
 /// Writes the backup metrics if `backup-dir` is set. Without any backup the timestamp is 0, so the age is huge and an
 /// alert fires.
-fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     let Some(backup) = &snapshot.persistence.backup else {
         return;
     };
@@ -394,7 +394,7 @@ fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
         ("interval_seconds", "The backup-every setting.", backup.interval_s),
         ("last_size_bytes", "Size of the newest backup in bytes.", backup.last_bytes),
         ("last_status", "0 while this node fails to write or list backups, else 1.", backup.error.is_none().into()),
-        ("future_files", "Backups in backup-dir that are dated in the future.", backup.future_files),
+        ("future_files", "Backups in backup-dir that are dated in the future.", backup.future_dated_files),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
     ];
     for (name, help, value) in gauges {
@@ -404,7 +404,7 @@ fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     }
 }
 
-fn write_command_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_command_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     type Count = fn(&crate::base::metrics::CommandStats) -> f64;
     let counts: [(&str, &str, Count); 4] = [
         ("redis_commands_total", "Calls per command.", |one| {
@@ -442,7 +442,7 @@ fn write_command_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     }
 }
 
-fn write_database_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_database_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     type Count = fn(&crate::base::metrics::KeyspaceInfo) -> u64;
     let counts: [(&str, &str, Count); 2] = [
         ("redis_db_keys", "Keys per database.", |stats| stats.keys),
@@ -459,7 +459,7 @@ fn write_database_metrics(page: &mut MetricsWriter, snapshot: &Snapshot) {
     }
 }
 
-fn write_histograms(page: &mut MetricsWriter, snapshot: &Snapshot) {
+fn write_histograms(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     let (sync, stages) = (
         "quorate_raft_log_fsync_duration_seconds",
         "quorate_write_stage_duration_seconds",
@@ -566,7 +566,7 @@ mod tests {
 
     #[test]
     fn metric_families_are_unique() {
-        let text = render_prometheus(&Snapshot::default());
+        let text = render_prometheus(&MetricsSnapshot::default());
         let names: Vec<&str> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# HELP "))

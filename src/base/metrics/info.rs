@@ -10,14 +10,14 @@ use super::sections::{
     write_keyspace, write_latencystats, write_memory, write_persistence, write_raft,
     write_replication, write_server, write_stats,
 };
-use super::snapshot::Snapshot;
+use super::snapshot::MetricsSnapshot;
 
 /// A section's name as an argument of `INFO`, its heading, whether `INFO default` includes it, and its renderer.
 type Section = (
     &'static str,
     &'static str,
     bool,
-    fn(&Snapshot, &mut InfoWriter),
+    fn(&MetricsSnapshot, &mut InfoWriter),
 );
 
 const SECTIONS: &[Section] = &[
@@ -42,7 +42,7 @@ const SECTIONS: &[Section] = &[
 /// and `all` omits only the modules, as in Redis. Unknown names are ignored.
 ///
 /// `prometheus` as the only name selects Prometheus' text format instead.
-pub fn render_info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
+pub fn render_info<S: AsRef<str>>(sections: &[S], snapshot: &MetricsSnapshot) -> String {
     if let [name] = sections
         && name.as_ref().eq_ignore_ascii_case("prometheus")
     {
@@ -71,7 +71,7 @@ pub fn render_info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String
     lines.0
 }
 
-/// Whether [`render_info`] reads [`Snapshot::commands`] for these lower-case section names.
+/// Whether [`render_info`] reads [`MetricsSnapshot::commands`] for these lower-case section names.
 pub fn needs_command_stats(sections: &[String]) -> bool {
     let names = [
         "all",

@@ -3,8 +3,8 @@
 use super::*;
 use crate::base::metrics::{CommandStats, KeyspaceInfo, Stage};
 
-fn sample_snapshot() -> Snapshot {
-    let mut snapshot = Snapshot::default();
+fn sample_snapshot() -> MetricsSnapshot {
+    let mut snapshot = MetricsSnapshot::default();
     snapshot.server.port = 7000;
     snapshot.server.now_us = 1_000_000_000;
     snapshot.counters.commands_processed = 42;
@@ -60,7 +60,10 @@ fn info_selects_sections_by_name() {
     assert_eq!(rendered_headings(&["DEFAULT"]), default);
     assert_eq!(rendered_headings(&["everything"]).len(), SECTIONS.len());
     assert_eq!(rendered_headings(&["all"]).len(), SECTIONS.len() - 1);
-    assert_eq!(rendered_headings(&["keyspace", "Server"]), ["Server", "Keyspace"]);
+    assert_eq!(
+        rendered_headings(&["keyspace", "Server"]),
+        ["Server", "Keyspace"]
+    );
     assert_eq!(render_info(&["nosuch"], &sample_snapshot()), "");
 }
 

@@ -6,7 +6,8 @@
 //! - Memory is bounded: one histogram per command that was called, and a limited number of error codes.
 //! - `INFO` reports only accurate values, and omits Redis fields that do not apply.
 //!
-//! This module does not read `/proc` or the Raft state: `node/` does, and fills in the [`Snapshot`]. The replies of
+//! This module does not read `/proc` or the Raft state: `node/` does, and fills in the [`MetricsSnapshot`]. The replies
+//! of
 //! `LATENCY` are built in `command/families/latency.rs`.
 
 mod acl_log;
@@ -35,10 +36,10 @@ pub use histogram::Histogram;
 pub use info::{needs_command_stats, render_info};
 pub use iteration::IterationBudget;
 pub use rate::Rate;
-pub use slowlog::{SlowEntry, SlowLog};
+pub use slowlog::{SlowLog, SlowLogEntry};
 pub use snapshot::{
-    BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, PersistenceInfo,
-    ServerInfo, Snapshot, StatsInfo, mode,
+    BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, MetricsSnapshot,
+    PersistenceInfo, ServerInfo, StatsInfo, redis_mode,
 };
 pub use stages::{Stage, StageLatencies};
 pub use timing::{Timing, short_request_bytes_max};

@@ -12,17 +12,17 @@ use crate::base::compat::REDIS_VERSION;
 
 use super::histogram::Histogram;
 use super::info::InfoWriter;
-use super::snapshot::Snapshot;
+use super::snapshot::MetricsSnapshot;
 
 /// The frequency of a core's background tasks, reported as `hz`.
 const TICKS_PER_SECOND: u32 = 10;
 
-pub(super) fn write_server(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_server(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let server = &snapshot.server;
     let uptime_s = (server.now_us / 1000).saturating_sub(server.started_ms) / 1000;
     lines
         .add("redis_version", REDIS_VERSION)
-        .add("redis_mode", server.mode())
+        .add("redis_mode", server.redis_mode())
         .add("server_name", "quorate")
         .add("quorate_version", VERSION)
         .add("quorate_commit", COMMIT)
@@ -51,7 +51,7 @@ pub(super) fn write_server(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add("consistency", &server.consistency);
 }
 
-pub(super) fn write_clients(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_clients(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let clients = &snapshot.clients;
     lines
         .add("connected_clients", clients.connected)
@@ -68,7 +68,7 @@ pub(super) fn write_clients(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add_zeros(&["total_blocking_keys_on_nokey"]);
 }
 
-pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_memory(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let memory = &snapshot.memory;
     // Without allocator statistics, fall back to the dataset size.
     let used = memory.used_bytes.max(memory.dataset_bytes);
@@ -96,8 +96,8 @@ pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add_bytes("total_system_memory", memory.system_bytes)
         .add_bytes("maxmemory", memory.limit_bytes)
         .add("maxmemory_policy", memory.policy)
-        .add("maxmemory_smallest", memory.effective_limit.0)
-        .add("maxmemory_smallest_node", memory.effective_limit.1)
+        .add("maxmemory_smallest", memory.lowest_voter_limit.0)
+        .add("maxmemory_smallest_node", memory.lowest_voter_limit.1)
         .add("script_max_memory", memory.script_limit_bytes)
         .add(
             "mem_fragmentation_ratio",
@@ -134,7 +134,7 @@ pub(super) fn write_memory(snapshot: &Snapshot, lines: &mut InfoWriter) {
         ]);
 }
 
-pub(super) fn write_persistence(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_persistence(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let persistence = &snapshot.persistence;
     let now_ms = snapshot.server.now_us / 1000;
     let seconds = |ms: Option<u64>| ms.map_or(-1, |ms| (ms / 1000) as i64);
@@ -164,7 +164,7 @@ pub(super) fn write_persistence(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add("rdb_current_bgsave_time_sec", running_s)
         .add("rdb_saves", persistence.checkpoint_count)
         .add_flag("aof_enabled", true)
-        .add_flag("aof_rewrite_in_progress", persistence.rewriting)
+        .add_flag("aof_rewrite_in_progress", persistence.is_aof_rewrite)
         .add_flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
         // A checkpoint is reported both as an RDB save and as an AOF rewrite.
         .add("aof_last_rewrite_time_sec", duration_s)
@@ -196,7 +196,7 @@ pub(super) fn write_persistence(snapshot: &Snapshot, lines: &mut InfoWriter) {
             .add_flag("backup_in_progress", backup.is_running)
             .add("backup_last_time", backup.last_ms / 1000)
             .add("backup_last_bytes", backup.last_bytes)
-            .add("backup_future_files", backup.future_files)
+            .add("backup_future_files", backup.future_dated_files)
             .add("backup_last_status", ok(backup.error.is_some()))
             .add(
                 "backup_trouble",
@@ -205,7 +205,7 @@ pub(super) fn write_persistence(snapshot: &Snapshot, lines: &mut InfoWriter) {
     }
 }
 
-pub(super) fn write_stats(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_stats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let counters = &snapshot.counters;
     let stats = &snapshot.stats;
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
@@ -242,14 +242,14 @@ pub(super) fn write_stats(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add("evicted_keys", counters.keys_evicted)
         .add("keyspace_hits", counters.keyspace_hits)
         .add("keyspace_misses", counters.keyspace_misses)
-        .add("total_error_replies", counters.errors_replied)
+        .add("total_error_replies", counters.error_replies)
         .add("total_reads_processed", counters.socket_reads)
         .add("total_writes_processed", counters.socket_writes)
-        .add("total_core_messages", counters.core_messages)
+        .add("total_core_messages", counters.core_messages_received)
         .add("pubsub_channels", stats.pubsub_counts[0])
         .add("pubsub_patterns", stats.pubsub_counts[1])
         .add("pubsubshard_channels", stats.pubsub_counts[2])
-        .add("pubsub_dropped_messages", counters.messages_dropped)
+        .add("pubsub_dropped_messages", counters.pubsub_messages_dropped)
         .add(
             "pubsub_gap_disconnections",
             counters.subscribers_disconnected,
@@ -257,14 +257,14 @@ pub(super) fn write_stats(snapshot: &Snapshot, lines: &mut InfoWriter) {
         .add("tracking_total_keys", stats.tracking_counts[0])
         .add("tracking_total_items", stats.tracking_counts[1])
         .add("tracking_total_prefixes", stats.tracking_counts[2])
-        .add("acl_access_denied_auth", counters.refused_logins)
-        .add("acl_access_denied_cmd", counters.refused_commands)
-        .add("acl_access_denied_key", counters.refused_keys)
-        .add("acl_access_denied_channel", counters.refused_channels)
+        .add("acl_access_denied_auth", counters.auth_failures)
+        .add("acl_access_denied_cmd", counters.acl_denied_commands)
+        .add("acl_access_denied_key", counters.acl_denied_keys)
+        .add("acl_access_denied_channel", counters.acl_denied_channels)
         .add("entries_proposed", counters.entries_proposed)
         .add("commands_proposed", counters.commands_proposed)
-        .add("core_messages_sent", counters.messages_sent)
-        .add("core_commands_sent", counters.commands_sent)
+        .add("core_messages_sent", counters.core_messages_sent)
+        .add("core_commands_sent", counters.core_commands_sent)
         .add_zeros(&[
             "sync_partial_ok",
             "sync_partial_err",
@@ -286,13 +286,13 @@ pub(super) fn write_stats(snapshot: &Snapshot, lines: &mut InfoWriter) {
         ]);
 }
 
-pub(super) fn write_replication(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_replication(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.replication {
         lines.add(name, value);
     }
 }
 
-pub(super) fn write_raft(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_raft(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.raft {
         lines.add(name, value);
     }
@@ -303,20 +303,20 @@ pub(super) fn write_raft(snapshot: &Snapshot, lines: &mut InfoWriter) {
 }
 
 /// The section on eventually consistent databases.
-pub(super) fn write_eventual(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_eventual(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (name, value) in &snapshot.eventual {
         lines.add(name, value);
     }
 }
 
-pub(super) fn write_cpu(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_cpu(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     lines
         .add("used_cpu_sys", format!("{:.6}", snapshot.cpu.system_s))
         .add("used_cpu_user", format!("{:.6}", snapshot.cpu.user_s))
         .add_zeros(&["used_cpu_sys_children", "used_cpu_user_children"]);
 }
 
-pub(super) fn write_commandstats(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_commandstats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (name, stats) in &snapshot.commands {
         let mean = stats.total_ns as f64 / 1000.0 / stats.calls.max(1) as f64;
         lines.add(
@@ -332,13 +332,13 @@ pub(super) fn write_commandstats(snapshot: &Snapshot, lines: &mut InfoWriter) {
     }
 }
 
-pub(super) fn write_errorstats(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_errorstats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (code, count) in snapshot.errors.iter() {
         lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-pub(super) fn write_latencystats(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_latencystats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (name, stats) in &snapshot.commands {
         if let Some(latency) = &stats.latency {
             lines.add(
@@ -356,7 +356,7 @@ fn format_percentiles(histogram: &Histogram) -> String {
     format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}")
 }
 
-pub(super) fn write_cluster(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_cluster(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     let server = &snapshot.server;
     lines.add_flag("cluster_enabled", server.redirects || server.is_multi_group);
     for (name, value) in &snapshot.cluster {
@@ -364,7 +364,7 @@ pub(super) fn write_cluster(snapshot: &Snapshot, lines: &mut InfoWriter) {
     }
 }
 
-pub(super) fn write_keyspace(snapshot: &Snapshot, lines: &mut InfoWriter) {
+pub(super) fn write_keyspace(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for database in snapshot
         .keyspace
         .iter()

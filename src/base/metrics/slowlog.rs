@@ -4,18 +4,18 @@ use std::collections::VecDeque;
 
 /// A command that was slow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlowEntry {
+pub struct SlowLogEntry {
     pub id: u64,
     /// When the command ran, as a Unix time in seconds.
     pub time_s: u64,
     pub duration_us: u64,
-    /// The command name and arguments, shortened by [`SlowEntry::truncate_args`].
+    /// The command name and arguments, shortened by [`SlowLogEntry::truncate_args`].
     pub arguments: Vec<Vec<u8>>,
     pub client_address: String,
     pub client_name: Vec<u8>,
 }
 
-impl SlowEntry {
+impl SlowLogEntry {
     /// Copies a command's `count` arguments, which `argument_at` returns by index. As in Redis, too many or too long
     /// arguments are truncated. Only the retained bytes are copied.
     pub fn truncate_args<'w>(
@@ -46,18 +46,18 @@ impl SlowEntry {
 /// One core's slow log, of limited length.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SlowLog {
-    entries: VecDeque<SlowEntry>,
+    entries: VecDeque<SlowLogEntry>,
 }
 
 impl SlowLog {
     /// Adds an entry, and keeps only the newest `len_max` entries.
-    pub fn push(&mut self, entry: SlowEntry, len_max: usize) {
+    pub fn push(&mut self, entry: SlowLogEntry, len_max: usize) {
         self.entries.push_front(entry);
         self.entries.truncate(len_max);
     }
 
     /// The entries, newest first.
-    pub fn entries(&self) -> impl Iterator<Item = &SlowEntry> {
+    pub fn entries(&self) -> impl Iterator<Item = &SlowLogEntry> {
         self.entries.iter()
     }
 
@@ -74,8 +74,8 @@ mod tests {
     fn the_slow_log_is_bounded_and_truncates_arguments() {
         let mut log = SlowLog::default();
         for duration_us in 0..5 {
-            let arguments = SlowEntry::truncate_args(40, (32, 128), |_| &[b'x'; 200]);
-            let entry = SlowEntry {
+            let arguments = SlowLogEntry::truncate_args(40, (32, 128), |_| &[b'x'; 200]);
+            let entry = SlowLogEntry {
                 id: duration_us,
                 time_s: 1,
                 duration_us,

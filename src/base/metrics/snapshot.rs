@@ -13,7 +13,7 @@ pub type Fields = Vec<(String, String)>;
 
 /// A node's metrics and status at one moment. Timestamps are Unix times.
 #[derive(Debug, Clone, Default)]
-pub struct Snapshot {
+pub struct MetricsSnapshot {
     pub server: ServerInfo,
     pub clients: ClientsInfo,
     pub memory: MemoryInfo,
@@ -75,13 +75,13 @@ pub struct ServerInfo {
 
 impl ServerInfo {
     /// The `redis_mode` field of `INFO`.
-    pub fn mode(&self) -> &'static str {
-        mode(self.redirects)
+    pub fn redis_mode(&self) -> &'static str {
+        redis_mode(self.redirects)
     }
 }
 
 /// The `redis_mode` of a node, which depends on whether it redirects clients.
-pub fn mode(redirects: bool) -> &'static str {
+pub fn redis_mode(redirects: bool) -> &'static str {
     if redirects { "cluster" } else { "standalone" }
 }
 
@@ -125,7 +125,7 @@ pub struct MemoryInfo {
     /// This node's `maxmemory`, or 0 if it has no limit.
     pub limit_bytes: u64,
     /// The lowest `maxmemory` among the voters, and that node's id.
-    pub effective_limit: (u64, u64),
+    pub lowest_voter_limit: (u64, u64),
     /// The `maxmemory-policy` setting.
     pub policy: &'static str,
     /// The memory limit that currently applies to each Lua script.
@@ -148,7 +148,7 @@ pub struct PersistenceInfo {
     /// The start time of the running checkpoint, if any.
     pub checkpoint_started_ms: Option<u64>,
     /// The running checkpoint was requested by `BGREWRITEAOF`.
-    pub rewriting: bool,
+    pub is_aof_rewrite: bool,
     /// Another checkpoint is scheduled after the running one.
     pub checkpoint_scheduled: bool,
     /// When the last checkpoint completed; 0 if there is none.
@@ -160,7 +160,7 @@ pub struct PersistenceInfo {
     /// Bytes of the log on disk.
     pub log_bytes: u64,
     /// Bytes of the log's tail that are cached in memory.
-    pub log_recent_bytes: u64,
+    pub log_cache_bytes: u64,
     /// The storage backend of the Raft log: `segment` or `fjall`.
     pub log_backend: &'static str,
     /// The reason why the log cannot be written; `None` if it is writable.
@@ -180,7 +180,7 @@ pub struct BackupInfo {
     pub last_ms: u64,
     pub last_bytes: u64,
     /// The number of backups in `backup-dir` whose timestamp is in the future.
-    pub future_files: u64,
+    pub future_dated_files: u64,
     /// The time between scheduled backups (the `backup-every` setting).
     pub interval_s: u64,
     /// The error that prevents writing a backup or pruning old ones.

@@ -14,7 +14,9 @@ const REQUEST_BYTES_PER_US: u64 = 10;
 /// whose cost is proportional to their request size.
 #[inline]
 pub fn short_request_bytes_max(slow_us: u64) -> usize {
-    slow_us.saturating_sub(WORST_CASE_BASE_US).saturating_mul(REQUEST_BYTES_PER_US) as usize
+    slow_us
+        .saturating_sub(WORST_CASE_BASE_US)
+        .saturating_mul(REQUEST_BYTES_PER_US) as usize
 }
 
 /// A command's start time if it is timed, and the number of commands that the sample represents.
@@ -56,7 +58,7 @@ impl Timing {
 
     /// Starts timing now if the command was not sampled but turns out to be long.
     #[inline]
-    pub fn or_start_if(self, takes_long: bool) -> Timing {
+    pub fn ensure_started_if(self, takes_long: bool) -> Timing {
         match self.started_at {
             None if takes_long => Timing {
                 started_at: Some(Instant::now()),

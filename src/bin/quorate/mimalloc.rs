@@ -66,7 +66,7 @@ unsafe impl GlobalAlloc for MiMalloc {
 
 #[cfg(test)]
 mod tests {
-    use quorate::rt::memory::good_size;
+    use quorate::rt::memory::round_up_to_size_class;
 
     unsafe extern "C" {
         safe fn mi_good_size(size: usize) -> usize;
@@ -79,7 +79,7 @@ mod tests {
         let large = (20..29).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);
         for bytes in (1..600_000).chain(large) {
             let step = if bytes > 512 << 10 { page } else { 1 };
-            let counted = good_size(bytes).next_multiple_of(step);
+            let counted = round_up_to_size_class(bytes).next_multiple_of(step);
             assert_eq!(counted, mi_good_size(bytes), "{bytes}");
         }
     }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use quorate::api::embed::{self, Parts};
 use quorate::api::http;
-use quorate::base::config::{Config, Logging, Recovery, Startup, VERSION};
+use quorate::base::config::{Config, Logging, RecoveryOptions, Startup, VERSION};
 use quorate::base::error::Fatal;
 use quorate::base::layout::Layout;
 use quorate::command;
-use quorate::net::tls::Handshakes;
+use quorate::net::tls::HandshakeThreadHandle;
 use quorate::node;
-use quorate::rt::{self, Counted};
+use quorate::rt::{self, CountingAllocator};
 use quorate::server::socket::{Listening, Service};
 use quorate::storage::lsm;
 use quorate::tools;
@@ -20,7 +20,7 @@ use quorate::tools;
 use crate::mimalloc;
 
 #[global_allocator]
-static ALLOCATOR: Counted<mimalloc::MiMalloc> = Counted(mimalloc::MiMalloc);
+static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator(mimalloc::MiMalloc);
 
 pub fn main() -> ExitCode {
     mimalloc::HOOKS.install();
@@ -28,7 +28,9 @@ pub fn main() -> ExitCode {
     let args = std::env::args_os().skip(1).map(|arg| arg.into_string());
     let args: Vec<String> = match args.collect() {
         Ok(args) => args,
-        Err(_) => return report_fatal_error(&Fatal::Setup("an argument is not valid UTF-8".into())),
+        Err(_) => {
+            return report_fatal_error(&Fatal::Setup("an argument is not valid UTF-8".into()));
+        }
     };
     if let Some(code) = tools::run(&args) {
         return code;
@@ -55,7 +57,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
+fn recover(config: &Config, recovery: &RecoveryOptions) -> ExitCode {
     let recovered = Logging::install(config).and_then(|logging| {
         logging.make_global();
         lsm::install_panic_hook();
@@ -107,7 +109,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let handle_signals = move || {
         while wait_for_signal(&signals) == libc::SIGHUP {
             // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
-            handshakes.iter().for_each(Handshakes::reload);
+            handshakes.iter().for_each(HandshakeThreadHandle::reload);
         }
         tracing::info!("received a signal: shutting down");
         node.stop();

@@ -11,7 +11,7 @@
 
 use crate::command::spec::{Flags, Spec};
 
-use super::connection::{ADMIN, SEE_SUBCOMMANDS, SESSION_FLAGS};
+use super::connection::{ADMIN_FLAGS, COMPLEXITY_SEE_SUBCOMMANDS, SESSION_FLAGS};
 use super::server::{help_spec, spec};
 
 const fn subcommand(
@@ -29,7 +29,7 @@ const fn subcommand(
 
 pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     since: "6.0.0",
-    complexity: SEE_SUBCOMMANDS,
+    complexity: COMPLEXITY_SEE_SUBCOMMANDS,
     subcommands: ACL_SUBCOMMANDS,
     ..spec(
         700,
@@ -59,7 +59,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             702,
             "acl|deluser",
             -3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Removes users from the cluster; clients logged in as them are disconnected.",
         )
     },
@@ -70,7 +70,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             703,
             "acl|dryrun",
             -4,
-            ADMIN,
+            ADMIN_FLAGS,
             "Checks whether a user's rules would allow a given command.",
         )
     },
@@ -87,7 +87,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             705,
             "acl|getuser",
             3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Describes one user: flags, password hashes and permissions.",
         )
     },
@@ -101,7 +101,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             707,
             "acl|list",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Returns one line of rules per user, as an ACL file would hold it.",
         )
     },
@@ -111,7 +111,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             708,
             "acl|load",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Reads this node's ACL file and replaces the cluster's users with it.",
         )
     },
@@ -121,7 +121,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             709,
             "acl|log",
             -2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Shows or clears this node's record of denied commands and failed logins.",
         )
     },
@@ -131,7 +131,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             710,
             "acl|save",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Writes the cluster's users to this node's ACL file.",
         )
     },
@@ -141,13 +141,13 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
             711,
             "acl|setuser",
             -3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Applies rules to a new or existing user, cluster-wide.",
         )
     },
     Spec {
         complexity: COMPLEXITY_LINEAR_IN_USERS,
-        ..subcommand(712, "acl|users", 2, ADMIN, "Returns every user name.")
+        ..subcommand(712, "acl|users", 2, ADMIN_FLAGS, "Returns every user name.")
     },
     subcommand(
         713,

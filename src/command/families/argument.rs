@@ -16,7 +16,7 @@ pub fn parse_integer(argument: &[u8]) -> Result<i64, Error> {
 /// Parses an integer other than `i64::MIN`, so that it can be negated.
 pub fn parse_negatable(argument: &[u8]) -> Result<i64, Error> {
     match parse_integer(argument)? {
-        i64::MIN => Err(Error::fixed(
+        i64::MIN => Err(Error::from_static(
             "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
         )),
         number => Ok(number),
@@ -36,7 +36,7 @@ pub fn parse_at_least(min: i64, argument: &[u8], message: &'static str) -> Resul
     parse_int(argument)
         .filter(|number| *number >= min)
         .and_then(|number| usize::try_from(number).ok())
-        .ok_or(Error::fixed(message))
+        .ok_or(Error::from_static(message))
 }
 
 /// Parses a float.

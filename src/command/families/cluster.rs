@@ -4,7 +4,9 @@
 use crate::catalog::version;
 use crate::command::spec::{Category, Flags, Group, Spec};
 
-use super::connection::{ADMIN, HELP_FLAGS, SEE_SUBCOMMANDS, session};
+use super::connection::{
+    ADMIN_FLAGS, COMPLEXITY_SEE_SUBCOMMANDS, HELP_FLAGS, session_command_spec,
+};
 use super::server::help_spec;
 
 /// A base spec for a command in Redis' `cluster` command group.
@@ -15,7 +17,7 @@ const fn spec(
     flags: Flags,
     summary: &'static str,
 ) -> Spec {
-    session(id, name, arity, flags, Group::Cluster, summary)
+    session_command_spec(id, name, arity, flags, Group::Cluster, summary)
 }
 
 pub(in crate::command) const SPECS: &[Spec] = &[
@@ -32,7 +34,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "3.0.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: CLUSTER_SUBCOMMANDS,
         ..spec(
             501,
@@ -43,7 +45,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: RAFT_SUBCOMMANDS,
         ..spec(
             520,
@@ -85,7 +87,7 @@ const fn query_spec(id: u16, name: &'static str, arity: i32, summary: &'static s
 const fn admin_spec(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         complexity: "O(N) for N bytes to replicate or write",
-        ..spec(id, name, arity, ADMIN.or(Flags::NO_MULTI), summary)
+        ..spec(id, name, arity, ADMIN_FLAGS.or(Flags::NO_MULTI), summary)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Argument parsing and replies for `CONFIG GET` and `CONFIG SET`. The code in `node/` puts changed settings into
 //! effect.
 
-use crate::base::config::{Changes, Config};
+use crate::base::config::{Config, ConfigChanges};
 use crate::net::resp::{Args, Error, Reply};
 
 /// The reply to `CONFIG GET pattern ..`.
@@ -24,7 +24,7 @@ pub fn get(args: Args<'_>, config: &Config) -> Reply<'static> {
 ///
 /// # Errors
 /// Redis' errors for an unknown or immutable setting, or an invalid value. `config` is then unchanged.
-pub fn set(args: Args<'_>, config: &mut Config) -> Result<Changes, Error> {
+pub fn set(args: Args<'_>, config: &mut Config) -> Result<ConfigChanges, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::SYNTAX);
     }
@@ -32,7 +32,7 @@ pub fn set(args: Args<'_>, config: &mut Config) -> Result<Changes, Error> {
         .iter_from(2)
         .map(|word| String::from_utf8(word.to_vec()))
         .collect::<Result<_, _>>()
-        .map_err(|_| Error::fixed("ERR CONFIG SET takes UTF-8 only"))?;
+        .map_err(|_| Error::from_static("ERR CONFIG SET takes UTF-8 only"))?;
     let pairs: Vec<(&str, &str)> = words
         .chunks_exact(2)
         .map(|pair| (pair[0].as_str(), pair[1].as_str()))
@@ -63,9 +63,9 @@ mod tests {
         };
         assert_eq!(
             change("config set timeout 5 durability low"),
-            Ok(Changes {
+            Ok(ConfigChanges {
                 local: vec![Name::Timeout, Name::Durability, Name::Appendfsync],
-                ..Changes::default()
+                ..ConfigChanges::default()
             })
         );
         assert_eq!(

@@ -5,7 +5,7 @@ use crate::command::spec::{Category, Flags, Group, Keys, Route, Spec};
 
 /// Builds the default spec for a keyless command that runs on the core that serves the client's connection
 /// ([`Route::Session`]), not on a shard.
-pub(in crate::command) const fn session(
+pub(in crate::command) const fn session_command_spec(
     id: u16,
     name: &'static str,
     arity: i32,
@@ -17,7 +17,7 @@ pub(in crate::command) const fn session(
         keys: Keys::None,
         route: Route::Session,
         summary,
-        ..Spec::on_key(group, id, name, arity, flags)
+        ..Spec::for_single_key(group, id, name, arity, flags)
     }
 }
 
@@ -28,7 +28,7 @@ const fn spec(
     flags: Flags,
     summary: &'static str,
 ) -> Spec {
-    session(id, name, arity, flags, Group::Connection, summary)
+    session_command_spec(id, name, arity, flags, Group::Connection, summary)
 }
 
 /// Flags of a fast command that is also allowed while the server is loading or its data is stale.
@@ -37,7 +37,7 @@ pub(in crate::command) const FAST_FLAGS: Flags = Flags::LOADING.or(Flags::STALE)
 pub(in crate::command) const SESSION_FLAGS: Flags =
     Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 /// Flags of an administrative subcommand.
-pub(in crate::command) const ADMIN: Flags = SESSION_FLAGS.or(Flags::ADMIN);
+pub(in crate::command) const ADMIN_FLAGS: Flags = SESSION_FLAGS.or(Flags::ADMIN);
 /// Flags of a `HELP` subcommand.
 pub(in crate::command) const HELP_FLAGS: Flags = Flags::LOADING.or(Flags::STALE);
 
@@ -48,7 +48,7 @@ const PRE_AUTH_FLAGS: Flags = FAST_FLAGS
     .or(Flags::ALLOW_BUSY);
 
 pub(in crate::command) const HELP_SUMMARY: &str = "Lists the subcommands and their usage.";
-pub(in crate::command) const SEE_SUBCOMMANDS: &str = "See each subcommand";
+pub(in crate::command) const COMPLEXITY_SEE_SUBCOMMANDS: &str = "See each subcommand";
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     spec(
@@ -105,7 +105,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.4.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: CLIENT_SUBCOMMANDS,
         ..spec(
             407,
@@ -169,7 +169,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             410,
             "client|list",
             -2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Describes this node's clients, one per line.",
         )
     },
@@ -180,7 +180,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             411,
             "client|kill",
             -3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Disconnects this node's clients that match an address or filters.",
         )
     },
@@ -220,7 +220,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             415,
             "client|no-evict",
             3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Accepts ON or OFF for compatibility, without effect.",
         )
     },
@@ -250,7 +250,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             418,
             "client|pause",
             -3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Holds back all commands, or only writes, on this node for a given time.",
         )
     },
@@ -261,7 +261,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             419,
             "client|unpause",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Ends a CLIENT PAUSE early.",
         )
     },
@@ -272,7 +272,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             420,
             "client|unblock",
             -3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Ends another client's blocking wait, as a timeout or with an error.",
         )
     },

@@ -6,45 +6,45 @@ use crate::command::spec::{Flags, Group, Keys, Outcome, Route, Spec};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::connection::{ADMIN, HELP_FLAGS, SEE_SUBCOMMANDS};
+use super::connection::{ADMIN_FLAGS, COMPLEXITY_SEE_SUBCOMMANDS, HELP_FLAGS};
 use super::server::{help_spec, spec};
 
 /// Ids of the internal commands that run `DEBUG OBJECT` and `DEBUG DIGEST-VALUE` on a shard.
 pub const DEBUG_OBJECT_ID: u16 = 494;
-pub const VALUE_DIGESTS_ID: u16 = 495;
+pub const DEBUG_DIGEST_VALUE_ID: u16 = 495;
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(debug_object),
         summary: "Describes how a value is stored. Internal.",
-        ..Spec::on_key(Group::Server, DEBUG_OBJECT_ID, "__look", 2, Flags::READONLY)
+        ..Spec::for_single_key(Group::Server, DEBUG_OBJECT_ID, "__look", 2, Flags::READONLY)
     },
     Spec {
         handler: Some(debug_digest_value),
-        keys: Keys::from_first(-1, 1),
+        keys: Keys::range_from_first_arg(-1, 1),
         complexity: "O(N) for N bytes of values",
         summary: "Returns the digest of each value. Internal.",
-        ..Spec::on_key(
+        ..Spec::for_single_key(
             Group::Server,
-            VALUE_DIGESTS_ID,
+            DEBUG_DIGEST_VALUE_ID,
             "__digests",
             -2,
             Flags::READONLY,
         )
     },
     Spec {
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         ..spec(
             463,
             "debug",
             -2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Runs a testing or troubleshooting operation on this node.",
         )
     },
     Spec {
         since: "2.8.13",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: LATENCY_SUBCOMMANDS,
         ..spec(
             464,
@@ -56,7 +56,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "4.0.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: MEMORY_SUBCOMMANDS,
         ..spec(
             470,
@@ -68,7 +68,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "4.0.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: MODULE_SUBCOMMANDS,
         ..spec(
             491,
@@ -80,7 +80,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.2.12",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: SLOWLOG_SUBCOMMANDS,
         ..spec(
             481,
@@ -99,7 +99,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             465,
             "latency|doctor",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Explains in plain text where writes spend their time.",
         )
     },
@@ -110,7 +110,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             466,
             "latency|histogram",
             -2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Reports each command's call count and latency buckets.",
         )
     },
@@ -120,7 +120,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             467,
             "latency|reset",
             -2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Discards recorded latency samples.",
         )
     },
@@ -128,7 +128,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         468,
         "latency|stages",
         2,
-        ADMIN,
+        ADMIN_FLAGS,
         "Returns the latencies of the stages of a write.",
     ),
     Spec {
@@ -137,7 +137,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             486,
             "latency|latest",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Shows each event's most recent and worst latency spike.",
         )
     },
@@ -147,7 +147,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             487,
             "latency|history",
             3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Lists when an event had latency spikes, and how long they were.",
         )
     },
@@ -157,7 +157,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             488,
             "latency|graph",
             3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Draws an event's latency spikes as an ASCII chart.",
         )
     },
@@ -246,7 +246,12 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// A subcommand of `SLOWLOG`.
-const fn slowlog_subcommand(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn slowlog_subcommand(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    summary: &'static str,
+) -> Spec {
     Spec {
         since: "2.2.12",
         ..spec(id, name, arity, HELP_FLAGS.or(Flags::ADMIN), summary)

@@ -81,7 +81,7 @@ pub fn latest(events: &LatencyEvents) -> Reply<'static> {
             Reply::bulk(event.name.as_bytes()),
             Reply::Int(time_s as i64),
             Reply::Int(ms as i64),
-            Reply::Int(event.ms_max as i64),
+            Reply::Int(event.max_latency_ms as i64),
         ]))
     });
     Reply::Array(events.collect())
@@ -117,7 +117,7 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
     );
     let mut text = format!(
         "{name} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
-        event.ms_max,
+        event.max_latency_ms,
         "-".repeat(80),
         name = event.name,
     );

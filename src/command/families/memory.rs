@@ -1,6 +1,6 @@
 //! Builds the replies of `MEMORY STATS` and `MEMORY DOCTOR` from a metrics snapshot, without side effects.
 
-use crate::base::metrics::Snapshot;
+use crate::base::metrics::MetricsSnapshot;
 use crate::net::resp::Reply;
 
 /// `MEMORY DOCTOR` gives no diagnosis below this memory usage, because the ratios that it checks would be meaningless.
@@ -9,7 +9,7 @@ const DOCTOR_USED_BYTES_MIN: u64 = 5 * 1024 * 1024;
 
 /// `MEMORY STATS`: Redis' fields, plus the size of the Raft log entries cached for followers. Fields that do not apply
 /// are 0. The `allocator*` fields report process-wide numbers, as in a Redis built without jemalloc.
-pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
+pub fn stats(snapshot: &MetricsSnapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let keys: u64 = snapshot.keyspace.iter().map(|database| database.keys).sum();
     let used = memory.used_bytes.max(memory.dataset_bytes);
@@ -63,7 +63,7 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
 }
 
 /// `MEMORY DOCTOR`: describes anomalies in memory usage in plain text.
-pub fn doctor(snapshot: &Snapshot) -> Reply<'static> {
+pub fn doctor(snapshot: &MetricsSnapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes);
     if used < DOCTOR_USED_BYTES_MIN {
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     fn diagnosis(used: u64, peak: u64, rss: u64) -> String {
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = MetricsSnapshot::default();
         snapshot.memory.used_bytes = used;
         snapshot.memory.used_bytes_peak = peak;
         snapshot.memory.rss_bytes = rss;
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn memory_stats_replies_with_a_map_of_all_fields() {
-        let Reply::Map(fields) = stats(&Snapshot::default()) else {
+        let Reply::Map(fields) = stats(&MetricsSnapshot::default()) else {
             panic!("not a map")
         };
         assert_eq!(fields.len(), 2 * 28);

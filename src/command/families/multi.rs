@@ -3,7 +3,7 @@
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-use super::connection::{FAST_FLAGS, SESSION_FLAGS, session};
+use super::connection::{FAST_FLAGS, SESSION_FLAGS, session_command_spec};
 
 const fn spec(
     id: u16,
@@ -12,7 +12,7 @@ const fn spec(
     flags: Flags,
     summary: &'static str,
 ) -> Spec {
-    session(id, name, arity, flags, Group::Transactions, summary)
+    session_command_spec(id, name, arity, flags, Group::Transactions, summary)
 }
 
 const TRANSACTION_FLAGS: Flags = FAST_FLAGS.or(Flags::NOSCRIPT).or(Flags::ALLOW_BUSY);

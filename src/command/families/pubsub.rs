@@ -3,7 +3,9 @@
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-use super::connection::{FAST_FLAGS, SEE_SUBCOMMANDS, SESSION_FLAGS, session};
+use super::connection::{
+    COMPLEXITY_SEE_SUBCOMMANDS, FAST_FLAGS, SESSION_FLAGS, session_command_spec,
+};
 use super::server::help_spec;
 
 /// Ids of the commands that publish.
@@ -24,7 +26,7 @@ pub enum Fanout {
 impl Spec {
     /// Whether this is `PUBLISH` or `SPUBLISH`: argument 1 is the channel, and argument 2 the message.
     #[inline]
-    pub fn publishes(&self) -> bool {
+    pub fn is_publish_command(&self) -> bool {
         matches!(self.id, PUBLISH_ID | SPUBLISH_ID)
     }
 }
@@ -41,7 +43,7 @@ const fn spec(
     Spec {
         since: "2.0.0",
         complexity,
-        ..session(
+        ..session_command_spec(
             id,
             name,
             arity,
@@ -56,7 +58,7 @@ const fn spec(
 const fn with_channels_as_keys(last: i32, spec: Spec) -> Spec {
     Spec {
         since: "7.0.0",
-        keys: Keys::from_first(last, 1),
+        keys: Keys::range_from_first_arg(last, 1),
         ..spec
     }
 }
@@ -137,9 +139,9 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     ),
     Spec {
         since: "2.8.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: PUBSUB_SUBCOMMANDS,
-        ..session(
+        ..session_command_spec(
             578,
             "pubsub",
             -2,

@@ -17,7 +17,7 @@ pub fn sample_indexes(len: usize, count: i64, rng: &mut Rng) -> Result<Vec<usize
     }
     let wanted = count.unsigned_abs();
     if wanted > RANDOM_MEMBERS_MAX {
-        return Err(Error::fixed("ERR value is out of range"));
+        return Err(Error::from_static("ERR value is out of range"));
     }
     Ok((0..wanted).map(|_| rng.below(len)).collect())
 }

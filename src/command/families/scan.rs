@@ -19,7 +19,7 @@ pub struct ScanOptions {
 
 /// The error for `NOVALUES` in any scan but `HSCAN`.
 pub const NOVALUES_UNSUPPORTED_ERROR: Error =
-    Error::fixed("ERR NOVALUES option can only be used in HSCAN");
+    Error::from_static("ERR NOVALUES option can only be used in HSCAN");
 
 /// Parses the cursor in argument 2.
 ///
@@ -29,7 +29,7 @@ pub fn parse_cursor(args: Args<'_>) -> Result<u64, Error> {
     std::str::from_utf8(args.get(2))
         .ok()
         .and_then(|text| text.parse().ok())
-        .ok_or(Error::fixed("ERR invalid cursor"))
+        .ok_or(Error::from_static("ERR invalid cursor"))
 }
 
 impl ScanOptions {

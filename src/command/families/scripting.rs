@@ -2,7 +2,9 @@
 
 use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 
-use super::connection::{HELP_FLAGS, HELP_SUMMARY, SEE_SUBCOMMANDS, session};
+use super::connection::{
+    COMPLEXITY_SEE_SUBCOMMANDS, HELP_FLAGS, HELP_SUMMARY, session_command_spec,
+};
 use super::script::{functions, scripts};
 
 /// Id of the internal command `__script`, which caches a script sent with `EVAL_RO` through the Raft log.
@@ -30,7 +32,7 @@ const fn spec(
         keys: Keys::None,
         since: "2.6.0",
         summary,
-        ..Spec::on_key(Group::Scripting, id, name, arity, flags)
+        ..Spec::for_single_key(Group::Scripting, id, name, arity, flags)
     }
 }
 
@@ -75,7 +77,7 @@ const fn scripting_session_spec(
 ) -> Spec {
     Spec {
         since: "2.6.0",
-        ..session(id, name, arity, flags, Group::Scripting, summary)
+        ..session_command_spec(id, name, arity, flags, Group::Scripting, summary)
     }
 }
 
@@ -139,7 +141,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         )
     },
     Spec {
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: SCRIPT_SUBCOMMANDS,
         ..scripting_session_spec(
             610,
@@ -151,7 +153,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "7.0.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: FUNCTION_SUBCOMMANDS,
         ..scripting_session_spec(
             620,

@@ -3,12 +3,12 @@
 
 use crate::command::spec::{Flags, Spec};
 
-use super::connection::{HELP_FLAGS, SEE_SUBCOMMANDS};
+use super::connection::{COMPLEXITY_SEE_SUBCOMMANDS, HELP_FLAGS};
 use super::server::{help_spec, spec};
 
 pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     since: "2.8.4",
-    complexity: SEE_SUBCOMMANDS,
+    complexity: COMPLEXITY_SEE_SUBCOMMANDS,
     subcommands: SENTINEL_SUBCOMMANDS,
     ..spec(
         586,
@@ -19,7 +19,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-const fn sentinel_subcommand(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn sentinel_subcommand(
+    id: u16,
+    name: &'static str,
+    arity: i32,
+    summary: &'static str,
+) -> Spec {
     Spec {
         since: "2.8.4",
         complexity: "O(N) for N members",

@@ -2,7 +2,10 @@
 
 use crate::command::spec::{Category, Flags, Group, Spec};
 
-use super::connection::{ADMIN, FAST_FLAGS, HELP_FLAGS, HELP_SUMMARY, SEE_SUBCOMMANDS, session};
+use super::connection::{
+    ADMIN_FLAGS, COMPLEXITY_SEE_SUBCOMMANDS, FAST_FLAGS, HELP_FLAGS, HELP_SUMMARY,
+    session_command_spec,
+};
 
 /// Builds the default spec for a command in Redis' `server` command group.
 pub(in crate::command) const fn spec(
@@ -12,7 +15,7 @@ pub(in crate::command) const fn spec(
     flags: Flags,
     summary: &'static str,
 ) -> Spec {
-    session(id, name, arity, flags, Group::Server, summary)
+    session_command_spec(id, name, arity, flags, Group::Server, summary)
 }
 
 /// The spec of a `HELP` subcommand.
@@ -52,7 +55,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "2.0.0",
-        complexity: SEE_SUBCOMMANDS,
+        complexity: COMPLEXITY_SEE_SUBCOMMANDS,
         subcommands: CONFIG_SUBCOMMANDS,
         ..spec(
             442,
@@ -103,14 +106,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         462,
         "shutdown",
         -1,
-        ADMIN.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY),
+        ADMIN_FLAGS.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY),
         "Persists acknowledged writes and stops the node.",
     ),
     spec(
         585,
         "monitor",
         1,
-        ADMIN,
+        ADMIN_FLAGS,
         "Streams a line to this connection for each command that the node receives.",
     ),
     Spec {
@@ -172,7 +175,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
             443,
             "config|get",
             -3,
-            ADMIN,
+            ADMIN_FLAGS,
             "Reads the settings whose names fit the given globs.",
         )
     },
@@ -183,7 +186,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
             444,
             "config|set",
             -4,
-            ADMIN,
+            ADMIN_FLAGS,
             "Changes settings without a restart; cluster-wide ones are replicated.",
         )
     },
@@ -193,7 +196,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
             445,
             "config|resetstat",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Zeroes the counters that INFO reports on this node.",
         )
     },
@@ -203,7 +206,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
             446,
             "config|rewrite",
             2,
-            ADMIN,
+            ADMIN_FLAGS,
             "Updates this node's config file with its current settings.",
         )
     },

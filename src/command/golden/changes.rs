@@ -8,12 +8,13 @@ use crate::command::{Combine, Flags, Group, Rng, Route, resolve, table};
 use crate::data::keyspace::{Event, Keyspace};
 
 use super::grammar::{
-    COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, KEY_NAMES, SORTS,
-    STREAMS, STRINGS, generate, with_args,
+    COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES, FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
+    GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, KEY_NAMES, SORT_TEMPLATES, STREAM_TEMPLATES,
+    STRING_TEMPLATES, generate, with_args,
 };
-use super::newer_commands::{REDIS_8, VALKEY_9_TEMPLATES};
+use super::newer_commands::{REDIS_8_TEMPLATES, VALKEY_9_TEMPLATES};
 use super::replica::Replica;
-use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
+use super::streams::{IDEMPOTENCY_TEMPLATES, REFERENCE_POLICY_TEMPLATES};
 use super::{Fixture, keyspaces};
 
 /// Templates of the write commands that the other grammars (lists of command templates, see `grammar.rs`) omit.
@@ -117,7 +118,7 @@ fn run_and_check_changes(fixture: &mut Fixture, words: &[Vec<u8>]) -> bool {
                 change.event == Event::Created
             }
             Event::Written
-            | Event::Secondary(_)
+            | Event::SecondaryEffect(_)
             | Event::ExpirySet
             | Event::ExpiryRemoved
             | Event::Removed
@@ -198,22 +199,22 @@ fn check_rare_writes() -> BTreeSet<String> {
 fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
     let mut reported = check_rare_writes();
     let all = [
-        STRINGS,
-        COLLECTIONS,
-        SORTS,
-        STREAMS,
-        CONSUMER_GROUPS,
-        HYPERLOGLOGS,
-        GEO,
-        FIELD_EXPIRY_AND_CLAIMS,
-        REDIS_8,
+        STRING_TEMPLATES,
+        COLLECTION_TEMPLATES,
+        SORT_TEMPLATES,
+        STREAM_TEMPLATES,
+        CONSUMER_GROUP_TEMPLATES,
+        HYPERLOGLOG_TEMPLATES,
+        GEO_TEMPLATES,
+        FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
+        REDIS_8_TEMPLATES,
         VALKEY_9_TEMPLATES,
         OTHER_WRITES,
-        GROUP_REFERENCES,
-        IDEMPOTENCY,
+        REFERENCE_POLICY_TEMPLATES,
+        IDEMPOTENCY_TEMPLATES,
     ];
     let all = all.concat();
-    let collections = all[STRINGS.len()..].iter().copied();
+    let collections = all[STRING_TEMPLATES.len()..].iter().copied();
     for seed in 0..480 {
         let mut rng = Rng::new(seed);
         let mut fixture = match seed % 2 {
@@ -229,7 +230,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
             name.starts_with(|c| initials.contains(c))
         };
         let kind: Vec<&str> = match initials {
-            "" => [STRINGS, REDIS_8].concat(),
+            "" => [STRING_TEMPLATES, REDIS_8_TEMPLATES].concat(),
             _ => collections.clone().filter(is_kind).collect(),
         };
         for _ in 0..100 {
@@ -273,7 +274,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         // Commands that change only the catalog (settings, users, scripts) touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
         // Keys whose slots have moved to another Raft group are dropped without reporting a change.
-        let is_silent = spec.id == crate::command::group_split::DROP_UNOWNED_ID;
+        let is_silent = spec.id == crate::command::group_split::DROP_UNOWNED_KEYS_ID;
         let is_write = is_write && spec.handler.is_some() && affects_keys && !is_silent;
         reported.contains(spec.name) != is_write
     });

@@ -334,7 +334,8 @@ fn the_same_command_sequence_produces_identical_serialized_values() {
             let mut rng = Rng::new(seed);
             let mut fixture = Fixture::new();
             for _ in 0..400 {
-                let words = generate_with_placeholders(&mut rng, COMMAND_TEMPLATES, random_argument);
+                let words =
+                    generate_with_placeholders(&mut rng, COMMAND_TEMPLATES, random_argument);
                 with_args(&words, |args| fixture.run(args));
             }
             snapshot_keys(&fixture)

@@ -65,7 +65,8 @@ impl KnownDifferences {
         {
             match rule {
                 Rule::AllowDifference(our_pattern, their_pattern)
-                    if matches_wildcard(our_pattern, ours) && matches_wildcard(their_pattern, theirs) =>
+                    if matches_wildcard(our_pattern, ours)
+                        && matches_wildcard(their_pattern, theirs) =>
                 {
                     return true;
                 }
@@ -73,7 +74,9 @@ impl KnownDifferences {
                 Rule::IgnoreBetween(from, to) => {
                     replies = replies.map(|reply| remove_between(reply, from, to))
                 }
-                Rule::CompareDecimalsByValue => replies = replies.map(|reply| with_fixed_decimals(&reply)),
+                Rule::CompareDecimalsByValue => {
+                    replies = replies.map(|reply| with_fixed_decimals(&reply))
+                }
             }
         }
         same(&replies[0], &replies[1])
@@ -182,7 +185,9 @@ fn every_listed_reply_difference_is_reproducible() {
         let Some(mut redis) = Redis::start_pinned(server) else {
             return;
         };
-        let examples = DIFFERENCE_EXAMPLES.iter().filter(|example| example.0 == server);
+        let examples = DIFFERENCE_EXAMPLES
+            .iter()
+            .filter(|example| example.0 == server);
         let replies = examples.map(|(_, lines)| {
             let mut fixture = Fixture::new();
             redis.reset();

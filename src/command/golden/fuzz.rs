@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::clock::now_ms;
-use crate::catalog::Change;
+use crate::catalog::CatalogChange;
 use crate::command::{Flags, Rng, resolve};
 use crate::data::keyspace::{Database, Keyspace};
 
 use super::differences::{KnownDifferences, store_failed_on_one_server};
 use super::grammar::{
-    COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, KEY_NAMES, SORTS,
-    STREAMS, STRINGS, generate, pick, with_args,
+    COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES, FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
+    GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, KEY_NAMES, SORT_TEMPLATES, STREAM_TEMPLATES,
+    STRING_TEMPLATES, generate, pick, with_args,
 };
-use super::newer_commands::{REDIS_8, VALKEY_9_TEMPLATES};
+use super::newer_commands::{REDIS_8_TEMPLATES, VALKEY_9_TEMPLATES};
 use super::redis::{Connection, Redis};
 use super::{Fixture, render};
 
@@ -68,7 +69,7 @@ pub fn replies_match(command: &str, ours: &str, theirs: &str) -> bool {
 }
 
 /// Like [`replies_match`], but tolerates the known differences from the reference server.
-pub fn replies_match_except(
+pub fn replies_match_except_known_differences(
     known: &KnownDifferences,
     words: &[String],
     ours: &str,
@@ -121,21 +122,21 @@ fn strip_idle_times(pending: &str) -> Vec<&str> {
 #[test]
 #[ignore = "starts a redis-server"]
 fn replies_match_redis_for_random_consumer_group_commands() {
-    compare_random_commands(&mut Redis::start(), CONSUMER_GROUPS, Fixture::new);
+    compare_random_commands(&mut Redis::start(), CONSUMER_GROUP_TEMPLATES, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn replies_match_redis_for_random_hyperloglog_and_geo_commands() {
     let mut redis = Redis::start();
-    compare_random_commands(&mut redis, HYPERLOGLOGS, Fixture::new);
-    compare_random_commands(&mut redis, GEO, Fixture::new);
+    compare_random_commands(&mut redis, HYPERLOGLOG_TEMPLATES, Fixture::new);
+    compare_random_commands(&mut redis, GEO_TEMPLATES, Fixture::new);
 }
 
 #[test]
 fn replies_match_redis_for_random_field_expiry_and_claim_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare_random_commands(&mut redis, FIELD_EXPIRY_AND_CLAIMS, Fixture::new);
+        compare_random_commands(&mut redis, FIELD_EXPIRY_AND_CLAIM_TEMPLATES, Fixture::new);
     }
 }
 
@@ -143,40 +144,44 @@ fn replies_match_redis_for_random_field_expiry_and_claim_commands() {
 #[ignore = "starts a redis-server"]
 fn replies_match_redis_for_random_sort_commands() {
     let mut redis = Redis::start();
-    compare_random_commands(&mut redis, SORTS, Fixture::new);
-    compare_random_commands(&mut redis, SORTS, || Fixture::with_shards(4));
+    compare_random_commands(&mut redis, SORT_TEMPLATES, Fixture::new);
+    compare_random_commands(&mut redis, SORT_TEMPLATES, || Fixture::with_shards(4));
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn replies_match_redis_for_random_string_commands() {
-    compare_random_commands(&mut Redis::start(), STRINGS, Fixture::new);
+    compare_random_commands(&mut Redis::start(), STRING_TEMPLATES, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn replies_match_redis_for_random_collection_commands() {
-    compare_random_commands(&mut Redis::start(), COLLECTIONS, Fixture::new);
+    compare_random_commands(&mut Redis::start(), COLLECTION_TEMPLATES, Fixture::new);
 }
 
 #[test]
 #[ignore = "starts a redis-server"]
 fn replies_match_redis_for_random_stream_commands() {
     let mut redis = Redis::start();
-    compare_random_commands(&mut redis, STREAMS, Fixture::new);
+    compare_random_commands(&mut redis, STREAM_TEMPLATES, Fixture::new);
     // Use small stream nodes, so that approximate trimming (`~`) has whole nodes to remove.
     redis.run_line("CONFIG SET stream-node-max-entries 3");
-    compare_random_commands(&mut redis, STREAMS, || {
+    compare_random_commands(&mut redis, STREAM_TEMPLATES, || {
         let mut fixture = Fixture::new();
         let blocks = ("stream-node-max-entries".to_string(), "3".to_string());
-        let change = Change::from_settings(&[blocks]).to_bytes();
+        let change = CatalogChange::from_settings(&[blocks]).to_bytes();
         Arc::make_mut(&mut fixture.catalog).apply(&change).unwrap();
         fixture
     });
 }
 
 /// Runs random commands on both servers and compares the replies, with a fresh keyspace for each seed.
-pub(super) fn compare_random_commands(redis: &mut Redis, commands: &[&str], fixture: impl Fn() -> Fixture) {
+pub(super) fn compare_random_commands(
+    redis: &mut Redis,
+    commands: &[&str],
+    fixture: impl Fn() -> Fixture,
+) {
     let known = redis.known_differences();
     let mut differing = BTreeMap::new();
     for seed in 0..round_count() {
@@ -196,7 +201,7 @@ pub(super) fn compare_random_commands(redis: &mut Redis, commands: &[&str], fixt
                 with_args(&words, |args| fixture.run(args))
             };
             let (ours, theirs) = (render::reply(&ours), render::reply(&theirs));
-            if !replies_match_except(&known, &words, &ours, &theirs) {
+            if !replies_match_except_known_differences(&known, &words, &ours, &theirs) {
                 let tail = history[history.len().saturating_sub(6)..].join("\n    ");
                 differing.entry(words[0].clone()).or_insert_with(|| {
                     format!("seed {seed}\n    {tail}\n  ours   {ours}\n  redis  {theirs}")
@@ -219,8 +224,17 @@ pub(super) fn compare_random_commands(redis: &mut Redis, commands: &[&str], fixt
 fn watch_aborts_and_keyspace_hit_counts_match_redis_for_random_commands() {
     let mut redis = Redis::start();
     let mut watcher = redis.connect();
-    let mut grammars = vec![STRINGS, COLLECTIONS, SORTS, STREAMS];
-    grammars.extend(redis.is_at_least("redis", 8).then_some(REDIS_8));
+    let mut grammars = vec![
+        STRING_TEMPLATES,
+        COLLECTION_TEMPLATES,
+        SORT_TEMPLATES,
+        STREAM_TEMPLATES,
+    ];
+    grammars.extend(
+        redis
+            .has_version_at_least("redis", 8)
+            .then_some(REDIS_8_TEMPLATES),
+    );
     let known = redis.known_differences();
     let mut differing = BTreeMap::new();
     for seed in 0..round_count() {
@@ -262,7 +276,12 @@ fn watch_aborts_and_keyspace_hit_counts_match_redis_for_random_commands() {
                 let our_reply = render::reply(&our_reply);
                 // If only one server rejects the command, the lookups and changes differ too.
                 if our_reply != their_reply
-                    && replies_match_except(&known, &words, &our_reply, &their_reply)
+                    && replies_match_except_known_differences(
+                        &known,
+                        &words,
+                        &our_reply,
+                        &their_reply,
+                    )
                 {
                     break;
                 }
@@ -315,13 +334,13 @@ fn redis_lookup_counts(connection: &mut Connection) -> (u64, u64) {
 
 #[test]
 fn reads_and_failed_writes_change_no_key_version() {
-    (0..200).for_each(|seed| check_key_versions(seed, STRINGS));
-    (200..400).for_each(|seed| check_key_versions(seed, COLLECTIONS));
-    (400..600).for_each(|seed| check_key_versions(seed, STREAMS));
-    (600..800).for_each(|seed| check_key_versions(seed, CONSUMER_GROUPS));
-    (800..900).for_each(|seed| check_key_versions(seed, HYPERLOGLOGS));
-    (900..1000).for_each(|seed| check_key_versions(seed, GEO));
-    (1000..1100).for_each(|seed| check_key_versions(seed, REDIS_8));
+    (0..200).for_each(|seed| check_key_versions(seed, STRING_TEMPLATES));
+    (200..400).for_each(|seed| check_key_versions(seed, COLLECTION_TEMPLATES));
+    (400..600).for_each(|seed| check_key_versions(seed, STREAM_TEMPLATES));
+    (600..800).for_each(|seed| check_key_versions(seed, CONSUMER_GROUP_TEMPLATES));
+    (800..900).for_each(|seed| check_key_versions(seed, HYPERLOGLOG_TEMPLATES));
+    (900..1000).for_each(|seed| check_key_versions(seed, GEO_TEMPLATES));
+    (1000..1100).for_each(|seed| check_key_versions(seed, REDIS_8_TEMPLATES));
     (1100..1200).for_each(|seed| check_key_versions(seed, VALKEY_9_TEMPLATES));
 }
 
@@ -373,12 +392,12 @@ fn results_do_not_depend_on_hash_table_order() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
         let grammars = [
-            STRINGS,
-            COLLECTIONS,
-            STREAMS,
-            CONSUMER_GROUPS,
-            HYPERLOGLOGS,
-            GEO,
+            STRING_TEMPLATES,
+            COLLECTION_TEMPLATES,
+            STREAM_TEMPLATES,
+            CONSUMER_GROUP_TEMPLATES,
+            HYPERLOGLOG_TEMPLATES,
+            GEO_TEMPLATES,
         ];
         let commands = grammars[seed as usize % grammars.len()];
         let mut fixtures = [1, 2].map(|order| Fixture {
@@ -424,7 +443,7 @@ fn the_expiry_queue_returns_exactly_the_keys_with_a_ttl() {
         let mut rng = Rng::new(seed);
         let mut fixture = Fixture::new();
         for _ in 0..100 {
-            run_generated_command(&mut fixture, &generate(&mut rng, STRINGS));
+            run_generated_command(&mut fixture, &generate(&mut rng, STRING_TEMPLATES));
             fixture.now_ms += rng.below(100_000) as u64;
         }
         for db in 0..2 {

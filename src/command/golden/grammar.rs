@@ -8,7 +8,7 @@ use crate::net::resp::{Args, OwnedArgs};
 /// In all grammars, words in brackets are omitted at random, and a word that is not a placeholder is literal. The main
 /// placeholders are `k` (key), `v` (value), `n` (small integer), `i` (any integer), `f` (float), `t` (time in seconds),
 /// `p` (glob pattern) and `b` (0 or 1). [`random_argument`] defines all of them.
-pub const STRINGS: &[&str] = &[
+pub const STRING_TEMPLATES: &[&str] = &[
     "GET k",
     "SET k v",
     "SET k v [NX] [XX] [GET] [KEEPTTL] [EX t] [EXAT 4102444800]",
@@ -70,7 +70,7 @@ pub const STRINGS: &[&str] = &[
 
 /// Templates of collection commands, on a few keys and members. Commands with random results or an
 /// implementation-defined order are covered by the golden scripts (`tests/golden/`) instead.
-pub const COLLECTIONS: &[&str] = &[
+pub const COLLECTION_TEMPLATES: &[&str] = &[
     "RPUSH k m m m",
     "LPUSH k m [m]",
     "LPUSHX k m",
@@ -161,7 +161,7 @@ pub const COLLECTIONS: &[&str] = &[
 ];
 
 /// `SORT` has a separate grammar, because in Redis it changes the encoding of a sorted set.
-pub const SORTS: &[&str] = &[
+pub const SORT_TEMPLATES: &[&str] = &[
     "RPUSH k m m m",
     "RPUSH k i i i",
     "SADD k m m m",
@@ -183,7 +183,7 @@ pub const SORTS: &[&str] = &[
 ];
 
 /// Templates of stream commands. They use mostly two keys, so that the streams grow long.
-pub const STREAMS: &[&str] = &[
+pub const STREAM_TEMPLATES: &[&str] = &[
     "XADD stream new m v",
     "XADD stream new event v job v",
     "XADD stream new event v job v",
@@ -216,7 +216,7 @@ pub const STREAMS: &[&str] = &[
 ];
 
 /// Templates of consumer group commands, on the same keys as the stream templates.
-pub const CONSUMER_GROUPS: &[&str] = &[
+pub const CONSUMER_GROUP_TEMPLATES: &[&str] = &[
     "XADD stream new m v",
     "XADD stream new event v job v",
     "XADD stream MAXLEN n new m v",
@@ -250,7 +250,7 @@ pub const CONSUMER_GROUPS: &[&str] = &[
 ];
 
 /// Templates of commands added in Redis 8: hash field expiry, `XREADGROUP .. CLAIM`, `XACKDEL` and `XDELEX`.
-pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
+pub const FIELD_EXPIRY_AND_CLAIM_TEMPLATES: &[&str] = &[
     "HSET k m v m v",
     "HSETNX k m v",
     "HINCRBY k m n",
@@ -289,7 +289,7 @@ pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
 ];
 
 /// Templates of HyperLogLog commands, which cover the sparse and the dense encoding.
-pub const HYPERLOGLOGS: &[&str] = &[
+pub const HYPERLOGLOG_TEMPLATES: &[&str] = &[
     "PFADD sketch m m m [m]",
     "PFADD sketch i i i i i i i i i i i i",
     "PFADD sketch i [i] [i]",
@@ -308,7 +308,7 @@ pub const HYPERLOGLOGS: &[&str] = &[
 ];
 
 /// Templates of geo commands. Coordinates avoid the poles and the antimeridian, where Redis' searches can miss members.
-pub const GEO: &[&str] = &[
+pub const GEO_TEMPLATES: &[&str] = &[
     "GEOADD place lon lat m lon lat m lon lat m",
     "GEOADD place [NX] [XX] [CH] lon lat m",
     "GEODIST place m m [unit]",

@@ -37,7 +37,7 @@ use crate::catalog::{Catalog, version};
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, PropagationBuffer};
 use crate::net::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
-use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table};
+use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_with_owned_reply, table};
 
 /// The default clock: a day in 2023.
 const DEFAULT_NOW_MS: u64 = 1_700_000_000_000;
@@ -157,7 +157,7 @@ impl Fixture {
             Ok(spec) if !context.other_keyspaces.is_empty() => {
                 run_nested(&mut context, spec, self.db as u8, args, &mut self.changes)
             }
-            Ok(spec) => run_owned(spec, &mut context, args, &mut self.changes),
+            Ok(spec) => run_with_owned_reply(spec, &mut context, args, &mut self.changes),
         };
         self.catalog = changed_catalog.unwrap_or_else(|| self.catalog.clone());
         self.propagated = sink.propagated;
@@ -209,7 +209,10 @@ fn split_words(line: &str) -> Decoder {
 enum ScriptLine<'s> {
     Comment,
     Directive(&'s str),
-    Command { line: &'s str, compare_with_redis: bool },
+    Command {
+        line: &'s str,
+        compare_with_redis: bool,
+    },
 }
 
 fn parse_script(script: &str) -> impl Iterator<Item = (&str, ScriptLine<'_>)> {
@@ -219,10 +222,12 @@ fn parse_script(script: &str) -> impl Iterator<Item = (&str, ScriptLine<'_>)> {
             Some(("#", _)) => ScriptLine::Comment,
             Some(("!", directive)) => ScriptLine::Directive(directive),
             // Rendered RESP3 set and push replies also start with `~` and `>`, but no space follows.
-            Some((prefix @ (">" | "~"), command)) if command.starts_with(' ') => ScriptLine::Command {
-                line: command.trim_start(),
-                compare_with_redis: prefix == ">",
-            },
+            Some((prefix @ (">" | "~"), command)) if command.starts_with(' ') => {
+                ScriptLine::Command {
+                    line: command.trim_start(),
+                    compare_with_redis: prefix == ">",
+                }
+            }
             Some(_) => return None,
         };
         Some((line, step))

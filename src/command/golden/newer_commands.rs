@@ -5,7 +5,7 @@ use super::fuzz::compare_random_commands;
 use super::redis::Redis;
 
 /// Templates of commands and options that are new in Redis 8.8 compared to 7.2. `grammar.rs` defines the placeholders.
-pub const REDIS_8: &[&str] = &[
+pub const REDIS_8_TEMPLATES: &[&str] = &[
     "SET k word",
     "SET k n [EXAT 4102444800]",
     "SET k i",
@@ -75,8 +75,8 @@ pub const VALKEY_9_TEMPLATES: &[&str] = &[
 #[test]
 fn replies_match_redis_8_for_its_new_commands() {
     if let Some(mut redis) = Redis::start_pinned("redis-8") {
-        compare_random_commands(&mut redis, REDIS_8, Fixture::new);
-        compare_random_commands(&mut redis, REDIS_8, || Fixture::with_shards(3));
+        compare_random_commands(&mut redis, REDIS_8_TEMPLATES, Fixture::new);
+        compare_random_commands(&mut redis, REDIS_8_TEMPLATES, || Fixture::with_shards(3));
     }
 }
 

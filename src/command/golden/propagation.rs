@@ -14,12 +14,13 @@ use crate::data::rdb::{RdbFormat, TargetServer, read_value, strip_footer};
 use crate::net::resp::{Args, Decoder};
 
 use super::grammar::{
-    COLLECTIONS, CONSUMER_GROUPS, GEO, HYPERLOGLOGS, STREAMS, STRINGS, generate, with_args,
+    COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES, GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES,
+    STREAM_TEMPLATES, STRING_TEMPLATES, generate, with_args,
 };
-use super::newer_commands::{REDIS_8, VALKEY_9_TEMPLATES};
+use super::newer_commands::{REDIS_8_TEMPLATES, VALKEY_9_TEMPLATES};
 use super::redis::Redis;
 use super::replica::canonical_form;
-use super::streams::{GROUP_REFERENCES, IDEMPOTENCY};
+use super::streams::{IDEMPOTENCY_TEMPLATES, REFERENCE_POLICY_TEMPLATES};
 use super::{Fixture, changes, fuzz, render};
 
 /// Command templates that build sorted sets whose orders by score, by member and by insertion all differ.
@@ -70,11 +71,11 @@ impl RedisReplica {
     /// Sends Redis the commands that the fixture's last command propagated, and compares the changed keys on both
     /// sides.
     fn replay(&mut self, fixture: &Fixture) -> Result<(), String> {
-        for (db, bytes) in fixture.propagated.mutation_at(0) {
+        for (db, bytes) in fixture.propagated.mutation_commands_at(0) {
             let mut decoder = Decoder::default();
             decoder.decode(bytes).expect("a request");
             let args = Args::new(bytes, decoder.spans());
-            if args.get(0) == PropagationBuffer::LOSSLESS_PREFIX {
+            if args.get(0) == PropagationBuffer::QUORATE_ONLY_PREFIX {
                 continue;
             }
             let reply = match args.is(0, "restore") {
@@ -112,7 +113,10 @@ impl RedisReplica {
 fn payload_for_unknown_redis_version(payload: &[u8]) -> Vec<u8> {
     let (content, dialect) = strip_footer(payload).expect("a payload");
     let value = read_value(content, dialect, &Default::default()).expect("a value");
-    dump_payload_as(value.view(), RdbFormat::For(TargetServer::UnknownRedis))
+    dump_payload_as(
+        value.view(),
+        RdbFormat::ForServer(TargetServer::UnknownRedis),
+    )
 }
 
 #[test]
@@ -124,21 +128,21 @@ fn a_redis_replica_has_the_same_data_after_each_propagated_command() {
     let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
     let rest: Vec<&str> = rest.collect();
     // Redis 7.0 has no field expiry.
-    let later = [REDIS_8, VALKEY_9_TEMPLATES].concat().into_iter();
+    let later = [REDIS_8_TEMPLATES, VALKEY_9_TEMPLATES].concat().into_iter();
     let later: Vec<&str> = later
         .filter(|line| !line.contains("EXAT 2000000000"))
         .collect();
     let grammars = [
         &later,
         MIXED_SCORE_TEMPLATES,
-        STRINGS,
-        COLLECTIONS,
-        STREAMS,
-        CONSUMER_GROUPS,
-        HYPERLOGLOGS,
-        GEO,
+        STRING_TEMPLATES,
+        COLLECTION_TEMPLATES,
+        STREAM_TEMPLATES,
+        CONSUMER_GROUP_TEMPLATES,
+        HYPERLOGLOG_TEMPLATES,
+        GEO_TEMPLATES,
         &rest,
-        &[GROUP_REFERENCES, IDEMPOTENCY].concat(),
+        &[REFERENCE_POLICY_TEMPLATES, IDEMPOTENCY_TEMPLATES].concat(),
     ];
     let mut differing = BTreeMap::new();
     for seed in 0..fuzz::round_count() {
@@ -174,7 +178,7 @@ fn zremrangebylex_is_propagated_verbatim_only_if_all_scores_are_equal() {
                 fixture.run_line(&format!("ZADD key {score} {member}"));
             }
             fixture.run_line("ZREMRANGEBYLEX key - +");
-            let (_, sent) = fixture.propagated.mutation_at(0).next().unwrap();
+            let (_, sent) = fixture.propagated.mutation_commands_at(0).next().unwrap();
             let is_verbatim = String::from_utf8_lossy(sent).contains("zremrangebylex");
             assert_eq!(
                 is_verbatim,

@@ -73,7 +73,7 @@ impl Redis {
     }
 
     /// Whether the server is `name` (`redis` or `valkey`) with at least this major version.
-    pub fn is_at_least(&mut self, name: &str, version: u64) -> bool {
+    pub fn has_version_at_least(&mut self, name: &str, version: u64) -> bool {
         let info = render::reply(&self.run_line("INFO server"));
         // Valkey reports a `redis_version` too.
         let is_valkey = info.contains("valkey_version:");
@@ -85,9 +85,9 @@ impl Redis {
 
     /// The known differences between quorate and this server.
     pub fn known_differences(&mut self) -> KnownDifferences {
-        if self.is_at_least("redis", 8) {
+        if self.has_version_at_least("redis", 8) {
             KnownDifferences::load("redis-8")
-        } else if self.is_at_least("valkey", 9) {
+        } else if self.has_version_at_least("valkey", 9) {
             KnownDifferences::load("valkey-9")
         } else {
             KnownDifferences::load("redis-7")
@@ -101,7 +101,7 @@ impl Redis {
             let is_server = matches!(name, "redis" | "valkey");
             is_server.then(|| (name, version.parse().expect("a version")))
         });
-        wanted.all(|(name, version)| self.is_at_least(name, version))
+        wanted.all(|(name, version)| self.has_version_at_least(name, version))
     }
 
     /// Opens another connection.
@@ -181,7 +181,9 @@ fn replies_match_redis_for_the_golden_scripts() {
     let mut differing = Vec::new();
     for path in script_paths() {
         let script = fs::read_to_string(&path).expect("a script is text");
-        if script.lines().any(|line| line.starts_with("!now")) || !redis.meets_script_requirements(&script) {
+        if script.lines().any(|line| line.starts_with("!now"))
+            || !redis.meets_script_requirements(&script)
+        {
             continue;
         }
         redis.reset();
@@ -206,7 +208,10 @@ fn replies_match_redis_for_the_golden_scripts() {
                         }
                     }
                 }
-                ScriptLine::Command { line, compare_with_redis } => {
+                ScriptLine::Command {
+                    line,
+                    compare_with_redis,
+                } => {
                     let (ours, theirs) = (fixture.run_line(line), redis.run_line(line));
                     let is_known = || {
                         let [ours, theirs] = [&ours, &theirs].map(|bytes| render::reply(bytes));
@@ -332,6 +337,9 @@ fn config_get_knows_every_redis_setting() {
         .map(|pair| pair[1])
         .filter(|name| config.get(name).is_empty() != known.is_listed(&format!("setting {name}")))
         .collect();
-    assert_eq!(unknown, [""; 0], "settings that CONFIG GET lacks, or that it has but the known differences list as missing");
+    assert_eq!(
+        unknown, [""; 0],
+        "settings that CONFIG GET lacks, or that it has but the known differences list as missing"
+    );
     assert!(lines.len() > 400);
 }

@@ -31,11 +31,11 @@ impl Replica {
             words.map(|word| word.escape_ascii().to_string()).collect()
         };
         let mut propagated = Vec::new();
-        for (db, bytes) in fixture.propagated.mutation_at(0) {
+        for (db, bytes) in fixture.propagated.mutation_commands_at(0) {
             let mut decoder = Decoder::default();
             assert_eq!(decoder.decode(bytes), Ok(Decoded::Request(bytes.len())));
             let args = Args::new(bytes, decoder.spans());
-            if args.get(0) == PropagationBuffer::LOSSLESS_PREFIX {
+            if args.get(0) == PropagationBuffer::QUORATE_ONLY_PREFIX {
                 continue;
             }
             propagated.push(args.iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>());
@@ -144,7 +144,10 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
                         "{:?} {} {}",
                         pending.id, pending.delivered_ms, pending.delivery_count
                     );
-                    texts.push(pair(group.consumer_of(pending), description.as_bytes()));
+                    texts.push(pair(
+                        group.pending_owner_name(pending),
+                        description.as_bytes(),
+                    ));
                 }
             }
             return texts;

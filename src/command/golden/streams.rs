@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::clock::now_ms;
-use crate::catalog::Change;
+use crate::catalog::CatalogChange;
 use crate::command::Rng;
 use crate::net::resp::{Args, Decoded, Decoder};
 
@@ -15,7 +15,7 @@ use super::redis::Redis;
 use super::{Fixture, render};
 
 /// Command templates for trimming with `KEEPREF`, `DELREF` and `ACKED`, and for entries released by `XNACK`.
-pub const GROUP_REFERENCES: &[&str] = &[
+pub const REFERENCE_POLICY_TEMPLATES: &[&str] = &[
     "XADD a 99-* x y",
     "XADD a 99-* x y",
     "XADD a 99-* x y",
@@ -50,7 +50,7 @@ pub const GROUP_REFERENCES: &[&str] = &[
 ];
 
 /// Templates for idempotent-producer writes whose effect does not depend on the clock.
-pub const IDEMPOTENCY: &[&str] = &[
+pub const IDEMPOTENCY_TEMPLATES: &[&str] = &[
     "XCFGSET a IDMP-MAXSIZE n [IDMP-DURATION t]",
     "XIDMPRECORD a consumer i 99-1",
     "COPY a ab REPLACE",
@@ -100,7 +100,7 @@ type CommandGenerator = fn(&mut Rng) -> Vec<String>;
 
 const GENERATORS: [CommandGenerator; 3] = [
     random_producer_command,
-    |rng| generate(rng, GROUP_REFERENCES),
+    |rng| generate(rng, REFERENCE_POLICY_TEMPLATES),
     |rng| generate(rng, CLAIM_ORDER_TEMPLATES),
 ];
 
@@ -149,7 +149,7 @@ fn start_round(redis: &mut Redis, seed: u64) -> Fixture {
     redis.reset();
     redis.run_line(&format!("CONFIG SET {name} {entries}"));
     let mut fixture = Fixture::new();
-    let change = Change::from_settings(&[(name.into(), entries.into())]);
+    let change = CatalogChange::from_settings(&[(name.into(), entries.into())]);
     Arc::make_mut(&mut fixture.catalog)
         .apply(&change.to_bytes())
         .unwrap();
@@ -181,8 +181,11 @@ fn compare_round(
         fixture.now_ms = now_ms();
         let replies = with_args(&words, |args| [fixture.run(args), redis.run(args)]);
         let replies = replies.map(|reply| normalize_reply(&words[0], &reply));
-        let states =
-            [fixture.run_line(XINFO_FULL_QUERY), redis.run_line(XINFO_FULL_QUERY)].map(normalize_xinfo);
+        let states = [
+            fixture.run_line(XINFO_FULL_QUERY),
+            redis.run_line(XINFO_FULL_QUERY),
+        ]
+        .map(normalize_xinfo);
         for [ours, theirs] in [replies, states] {
             if ours != theirs {
                 let tail = history[history.len().saturating_sub(4)..].join("\n    ");

@@ -5,7 +5,9 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::base::clock;
-use crate::base::limits::{SCRIPT_BUSY_MS, SCRIPT_LONG_MS, SCRIPT_PREEMPT_MS};
+use crate::base::limits::{
+    SCRIPT_LONG_RUNNING_MS, SCRIPT_PREEMPT_MS, SCRIPT_TIMEOUT_SUSPENSION_MS,
+};
 use crate::rt::preempt;
 
 /// The monotonic time at which a long-running script was last seen.
@@ -23,14 +25,14 @@ thread_local! {
 
 /// Sets the run time after which a script is logged as slow (`busy-reply-threshold`). The value is process-wide, so
 /// nodes embedded in one process share it.
-pub fn set_warn_after_ms(ms: u64) {
+pub fn set_slow_script_threshold_ms(ms: u64) {
     SLOW_SCRIPT_THRESHOLD_MS.store(ms, Relaxed);
 }
 
 /// Whether a long-running script is executing in this process, or has just ended.
-pub fn is_busy() -> bool {
+pub fn is_long_script_running() -> bool {
     let last_ms = LONG_SCRIPT_SEEN_MS.load(Relaxed);
-    last_ms != 0 && clock::monotonic_ms() < last_ms + SCRIPT_BUSY_MS
+    last_ms != 0 && clock::monotonic_ms() < last_ms + SCRIPT_TIMEOUT_SUSPENSION_MS
 }
 
 pub(super) fn on_script_start() {
@@ -40,7 +42,10 @@ pub(super) fn on_script_start() {
 /// Warns about, reports or preempts the running script, depending on how long it has run. Called periodically, with the
 /// Lua VM's lock held.
 pub(super) fn check_elapsed_time() {
-    let (now_ms, after_ms) = (clock::monotonic_ms(), SLOW_SCRIPT_THRESHOLD_MS.load(Relaxed));
+    let (now_ms, after_ms) = (
+        clock::monotonic_ms(),
+        SLOW_SCRIPT_THRESHOLD_MS.load(Relaxed),
+    );
     let first_ms = FIRST_CHECK_MS.get();
     if first_ms == 0 {
         let after_ms = if after_ms == 0 { u64::MAX } else { after_ms };
@@ -54,7 +59,7 @@ pub(super) fn check_elapsed_time() {
              exceeds script-max-work"
         );
     }
-    if now_ms >= first_ms + SCRIPT_LONG_MS {
+    if now_ms >= first_ms + SCRIPT_LONG_RUNNING_MS {
         LONG_SCRIPT_SEEN_MS.store(now_ms, Relaxed);
     }
     if now_ms >= first_ms + SCRIPT_PREEMPT_MS {

@@ -18,7 +18,7 @@ use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::limits::{
-    SCRIPT_COMPILED_BYTES_MAX, SCRIPT_IDLE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX, SCRIPT_VMS_MAX,
+    SCRIPT_COMPILED_BYTES_MAX, SCRIPT_IDLE_VM_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX, SCRIPT_VMS_MAX,
 };
 use crate::net::resp::Error;
 
@@ -97,7 +97,8 @@ impl ExtraPages {
         let pages = std::mem::take(&mut self.pages_mapped);
         if pages > 0 {
             self.used_bitmap[..pages / 64].fill(0);
-            let start = std::ptr::with_exposed_provenance_mut(start + SNAPSHOT_PAGES_MAX * PAGE_BYTES);
+            let start =
+                std::ptr::with_exposed_provenance_mut(start + SNAPSHOT_PAGES_MAX * PAGE_BYTES);
             // SAFETY: `grow` mapped this range, and no snapshot refers to it.
             unsafe { libc::munmap(start, pages * PAGE_BYTES) };
             MAPPED_BYTES.fetch_sub((pages * PAGE_BYTES) as u64, Ordering::Relaxed);
@@ -221,23 +222,23 @@ impl Arena {
         self.header().is_out_of_memory
     }
 
-    /// Returns the memory beyond the first `SCRIPT_IDLE_BYTES_MAX` bytes to the OS.
+    /// Returns the memory beyond the first `SCRIPT_IDLE_VM_BYTES_MAX` bytes to the OS.
     pub fn trim(&mut self) {
         let touched = self.header().pages_touched as usize * PAGE_BYTES;
-        if touched <= SCRIPT_IDLE_BYTES_MAX {
+        if touched <= SCRIPT_IDLE_VM_BYTES_MAX {
             return;
         }
         let start = self.header().base_address();
         extra_pages(start).release(start);
         let touched = touched.min(SCRIPT_COMPILED_BYTES_MAX);
-        self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE_BYTES) as u32;
+        self.header().pages_touched = (SCRIPT_IDLE_VM_BYTES_MAX / PAGE_BYTES) as u32;
         // SAFETY: the range is within the region. Nothing reads it before a snapshot is restored, and memory beyond the
         // snapshot is written before it is read.
         unsafe {
-            let start = self.0.as_ptr().cast::<u8>().add(SCRIPT_IDLE_BYTES_MAX);
+            let start = self.0.as_ptr().cast::<u8>().add(SCRIPT_IDLE_VM_BYTES_MAX);
             libc::madvise(
                 start.cast(),
-                touched - SCRIPT_IDLE_BYTES_MAX,
+                touched - SCRIPT_IDLE_VM_BYTES_MAX,
                 libc::MADV_DONTNEED,
             );
         }

@@ -2,7 +2,7 @@
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, LuaType, Lua, MULTRET};
+use super::ffi::{Function, Lua, LuaType, MULTRET};
 use super::setup::is_readonly;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [

@@ -168,7 +168,10 @@ pub fn version() -> Version {
 /// The units of work that the script has used so far.
 pub fn work_spent() -> u64 {
     // SAFETY: as in `start_metering`.
-    unsafe { ((*budget()).total_work - (*budget()).reserve).saturating_sub((*meter()).slice_work_left) as u64 }
+    unsafe {
+        ((*budget()).total_work - (*budget()).reserve).saturating_sub((*meter()).slice_work_left)
+            as u64
+    }
 }
 
 /// Deducts `work` units from the budget. If the budget is exhausted, the next Lua API call raises an error.
@@ -177,7 +180,8 @@ pub fn spend(work: u64) {
     // SAFETY: as in `start_metering`.
     unsafe {
         let slice_work_left = (*meter()).slice_work_left;
-        (*meter()).slice_work_left = slice_work_left.saturating_sub(i64::try_from(work).unwrap_or(i64::MAX));
+        (*meter()).slice_work_left =
+            slice_work_left.saturating_sub(i64::try_from(work).unwrap_or(i64::MAX));
     }
     if is_exhausted() {
         refill();

@@ -77,7 +77,8 @@ impl<'d> Reader<'d> {
         self.read_string()?;
         self.read_bytes(2 * INT_BYTES)?;
         let [upvalues, _parameters, _is_vararg, registers] = self.read_array()?;
-        let code = self.read_list(|reader| Some(Instruction(u32::from_ne_bytes(reader.read_array()?))))?;
+        let code =
+            self.read_list(|reader| Some(Instruction(u32::from_ne_bytes(reader.read_array()?))))?;
         let string_constants = self.read_list(Reader::read_constant)?;
         let nested_functions = self.read_list(Reader::read_function)?;
         // Skip the debug information: lines, local variables, names of upvalues.

@@ -87,7 +87,10 @@ impl Cache {
         }
         self.bytes += entry.size_bytes();
         while self.bytes > SCRIPT_CACHE_BYTES_MAX {
-            let oldest = self.snapshots.iter().min_by_key(|(_, entry)| entry.last_use);
+            let oldest = self
+                .snapshots
+                .iter()
+                .min_by_key(|(_, entry)| entry.last_use);
             let Some((name, _)) = oldest else { break };
             let oldest = CacheKey {
                 base: name.base,

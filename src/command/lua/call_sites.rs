@@ -90,7 +90,10 @@ enum AbstractValue {
 impl AbstractValue {
     /// Whether the value may escape without defeating the analysis.
     fn may_escape(self) -> bool {
-        matches!(self, AbstractValue::Untracked | AbstractValue::Constant(_) | AbstractValue::KeysElement)
+        matches!(
+            self,
+            AbstractValue::Untracked | AbstractValue::Constant(_) | AbstractValue::KeysElement
+        )
     }
 
     fn join(self, other: AbstractValue) -> AbstractValue {
@@ -122,7 +125,9 @@ impl Registers {
     fn get(&self, operand: usize) -> Option<AbstractValue> {
         match operand.checked_sub(FIRST_CONSTANT_OPERAND) {
             Some(constant) => Some(AbstractValue::Constant(constant as u32)),
-            None => Some(self.0.get(operand)?.0).filter(|value| *value != AbstractValue::MaybeTracked),
+            None => {
+                Some(self.0.get(operand)?.0).filter(|value| *value != AbstractValue::MaybeTracked)
+            }
         }
     }
 
@@ -158,7 +163,9 @@ impl Registers {
     /// Records that a closure captures a register. Returns the value that the closure may assume.
     fn capture(&mut self, index: usize) -> Option<AbstractValue> {
         let (value, capture) = match self.get(index)? {
-            AbstractValue::Untracked | AbstractValue::Constant(_) => (AbstractValue::Untracked, CaptureMode::Mutable),
+            AbstractValue::Untracked | AbstractValue::Constant(_) => {
+                (AbstractValue::Untracked, CaptureMode::Mutable)
+            }
             value => (value, CaptureMode::Frozen),
         };
         let register = self.0.get_mut(index)?;
@@ -207,16 +214,22 @@ struct FunctionScope<'s> {
 impl FunctionScope<'_> {
     fn string_constant(&self, value: AbstractValue) -> Option<&[u8]> {
         match value {
-            AbstractValue::Constant(index) => *self.function.string_constants.get(index as usize)?,
+            AbstractValue::Constant(index) => {
+                *self.function.string_constants.get(index as usize)?
+            }
             _ => None,
         }
     }
 
     fn global_value(&self, constant: usize) -> Option<AbstractValue> {
-        match str::from_utf8(self.string_constant(AbstractValue::Constant(constant as u32))?).ok()? {
+        match str::from_utf8(self.string_constant(AbstractValue::Constant(constant as u32))?)
+            .ok()?
+        {
             "KEYS" => Some(AbstractValue::KeysTable),
             "redis" | "server" => Some(AbstractValue::RedisTable),
-            name => SAFE_GLOBALS.contains(&name).then_some(AbstractValue::Untracked),
+            name => SAFE_GLOBALS
+                .contains(&name)
+                .then_some(AbstractValue::Untracked),
         }
     }
 
@@ -224,7 +237,9 @@ impl FunctionScope<'_> {
         match table {
             _ if !key.may_escape() => None,
             AbstractValue::KeysTable => Some(AbstractValue::KeysElement),
-            AbstractValue::RedisTable if matches!(self.string_constant(key)?, b"call" | b"pcall") => {
+            AbstractValue::RedisTable
+                if matches!(self.string_constant(key)?, b"call" | b"pcall") =>
+            {
                 Some(AbstractValue::RedisCall)
             }
             AbstractValue::RedisTable => Some(AbstractValue::Untracked),
@@ -235,7 +250,11 @@ impl FunctionScope<'_> {
 
 impl Analysis {
     /// Iterates to a fixed point, at which the state before each instruction covers all paths to it.
-    fn analyze_function(&mut self, function: &Prototype<'_>, upvalues: &[AbstractValue]) -> Option<()> {
+    fn analyze_function(
+        &mut self,
+        function: &Prototype<'_>,
+        upvalues: &[AbstractValue],
+    ) -> Option<()> {
         let scope = FunctionScope { function, upvalues };
         self.budget_left = self.budget_left.checked_sub(function.code.len())?;
         let mut states: Vec<Option<Registers>> = vec![None; function.code.len()];
@@ -243,7 +262,9 @@ impl Analysis {
         let mut pending = BTreeSet::from([0]);
         while let Some(index) = pending.pop_first() {
             self.budget_left = self.budget_left.checked_sub(function.register_count + 16)?;
-            for (next, registers) in self.analyze_instruction(scope, index, states[index].clone()?)? {
+            for (next, registers) in
+                self.analyze_instruction(scope, index, states[index].clone()?)?
+            {
                 let is_changed = match states.get_mut(next)? {
                     Some(known) => known.merge(&registers),
                     unvisited => unvisited.replace(registers).is_none(),
@@ -366,7 +387,11 @@ impl Analysis {
 }
 
 /// Updates the registers for an instruction that neither jumps nor calls.
-fn apply_assignment(scope: FunctionScope<'_>, instruction: Instruction, registers: &mut Registers) -> Option<()> {
+fn apply_assignment(
+    scope: FunctionScope<'_>,
+    instruction: Instruction,
+    registers: &mut Registers,
+) -> Option<()> {
     let (a, b, c) = (instruction.a(), instruction.b(), instruction.c());
     let value = match instruction.opcode() {
         op::MOVE => registers.get(b)?,
@@ -376,7 +401,9 @@ fn apply_assignment(scope: FunctionScope<'_>, instruction: Instruction, register
         op::GETTABLE => scope.field_value(registers.get(b)?, registers.get(c)?)?,
         op::NEWTABLE => AbstractValue::Untracked,
         op::LEN if registers.get(b)? == AbstractValue::KeysTable => AbstractValue::Untracked,
-        op::UNM | op::NOT | op::LEN => registers.require_may_escape([b]).map(|()| AbstractValue::Untracked)?,
+        op::UNM | op::NOT | op::LEN => registers
+            .require_may_escape([b])
+            .map(|()| AbstractValue::Untracked)?,
         op::ADD..=op::POW => registers
             .require_may_escape([b, c])
             .map(|()| AbstractValue::Untracked)?,

@@ -93,12 +93,14 @@ pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Res
         }
     }
     if IS_SCRIPT_RUNNING.get() {
-        return Err(Error::fixed("ERR a script cannot run scripts"));
+        return Err(Error::from_static("ERR a script cannot run scripts"));
     }
     let mut engine = acquire_engine()?;
     IS_SCRIPT_RUNNING.set(true);
     let running = RunningGuard;
-    let engine = engine.as_mut().expect("`acquire_engine` creates the engine");
+    let engine = engine
+        .as_mut()
+        .expect("`acquire_engine` creates the engine");
     let result = catch_unwind(AssertUnwindSafe(|| work(engine)));
     engine.arena.trim();
     drop(running);
@@ -106,7 +108,7 @@ pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Res
         Ok(result) => result,
         // An error outside a protected call, on which stock Lua would exit the process.
         Err(panic) if panic.is::<UnprotectedError>() => {
-            Err(Error::fixed("ERR the script was stopped"))
+            Err(Error::from_static("ERR the script was stopped"))
         }
         Err(panic) => resume_unwind(panic),
     }
@@ -121,7 +123,8 @@ fn acquire_engine() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
     const SPIN_TIMEOUT: Duration = Duration::from_millis(1);
     let mut spin_start = None;
     loop {
-        for index in std::iter::once(LAST_ENGINE_INDEX.get()).chain(0..USABLE_ENGINE_COUNT.load(Relaxed))
+        for index in
+            std::iter::once(LAST_ENGINE_INDEX.get()).chain(0..USABLE_ENGINE_COUNT.load(Relaxed))
         {
             let mut engine = match ENGINES[index].try_lock() {
                 Ok(engine) => engine,
@@ -172,13 +175,14 @@ impl Engine {
             budget::start_metering(u64::MAX, base.version);
             // SAFETY: `allocate` is the arena's allocator, and the region is never unmapped.
             let lua = unsafe { Lua::new(allocate, self.arena.base_pointer()) };
-            let lua = lua.ok_or(Error::fixed("ERR Lua cannot be set up"))?;
+            let lua = lua.ok_or(Error::from_static("ERR Lua cannot be set up"))?;
             setup::build_sandbox(lua, base.is_library)?;
             self.base_snapshots
                 .push((base, take_snapshot(lua, &mut self.arena)?));
         }
         let (_, snapshot) = &self.base_snapshots[known.unwrap_or(self.base_snapshots.len() - 1)];
-        self.arena.restore(&snapshot.bytes, SCRIPT_COMPILED_BYTES_MAX);
+        self.arena
+            .restore(&snapshot.bytes, SCRIPT_COMPILED_BYTES_MAX);
         Ok(snapshot.lua)
     }
 
@@ -227,7 +231,8 @@ impl Engine {
             }
         };
         let lua = snapshot.lua;
-        self.arena.restore(&snapshot.bytes, input.limits.memory_bytes);
+        self.arena
+            .restore(&snapshot.bytes, input.limits.memory_bytes);
         budget::start_metering(input.limits.work, input.limits.version);
         lua.set_hook(budget::instruction_hook, budget::INSTRUCTIONS_PER_HOOK);
         let mut run = ScriptRun {

@@ -2,18 +2,18 @@
 
 use crate::net::resp::{Error, format_double};
 
-use super::ffi::{LuaType, Lua};
+use super::ffi::{Lua, LuaType};
 use super::interface::Limits;
 use super::reply::push_special_field;
 use super::version::Version;
 
 /// The errors for exceeding a limit that is not configurable: any limit of Lua engine version 1, or a compilation
 /// limit.
-pub const WORK_LIMIT_EXCEEDED: Error = Error::fixed(
+pub const WORK_LIMIT_EXCEEDED: Error = Error::from_static(
     "ERR the script was stopped: it did more work than one script may, do less at a time",
 );
 pub const MEMORY_LIMIT_EXCEEDED: Error =
-    Error::fixed("ERR the script was stopped: it needs more memory than one script may have");
+    Error::from_static("ERR the script was stopped: it needs more memory than one script may have");
 
 /// The error for a script that has exhausted its work budget.
 pub fn work_limit_error(limits: &Limits) -> Error {

@@ -341,8 +341,12 @@ impl Lua {
     /// The size of Lua's heap in bytes, including uncollected garbage.
     pub fn used_bytes(self) -> usize {
         // SAFETY: `self.0` is a live Lua state.
-        let (kilobytes, rest) =
-            unsafe { (lua_gc(self.0, GC_COUNT_KILOBYTES, 0), lua_gc(self.0, GC_COUNT_REMAINDER_BYTES, 0)) };
+        let (kilobytes, rest) = unsafe {
+            (
+                lua_gc(self.0, GC_COUNT_KILOBYTES, 0),
+                lua_gc(self.0, GC_COUNT_REMAINDER_BYTES, 0),
+            )
+        };
         kilobytes as usize * 1024 + rest as usize
     }
 
@@ -419,7 +423,11 @@ extern "C-unwind" fn on_unprotected_error(_: Lua) -> c_int {
 }
 
 /// A `lua_Reader` that returns the source in one piece. `data` points to the unread slice.
-unsafe extern "C" fn read_source(_: *mut State, data: *mut c_void, length: *mut usize) -> *const c_char {
+unsafe extern "C" fn read_source(
+    _: *mut State,
+    data: *mut c_void,
+    length: *mut usize,
+) -> *const c_char {
     // SAFETY: `load` passes its slice as `data`, and Lua passes a valid `length` pointer.
     unsafe {
         let rest = &mut *data.cast::<&[u8]>();

@@ -7,7 +7,7 @@
 use crate::net::resp::Error;
 
 use super::errors::{self, ScriptFailure, raise};
-use super::ffi::{GLOBALS, LuaType, Lua, upvalue_index};
+use super::ffi::{GLOBALS, Lua, LuaType, upvalue_index};
 use super::interface::{Function, Library, ScriptFlags};
 use super::shebang::{INVALID_NAME_ERROR, is_valid_name};
 use super::{budget, redis, run};
@@ -240,7 +240,7 @@ pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library,
     let functions = read_functions(lua, tables);
     lua.set_top(top);
     if functions.is_empty() {
-        return Err(Error::fixed("ERR No functions registered"));
+        return Err(Error::from_static("ERR No functions registered"));
     }
     Ok(Library { name, functions })
 }

@@ -40,7 +40,7 @@ mod version;
 
 use crate::net::resp::{Error, Reply};
 
-pub use activity::{is_busy, set_warn_after_ms};
+pub use activity::{is_long_script_running, set_slow_script_threshold_ms};
 pub use arena::mapped_bytes;
 use cache::CacheKey;
 pub use call_sites::CallSite;
@@ -61,7 +61,7 @@ fn base_snapshot_key(version: Version, is_library: bool) -> BaseSnapshotKey {
 /// # Errors
 /// An invalid shebang or a syntax error, with the same message as in Redis, such as
 /// `ERR Error compiling script (new function): user_script:1: ..`.
-pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
+pub fn check_script(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
     let (flags, body) = shebang::parse_script(source)?;
     engine::with_engine(|engine| {
         engine.build_snapshot(base_snapshot_key(version, false), |lua| compile(lua, body))
@@ -74,8 +74,10 @@ pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
 pub fn find_call_sites(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
     let (_, body) = shebang::parse_script(source).ok()?;
     let dump = |lua| compile(lua, body).map(|()| lua.dump());
-    let (_, dump) =
-        engine::with_engine(|engine| engine.build_snapshot(base_snapshot_key(version, false), dump)).ok()?;
+    let (_, dump) = engine::with_engine(|engine| {
+        engine.build_snapshot(base_snapshot_key(version, false), dump)
+    })
+    .ok()?;
     call_sites::analyze(&bytecode::parse(&dump)?)
 }
 
@@ -102,7 +104,9 @@ pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
         {
             return loaded.clone();
         }
-        let built = engine.build_snapshot(base_snapshot_key(version, true), |lua| parse_and_load_library(lua, source));
+        let built = engine.build_snapshot(base_snapshot_key(version, true), |lua| {
+            parse_and_load_library(lua, source)
+        });
         let loaded = built.map(|(_, library)| library);
         let is_cached = source.len() <= version.source_bytes_max();
         engine.last_loaded_library = is_cached.then(|| (version, source.into(), loaded.clone()));

@@ -2,7 +2,7 @@
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, LuaType, Lua};
+use super::ffi::{Function, Lua, LuaType};
 
 pub const FUNCTIONS: [(&str, Function); 4] = [
     ("pack", pack),

@@ -13,7 +13,7 @@
 //! | `!4` | aligns subsequent numbers to their size, up to the given maximum |
 
 use super::buffer::Buffer;
-use super::ffi::{Function, LuaType, Lua};
+use super::ffi::{Function, Lua, LuaType};
 use super::number::truncate_u64;
 use super::pattern::until_nul;
 

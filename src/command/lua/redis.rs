@@ -5,7 +5,7 @@ use sha1::{Digest, Sha1};
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, format_double};
 
 use super::errors::{push_error, raise};
-use super::ffi::{Function, LuaType, Lua};
+use super::ffi::{Function, Lua, LuaType};
 use super::run::{self, ScriptRun};
 use super::{activity, budget, reply};
 
@@ -180,7 +180,10 @@ extern "C-unwind" fn acl_check_cmd(lua: Lua) -> i32 {
     if let Err(text) = copy_arguments(lua, run) {
         raise(lua, text);
     }
-    match run.server.may_call(Args::new(&run.arguments, &run.argument_spans)) {
+    match run
+        .server
+        .may_call(Args::new(&run.arguments, &run.argument_spans))
+    {
         Ok(is_allowed) => lua.push_boolean(is_allowed),
         Err(error) => {
             run.reply = error.into();

@@ -4,7 +4,7 @@ use crate::base::limits::SCRIPT_REPLY_DEPTH_MAX;
 use crate::net::resp::{Error, Protocol, Reply, Token, format_double, parse_double, parse_int};
 
 use super::engine::stack;
-use super::ffi::{LuaType, Lua};
+use super::ffi::{Lua, LuaType};
 use super::interface::Input;
 use super::number::truncate_i64;
 
@@ -82,7 +82,7 @@ impl ReplyConverter {
             LuaType::Boolean if lua.is_true(index) => Reply::Int(1),
             LuaType::Number => Reply::Int(truncate_i64(lua.to_number(index))),
             LuaType::Table if depth == 0 || lua.check_stack(8) == 0 => {
-                Error::fixed("ERR reached lua stack limit").into()
+                Error::from_static("ERR reached lua stack limit").into()
             }
             LuaType::Table => self.convert_table(index, depth - 1)?,
             _ => Reply::Null,

@@ -3,7 +3,7 @@
 use crate::net::resp::Error;
 
 use super::ffi::{
-    Function, GLOBALS, LuaType, Lua, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
+    Function, GLOBALS, Lua, LuaType, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
 };
 use super::reply::SPECIAL_FIELDS;
 use super::version::Version;

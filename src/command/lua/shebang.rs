@@ -45,8 +45,9 @@ pub fn parse_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
         return Ok((flags, source));
     }
     flags.has_shebang = true;
-    let (words, body) = split_shebang(source).ok_or(Error::fixed("ERR Invalid script shebang"))?;
-    let words = words.ok_or(Error::fixed("ERR Invalid engine in script shebang"))?;
+    let (words, body) =
+        split_shebang(source).ok_or(Error::from_static("ERR Invalid script shebang"))?;
+    let words = words.ok_or(Error::from_static("ERR Invalid engine in script shebang"))?;
     let (engine, options) = match words.split_first() {
         Some((engine, options)) => (engine.as_str(), options),
         None => ("", &[][..]),
@@ -78,9 +79,9 @@ pub fn parse_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
 /// # Errors
 /// The shebang is missing or invalid. The error messages match Redis.
 pub fn parse_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
-    const INVALID_METADATA: Error = Error::fixed("ERR Invalid library metadata");
+    const INVALID_METADATA: Error = Error::from_static("ERR Invalid library metadata");
     if !source.starts_with(b"#!") {
-        return Err(Error::fixed("ERR Missing library metadata"));
+        return Err(Error::from_static("ERR Missing library metadata"));
     }
     let (words, body) = split_shebang(source).ok_or(INVALID_METADATA)?;
     let words = words.ok_or(INVALID_METADATA)?;
@@ -96,14 +97,14 @@ pub fn parse_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
             }
         };
         if name.replace(value.to_string()).is_some() {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR Invalid metadata value, name argument was given multiple times",
             ));
         }
     }
-    let name = name.ok_or(Error::fixed("ERR Library name was not given"))?;
+    let name = name.ok_or(Error::from_static("ERR Library name was not given"))?;
     if !is_valid_name(name.as_bytes()) {
-        return Err(Error::fixed(INVALID_NAME_ERROR));
+        return Err(Error::from_static(INVALID_NAME_ERROR));
     }
     let engine = engine.trim_start_matches("#!");
     if !engine.eq_ignore_ascii_case("lua") {

@@ -5,7 +5,7 @@ use memchr::memmem;
 
 use super::budget;
 use super::buffer::Buffer;
-use super::ffi::{Function, LuaType, Lua, upvalue_index};
+use super::ffi::{Function, Lua, LuaType, upvalue_index};
 use super::pattern::{Capture, MatchError, Matcher, until_nul};
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
@@ -35,7 +35,12 @@ fn find_or_match(lua: Lua, is_find: bool) -> i32 {
         from => from.unsigned_abs().max(1),
     };
     let from = (from - 1).min(text.len());
-    let is_plain = || lua.is_true(4) || !until_nul(pattern).iter().any(|b| SPECIAL_CHARACTERS.contains(b));
+    let is_plain = || {
+        lua.is_true(4)
+            || !until_nul(pattern)
+                .iter()
+                .any(|b| SPECIAL_CHARACTERS.contains(b))
+    };
     if is_find && is_plain() {
         let found = memmem::find(&text[from..], pattern);
         budget::spend_searched_bytes(found.unwrap_or(text.len() - from));

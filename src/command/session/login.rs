@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::data::acl::{DEFAULT, User};
+use crate::data::acl::{DEFAULT_USER_NAME, User};
 
 /// The authentication state of a connection.
 #[derive(Debug, Clone, Default)]
@@ -45,12 +45,12 @@ impl Login {
     pub fn name(&self) -> Option<&[u8]> {
         match &self.user {
             Some(user) => Some(user.name()),
-            None => (!self.is_internal).then_some(DEFAULT),
+            None => (!self.is_internal).then_some(DEFAULT_USER_NAME),
         }
     }
 
     /// Assigns the default user on the first request. That user may still require a password.
-    pub fn start_as_default(&mut self, default: &Arc<User>, now_ms: u64) {
+    pub fn start_as_default_user(&mut self, default: &Arc<User>, now_ms: u64) {
         (self.is_authenticated, self.login_ms) = (default.is_open(), now_ms);
         self.update_user(default.clone());
     }
@@ -63,7 +63,7 @@ impl Login {
 
     /// Whether the client logged in under outdated ACL rules: `user` was changed before the login, but this node
     /// applied that change only afterwards.
-    pub fn used_stale_rules(&self, user: &User) -> bool {
+    pub fn logged_in_under_stale_rules(&self, user: &User) -> bool {
         let before = self.user.as_ref().map(|user| user.changed_ms());
         before != Some(user.changed_ms()) && user.changed_ms() < self.login_ms
     }
@@ -94,9 +94,9 @@ mod tests {
     use crate::data::acl::{CommandSet, RuleOptions, RuleTarget, Users};
 
     const RULE_OPTIONS: RuleOptions = RuleOptions {
-        names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
+        name_resolver: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
         all_channels: false,
-        keeps_unknown: true,
+        keeps_unknown_names: true,
     };
 
     #[test]
@@ -106,14 +106,14 @@ mod tests {
         locked.apply(b">s3cret", &RULE_OPTIONS).unwrap();
         let locked = Arc::new(locked);
         let mut login = Login::default();
-        assert!(!login.is_unrestricted() && login.name() == Some(DEFAULT));
-        login.start_as_default(&open, 5);
+        assert!(!login.is_unrestricted() && login.name() == Some(DEFAULT_USER_NAME));
+        login.start_as_default_user(&open, 5);
         assert!(login.is_unrestricted());
         // As in Redis, existing connections stay authenticated when a password is set.
         login.update_user(locked.clone());
         assert!(login.is_unrestricted());
         login.reset();
-        login.start_as_default(&locked, 5);
+        login.start_as_default_user(&locked, 5);
         assert!(!login.is_unrestricted() && login.needs_auth(&locked));
         login.update_user(open.clone());
         assert!(login.is_unrestricted());
@@ -124,7 +124,8 @@ mod tests {
         let alice = |changed_ms| User::new(b"alice", 1, false).changed_at(changed_ms);
         login.log_in(alice(1).into(), 5);
         assert!(!login.is_unrestricted() && login.name() == Some(b"alice"));
-        let older = [1, 2, 5, 6].map(|changed_ms| login.used_stale_rules(&alice(changed_ms)));
+        let older =
+            [1, 2, 5, 6].map(|changed_ms| login.logged_in_under_stale_rules(&alice(changed_ms)));
         assert_eq!(older, [false, true, false, false]);
         let mut internal = Login::internal();
         internal.reset();

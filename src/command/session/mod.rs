@@ -27,7 +27,7 @@ pub struct Session {
     /// Set by `CLIENT SETNAME`.
     pub name: Vec<u8>,
     /// The client library's name and version, set by `CLIENT SETINFO`.
-    pub library: Vec<u8>,
+    pub library_name: Vec<u8>,
     pub library_version: Vec<u8>,
     pub address: String,
     pub local_address: String,
@@ -40,7 +40,7 @@ pub struct Session {
     /// Set by `CLIENT REPLY`.
     pub reply_mode: ReplyMode,
     pub transaction: Option<Transaction>,
-    pub watched: Vec<WatchedKey>,
+    pub watched_keys: Vec<WatchedKey>,
     /// The memory used by the watched keys, including those for which `WATCH` is still fetching the version.
     pub watched_bytes: usize,
     /// Overrides the server's durability level.
@@ -50,7 +50,7 @@ pub struct Session {
     pub role: Role,
     pub subscriptions: SubscriptionUsage,
     pub tracking: Tracking,
-    pub replication: ReplconfOptions,
+    pub replconf: ReplconfOptions,
 }
 
 /// The options that a connection has set with `REPLCONF`.
@@ -76,7 +76,7 @@ pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 /// The client name that quorate's own tools and web console set. `RAFT SPLIT` requires `FORCE` if clients have sent
 /// commands that would behave differently once the slots are split between Raft groups. These tools support several
 /// groups, so their commands are exempt from that check.
-pub const TOOL_NAME: &str = "quorate-tool";
+pub const TOOL_CLIENT_NAME: &str = "quorate-tool";
 
 /// The mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -125,7 +125,7 @@ pub struct Transaction {
     /// The database of the next queued command: the connection's, or that of the last queued `SELECT`.
     pub db: u8,
     /// The queued commands in order, each in the binary encoding of the Raft log (`command/mutation.rs`).
-    pub queued: VecDeque<Vec<u8>>,
+    pub queued_commands: VecDeque<Vec<u8>>,
     pub queued_bytes: usize,
     /// A command was rejected while queueing, so `EXEC` will abort.
     pub has_queue_error: bool,
@@ -149,9 +149,9 @@ pub enum ExecPhase {
     #[default]
     Queueing,
     /// `EXEC` was received, and the key commands are in flight.
-    KeysInFlight,
+    KeyCommandsInFlight,
     /// The encoded reply of the key commands has arrived.
-    KeysReplied(Vec<u8>),
+    KeyCommandsReplied(Vec<u8>),
     /// The session commands are running, and their replies are interleaved with those of the key commands in queue
     /// order. Holds the key commands' encoded replies and the byte offset of the next one to send.
     SessionCommands(Vec<u8>, usize),
@@ -172,38 +172,38 @@ impl Session {
         self.role = Role::Normal;
         self.subscriptions = SubscriptionUsage::default();
         self.tracking = Tracking::default();
-        self.replication = ReplconfOptions::default();
+        self.replconf = ReplconfOptions::default();
     }
 
     /// Whether the next request can take the fast path: the role is normal and no `CLIENT CACHING` is pending.
     #[inline]
     pub fn allows_fast_path(&self) -> bool {
-        self.role as u8 | u8::from(self.tracking.has_override()) == 0
+        self.role as u8 | u8::from(self.tracking.has_caching_override()) == 0
     }
 
-    /// Whether the client is one of quorate's own tools; see [`TOOL_NAME`].
-    pub fn is_tool(&self) -> bool {
-        self.name == TOOL_NAME.as_bytes()
+    /// Whether the client is one of quorate's own tools; see [`TOOL_CLIENT_NAME`].
+    pub fn is_quorate_tool(&self) -> bool {
+        self.name == TOOL_CLIENT_NAME.as_bytes()
     }
 
     /// Whether the next reply belongs to a transaction's key commands.
-    pub fn awaits_keys_reply(&self) -> bool {
+    pub fn awaits_key_commands_reply(&self) -> bool {
         let phase = self
             .transaction
             .as_ref()
             .map(|transaction| &transaction.phase);
-        matches!(phase, Some(ExecPhase::KeysInFlight))
+        matches!(phase, Some(ExecPhase::KeyCommandsInFlight))
     }
 
     /// Stores the reply of a transaction's key commands.
-    pub fn set_keys_reply(&mut self, reply: Vec<u8>) {
+    pub fn set_key_commands_reply(&mut self, reply: Vec<u8>) {
         if let Some(transaction) = &mut self.transaction {
-            transaction.phase = ExecPhase::KeysReplied(reply);
+            transaction.phase = ExecPhase::KeyCommandsReplied(reply);
         }
     }
 
     /// Whether `EXEC` is in progress.
-    pub fn is_executing(&self) -> bool {
+    pub fn is_exec_in_progress(&self) -> bool {
         let phase = self
             .transaction
             .as_ref()
@@ -214,7 +214,7 @@ impl Session {
     /// Clears and returns the watched keys.
     pub fn unwatch(&mut self) -> Vec<WatchedKey> {
         self.watched_bytes = 0;
-        std::mem::take(&mut self.watched)
+        std::mem::take(&mut self.watched_keys)
     }
 }
 

@@ -61,7 +61,7 @@ impl Tracking {
             redirect,
             ..Tracking::default()
         };
-        tracking.set_override(false);
+        tracking.update_caching_override(false);
         tracking
     }
 
@@ -89,18 +89,18 @@ impl Tracking {
 
     /// Whether `CLIENT CACHING` applies to the next command.
     #[inline]
-    pub fn has_override(&self) -> bool {
+    pub fn has_caching_override(&self) -> bool {
         self.has_caching_override
     }
 
     /// Sets or clears the `CLIENT CACHING` override for the next command.
-    pub fn set_override(&mut self, has_override: bool) {
-        self.has_caching_override = has_override;
+    pub fn update_caching_override(&mut self, has_caching_override: bool) {
+        self.has_caching_override = has_caching_override;
         self.tracks_reads = match self.mode {
             TrackingMode::Off | TrackingMode::Broadcast => false,
             TrackingMode::Reads => true,
-            TrackingMode::OptIn => has_override,
-            TrackingMode::OptOut => !has_override,
+            TrackingMode::OptIn => has_caching_override,
+            TrackingMode::OptOut => !has_caching_override,
         };
     }
 }

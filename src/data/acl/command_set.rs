@@ -1,16 +1,16 @@
 //! The set of commands that an ACL rule names or a selector allows.
 
 /// The exclusive upper bound of command ids.
-pub const IDS_MAX: usize = 1024;
+pub const COMMAND_IDS_MAX: usize = 1024;
 
 /// A bitset of command ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CommandSet([u64; IDS_MAX / 64]);
+pub struct CommandSet([u64; COMMAND_IDS_MAX / 64]);
 
 impl CommandSet {
-    pub const NONE: CommandSet = CommandSet([0; IDS_MAX / 64]);
+    pub const NONE: CommandSet = CommandSet([0; COMMAND_IDS_MAX / 64]);
     /// All commands, including any that a later release adds.
-    pub const ALL: CommandSet = CommandSet([u64::MAX; IDS_MAX / 64]);
+    pub const ALL: CommandSet = CommandSet([u64::MAX; COMMAND_IDS_MAX / 64]);
 
     #[inline]
     pub fn has(&self, id: u16) -> bool {

@@ -24,13 +24,13 @@ mod users;
 
 use std::fmt;
 
-pub use command_set::{CommandSet, IDS_MAX};
+pub use command_set::{COMMAND_IDS_MAX, CommandSet};
 pub use databases::strip_database_rules;
 pub use password::Password;
 pub use pattern::Pattern;
 pub use selector::{Permission, Selector};
 pub use user::{User, hash_password_rule, is_valid_user_name, join_selectors};
-pub use users::{DEFAULT, Users};
+pub use users::{DEFAULT_USER_NAME, Users};
 
 /// The commands that a name after `+` or `-` refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,12 +48,12 @@ pub type NameResolver = fn(&str) -> Result<RuleTarget, RuleError>;
 /// Options for parsing rules.
 #[derive(Clone, Copy)]
 pub struct RuleOptions {
-    pub names: NameResolver,
+    pub name_resolver: NameResolver,
     /// A new or reset user may use every channel (`acl-pubsub-default`).
     pub all_channels: bool,
     /// Whether to keep rules that name an unknown command or category, instead of rejecting them. Such a rule has no
     /// effect on this node, but another node may know the name.
-    pub keeps_unknown: bool,
+    pub keeps_unknown_names: bool,
 }
 
 /// The reason that a rule is invalid.

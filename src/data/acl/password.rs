@@ -13,7 +13,7 @@ pub struct Password([u8; HASH_BYTES]);
 
 impl Password {
     /// Hashes a plain-text password. O(bytes).
-    pub fn of(text: &[u8]) -> Password {
+    pub fn from_plaintext(text: &[u8]) -> Password {
         Password(Sha256::digest(text).into())
     }
 

@@ -111,7 +111,10 @@ impl Selector {
     }
 
     fn add_channel_pattern(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
-        let channels = self.channels.as_mut().ok_or(RuleError::PatternAfterAllChannels)?;
+        let channels = self
+            .channels
+            .as_mut()
+            .ok_or(RuleError::PatternAfterAllChannels)?;
         let pattern = Pattern::new(pattern)?;
         if !channels.iter().any(|rule| rule.text() == pattern.text()) {
             channels.push(pattern);
@@ -137,7 +140,7 @@ impl Selector {
     ) -> Result<(), RuleError> {
         let name = std::str::from_utf8(name).map_err(|_| RuleError::UnknownName)?;
         let name = name.to_ascii_lowercase();
-        match resolve_name(&name, options.names) {
+        match resolve_name(&name, options.name_resolver) {
             Ok(RuleTarget::FirstArgument(_)) if !allows => return Err(RuleError::UnknownName),
             Ok(RuleTarget::FirstArgument(id)) => {
                 let argument = name.rsplit('|').next().unwrap_or_default();
@@ -145,9 +148,10 @@ impl Selector {
             }
             Ok(RuleTarget::Commands(commands)) => {
                 self.allowed_commands.add_or_remove(&commands, allows);
-                self.allowed_first_arguments.retain(|(id, _)| !commands.has(*id));
+                self.allowed_first_arguments
+                    .retain(|(id, _)| !commands.has(*id));
             }
-            Err(_) if options.keeps_unknown => {}
+            Err(_) if options.keeps_unknown_names => {}
             Err(error) => return Err(error),
         }
         // The new rule supersedes earlier rules for the same name or its subcommands.
@@ -164,7 +168,8 @@ impl Selector {
     #[inline]
     pub fn may_run(&self, id: u16, argument: Option<&[u8]>) -> bool {
         self.allowed_commands.has(id)
-            || (!self.allowed_first_arguments.is_empty() && self.allows_first_argument(id, argument))
+            || (!self.allowed_first_arguments.is_empty()
+                && self.allows_first_argument(id, argument))
     }
 
     #[cold]
@@ -197,7 +202,7 @@ impl Selector {
     }
 
     /// Whether `permission` is granted for every key.
-    pub fn may_touch_all(&self, permission: Permission) -> bool {
+    pub fn may_access_all_keys(&self, permission: Permission) -> bool {
         let is_all =
             |rule: &KeyPattern| rule.permission.has(permission) && rule.pattern.text() == b"*";
         self.keys
@@ -207,7 +212,7 @@ impl Selector {
 
     /// Whether `permission` is granted for `key`.
     #[inline]
-    pub fn may_touch(&self, key: &[u8], permission: Permission) -> bool {
+    pub fn may_access_key(&self, key: &[u8], permission: Permission) -> bool {
         let is_allowed =
             |rule: &KeyPattern| rule.permission.has(permission) && rule.pattern.matches(key);
         self.keys
@@ -216,7 +221,7 @@ impl Selector {
     }
 
     /// Whether every key with this prefix may be read.
-    pub fn may_read_from(&self, prefix: &[u8]) -> bool {
+    pub fn may_read_keys_with_prefix(&self, prefix: &[u8]) -> bool {
         let is_allowed = |rule: &KeyPattern| {
             rule.permission.has(Permission::READ) && rule.pattern.matches_all_with_prefix(prefix)
         };
@@ -273,10 +278,12 @@ impl Selector {
         } else {
             "-@all"
         };
-        self.command_rules.iter().fold(first.to_string(), |rules, rule| {
-            let mark = if rule.allows { '+' } else { '-' };
-            format!("{rules} {mark}{}", rule.name)
-        })
+        self.command_rules
+            .iter()
+            .fold(first.to_string(), |rules, rule| {
+                let mark = if rule.allows { '+' } else { '-' };
+                format!("{rules} {mark}{}", rule.name)
+            })
     }
 
     /// All rules, as `ACL LIST` shows them.

@@ -21,9 +21,9 @@ fn resolve_name(name: &str) -> Result<RuleTarget, RuleError> {
 }
 
 const OPTIONS: RuleOptions = RuleOptions {
-    names: resolve_name,
+    name_resolver: resolve_name,
     all_channels: false,
-    keeps_unknown: false,
+    keeps_unknown_names: false,
 };
 
 fn user_with(rules: &str) -> Result<User, RuleError> {
@@ -104,7 +104,7 @@ fn invalid_rules_are_rejected() {
     assert_eq!(join_selectors(&open), Err(&b"(+set"[..]));
     // An older node preserves rules for commands that only a newer node knows.
     let options = RuleOptions {
-        keeps_unknown: true,
+        keeps_unknown_names: true,
         ..OPTIONS
     };
     let rules = b"on sanitize-payload resetchannels -@all +nosuch +get";
@@ -154,12 +154,14 @@ fn key_and_channel_access_follows_the_selectors_patterns() {
         ("abb", Permission::NONE, false),
     ] {
         assert_eq!(
-            selector.may_touch(key.as_bytes(), permission),
+            selector.may_access_key(key.as_bytes(), permission),
             expected,
             "{key}"
         );
     }
-    assert!(selector.may_read_from(b"app:x") && !selector.may_read_from(b"ap"));
+    assert!(
+        selector.may_read_keys_with_prefix(b"app:x") && !selector.may_read_keys_with_prefix(b"ap")
+    );
     assert!(
         selector.may_use_channel(b"news.art", false) && selector.may_use_channel(b"plain", false)
     );
@@ -168,15 +170,17 @@ fn key_and_channel_access_follows_the_selectors_patterns() {
     assert!(
         selector.may_use_channel(b"news.*", true) && !selector.may_use_channel(b"news.a*", true)
     );
-    assert!(user_with("%R~*").unwrap().selectors()[0].may_touch_all(Permission::READ));
-    assert!(!user_with("%R~*").unwrap().selectors()[0].may_touch_all(Permission::ALL));
+    assert!(user_with("%R~*").unwrap().selectors()[0].may_access_all_keys(Permission::READ));
+    assert!(!user_with("%R~*").unwrap().selectors()[0].may_access_all_keys(Permission::ALL));
 }
 
 #[test]
 fn only_the_password_hash_is_stored() {
     let mut user = user_with("on >s3cret").unwrap();
-    let hash = Password::of(b"s3cret");
-    assert!(user.accepts_password(&hash) && !user.accepts_password(&Password::of(b"other")));
+    let hash = Password::from_plaintext(b"s3cret");
+    assert!(
+        user.accepts_password(&hash) && !user.accepts_password(&Password::from_plaintext(b"other"))
+    );
     assert_eq!(Password::from_hex(hash.to_string().as_bytes()), Some(hash));
     let shown = format!("{user:?}");
     assert!(!shown.contains("s3cret") && !shown.contains(&hash.to_string()[..8]));
@@ -194,7 +198,7 @@ fn only_the_password_hash_is_stored() {
     user.apply(format!("!{hash}").as_bytes(), &OPTIONS).unwrap();
     assert!(!user.accepts_password(&hash));
     user.apply(b"nopass", &OPTIONS).unwrap();
-    assert!(user.accepts_password(&Password::of(b"any")) && user.is_open());
+    assert!(user.accepts_password(&Password::from_plaintext(b"any")) && user.is_open());
 }
 
 #[test]
@@ -208,9 +212,9 @@ fn unchanged_serialized_users_are_not_reparsed() {
         let pair = only_alice.get(name).zip(both.get(name));
         pair.is_some_and(|(one, other)| Arc::ptr_eq(one, other))
     };
-    assert!(is_same(b"alice") && is_same(DEFAULT));
+    assert!(is_same(b"alice") && is_same(DEFAULT_USER_NAME));
     let names: Vec<&[u8]> = both.iter().map(|user| user.name()).collect();
-    assert_eq!(names, [&b"alice"[..], b"bob", DEFAULT]);
+    assert_eq!(names, [&b"alice"[..], b"bob", DEFAULT_USER_NAME]);
     assert_eq!(both.get(b"alice").unwrap().created_version(), 7);
     let later = user_with("on").unwrap().changed_at(8).row().into();
     let users = Users::of([(&b"alice"[..], &later)].into_iter(), None, &OPTIONS);
@@ -218,7 +222,7 @@ fn unchanged_serialized_users_are_not_reparsed() {
     assert!(both.default_user().is_open() && both.default_user().is_unrestricted());
     // A corrupt serialized user loads as disabled, without permissions.
     let damaged = Arc::<[u8]>::from(&b"1234567812345678nonsense"[..]);
-    let rows = [(DEFAULT, &damaged)];
+    let rows = [(DEFAULT_USER_NAME, &damaged)];
     let users = Users::of(rows.into_iter(), None, &OPTIONS);
     assert!(!users.default_user().is_on() && !users.default_user().is_unrestricted());
 }

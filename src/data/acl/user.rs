@@ -131,7 +131,7 @@ impl User {
             return Err(RuleError::DoesNotRoundTrip);
         }
         let options = RuleOptions {
-            keeps_unknown: true,
+            keeps_unknown_names: true,
             ..*options
         };
         let user = User::read(&self.name, self.created_version, &self.rules(), &options);
@@ -233,7 +233,7 @@ pub fn hash_password_rule(rule: &[u8]) -> Cow<'_, [u8]> {
         [b'<', text @ ..] => ('!', text),
         _ => return Cow::Borrowed(rule),
     };
-    Cow::Owned(format!("{mark}{}", Password::of(text)).into_bytes())
+    Cow::Owned(format!("{mark}{}", Password::from_plaintext(text)).into_bytes())
 }
 
 fn parse_password_rule(rule: &[u8]) -> Result<Password, RuleError> {

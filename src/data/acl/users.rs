@@ -7,9 +7,9 @@ use std::sync::Arc;
 use super::{CommandSet, RuleOptions, RuleTarget, User};
 
 /// The name of the user that every connection starts as.
-pub const DEFAULT: &[u8] = b"default";
+pub const DEFAULT_USER_NAME: &[u8] = b"default";
 
-/// The users of a cluster. There is always one called [`DEFAULT`].
+/// The users of a cluster. There is always one called [`DEFAULT_USER_NAME`].
 #[derive(Debug, Clone)]
 pub struct Users {
     by_name: BTreeMap<Box<[u8]>, ParsedUser>,
@@ -25,9 +25,9 @@ struct ParsedUser {
 
 /// Options for parsing rules that contain no command names.
 const OPTIONS_WITHOUT_COMMAND_NAMES: RuleOptions = RuleOptions {
-    names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
+    name_resolver: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
     all_channels: false,
-    keeps_unknown: true,
+    keeps_unknown_names: true,
 };
 
 impl Default for Users {
@@ -94,10 +94,12 @@ impl Users {
         }
         let first = || ParsedUser {
             row: None,
-            user: before(DEFAULT, None)
-                .unwrap_or_else(|| User::unrestricted(DEFAULT, options).into()),
+            user: before(DEFAULT_USER_NAME, None)
+                .unwrap_or_else(|| User::unrestricted(DEFAULT_USER_NAME, options).into()),
         };
-        let default = by_name.entry(DEFAULT.into()).or_insert_with(first);
+        let default = by_name
+            .entry(DEFAULT_USER_NAME.into())
+            .or_insert_with(first);
         let default = default.user.clone();
         Users { by_name, default }
     }

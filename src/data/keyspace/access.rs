@@ -69,9 +69,8 @@ impl AccessTracker {
             } => {
                 let counter = match before {
                     None => LFU_COUNTER_INITIAL,
-                    Some(clock) => {
-                        self.increment_lfu_counter(clock.frequency(now_ms, decay_minutes), log_factor)
-                    }
+                    Some(clock) => self
+                        .increment_lfu_counter(clock.frequency(now_ms, decay_minutes), log_factor),
                 };
                 Some(AccessClock::from_frequency(now_ms, counter))
             }

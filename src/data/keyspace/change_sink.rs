@@ -24,7 +24,7 @@
 //! | `Written` | `name`, in the class of the command's family, such as `l` for list commands |
 //! | `ExpirySet` | `expire` (class `g`) if the command sets the expiry itself; see below |
 //! | `ExpiryRemoved` | `persist` (class `g`) |
-//! | `Secondary` | the event's own name, in the class of the command's family (`xtrim` when `XADD` trims) |
+//! | `SecondaryEffect` | the event's own name, in the class of the command's family (`xtrim` when `XADD` trims) |
 //! | `Removed` | `del` (class `g`); `rename_from` for `RENAME`, `move_from` for `MOVE` |
 //! | `Expired` | `expired` (class `x`) |
 //! | `Evicted` | `evicted` (class `e`) |
@@ -56,7 +56,7 @@ pub enum Event {
     ExpiryRemoved,
     /// An additional effect of the command on the key that it just wrote, with its Redis event name, such as `xtrim`
     /// when `XADD` trims the stream.
-    Secondary(&'static str),
+    SecondaryEffect(&'static str),
     /// The key was deleted.
     Removed,
     /// An expired key was deleted. Readers already saw it as absent.
@@ -79,7 +79,7 @@ impl Event {
             Event::Written => 1 << 1,
             Event::ExpirySet => 1 << 2,
             Event::ExpiryRemoved => 1 << 3,
-            Event::Secondary(_) => 1 << 4,
+            Event::SecondaryEffect(_) => 1 << 4,
             Event::Removed => 1 << 5,
             Event::Expired => 1 << 6,
             Event::Flushed => 1 << 7,
@@ -102,7 +102,7 @@ impl EventSet {
     pub const ALL: EventSet = EventSet(u16::MAX);
     /// Every event except `Missed`, plus the flag that enables propagation to Redis replicas
     /// ([`ChangeSink::propagated`]).
-    pub const PROPAGATED: EventSet = EventSet(EventSet::ALL.0 & !Event::Missed.bit());
+    pub const CHANGES_AND_PROPAGATION: EventSet = EventSet(EventSet::ALL.0 & !Event::Missed.bit());
 
     pub const fn from_events(events: &[Event]) -> EventSet {
         let (mut bits, mut index) = (0, 0);

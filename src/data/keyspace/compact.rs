@@ -16,7 +16,7 @@ const COMPACTION_PAUSE_MS: u64 = 10_000;
 
 /// The progress of the current pass.
 #[derive(Debug, Default)]
-pub struct Compaction {
+pub struct CompactionProgress {
     db: usize,
     /// The next hash table segment to visit in database `db`.
     segment: usize,
@@ -31,7 +31,7 @@ impl Keyspace {
     /// true. Runs at most once per millisecond, and pauses after a pass that moved almost nothing.
     pub fn compact(
         &mut self,
-        compaction: &mut Compaction,
+        compaction: &mut CompactionProgress,
         now_ms: u64,
         mut segments: usize,
         is_sparse: impl Fn(*const u8) -> bool,
@@ -67,9 +67,9 @@ impl Keyspace {
         let is_worth_it =
             compaction.moved_entries > compaction.visited_entries / VISITED_PER_MOVED_ENTRY_MAX;
         let pause_ms = if is_worth_it { 1 } else { COMPACTION_PAUSE_MS };
-        *compaction = Compaction {
+        *compaction = CompactionProgress {
             paused_until_ms: now_ms + pause_ms,
-            ..Compaction::default()
+            ..CompactionProgress::default()
         };
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::data::value::{EncodingLimits, Hash, List, Text, Value, ValueKind};
+    use crate::data::value::{EncodingLimits, Hash, List, Text, Value, ValueVariant};
 
     fn populated_keyspace() -> Keyspace {
         let mut keyspace = Keyspace::new(3);
@@ -97,7 +97,7 @@ mod tests {
                     hash.insert(b"field", text.as_bytes(), &EncodingLimits::default());
                     hash.into_value()
                 }
-                _ => Value::String(Text::from_value(text.as_bytes())),
+                _ => Value::String(Text::from_bytes_detect_int(text.as_bytes())),
             };
             let database = keyspace.db_mut(number as usize % 3);
             let expiry = [0, u64::MAX >> 1][number as usize % 2];
@@ -110,7 +110,7 @@ mod tests {
     fn compaction_preserves_the_content() {
         let mut keyspace = populated_keyspace();
         let before = keyspace.digest();
-        let (checks, mut compaction) = (Cell::new(0), Compaction::default());
+        let (checks, mut compaction) = (Cell::new(0), CompactionProgress::default());
         for round in 0..100 {
             keyspace.compact(&mut compaction, round as u64, 2, |address| {
                 checks.set(checks.get() + 1);
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn compaction_pauses_after_a_pass_that_moves_nothing() {
         let mut keyspace = populated_keyspace();
-        let (checks, mut compaction) = (Cell::new(0), Compaction::default());
+        let (checks, mut compaction) = (Cell::new(0), CompactionProgress::default());
         let mut run = |now_ms| {
             checks.set(0);
             keyspace.compact(&mut compaction, now_ms, 100, |_| {

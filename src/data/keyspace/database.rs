@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use crate::base::limits::EXPIRE_RETRY_MS;
 use crate::base::slot::slot_of;
-use crate::data::value::{Hash, Text, ValueKind};
+use crate::data::value::{Hash, Text, ValueVariant};
 
 use super::access::{AccessTracker, AccessTracking};
 use super::db_snapshot::DbSnapshot;
@@ -224,7 +224,12 @@ impl Database {
 
     /// The metadata for a new entry.
     #[inline]
-    pub(super) fn new_meta(&mut self, expires_at_ms: u64, version: u64, now_ms: u64) -> EntryMeta {
+    pub(super) fn metadata_for_new_entry(
+        &mut self,
+        expires_at_ms: u64,
+        version: u64,
+        now_ms: u64,
+    ) -> EntryMeta {
         EntryMeta {
             version,
             expires_at_ms,
@@ -303,7 +308,7 @@ impl Database {
 
     /// Records a `SWAPDB`, after which `WATCH` sees every key as changed.
     pub(super) fn mark_swapped(&mut self, version: u64) {
-        self.tombstones.merge_cleared(version);
+        self.tombstones.merge_flush_version(version);
         self.dirty_keys.invalidate();
     }
 
@@ -313,9 +318,9 @@ impl Database {
         let hash = self.table.hash(key);
         let removed = self.tombstones.slot_version(slot_of(key));
         match self.table.get(hash, key) {
-            // `cleared_version` is that of the last flush or `SWAPDB`. An entry can be older only after `SWAPDB`.
+            // `last_flush_version` is that of the last flush or `SWAPDB`. An entry can be older only after `SWAPDB`.
             Some(entry) if !entry.is_expired(now_ms) => {
-                entry.version().max(self.tombstones.cleared_version())
+                entry.version().max(self.tombstones.last_flush_version())
             }
             Some(entry) => later_version(removed, expired_version(entry.version())),
             None => removed,
@@ -337,7 +342,10 @@ impl Database {
     pub fn take_expired_keys(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
         let mut keys = Vec::new();
         while let Some(due) = self.expiry_index.pop_due(now_ms, budget) {
-            let Some(entry) = self.table.find(due.hash, |entry| is_expiry_item_current(entry, &due)) else {
+            let Some(entry) = self
+                .table
+                .find(due.hash, |entry| is_expiry_item_current(entry, &due))
+            else {
                 continue;
             };
             let key = Text::from_bytes(entry.key());
@@ -379,7 +387,8 @@ impl Database {
                 .is_some()
         };
         let prefetch = |items: &[ExpiryItem]| prefetch_expiry_entries(table, items);
-        self.expiry_index.sweep(self.volatile_keys, prefetch, is_current);
+        self.expiry_index
+            .sweep(self.volatile_keys, prefetch, is_current);
     }
 
     /// Adjusts the bytes allocated for entries by `delta_bytes`.
@@ -447,10 +456,10 @@ impl Database {
     /// Restores tombstones from a checkpoint.
     pub(super) fn restore_tombstones(
         &mut self,
-        cleared_version: u64,
+        last_flush_version: u64,
         slots: impl Iterator<Item = (u16, u64)>,
     ) {
-        self.tombstones.merge_cleared(cleared_version);
+        self.tombstones.merge_flush_version(last_flush_version);
         for (slot, version) in slots {
             self.tombstones.merge(slot, version);
         }
@@ -462,7 +471,7 @@ impl Database {
 pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
     entry
         .read::<Hash>()
-        .is_some_and(ValueKind::has_volatile_fields)
+        .is_some_and(ValueVariant::has_volatile_fields)
 }
 
 /// Prefetches into the CPU cache the table entries that these items of the expiry index refer to.
@@ -478,8 +487,8 @@ fn matches_expiry(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
 
 /// Whether an item of the expiry index is still current: it matches the entry's expiry or its scheduled field expiry.
 fn is_expiry_item_current(entry: EntryRef<'_>, due: &ExpiryItem) -> bool {
-    let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
-    matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
+    let scheduled_check_ms = || entry.read::<Hash>()?.scheduled_check_ms();
+    matches_expiry(entry, due) || scheduled_check_ms() == Some(due.at_ms)
 }
 
 #[cfg(test)]
@@ -496,12 +505,14 @@ mod tests {
         let removals: [fn(&mut Database); 4] = [
             |database| assert!(database.remove_expired(b"key", 9, 7)),
             |database| assert!(database.remove(b"key", 9, 7).is_none()),
-            |database| assert!(database.with_handle(9, 7, |handle| handle.entry(b"key").is_none())),
+            |database| {
+                assert!(database.with_write_handle(9, 7, |handle| handle.entry(b"key").is_none()))
+            },
             |_| {},
         ];
         for remove in removals {
             let mut database = Database::new(0);
-            let value = || Value::String(Text::from_value(b"value"));
+            let value = || Value::String(Text::from_bytes_detect_int(b"value"));
             database.set(b"key", value(), 5, 1);
             let live = database.version_of(b"key", 4);
             let due = database.version_of(b"key", 5);
@@ -520,7 +531,12 @@ mod tests {
         let mut database = Database::new(0);
         let due =
             |database: &mut Database, now_ms| database.take_expired_keys(now_ms, &mut 9).len();
-        database.set(b"key", Value::String(Text::from_value(b"value")), 5, 1);
+        database.set(
+            b"key",
+            Value::String(Text::from_bytes_detect_int(b"value")),
+            5,
+            1,
+        );
         assert_eq!(due(&mut database, 4), 0);
         // Allow for the width of an expiry bucket.
         for now_ms in [100, 100 + EXPIRE_RETRY_MS] {
@@ -548,12 +564,12 @@ mod tests {
         database.touch(b"read", start_ms);
         database.touch(b"absent", start_ms);
         let write = |handle: WriteHandle<'_>| handle.change_or_create_string(b"written").is_some();
-        assert!(database.with_handle(start_ms, 2, write));
+        assert!(database.with_write_handle(start_ms, 2, write));
         let later_ms = start_ms + 9000;
         for (key, idle) in [("read", Some(9)), ("written", Some(9)), ("left", None)] {
             assert_eq!(idle_s(&database, key.as_bytes(), later_ms), idle, "{key}");
         }
-        assert!(database.with_handle(later_ms, 3, write));
+        assert!(database.with_write_handle(later_ms, 3, write));
         assert_eq!(idle_s(&database, b"written", later_ms), Some(0));
         assert_eq!(database.version_of(b"read", 0), 1);
         let counted: usize = database.table().iter().map(EntryRef::allocated_bytes).sum();

@@ -79,7 +79,7 @@ impl VersionRange {
 struct DatabaseHeader {
     entry_count: u64,
     /// The version of the last flush or `SWAPDB`.
-    cleared_version: u64,
+    last_flush_version: u64,
 }
 
 impl DbSnapshot {
@@ -95,7 +95,7 @@ impl DbSnapshot {
             changed_hashes: None,
             header: Some(DatabaseHeader {
                 entry_count: table.len() as u64,
-                cleared_version: tombstones.cleared_version(),
+                last_flush_version: tombstones.last_flush_version(),
             }),
             tombstones: tombstones
                 .blocks()
@@ -162,12 +162,12 @@ impl DbSnapshot {
     /// O(limit + a segment of the table); a single value is written whole, whatever its size.
     pub fn write_next_chunk(&mut self, live: &Table, limit: usize, out: &mut Vec<u8>) -> bool {
         if let Some(header) = self.header.take() {
-            chunk::put_database(out, self.db, header.entry_count, header.cleared_version);
+            chunk::put_database(out, self.db, header.entry_count, header.last_flush_version);
         }
         while out.len() < limit
             && let Some(block) = self.removed_keys.pop()
         {
-            keys_in_block(&block).for_each(|key| chunk::put_removed(out, self.db, key));
+            keys_in_block(&block).for_each(|key| chunk::put_removed_key(out, self.db, key));
         }
         out.append(&mut self.pre_images);
         while out.len() < limit

@@ -49,12 +49,12 @@ impl ScanOrderRange {
     }
 
     /// Encodes the range as one integer.
-    pub fn to_code(self) -> u64 {
+    pub fn to_u64(self) -> u64 {
         u64::from(self.prefix_bits) << 32 | u64::from(self.prefix)
     }
 
-    /// Decodes [`ScanOrderRange::to_code`]. `None` if the integer encodes no valid range.
-    pub fn from_code(code: u64) -> Option<ScanOrderRange> {
+    /// Decodes [`ScanOrderRange::to_u64`]. `None` if the integer encodes no valid range.
+    pub fn from_u64(code: u64) -> Option<ScanOrderRange> {
         let (prefix_bits, prefix) = (u8::try_from(code >> 32).ok()?, code as u32);
         let is_valid = prefix_bits <= PREFIX_BITS_MAX && u64::from(prefix) < 1 << prefix_bits;
         is_valid.then_some(ScanOrderRange {
@@ -128,7 +128,14 @@ impl Keyspace {
                 let expires_at_ms = entry.view().expires_at_ms();
                 digest += entry.modify(|entry| {
                     entry.with_value(|key, value| {
-                        chunk::sample_digest(&mut bytes, db as u8, key, expires_at_ms, value, round)
+                        chunk::sampled_entry_digest(
+                            &mut bytes,
+                            db as u8,
+                            key,
+                            expires_at_ms,
+                            value,
+                            round,
+                        )
                     })
                 });
             });
@@ -183,7 +190,7 @@ mod tests {
                     // Mix in smaller ranges, as the comparison of replicas does after a range took too long.
                     let finer = u8::from(ranges % 3 == 1 && prefix_bits > 0);
                     let range = ScanOrderRange::starting_at(at, prefix_bits + finer);
-                    assert_eq!(ScanOrderRange::from_code(range.to_code()), Some(range));
+                    assert_eq!(ScanOrderRange::from_u64(range.to_u64()), Some(range));
                     sum += keyspace.sampled_digest(range, SlotRange::ALL, 3);
                     start = range.end();
                     ranges += 1;
@@ -220,11 +227,11 @@ mod tests {
 
     #[test]
     fn invalid_range_encodings_are_rejected() {
-        assert_eq!(ScanOrderRange::from_code(33 << 32), None);
-        assert_eq!(ScanOrderRange::from_code(1 << 32 | 2), None);
+        assert_eq!(ScanOrderRange::from_u64(33 << 32), None);
+        assert_eq!(ScanOrderRange::from_u64(1 << 32 | 2), None);
         let last = ScanOrderRange::starting_at(u32::MAX, 0);
         assert_eq!(
-            (last.end(), last.to_code()),
+            (last.end(), last.to_u64()),
             (None, 32 << 32 | u64::from(u32::MAX))
         );
     }

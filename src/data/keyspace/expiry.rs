@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::table::Hash64;
 
@@ -208,7 +208,7 @@ fn push_item(chunks: &mut VecDeque<Vec<ExpiryItem>>, due: ExpiryItem, bytes: &mu
 }
 
 fn chunk_bytes(chunk: &Vec<ExpiryItem>) -> usize {
-    good_size(chunk.capacity() * size_of::<ExpiryItem>())
+    round_up_to_size_class(chunk.capacity() * size_of::<ExpiryItem>())
 }
 
 #[cfg(test)]

@@ -38,16 +38,16 @@ mod write_handle;
 
 pub use access::AccessTracking;
 pub use change_sink::{Change, ChangeSink, Event, EventSet};
-pub use compact::Compaction;
+pub use compact::CompactionProgress;
 pub use database::Database;
 pub use digest::ScanOrderRange;
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
 pub use lent_key::LentKey;
-pub use prefetch::PREFETCH_BATCH;
+pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
 pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, Table};
-pub use unowned_keys::DropCursor;
+pub use unowned_keys::UnownedKeysCursor;
 pub use victims::{EvictionPool, Victim, Victims};
 pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 

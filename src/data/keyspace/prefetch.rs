@@ -10,7 +10,7 @@ use super::table::Hash64;
 
 /// Commands per prefetch batch: enough to overlap the cache misses, and few enough for the prefetched cache lines to
 /// stay in the L1 cache until used.
-pub const PREFETCH_BATCH: usize = 16;
+pub const PREFETCH_BATCH_LEN: usize = 16;
 
 impl Database {
     /// Prefetches the bucket of `key`, and returns its hash for [`Database::prefetch_entry`]. O(1).
@@ -29,10 +29,10 @@ impl Database {
 }
 
 impl Keyspace {
-    /// Prefetches the first [`PREFETCH_BATCH`] of `keys`, which are pairs of database number and key.
+    /// Prefetches the first [`PREFETCH_BATCH_LEN`] of `keys`, which are pairs of database number and key.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (u8, &'k [u8])>) {
-        let mut pending = [None; PREFETCH_BATCH];
+        let mut pending = [None; PREFETCH_BATCH_LEN];
         for (slot, (db, key)) in pending.iter_mut().zip(keys) {
             let database = self.databases.get(usize::from(db));
             *slot = database.map(|database| (database, database.prefetch_bucket(key)));

@@ -1,9 +1,9 @@
 //! The buffer of encoded commands that propagate writes to replicas attached through Redis replication (`PSYNC`).
 //!
 //! The command runner (`command/runner.rs`) fills it after each command if the shard's keyspace event listener requests
-//! [`EventSet::PROPAGATED`](super::EventSet). `command/propagation.rs` defines how each command is propagated. One
-//! mutation (a write in the Raft log) may produce several commands. They all carry the mutation's version, which is its
-//! log position.
+//! [`EventSet::CHANGES_AND_PROPAGATION`](super::EventSet). `command/propagation.rs` defines how each command is
+//! propagated. One mutation (a write in the Raft log) may produce several commands. They all carry the mutation's
+//! version, which is its log position.
 
 use crate::base::key_version::Version;
 use crate::base::merge::Batch;
@@ -32,7 +32,7 @@ impl PropagationBuffer {
     /// A marker, stored as the first argument, for commands that are sent only to `PSYNC` replicas that are quorate
     /// servers. The marker is stripped before sending. These commands carry stream state that Redis 7.0 has no command
     /// for. An `XADD` with this prefix replaces the plain `XADD` that follows it.
-    pub const LOSSLESS_PREFIX: &'static [u8] = b"__LOSSLESS";
+    pub const QUORATE_ONLY_PREFIX: &'static [u8] = b"__LOSSLESS";
 
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty() && !self.has_overflowed
@@ -44,7 +44,7 @@ impl PropagationBuffer {
 
     /// If the commands of the last mutation exceed `bytes_max`, drops all commands and marks the buffer as overflowed.
     /// O(log commands).
-    pub fn limit_last_mutation(&mut self, bytes_max: u64) {
+    pub fn enforce_mutation_size_limit(&mut self, bytes_max: u64) {
         if self.bytes.len() as u64 <= bytes_max {
             return;
         }
@@ -80,7 +80,7 @@ impl PropagationBuffer {
     }
 
     /// The buffered command at `index` and the following commands of the same mutation, each with its database number.
-    pub fn mutation_at(&self, index: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
+    pub fn mutation_commands_at(&self, index: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
         let rest = self.commands.get(index..).unwrap_or_default();
         let version = self.version_at(index);
         let same = rest.iter();
@@ -115,7 +115,7 @@ mod tests {
         propagated.put(7, 3, &[b"DEL", b"b"]);
         propagated.put(9, 3, &[b"PING"]);
         let commands_at =
-            |index: usize| -> Vec<(u8, &[u8])> { propagated.mutation_at(index).collect() };
+            |index: usize| -> Vec<(u8, &[u8])> { propagated.mutation_commands_at(index).collect() };
         assert_eq!(
             commands_at(0),
             [

@@ -6,7 +6,7 @@ use crate::data::value::{ByteReader, DeserializeError, Value};
 
 use super::database::Database;
 use super::entry::{Entry, EntryMeta};
-use super::{Keyspace, PREFETCH_BATCH};
+use super::{Keyspace, PREFETCH_BATCH_LEN};
 
 /// The result of writing one chunk of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,14 +86,14 @@ impl Keyspace {
     ) -> Result<Option<&'c [u8]>, DeserializeError> {
         let mut reader = ChunkReader::new(bytes)?;
         // Entries whose buckets are being prefetched.
-        let (mut catalog, mut pending) = (None, Vec::with_capacity(PREFETCH_BATCH));
+        let (mut catalog, mut pending) = (None, Vec::with_capacity(PREFETCH_BATCH_LEN));
         while let Some((record, _)) = reader.next_record()? {
             match record {
                 Record::Entry(stored) => {
                     let (db, entry) = (checked_db_index(stored.db)?, decode_entry(&stored)?);
                     self.databases[db].prefetch_bucket(stored.key);
                     pending.push((db, entry));
-                    if pending.len() == PREFETCH_BATCH {
+                    if pending.len() == PREFETCH_BATCH_LEN {
                         self.put_entries(&mut pending);
                     }
                 }
@@ -103,14 +103,14 @@ impl Keyspace {
                 }
                 Record::Database {
                     db,
-                    cleared_version,
+                    last_flush_version,
                     ..
                 } => {
                     let db = checked_db_index(db)?;
-                    self.databases[db].restore_tombstones(cleared_version, std::iter::empty());
+                    self.databases[db].restore_tombstones(last_flush_version, std::iter::empty());
                 }
                 Record::Catalog(stored) => catalog = Some(stored),
-                Record::Removed { .. } | Record::Inherited(_) => {
+                Record::RemovedKey { .. } | Record::InheritedRange(_) => {
                     return Err(DeserializeError("incremental record in a full snapshot"));
                 }
             }

@@ -46,7 +46,7 @@ impl DecodedSnapshot {
             }
             let header = (
                 database.len() as u64,
-                database.tombstones().cleared_version(),
+                database.tombstones().last_flush_version(),
             );
             snapshot.database_headers.insert(db, header);
         }
@@ -74,15 +74,17 @@ impl DecodedSnapshot {
                 Record::Database {
                     db,
                     entries,
-                    cleared_version,
+                    last_flush_version,
                 } => {
-                    let before = self.database_headers.insert(db, (entries, cleared_version));
+                    let before = self
+                        .database_headers
+                        .insert(db, (entries, last_flush_version));
                     assert!(before.is_none());
                 }
-                Record::Removed { db, key } => {
+                Record::RemovedKey { db, key } => {
                     self.removed_keys.insert((db, key.to_vec()));
                 }
-                Record::Catalog(_) | Record::Inherited(_) => panic!("not a keyspace record"),
+                Record::Catalog(_) | Record::InheritedRange(_) => panic!("not a keyspace record"),
             }
         }
     }
@@ -169,7 +171,7 @@ impl Workload {
                 database.set_expiry(&key, expires_at_ms, version);
             }
             5 => {
-                database.with_handle(now_ms, version, |handle| {
+                database.with_write_handle(now_ms, version, |handle| {
                     let entry = handle.entry(&key);
                     if let Some(mut text) = entry.and_then(EntryMut::change_string) {
                         text.make_mut().push(b'+');
@@ -199,7 +201,10 @@ impl Workload {
         match self.rng.below(3) {
             0 => self.keyspace.db_mut(db).put_entry(entry),
             1 => {
-                entry.set(Value::String(Text::from_value(b"changed abroad")), 0);
+                entry.set(
+                    Value::String(Text::from_bytes_detect_int(b"changed abroad")),
+                    0,
+                );
                 entry.set_version(self.version);
                 self.keyspace.db_mut(db).put_entry(entry);
             }
@@ -379,7 +384,10 @@ fn an_incremental_snapshot_writes_only_changed_keys() {
             }
         }
         let changes = snapshot.entries.len() + snapshot.removed_keys.len();
-        assert!(changes <= changes_max, "{changes} keys written, expected at most {changes_max}");
+        assert!(
+            changes <= changes_max,
+            "{changes} keys written, expected at most {changes_max}"
+        );
         if changes_max > 400 {
             (0..400).for_each(|_| workload.mutate(3));
         }
@@ -473,7 +481,7 @@ fn a_snapshot_loads_into_a_keyspace_with_another_hash_seed() {
 fn the_digest_covers_database_key_value_and_expiry() {
     let digest_of = |db: usize, key: &[u8], value: &[u8], expires_at_ms: u64, seed: u64| {
         let mut keyspace = Keyspace::new(seed);
-        let value = Value::String(Text::from_value(value));
+        let value = Value::String(Text::from_bytes_detect_int(value));
         keyspace.db_mut(db).set(key, value, expires_at_ms, 1);
         keyspace.digest()
     };

@@ -38,7 +38,7 @@ pub(super) type Block = Arc<[u64; SLOTS_PER_BLOCK]>;
 #[derive(Default)]
 pub(super) struct Tombstones {
     /// The version of the database's last flush or `SWAPDB`, which counts as a deletion in every slot.
-    cleared_version: u64,
+    last_flush_version: u64,
     /// Allocated lazily, and shared copy-on-write with a running snapshot.
     blocks: Vec<Option<Block>>,
 }
@@ -68,22 +68,22 @@ impl Tombstones {
         let version = block
             .and_then(Option::as_ref)
             .map_or(0, |block| block[slot as usize % SLOTS_PER_BLOCK]);
-        later_version(version, self.cleared_version)
+        later_version(version, self.last_flush_version)
     }
 
     /// Records that all keys were deleted. O(1).
     pub fn clear(&mut self, version: u64) {
-        self.cleared_version = version;
+        self.last_flush_version = version;
         self.blocks.clear();
     }
 
     /// Records a flush without discarding the per-slot versions, which may be later.
-    pub fn merge_cleared(&mut self, version: u64) {
-        self.cleared_version = self.cleared_version.max(version);
+    pub fn merge_flush_version(&mut self, version: u64) {
+        self.last_flush_version = self.last_flush_version.max(version);
     }
 
-    pub fn cleared_version(&self) -> u64 {
-        self.cleared_version
+    pub fn last_flush_version(&self) -> u64 {
+        self.last_flush_version
     }
 
     /// The allocated blocks, each with its first slot. Cloning a block is O(1), since it is copied only on the next

@@ -5,14 +5,14 @@ use crate::base::slot::{SlotRange, slot_of};
 
 use super::{Database, Keyspace, ScanOrderRange};
 
-/// The position at which the next call of [`Keyspace::drop_unowned`] resumes.
+/// The position at which the next call of [`Keyspace::drop_keys_outside_slots`] resumes.
 #[derive(Debug, Default)]
-pub struct DropCursor {
+pub struct UnownedKeysCursor {
     db: usize,
     scan_position: u64,
 }
 
-impl DropCursor {
+impl UnownedKeysCursor {
     #[inline]
     pub fn is_at_end(&self) -> bool {
         self.db == DATABASES
@@ -37,7 +37,12 @@ impl Keyspace {
     }
 
     /// Visits about `count` keys from `cursor` on, and removes those whose hash slot is not in `slots`. O(count).
-    pub fn drop_unowned(&mut self, cursor: &mut DropCursor, slots: SlotRange, count: usize) {
+    pub fn drop_keys_outside_slots(
+        &mut self,
+        cursor: &mut UnownedKeysCursor,
+        slots: SlotRange,
+        count: usize,
+    ) {
         let (mut visited, mut unowned) = (0, Vec::new());
         while visited < count && !cursor.is_at_end() {
             let database = self.db_mut(cursor.db);

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use crate::base::config::{Eviction, EvictionOrder};
-use crate::base::limits::{EVICTION_SCAN_KEYS, VICTIMS_VALID_MS};
+use crate::base::limits::{EVICTION_CANDIDATE_TTL_MS, EVICTION_SCAN_KEYS};
 
 use super::{AccessClock, Database, EntryRef, Hash64, Keyspace};
 
@@ -94,7 +94,8 @@ impl Keyspace {
         pool.pending_evictions.retain(|(db, hash), pending| {
             let entry = self.entry_by_hash(*db, *hash);
             let is_same = entry.is_some_and(|entry| entry.version() == pending.version);
-            is_same && now_ms.saturating_sub(pending.selected_at_ms) <= 2 * VICTIMS_VALID_MS
+            is_same
+                && now_ms.saturating_sub(pending.selected_at_ms) <= 2 * EVICTION_CANDIDATE_TTL_MS
         });
         let count = |db: &Database| match policy.volatile {
             true => db.volatile_keys(),
@@ -128,7 +129,10 @@ impl Keyspace {
                     db: db as u8,
                     hash: database.table().hash(entry.key()),
                 };
-                if !pool.pending_evictions.contains_key(&(candidate.db, candidate.hash)) {
+                if !pool
+                    .pending_evictions
+                    .contains_key(&(candidate.db, candidate.hash))
+                {
                     pool.add_candidate(candidate);
                 }
             }
@@ -141,8 +145,13 @@ impl Keyspace {
                 continue;
             };
             let (version, selected_at_ms) = (entry.version(), now_ms);
-            pool.pending_evictions
-                .insert((db, hash), PendingEviction { version, selected_at_ms });
+            pool.pending_evictions.insert(
+                (db, hash),
+                PendingEviction {
+                    version,
+                    selected_at_ms,
+                },
+            );
             freed += entry.allocated_bytes() as u64;
             victims.keys.push(Victim {
                 score,
@@ -178,6 +187,6 @@ fn eviction_score(
             255 - u64::from(entry.clock().map_or(0, uses))
         }
         EvictionOrder::Random => seed,
-        EvictionOrder::ShortestLived => u64::MAX - entry.expires_at_ms(),
+        EvictionOrder::SoonestToExpire => u64::MAX - entry.expires_at_ms(),
     }
 }

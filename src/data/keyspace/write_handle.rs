@@ -8,7 +8,7 @@
 use std::ops::{Deref, DerefMut};
 
 use crate::base::slot::slot_of;
-use crate::data::value::{Structure, Text, Value, ValueKind};
+use crate::data::value::{NonStringValue, Text, Value, ValueVariant};
 
 use super::access::AccessTracker;
 use super::change_sink::{ChangeSink, Event};
@@ -48,7 +48,7 @@ pub struct EntryMut<'g> {
 }
 
 /// A mutably borrowed non-string value. Updates the memory accounting on drop.
-pub struct ValueMut<'g, K: ValueKind> {
+pub struct ValueMut<'g, K: ValueVariant> {
     value: &'g mut K,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
@@ -88,7 +88,10 @@ impl<'g> WriteHandle<'g> {
     /// log entries that it wrote ([`crate::base::legacy`]).
     #[inline]
     pub fn with_legacy_versions(self, uses_legacy_versions: bool) -> Self {
-        WriteHandle { uses_legacy_versions, ..self }
+        WriteHandle {
+            uses_legacy_versions,
+            ..self
+        }
     }
 
     /// The entry of `key`. An expired entry is removed, and `None` returned. O(1).
@@ -145,13 +148,13 @@ impl<'g> WriteHandle<'g> {
 
     /// Returns the value of type `K` at `key`, created with `create` if absent. `None` if the key has another type.
     /// O(1).
-    pub fn change_or_create<K: Structure>(
+    pub fn change_or_create<K: NonStringValue>(
         self,
         key: &[u8],
         create: impl FnOnce() -> K,
     ) -> Option<ValueMut<'g, K>> {
         match self.entry_or_insert_with(key, || create().into_value())? {
-            (entry, false) => entry.change(),
+            (entry, false) => entry.change_value(),
             (entry, true) => ValueMut::new(entry),
         }
     }
@@ -169,7 +172,9 @@ impl<'g> WriteHandle<'g> {
         let hash = self.database.table.hash(key);
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
-            let meta = self.database.new_meta(expires_at_ms, version, now_ms);
+            let meta = self
+                .database
+                .metadata_for_new_entry(expires_at_ms, version, now_ms);
             return self.insert_new_entry(hash, Entry::new(key, value, meta));
         };
         let before_ms = entry.view().expires_at_ms();
@@ -198,7 +203,7 @@ impl<'g> WriteHandle<'g> {
         let has_volatile_hashes = self.database.volatile_hashes != 0;
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
-            let meta = self.database.new_meta(0, version, now_ms);
+            let meta = self.database.metadata_for_new_entry(0, version, now_ms);
             return self.insert_new_entry(hash, Entry::from_string(key, bytes, meta));
         };
         let before_ms = entry.view().expires_at_ms();
@@ -253,8 +258,8 @@ impl<'g> WriteHandle<'g> {
 
     /// Records an additional keyspace notification, such as `xtrim` after `XADD`, for a key that this write changed.
     #[inline]
-    pub fn record_secondary(&mut self, key: &[u8], name: &'static str) {
-        self.sink.record(Event::Secondary(name), self.db, key);
+    pub fn record_secondary_event(&mut self, key: &[u8], name: &'static str) {
+        self.sink.record(Event::SecondaryEffect(name), self.db, key);
     }
 
     /// Adds the earliest field expiry of the hash at `key` to the expiry index. Call after each change that may have
@@ -318,28 +323,28 @@ impl<'g> WriteHandle<'g> {
 impl<'g> EntryMut<'g> {
     /// The value, if it is a `K`.
     #[inline]
-    pub fn read<K: Structure>(&self) -> Option<&K> {
+    pub fn read<K: NonStringValue>(&self) -> Option<&K> {
         self.entry.view().read()
     }
 
     /// Borrows the value mutably as a `K`, and marks the key as changed by this write. Returns `None`, without marking
     /// the key, if the value has another type.
     #[inline]
-    pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+    pub fn change_value<K: NonStringValue>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
         self.mark_written();
         ValueMut::new(self)
     }
 
-    /// Like [`EntryMut::change`], but records no keyspace event. Used to update statistics, such as a stream's
+    /// Like [`EntryMut::change_value`], but records no keyspace event. Used to update statistics, such as a stream's
     /// count of duplicate `XADD`s.
-    pub fn change_without_event<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+    pub fn change_without_event<K: NonStringValue>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
         self.prepare_write();
         ValueMut::new(self)
     }
 
-    /// Like [`EntryMut::change`], for a string.
+    /// Like [`EntryMut::change_value`], for a string.
     #[inline]
     pub fn change_string(mut self) -> Option<StringMut<'g>> {
         self.entry.view().string()?;
@@ -367,7 +372,7 @@ impl<'g> EntryMut<'g> {
     }
 }
 
-impl<'g, K: Structure> ValueMut<'g, K> {
+impl<'g, K: NonStringValue> ValueMut<'g, K> {
     #[inline]
     fn new(entry: EntryMut<'g>) -> Option<Self> {
         let value = entry.entry.into_structure::<K>()?;
@@ -415,7 +420,7 @@ impl Drop for StringMut<'_> {
     }
 }
 
-impl<K: ValueKind> Deref for ValueMut<'_, K> {
+impl<K: ValueVariant> Deref for ValueMut<'_, K> {
     type Target = K;
 
     #[inline]
@@ -424,14 +429,14 @@ impl<K: ValueKind> Deref for ValueMut<'_, K> {
     }
 }
 
-impl<K: ValueKind> DerefMut for ValueMut<'_, K> {
+impl<K: ValueVariant> DerefMut for ValueMut<'_, K> {
     #[inline]
     fn deref_mut(&mut self) -> &mut K {
         self.value
     }
 }
 
-impl<K: ValueKind> Drop for ValueMut<'_, K> {
+impl<K: ValueVariant> Drop for ValueMut<'_, K> {
     #[inline]
     fn drop(&mut self) {
         let delta_bytes = size_delta(self.bytes_before, self.value.heap_bytes());

@@ -7,7 +7,7 @@ use super::{ChangeSink, Database, Entry, EntryRef, Keyspace, WriteHandle};
 
 impl Database {
     /// Calls `change` with a write handle to this database, which is treated as database number 0.
-    pub fn with_handle<T>(
+    pub fn with_write_handle<T>(
         &mut self,
         now_ms: u64,
         version: u64,
@@ -19,33 +19,33 @@ impl Database {
 
     /// Looks up a key as a write command would, without modifying it. This removes the key if it has expired.
     pub fn lookup_for_write(&mut self, key: &[u8], now_ms: u64, version: u64) {
-        self.with_handle(now_ms, version, |handle| {
+        self.with_write_handle(now_ms, version, |handle| {
             handle.entry(key);
         });
     }
 
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64, version: u64) {
-        self.with_handle(0, version, |mut handle| {
+        self.with_write_handle(0, version, |mut handle| {
             handle.set(key, value, expires_at_ms)
         });
     }
 
     pub fn set_string(&mut self, key: &[u8], bytes: &[u8], version: u64) {
-        self.with_handle(0, version, |mut handle| handle.set_string(key, bytes));
+        self.with_write_handle(0, version, |mut handle| handle.set_string(key, bytes));
     }
 
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64, version: u64) -> bool {
-        self.with_handle(0, version, |mut handle| {
+        self.with_write_handle(0, version, |mut handle| {
             handle.set_expiry(key, expires_at_ms)
         })
     }
 
     pub fn remove(&mut self, key: &[u8], now_ms: u64, version: u64) -> Option<Entry> {
-        self.with_handle(now_ms, version, |mut handle| handle.remove(key))
+        self.with_write_handle(now_ms, version, |mut handle| handle.remove(key))
     }
 
     pub fn remove_expired(&mut self, key: &[u8], now_ms: u64, version: u64) -> bool {
-        self.with_handle(now_ms, version, |mut handle| handle.remove_expired(key))
+        self.with_write_handle(now_ms, version, |mut handle| handle.remove_expired(key))
     }
 }
 

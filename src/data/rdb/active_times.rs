@@ -8,7 +8,7 @@
 
 use crate::data::value::{EncodingLimits, Stream, Value};
 
-use super::types::Dialect;
+use super::types::RdbDialect;
 use super::value::read_value;
 use super::write::{RdbFormat, write_value};
 
@@ -24,7 +24,11 @@ pub(super) fn encode(stream: &Stream) -> Vec<u8> {
 
 /// Applies the active times in the auxiliary `field` to the encoded stream `content`, and re-encodes the stream as the
 /// Redis 7.2 RDB type, which can store them. `None` if `content` is not a stream with one consumer per active time.
-pub(super) fn merge_into_stream(content: &[u8], dialect: Dialect, field: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn merge_into_stream(
+    content: &[u8],
+    dialect: RdbDialect,
+    field: &[u8],
+) -> Option<Vec<u8>> {
     let Value::Stream(mut stream) = read_value(content, dialect, &EncodingLimits::default())?
     else {
         return None;

@@ -11,9 +11,9 @@ const HEADER_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
 
 /// The first RDB version with auxiliary fields.
-pub const AUX_VERSION: u16 = 7;
+pub const AUX_FIELDS_RDB_VERSION: u16 = 7;
 
-/// A writer that passes through an RDB file of [`AUX_VERSION`] or later, inserts auxiliary fields after its
+/// A writer that passes through an RDB file of [`AUX_FIELDS_RDB_VERSION`] or later, inserts auxiliary fields after its
 /// header, and replaces its checksum.
 pub struct AuxFieldInserter<W> {
     out: W,

@@ -6,8 +6,8 @@ use crate::data::value::EncodingLimits;
 use super::custom::MODULE_TYPE;
 use super::file::{Entry, Item};
 use super::reader::put_length;
-use super::receiver::{Loss, TargetServer};
-use super::types::{self, Dialect, ReadMode};
+use super::receiver::{LostState, TargetServer};
+use super::types::{self, RdbDialect, ReadMode};
 use super::value::read_value;
 use super::write::{RdbFormat, STREAM_LISTPACKS_3};
 use super::writer::FileWriter;
@@ -19,7 +19,7 @@ const LENGTH_64_BIT_PREFIX: u8 = 0x81;
 /// Converts a file item by item, with one value in memory at a time.
 pub struct Converter {
     target: TargetServer,
-    dialect: Dialect,
+    dialect: RdbDialect,
     writer: FileWriter,
     /// The encoded elements so far of a large collection that the file reader returns in several parts, and their
     /// count.
@@ -29,11 +29,11 @@ pub struct Converter {
 
 impl Converter {
     /// `dialect` says whether the input file uses Redis' or Valkey's type numbers.
-    pub fn new(target: TargetServer, dialect: Dialect) -> Converter {
+    pub fn new(target: TargetServer, dialect: RdbDialect) -> Converter {
         Converter {
             target,
             dialect,
-            writer: FileWriter::new(RdbFormat::For(target), true, &[]),
+            writer: FileWriter::new(RdbFormat::ForServer(target), true, &[]),
             elements: Vec::new(),
             element_count: 0,
         }
@@ -54,13 +54,17 @@ impl Converter {
     ///
     /// # Errors
     /// A value that has to be decoded is invalid.
-    pub fn push(&mut self, item: &Item<'_>, on_loss: &mut dyn FnMut(Loss)) -> Result<(), String> {
+    pub fn push(
+        &mut self,
+        item: &Item<'_>,
+        on_loss: &mut dyn FnMut(LostState),
+    ) -> Result<(), String> {
         match item {
             Item::Entry(entry) => return self.convert_entry(entry, on_loss),
             Item::Library(code) if self.target.supports_functions() => {
                 self.writer.write_library(code)
             }
-            Item::Library(_) => on_loss(Loss::Functions),
+            Item::Library(_) => on_loss(LostState::Functions),
             Item::Aux(name, value) => self.writer.write_aux(name, value),
             _ => {}
         }
@@ -70,9 +74,10 @@ impl Converter {
     fn convert_entry(
         &mut self,
         entry: &Entry<'_>,
-        on_loss: &mut dyn FnMut(Loss),
+        on_loss: &mut dyn FnMut(LostState),
     ) -> Result<(), String> {
-        let Some((header, count, elements)) = parse_collection_part(entry.content, self.dialect) else {
+        let Some((header, count, elements)) = parse_collection_part(entry.content, self.dialect)
+        else {
             return self.convert_value(entry, entry.content, on_loss);
         };
         self.element_count += count;
@@ -91,20 +96,19 @@ impl Converter {
         &mut self,
         entry: &Entry<'_>,
         content: &[u8],
-        on_loss: &mut dyn FnMut(Loss),
+        on_loss: &mut dyn FnMut(LostState),
     ) -> Result<(), String> {
         let invalid = || format!("invalid value of key '{}'", entry.key.escape_ascii());
         let (&number, body) = content.split_first().ok_or_else(invalid)?;
         let (db, key, expires_at_ms) = (entry.db, entry.key, entry.expires_at_ms);
         // When all state must be kept (`Lossless`), a Redis 7.2 stream is rewritten as the Redis 7.0 type, with its
         // consumers' active times in an auxiliary field.
-        let has_older_form =
-            self.target == TargetServer::Lossless && number == STREAM_LISTPACKS_3;
-        if self.target.reads_type(number, self.dialect) && !has_older_form {
+        let has_older_form = self.target == TargetServer::Lossless && number == STREAM_LISTPACKS_3;
+        if self.target.supports_rdb_type(number, self.dialect) && !has_older_form {
             self.writer
                 .write_encoded_entry(db, key, expires_at_ms, number, body);
         } else if number == MODULE_TYPE {
-            on_loss(Loss::CustomType);
+            on_loss(LostState::CustomType);
         } else {
             let value = read_value(content, self.dialect, &EncodingLimits::default());
             let value = value.ok_or_else(invalid)?;
@@ -119,11 +123,13 @@ impl Converter {
 
 /// Parses one part of a collection into its header, element count and encoded elements. `None` if the file reader does
 /// not return values of this type in parts.
-fn parse_collection_part(content: &[u8], dialect: Dialect) -> Option<(&[u8], u64, &[u8])> {
-    let kind =
-        types::find(*content.first()?, dialect).filter(|kind| kind.read_mode == ReadMode::InParts)?;
+fn parse_collection_part(content: &[u8], dialect: RdbDialect) -> Option<(&[u8], u64, &[u8])> {
+    let kind = types::find(*content.first()?, dialect)
+        .filter(|kind| kind.read_mode == ReadMode::InParts)?;
     // Only a timestamp can come between the type and the count.
     let (header, rest) = content.split_at_checked(1 + 8 * (kind.layout.len() - 1))?;
-    let (count, elements) = rest.strip_prefix(&[LENGTH_64_BIT_PREFIX])?.split_first_chunk()?;
+    let (count, elements) = rest
+        .strip_prefix(&[LENGTH_64_BIT_PREFIX])?
+        .split_first_chunk()?;
     Some((header, u64::from_be_bytes(*count), elements))
 }

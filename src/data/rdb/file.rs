@@ -26,7 +26,7 @@ use super::packed::decode_listpack;
 use super::reader::{Reader, put_length};
 use super::source::{CopyBuffer, RdbError, RdbInput};
 use super::strings::Strings;
-use super::types::{self, Dialect, RdbType, ReadMode, LayoutItem};
+use super::types::{self, LayoutItem, RdbDialect, RdbType, ReadMode};
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
 /// The RDB type of a plain hash.
@@ -84,7 +84,7 @@ struct UnfinishedCollection {
 /// is larger.
 pub struct FileReader<R> {
     source: RdbInput<R>,
-    dialect: Dialect,
+    dialect: RdbDialect,
     version: u16,
     db: u64,
     expires_at_ms: u64,
@@ -121,7 +121,7 @@ impl<R: Read> FileReader<R> {
         let Some(version) = number.and_then(|digits| digits.parse().ok()) else {
             return Err(RdbError::Corrupt(0, "invalid RDB version".into()));
         };
-        let Some(dialect) = Dialect::from_version(version) else {
+        let Some(dialect) = RdbDialect::from_version(version) else {
             let message =
                 format!("unsupported RDB version {version}; versions up to {known} are supported");
             return Err(RdbError::Unsupported(source.position(), message));
@@ -151,7 +151,7 @@ impl<R: Read> FileReader<R> {
     }
 
     /// Whether the file uses Redis' or Valkey's type numbers.
-    pub fn dialect(&self) -> Dialect {
+    pub fn dialect(&self) -> RdbDialect {
         self.dialect
     }
 
@@ -226,15 +226,18 @@ impl<R: Read> FileReader<R> {
                     return Ok(Item::Library(&self.string_buffer));
                 }
                 244 => self.skip(&[LayoutItem::Length; 3])?,
-                243 if self.dialect == Dialect::Redis => {
-                    self.skip(&[LayoutItem::Repeated(&[LayoutItem::Bytes(4), LayoutItem::Module])])?;
+                243 if self.dialect == RdbDialect::Redis => {
+                    self.skip(&[LayoutItem::Repeated(&[
+                        LayoutItem::Bytes(4),
+                        LayoutItem::Module,
+                    ])])?;
                 }
                 243 => {
                     let slots = LayoutItem::Repeated(&[LayoutItem::Length, LayoutItem::Length]);
                     self.skip(&[LayoutItem::String, slots])?;
                 }
-                242 if self.dialect == Dialect::Redis => self.read_template()?,
-                241 if self.dialect == Dialect::Redis => {}
+                242 if self.dialect == RdbDialect::Redis => self.read_template()?,
+                241 if self.dialect == RdbDialect::Redis => {}
                 number => {
                     let Some(rdb_type) = types::find(number, self.dialect) else {
                         let message = format!("unsupported value type {number}");
@@ -262,7 +265,8 @@ impl<R: Read> FileReader<R> {
     }
 
     fn skip(&mut self, layout: &[LayoutItem]) -> Result<(), RdbError> {
-        self.source.copy_by_layout(layout, &mut CopyBuffer::default())
+        self.source
+            .copy_by_layout(layout, &mut CopyBuffer::default())
     }
 
     fn read_length(&mut self) -> Result<u64, RdbError> {
@@ -301,15 +305,17 @@ impl<R: Read> FileReader<R> {
             ReadMode::Whole => {
                 self.value.reset(BULK_BYTES_MAX);
                 self.value.bytes.push(rdb_type.number);
-                self.source.copy_by_layout(rdb_type.layout, &mut self.value)?;
+                self.source
+                    .copy_by_layout(rdb_type.layout, &mut self.value)?;
                 if self.value.overflowed {
                     self.skip_description = format!("{} of more than 512 MB", rdb_type.name);
                     return Ok(self.skipped_item());
                 }
                 // Ignore active times that do not match the stream: a tool that filters keys may have kept the
                 // auxiliary field of another stream.
-                let merge =
-                    |times: Vec<u8>| active_times::merge_into_stream(&self.value.bytes, self.dialect, &times);
+                let merge = |times: Vec<u8>| {
+                    active_times::merge_into_stream(&self.value.bytes, self.dialect, &times)
+                };
                 if let Some(merged) = active_times.and_then(merge) {
                     self.value.bytes = merged;
                 }

@@ -6,8 +6,8 @@ use std::io::{Cursor, Read};
 use super::file::{FileReader, Item};
 use super::reader::put_string;
 use super::source::RdbError;
-use super::{CHECKSUM, Dialect, FileWriter, RdbFormat, read_value};
-use crate::data::value::{EncodingLimits, Set, Text, Value, ValueKind};
+use super::{CHECKSUM, FileWriter, RdbDialect, RdbFormat, read_value};
+use crate::data::value::{EncodingLimits, Set, Text, Value, ValueVariant};
 
 /// Renders one line for each item of a file. The last line is `end` or the error.
 fn render_file(file: &[u8]) -> Vec<String> {
@@ -221,8 +221,12 @@ fn huge_declared_lengths_do_not_allocate() {
                     Item::Entry(entry) => {
                         assert!(entry.content.len() <= file.len() + 16);
                         assert!(
-                            read_value(entry.content, Dialect::Redis, &EncodingLimits::default())
-                                .is_none()
+                            read_value(
+                                entry.content,
+                                RdbDialect::Redis,
+                                &EncodingLimits::default()
+                            )
+                            .is_none()
                         );
                     }
                     _ => {}
@@ -255,7 +259,12 @@ fn a_file_round_trips_with_short_reads_and_fails_when_truncated() {
     let set = set.into_value();
     let mut writer = FileWriter::new(RdbFormat::Redis5, true, &[("ctime", "7")]);
     writer.write_library(b"code");
-    writer.write_entry(0, b"text", 0, Text::from_value(b"7").into_value().view());
+    writer.write_entry(
+        0,
+        b"text",
+        0,
+        Text::from_bytes_detect_int(b"7").into_value().view(),
+    );
     let mut file = writer.take();
     writer.write_entry(9, b"set", 77, set.view());
     file.append(&mut writer.finish());
@@ -271,7 +280,7 @@ fn a_file_round_trips_with_short_reads_and_fails_when_truncated() {
                         (entry.db, entry.expires_at_ms, entry.is_continuation),
                         (9, 77, parts > 0)
                     );
-                    let value = read_value(entry.content, Dialect::Redis, &limits).unwrap();
+                    let value = read_value(entry.content, RdbDialect::Redis, &limits).unwrap();
                     members += value.view().element_count();
                     parts += 1;
                 }

@@ -75,7 +75,10 @@ impl Compressor {
             *self = Compressor::new();
             return input.len() < u32::MAX as usize && self.compress(input, len_max, out);
         };
-        let (base, end) = (std::mem::replace(&mut self.next_input_position, next), out.len() + len_max);
+        let (base, end) = (
+            std::mem::replace(&mut self.next_input_position, next),
+            out.len() + len_max,
+        );
         let (mut offset, mut literals) = (0, 0);
         while offset + MATCH_LEN_MIN <= input.len() {
             let hash = hash([input[offset], input[offset + 1], input[offset + 2]]);

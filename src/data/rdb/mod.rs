@@ -45,14 +45,14 @@ mod writer;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub use annotate::{AUX_VERSION, AuxFieldInserter};
+pub use annotate::{AUX_FIELDS_RDB_VERSION, AuxFieldInserter};
 pub use convert::Converter;
 pub use custom::custom_load_error;
 pub use file::{Entry, FileReader, Item, SkippedEntry};
 pub use reader::{Reader, put_length, put_string};
-pub use receiver::{Loss, TargetServer};
+pub use receiver::{LostState, TargetServer};
 pub use source::RdbError;
-pub use types::Dialect;
+pub use types::RdbDialect;
 pub use value::{read_value, read_value_with_rules};
 pub use write::{RdbFormat, write_value};
 pub use writer::FileWriter;
@@ -108,21 +108,21 @@ pub fn min_version_for_payload(payload: &[u8]) -> u16 {
 }
 
 /// The RDB version to put in the footer of a payload whose content was read from a file of this dialect.
-pub fn version_for_dialect(content: &[u8], dialect: Dialect) -> u16 {
+pub fn payload_version_for_dialect(content: &[u8], dialect: RdbDialect) -> u16 {
     // Type numbers above 21 mean different types in Redis and Valkey.
     let is_dialect_specific = content.first().is_some_and(|kind| *kind > 21);
     match dialect {
-        Dialect::Redis if is_dialect_specific => REDIS_VERSION_MAX,
-        Dialect::Valkey if is_dialect_specific => VALKEY_VERSION_MIN,
+        RdbDialect::Redis if is_dialect_specific => REDIS_VERSION_MAX,
+        RdbDialect::Valkey if is_dialect_specific => VALKEY_VERSION_MIN,
         _ => BASE_VERSION,
     }
 }
 
 /// Checks a payload's footer and returns its content and dialect. `None` if it is corrupt or its version is unknown.
-pub fn strip_footer(payload: &[u8]) -> Option<(&[u8], Dialect)> {
+pub fn strip_footer(payload: &[u8]) -> Option<(&[u8], RdbDialect)> {
     let (content, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER_BYTES)?)?;
     let (version, checksum) = footer.split_first_chunk()?;
-    let dialect = Dialect::from_version(u16::from_le_bytes(*version))?;
+    let dialect = RdbDialect::from_version(u16::from_le_bytes(*version))?;
     let checked = &payload[..payload.len() - checksum.len()];
     // As in Redis, 0 means that no checksum was computed.
     let is_intact = checksum == [0; 8] || CHECKSUM.checksum(checked).to_le_bytes() == checksum;

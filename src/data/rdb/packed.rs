@@ -31,7 +31,9 @@ impl ElementHeader {
     fn read_element(self, reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
         match self {
             ElementHeader::StringLen(count) => out.push(reader.bytes(count)?),
-            ElementHeader::IntegerLen(count) => out.push_number(decode_signed_le(reader.bytes(count)?)),
+            ElementHeader::IntegerLen(count) => {
+                out.push_number(decode_signed_le(reader.bytes(count)?))
+            }
             ElementHeader::ImmediateInteger(number) => out.push_number(number),
         }
         Some(())

@@ -19,9 +19,9 @@ use super::write::{
     STREAM_LISTPACKS_5, VALKEY_EXPIRING_HASH,
 };
 use super::{
-    ACTIVE_TIME_VERSION, BASE_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FUNCTIONS_VERSION,
-    STREAM_IDEMPOTENCY_VERSION, REDIS_VERSION_MAX, STREAM_NACK_VERSION, VALKEY_VERSION_MAX,
-    VALKEY_VERSION_MIN,
+    ACTIVE_TIME_VERSION, BASE_VERSION, EXPIRING_FIELDS_VERSION, FUNCTIONS_VERSION,
+    REDIS_VERSION_MAX, RdbDialect, STREAM_IDEMPOTENCY_VERSION, STREAM_NACK_VERSION,
+    VALKEY_VERSION_MAX, VALKEY_VERSION_MIN,
 };
 
 /// The server that will load the output. Each value is written as the oldest RDB type that preserves as much of its
@@ -41,7 +41,7 @@ pub enum TargetServer {
 
 /// A kind of state that is lost because the target server cannot store it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Loss {
+pub enum LostState {
     CustomType,
     Functions,
     FieldExpiry,
@@ -52,52 +52,54 @@ pub enum Loss {
     ReleasedEntries,
 }
 
-impl Loss {
+impl LostState {
     /// A message that names the lost state and the server version that supports it.
     pub fn reason(self) -> &'static str {
         match self {
-            Loss::CustomType => "value of an application's custom type (needs quorate)",
-            Loss::Functions => "function library (needs Redis 7.0)",
-            Loss::FieldExpiry => "expiry of hash fields (needs Redis 7.4 or Valkey 9)",
-            Loss::StreamCounters => {
+            LostState::CustomType => "value of an application's custom type (needs quorate)",
+            LostState::Functions => "function library (needs Redis 7.0)",
+            LostState::FieldExpiry => "expiry of hash fields (needs Redis 7.4 or Valkey 9)",
+            LostState::StreamCounters => {
                 "entries-added, max-deleted-entry-id or entries-read of a stream (needs Redis 7.0)"
             }
-            Loss::ActiveTime => "active time of stream consumers (needs Redis 7.2)",
-            Loss::Idempotency => "idempotent producers of a stream (needs Redis 8.6)",
-            Loss::ReleasedEntries => "released state of pending stream entries (needs Redis 8.8)",
+            LostState::ActiveTime => "active time of stream consumers (needs Redis 7.2)",
+            LostState::Idempotency => "idempotent producers of a stream (needs Redis 8.6)",
+            LostState::ReleasedEntries => {
+                "released state of pending stream entries (needs Redis 8.8)"
+            }
         }
     }
 }
 
 /// Each stream feature that the oldest RDB stream type (15) cannot store, paired with the first RDB type that can.
 /// Sorted from oldest to newest type.
-const STREAM_TYPE_BY_FEATURE: [(Loss, u8); 4] = [
-    (Loss::StreamCounters, STREAM_LISTPACKS_2),
-    (Loss::ActiveTime, STREAM_LISTPACKS_3),
-    (Loss::Idempotency, STREAM_LISTPACKS_4),
-    (Loss::ReleasedEntries, STREAM_LISTPACKS_5),
+const STREAM_TYPE_BY_FEATURE: [(LostState, u8); 4] = [
+    (LostState::StreamCounters, STREAM_LISTPACKS_2),
+    (LostState::ActiveTime, STREAM_LISTPACKS_3),
+    (LostState::Idempotency, STREAM_LISTPACKS_4),
+    (LostState::ReleasedEntries, STREAM_LISTPACKS_5),
 ];
 
 /// Whether the stream would lose `state` in an older RDB type, because it differs from the default that a server
 /// assumes when it loads that type. O(consumers).
-fn stream_uses_feature(stream: &Stream, state: Loss) -> bool {
+fn stream_uses_feature(stream: &Stream, state: LostState) -> bool {
     let any_group =
         |test: &dyn Fn(&ConsumerGroup) -> bool| stream.groups().any(|(_, group)| test(group));
     match state {
-        Loss::StreamCounters => {
+        LostState::StreamCounters => {
             let derived =
                 |group: &ConsumerGroup| stream.entries_added_up_to(group.last_id, StreamRules::V2);
             stream.entries_added() != stream.len() as u64
                 || stream.max_deleted_id() != StreamId::MIN
                 || any_group(&|group| group.entries_read != derived(group))
         }
-        Loss::ActiveTime => any_group(&|group| {
+        LostState::ActiveTime => any_group(&|group| {
             let mut consumers = group.consumers();
             consumers.any(|consumer| consumer.active_ms != Some(consumer.seen_ms))
         }),
-        Loss::Idempotency => stream.idempotency().is_some(),
-        Loss::ReleasedEntries => any_group(&|group| group.released().next().is_some()),
-        Loss::CustomType | Loss::Functions | Loss::FieldExpiry => false,
+        LostState::Idempotency => stream.idempotency().is_some(),
+        LostState::ReleasedEntries => any_group(&|group| group.released().next().is_some()),
+        LostState::CustomType | LostState::Functions | LostState::FieldExpiry => false,
     }
 }
 
@@ -188,24 +190,24 @@ impl TargetServer {
     }
 
     /// Whether the target server can load every file that Redis or Valkey writes with this RDB version.
-    pub fn reads_version(self, version: u16) -> bool {
+    pub fn supports_rdb_version(self, version: u16) -> bool {
         version <= self.redis_rdb_version()
             || matches!(self, TargetServer::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
     }
 
     /// Whether the target server can load a value of the RDB type `number`.
-    pub fn reads_type(self, number: u8, dialect: Dialect) -> bool {
+    pub fn supports_rdb_type(self, number: u8, dialect: RdbDialect) -> bool {
         let since = match (number, dialect) {
             _ if self == TargetServer::Lossless => return true,
             (MODULE_TYPE, _) => return false,
             (..=STREAM, _) => BASE_VERSION,
             (..=STREAM_LISTPACKS_2, _) => FUNCTIONS_VERSION,
             (..=STREAM_LISTPACKS_3, _) => ACTIVE_TIME_VERSION,
-            (VALKEY_EXPIRING_HASH, Dialect::Valkey) | (HASH_METADATA, Dialect::Redis) => {
+            (VALKEY_EXPIRING_HASH, RdbDialect::Valkey) | (HASH_METADATA, RdbDialect::Redis) => {
                 return self.expiring_hash_type() == Some(number);
             }
-            (STREAM_LISTPACKS_4, Dialect::Redis) => STREAM_IDEMPOTENCY_VERSION,
-            (STREAM_LISTPACKS_5, Dialect::Redis) => STREAM_NACK_VERSION,
+            (STREAM_LISTPACKS_4, RdbDialect::Redis) => STREAM_IDEMPOTENCY_VERSION,
+            (STREAM_LISTPACKS_5, RdbDialect::Redis) => STREAM_NACK_VERSION,
             _ => return false,
         };
         since <= self.redis_rdb_version()
@@ -232,7 +234,8 @@ impl TargetServer {
     pub(super) fn stream_type(self, stream: &Stream) -> u8 {
         let mut newest_first = STREAM_TYPE_BY_FEATURE.into_iter().rev();
         let needed = newest_first.find(|(state, number)| {
-            self.reads_type(*number, Dialect::Redis) && stream_uses_feature(stream, *state)
+            self.supports_rdb_type(*number, RdbDialect::Redis)
+                && stream_uses_feature(stream, *state)
         });
         needed.map_or(STREAM, |(_, number)| number)
     }
@@ -240,20 +243,22 @@ impl TargetServer {
     /// Calls `on_loss` for each kind of state in `value` that the target server cannot store. Returns false if the
     /// server cannot load the value at all.
     #[inline]
-    pub fn report_losses(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
+    pub fn report_losses(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(LostState)) -> bool {
         match value {
             ValueRef::Custom(_) if self != TargetServer::Lossless => {
-                on_loss(Loss::CustomType);
+                on_loss(LostState::CustomType);
                 return false;
             }
             ValueRef::Hash(hash)
                 if !self.supports_field_expiry() && hash.next_expiry_ms().is_some() =>
             {
-                on_loss(Loss::FieldExpiry);
+                on_loss(LostState::FieldExpiry);
             }
             ValueRef::Stream(stream) => {
                 for (state, number) in STREAM_TYPE_BY_FEATURE {
-                    if !self.reads_type(number, Dialect::Redis) && stream_uses_feature(stream, state) {
+                    if !self.supports_rdb_type(number, RdbDialect::Redis)
+                        && stream_uses_feature(stream, state)
+                    {
                         on_loss(state);
                     }
                 }

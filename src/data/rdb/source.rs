@@ -243,7 +243,11 @@ impl<R: Read> RdbInput<R> {
 
     /// Copies the items that `layout` describes, without decoding them. The time taken is bounded by the input's
     /// length, whatever counts the input declares.
-    pub fn copy_by_layout(&mut self, layout: &[LayoutItem], out: &mut CopyBuffer) -> Result<(), RdbError> {
+    pub fn copy_by_layout(
+        &mut self,
+        layout: &[LayoutItem],
+        out: &mut CopyBuffer,
+    ) -> Result<(), RdbError> {
         for item in layout {
             match item {
                 LayoutItem::Length => drop(self.copy_length(out)?),

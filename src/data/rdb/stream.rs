@@ -10,8 +10,8 @@
 
 use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::data::value::{
-    ConsumerGroup, EncodingLimits, Idempotency, IdempotencyWindow, Stream, StreamId, StreamRules,
-    Value, ValueKind,
+    ConsumerGroup, EncodingLimits, IdempotencyState, IdempotencyWindow, Stream, StreamId,
+    StreamRules, Value, ValueVariant,
 };
 use crate::net::resp::parse_int;
 
@@ -62,7 +62,7 @@ pub fn read_stream(
     if stream.len() != len || stream.last_id() > last_id {
         return None;
     }
-    stream.set_ids(last_id, Some(max_deleted_id), Some(added));
+    stream.set_id_metadata(last_id, Some(max_deleted_id), Some(added));
     for _ in 0..reader.count()? {
         let name = reader.string()?;
         let mut group = read_consumer_group(reader, layout, rules)?;
@@ -85,9 +85,9 @@ pub fn read_stream(
 
 /// Reads the deduplication state of `XADD .. IDMP`: its time and size limits, each producer's remembered messages, and
 /// the counts of added and duplicate messages.
-fn read_idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
+fn read_idempotency(reader: &mut Reader<'_>) -> Option<IdempotencyState> {
     let mut setting = |max: u32| Some(reader.count()?.clamp(1, max as usize) as u32);
-    let mut idempotency = Idempotency::new(IdempotencyWindow {
+    let mut idempotency = IdempotencyState::new(IdempotencyWindow {
         duration_s: setting(STREAM_IDMP_DURATION_S_MAX)?,
         messages_max: setting(STREAM_IDMP_MESSAGES_MAX)?,
     });

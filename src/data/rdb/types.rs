@@ -4,17 +4,17 @@ use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, VALKEY_VERSION_MIN};
 
 /// Selects Redis' or Valkey's type numbers where the two differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
+pub enum RdbDialect {
     Redis,
     Valkey,
 }
 
-impl Dialect {
+impl RdbDialect {
     /// The dialect of an RDB version, or `None` if the version is unknown.
-    pub fn from_version(version: u16) -> Option<Dialect> {
+    pub fn from_version(version: u16) -> Option<RdbDialect> {
         match version {
-            1..=REDIS_VERSION_MAX => Some(Dialect::Redis),
-            VALKEY_VERSION_MIN..=VALKEY_VERSION_MAX => Some(Dialect::Valkey),
+            1..=REDIS_VERSION_MAX => Some(RdbDialect::Redis),
+            VALKEY_VERSION_MIN..=VALKEY_VERSION_MAX => Some(RdbDialect::Valkey),
             _ => None,
         }
     }
@@ -72,7 +72,8 @@ const PENDING_ENTRIES: LayoutItem = Repeated(&[STREAM_ID, TIMESTAMP, Length]);
 /// Consumers: name, seen time, pending ids.
 const CONSUMERS: LayoutItem = Repeated(&[String, TIMESTAMP, Repeated(&[STREAM_ID])]);
 /// Consumers: name, seen time, active time, pending ids.
-const CONSUMERS_WITH_ACTIVE_TIME: LayoutItem = Repeated(&[String, TIMESTAMP, TIMESTAMP, Repeated(&[STREAM_ID])]);
+const CONSUMERS_WITH_ACTIVE_TIME: LayoutItem =
+    Repeated(&[String, TIMESTAMP, TIMESTAMP, Repeated(&[STREAM_ID])]);
 /// The deduplication state of `XADD .. IDMP`: retention time, size limit, each producer's remembered messages, and the
 /// counts of added and duplicate messages.
 const IDEMPOTENCY: [LayoutItem; 5] = [
@@ -97,7 +98,7 @@ const fn rdb_type(
     }
 }
 
-use ReadMode::{InParts, Skip, FromTemplate, Whole};
+use ReadMode::{FromTemplate, InParts, Skip, Whole};
 
 /// Types that Redis and Valkey share.
 #[rustfmt::skip]
@@ -172,10 +173,10 @@ const VALKEY_TYPES: &[RdbType] = &[
 ];
 
 /// Looks up a value type by its number.
-pub(super) fn find(number: u8, dialect: Dialect) -> Option<&'static RdbType> {
+pub(super) fn find(number: u8, dialect: RdbDialect) -> Option<&'static RdbType> {
     let specific = match dialect {
-        Dialect::Redis => REDIS_TYPES,
-        Dialect::Valkey => VALKEY_TYPES,
+        RdbDialect::Redis => REDIS_TYPES,
+        RdbDialect::Valkey => VALKEY_TYPES,
     };
     SHARED_TYPES
         .iter()

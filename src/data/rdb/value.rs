@@ -2,7 +2,7 @@
 
 use crate::base::limits::BULK_BYTES_MAX;
 use crate::data::value::{
-    EncodingLimits, Hash, List, Set, SortedSet, StreamRules, Text, Value, ValueKind,
+    EncodingLimits, Hash, List, Set, SortedSet, StreamRules, Text, Value, ValueVariant,
 };
 use crate::net::resp::{parse_double, parse_int};
 
@@ -12,11 +12,11 @@ use super::packed::{decode_intset, decode_listpack, decode_ziplist, decode_zipma
 use super::reader::Reader;
 use super::stream::{StreamFormat, read_stream};
 use super::strings::Strings;
-use super::types::Dialect;
+use super::types::RdbDialect;
 
 /// Decodes `content`, which must be exactly one RDB value: a type byte and the encoded value, as in a `DUMP` payload
 /// without its footer. `None` if it is malformed or of an unsupported type.
-pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> Option<Value> {
+pub fn read_value(content: &[u8], dialect: RdbDialect, limits: &EncodingLimits) -> Option<Value> {
     read_value_with_rules(content, dialect, limits, StreamRules::V2)
 }
 
@@ -24,7 +24,7 @@ pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> 
 /// that the cluster used when the command was appended to the log.
 pub fn read_value_with_rules(
     content: &[u8],
-    dialect: Dialect,
+    dialect: RdbDialect,
     limits: &EncodingLimits,
     rules: StreamRules,
 ) -> Option<Value> {
@@ -32,11 +32,11 @@ pub fn read_value_with_rules(
     let mut reader = Reader::new(content, inflated_max);
     let from = &mut reader;
     let value = match (from.byte()?, dialect) {
-        (0, _) => Text::from_value(&from.string()?).into_value(),
+        (0, _) => Text::from_bytes_detect_int(&from.string()?).into_value(),
         (1, _) => build_list(&read_strings(from, 1)?, limits),
         (2, _) => build_set(&read_strings(from, 1)?, limits)?,
         (3, _) => read_sorted_set(from, read_text_score, limits)?,
-        (4, _) | (31, Dialect::Redis) => build_hash(&read_strings(from, 2)?, limits)?,
+        (4, _) | (31, RdbDialect::Redis) => build_hash(&read_strings(from, 2)?, limits)?,
         (5, _) => read_sorted_set(from, |from| from.array().map(f64::from_le_bytes), limits)?,
         (MODULE_TYPE, _) => read_custom(from)?.into_value(),
         (9, _) => build_hash(&read_compact(from, decode_zipmap)?, limits)?,
@@ -52,16 +52,16 @@ pub fn read_value_with_rules(
         (19, _) => read_stream(from, StreamFormat::Redis70, limits, rules)?,
         (20, _) => build_set(&read_compact(from, decode_listpack)?, limits)?,
         (21, _) => read_stream(from, StreamFormat::Redis72, limits, rules)?,
-        (22, Dialect::Valkey) => read_expiring_hash(from, limits, |from| {
+        (22, RdbDialect::Valkey) => read_expiring_hash(from, limits, |from| {
             let (field, value) = (from.string()?, from.string()?);
             let at_ms = i64::from_le_bytes(from.array()?);
             Some((field, value, u64::try_from(at_ms).ok()))
         })?,
-        (22, Dialect::Redis) => read_expiring_hash(from, limits, |from| {
+        (22, RdbDialect::Redis) => read_expiring_hash(from, limits, |from| {
             let at_ms = Some(from.count()? as u64).filter(|at_ms| *at_ms != 0);
             Some((from.string()?, from.string()?, at_ms))
         })?,
-        (24, Dialect::Redis) => {
+        (24, RdbDialect::Redis) => {
             let earliest_ms = u64::from_le_bytes(from.array()?);
             read_expiring_hash(from, limits, |from| {
                 let delta_ms = (from.count()? as u64).checked_sub(1);
@@ -69,14 +69,14 @@ pub fn read_value_with_rules(
                 Some((from.string()?, from.string()?, at_ms))
             })?
         }
-        (23, Dialect::Redis) => read_expiring_hash_listpack(from, limits)?,
-        (25, Dialect::Redis) => {
+        (23, RdbDialect::Redis) => read_expiring_hash_listpack(from, limits)?,
+        (25, RdbDialect::Redis) => {
             from.array::<8>()?;
             read_expiring_hash_listpack(from, limits)?
         }
-        (26, Dialect::Redis) => read_stream(from, StreamFormat::Redis86, limits, rules)?,
-        (27, Dialect::Redis) => read_stream(from, StreamFormat::Redis88, limits, rules)?,
-        (29, Dialect::Redis) => build_templated_hash(
+        (26, RdbDialect::Redis) => read_stream(from, StreamFormat::Redis86, limits, rules)?,
+        (27, RdbDialect::Redis) => read_stream(from, StreamFormat::Redis88, limits, rules)?,
+        (29, RdbDialect::Redis) => build_templated_hash(
             &read_strings(from, 1)?,
             &read_compact(from, decode_listpack)?,
             limits,
@@ -404,7 +404,7 @@ mod tests {
     #[test]
     fn encodings_from_various_redis_versions_are_decoded() {
         for (content, expected) in sample_payloads() {
-            let value = read_value(&content, Dialect::Redis, &EncodingLimits::default());
+            let value = read_value(&content, RdbDialect::Redis, &EncodingLimits::default());
             let value = value.unwrap_or_else(|| panic!("{content:?}"));
             assert_eq!(render(&value), expected);
         }
@@ -425,7 +425,7 @@ mod tests {
             &[1, 0x81, 255, 255, 255, 255, 255, 255, 255, 255],
         ] {
             assert!(
-                read_value(content, Dialect::Redis, &EncodingLimits::default()).is_none(),
+                read_value(content, RdbDialect::Redis, &EncodingLimits::default()).is_none(),
                 "{content:?}"
             );
         }
@@ -445,7 +445,8 @@ mod tests {
                     _ => content[offset] = random.random(),
                 }
             }
-            if let Some(value) = read_value(&content, Dialect::Redis, &EncodingLimits::default()) {
+            if let Some(value) = read_value(&content, RdbDialect::Redis, &EncodingLimits::default())
+            {
                 assert!(!value.is_empty_collection());
                 render(&value);
             }

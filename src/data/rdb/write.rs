@@ -3,8 +3,8 @@
 use std::ops::{Deref, DerefMut};
 
 use crate::data::value::{
-    ConsumerGroup, Hash, Idempotency, IdempotencyWindow, Member, Stream, StreamEntry, StreamId,
-    StringRef, ValueRef,
+    ConsumerGroup, Hash, IdempotencyState, IdempotencyWindow, Member, Stream, StreamEntry,
+    StreamId, StringRef, ValueRef,
 };
 
 use super::custom::{MODULE_TYPE, write_custom};
@@ -61,7 +61,7 @@ pub enum RdbFormat {
     /// The oldest type that preserves as much of the value's state as this server supports; see
     /// [`TargetServer::report_losses`]. In types before Redis 8.8, released stream entries (`XNACK`) are assigned to a
     /// consumer with an empty name.
-    For(TargetServer),
+    ForServer(TargetServer),
 }
 
 /// An output buffer with optional string compression.
@@ -134,7 +134,7 @@ pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
 fn hash_rdb_type(hash: &Hash, format: RdbFormat) -> u8 {
     match format {
         _ if hash.next_expiry_ms().is_none() => HASH,
-        RdbFormat::For(target) => target.expiring_hash_type().unwrap_or(HASH),
+        RdbFormat::ForServer(target) => target.expiring_hash_type().unwrap_or(HASH),
         RdbFormat::Redis5 | RdbFormat::Redis72 => HASH_METADATA,
     }
 }
@@ -142,7 +142,7 @@ fn hash_rdb_type(hash: &Hash, format: RdbFormat) -> u8 {
 fn stream_rdb_type(stream: &Stream, format: RdbFormat) -> u8 {
     let has_released = |(_, group): (&[u8], &ConsumerGroup)| group.released().next().is_some();
     match format {
-        RdbFormat::For(target) => target.stream_type(stream),
+        RdbFormat::ForServer(target) => target.stream_type(stream),
         _ if stream.idempotency().is_some() || stream.groups().any(has_released) => {
             STREAM_LISTPACKS_5
         }
@@ -235,12 +235,12 @@ fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
         write_consumer_group(group, kind, out);
     }
     if kind >= STREAM_LISTPACKS_4 {
-        let default = Idempotency::new(IdempotencyWindow::DEFAULT);
+        let default = IdempotencyState::new(IdempotencyWindow::DEFAULT);
         write_idempotency(stream.idempotency().unwrap_or(&default), out);
     }
 }
 
-fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
+fn write_idempotency(idempotency: &IdempotencyState, out: &mut RdbOutput<'_>) {
     let window = idempotency.window();
     put_length(window.duration_s.into(), out);
     put_length(window.messages_max.into(), out);
@@ -258,7 +258,10 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
 }
 
 /// Appends the next entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
-fn write_stream_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut RdbOutput<'_>) {
+fn write_stream_node<'s>(
+    entries: &mut impl Iterator<Item = StreamEntry<'s>>,
+    out: &mut RdbOutput<'_>,
+) {
     let (mut node, mut bytes) = (Vec::new(), 0);
     while node.len() < STREAM_NODE_ENTRIES_MAX
         && bytes < STREAM_NODE_BYTES_MAX
@@ -368,9 +371,9 @@ fn put_raw_id(id: StreamId, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Dialect, read_value};
+    use super::super::{RdbDialect, read_value};
     use super::*;
-    use crate::data::value::{EncodingLimits, List, Set, SortedSet, Text, Value, ValueKind};
+    use crate::data::value::{EncodingLimits, List, Set, SortedSet, Text, Value, ValueVariant};
 
     fn limits() -> EncodingLimits {
         EncodingLimits::default()
@@ -419,7 +422,7 @@ mod tests {
         expiring.set_expiry(b"-900", Some(1_900_000_000_000));
         expiring.set_expiry(b"-823", Some(1_800_000_000_000));
         let strings = [&b"text"[..], b"-12", b"9223372036854775807", b""];
-        let strings = strings.map(|text| Text::from_value(text).into_value());
+        let strings = strings.map(|text| Text::from_bytes_detect_int(text).into_value());
         let large = [list.into_value(), set.into_value(), hash.into_value()];
         let others = [expiring.into_value(), scores.into_value(), sample_stream()];
         strings.into_iter().chain(large).chain(others).collect()
@@ -436,10 +439,15 @@ mod tests {
         for value in sample_values() {
             let mut exact = Vec::new();
             write_value(value.view(), RdbFormat::Redis72, &mut exact);
-            let read = read_value(&exact, Dialect::Redis, &limits());
+            let read = read_value(&exact, RdbDialect::Redis, &limits());
             let read = read.unwrap_or_else(|| panic!("{}", value.type_name()));
             if value.type_name() != "stream" {
-                assert_eq!(checkpoint_encoding(&read), checkpoint_encoding(&value), "{}", value.type_name());
+                assert_eq!(
+                    checkpoint_encoding(&read),
+                    checkpoint_encoding(&value),
+                    "{}",
+                    value.type_name()
+                );
             }
             // Loading rebuilds a stream's blocks, so its checkpoint encoding may differ, but its RDB encoding must not.
             let mut again = Vec::new();
@@ -447,7 +455,7 @@ mod tests {
             assert!(again == exact, "{}", value.type_name());
             let mut plain = Vec::new();
             write_value(value.view(), RdbFormat::Redis5, &mut plain);
-            assert!(read_value(&plain, Dialect::Redis, &limits()).is_some());
+            assert!(read_value(&plain, RdbDialect::Redis, &limits()).is_some());
         }
     }
 }

@@ -36,7 +36,7 @@ impl FileWriter {
             false => BASE_VERSION,
         };
         let header = match format {
-            RdbFormat::For(target) => target.file_header(),
+            RdbFormat::ForServer(target) => target.file_header(),
             RdbFormat::Redis5 | RdbFormat::Redis72 => None,
         };
         let header = header.unwrap_or_else(|| format!("REDIS{version:04}"));
@@ -84,10 +84,14 @@ impl FileWriter {
     pub fn write_entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
         let (mut format, mut kind) = (self.format, rdb_type(value, self.format));
         if let ValueRef::Stream(stream) = value
-            && (format, kind) == (RdbFormat::For(TargetServer::Lossless), STREAM_LISTPACKS_3)
+            && (format, kind)
+                == (
+                    RdbFormat::ForServer(TargetServer::Lossless),
+                    STREAM_LISTPACKS_3,
+                )
         {
             self.write_aux(active_times::AUX_FIELD_NAME, &active_times::encode(stream));
-            format = RdbFormat::For(TargetServer::Redis(FUNCTIONS_VERSION));
+            format = RdbFormat::ForServer(TargetServer::Redis(FUNCTIONS_VERSION));
             kind = rdb_type(value, format);
         }
         self.write_encoded_entry(db, key, expires_at_ms, kind, &[]);

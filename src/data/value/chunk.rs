@@ -56,18 +56,18 @@ pub enum Record<'c> {
     Database {
         db: u8,
         entries: u64,
-        cleared_version: u64,
+        last_flush_version: u64,
     },
     /// The serialized catalog (the replicated state other than keys), which this module does not parse.
     Catalog(&'c [u8]),
     /// A key deleted since the previous checkpoint. An entry for it in the same checkpoint takes precedence.
-    Removed {
+    RemovedKey {
         db: u8,
         key: &'c [u8],
     },
     /// The databases and hash slots in which the previous checkpoint's entries are still valid, unless this checkpoint
     /// overwrites or removes them.
-    Inherited(InheritedRange),
+    InheritedRange(InheritedRange),
 }
 
 /// The databases and slots in which an incremental checkpoint inherits entries from the previous one.
@@ -153,7 +153,7 @@ pub fn put_entry(
 
 /// An entry's contribution to the digest that replicas compare to detect divergence. Only a sample of a large value is
 /// hashed; `round`, the number of the comparison, selects which part. `bytes` is scratch space.
-pub fn sample_digest(
+pub fn sampled_entry_digest(
     bytes: &mut Vec<u8>,
     db: u8,
     key: &[u8],
@@ -182,11 +182,11 @@ pub fn put_tombstones(out: &mut Vec<u8>, db: u8, slot_first: u16, versions: &[u6
 }
 
 /// Appends a database record: one shard's key count, and the version of the last flush or `SWAPDB`.
-pub fn put_database(out: &mut Vec<u8>, db: u8, entries: u64, cleared_version: u64) {
+pub fn put_database(out: &mut Vec<u8>, db: u8, entries: u64, last_flush_version: u64) {
     out.push(DATABASE);
     out.push(db);
     out.extend_from_slice(&entries.to_le_bytes());
-    out.extend_from_slice(&cleared_version.to_le_bytes());
+    out.extend_from_slice(&last_flush_version.to_le_bytes());
 }
 
 /// Appends the catalog.
@@ -197,14 +197,14 @@ pub fn put_catalog(out: &mut Vec<u8>, catalog: &[u8]) {
 }
 
 /// Appends a removed key.
-pub fn put_removed(out: &mut Vec<u8>, db: u8, key: &[u8]) {
+pub fn put_removed_key(out: &mut Vec<u8>, db: u8, key: &[u8]) {
     out.extend_from_slice(&[REMOVED_KEY, db]);
     out.extend_from_slice(&(key.len() as u32).to_le_bytes());
     out.extend_from_slice(key);
 }
 
 /// Appends the databases and hash slots whose entries are inherited from the previous checkpoint.
-pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
+pub fn put_inherited_range(out: &mut Vec<u8>, range: InheritedRange) {
     out.push(INHERITED_RANGE);
     for number in [range.database_mask, range.slot_first, range.slot_end] {
         out.extend_from_slice(&number.to_le_bytes());
@@ -287,14 +287,14 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
         DATABASE => Record::Database {
             db: reader.byte()?,
             entries: reader.u64()?,
-            cleared_version: reader.u64()?,
+            last_flush_version: reader.u64()?,
         },
         CATALOG => Record::Catalog(reader.field()?),
-        REMOVED_KEY => Record::Removed {
+        REMOVED_KEY => Record::RemovedKey {
             db: reader.byte()?,
             key: reader.field()?,
         },
-        INHERITED_RANGE => Record::Inherited(InheritedRange {
+        INHERITED_RANGE => Record::InheritedRange(InheritedRange {
             database_mask: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
@@ -320,12 +320,12 @@ mod tests {
         start_chunk(&mut chunk);
         start_chunk(&mut chunk);
         put_database(&mut chunk, 3, 1, 7);
-        let value = Value::String(Text::from_value(b"value"));
+        let value = Value::String(Text::from_bytes_detect_int(b"value"));
         put_entry(&mut chunk, 3, b"key", 99, 1 << 40, value.view());
         put_tombstones(&mut chunk, 3, 256, &[0, 5, 0, 6]);
         put_catalog(&mut chunk, b"catalog");
-        put_removed(&mut chunk, 3, b"gone");
-        put_inherited(&mut chunk, SAMPLE_INHERITED_RANGE);
+        put_removed_key(&mut chunk, 3, b"gone");
+        put_inherited_range(&mut chunk, SAMPLE_INHERITED_RANGE);
         chunk
     }
 
@@ -339,7 +339,7 @@ mod tests {
             Record::Database {
                 db: 3,
                 entries: 1,
-                cleared_version: 7
+                last_flush_version: 7
             }
         ));
         let (Record::Entry(entry), bytes) = reader.next_record().unwrap().unwrap() else {
@@ -358,14 +358,14 @@ mod tests {
         let (record, bytes) = reader.next_record().unwrap().unwrap();
         assert!(matches!(
             record,
-            Record::Removed {
+            Record::RemovedKey {
                 db: 3,
                 key: b"gone"
             }
         ));
         assert_eq!(&bytes[REMOVED_KEY_OFFSET..], b"gone");
         let (record, _) = reader.next_record().unwrap().unwrap();
-        assert!(matches!(record, Record::Inherited(range) if range == SAMPLE_INHERITED_RANGE));
+        assert!(matches!(record, Record::InheritedRange(range) if range == SAMPLE_INHERITED_RANGE));
         assert!(reader.next_record().unwrap().is_none());
     }
 

@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use super::field::{ByteReader, DeserializeError, put_field};
-use super::{Structure, Type, Value, ValueKind};
+use super::{NonStringType, NonStringValue, Value, ValueVariant};
 
 /// The application-defined state inside a custom value.
 pub trait CustomData: Any + Send {
@@ -22,7 +22,7 @@ pub trait CustomData: Any + Send {
     fn write_digest(&self, out: &mut Vec<u8>);
 
     /// The approximate size in bytes, including `self`.
-    fn bytes(&self) -> usize;
+    fn size_bytes(&self) -> usize;
 
     fn copy(&self) -> Box<dyn CustomData>;
 }
@@ -71,7 +71,9 @@ impl CustomType {
 
     /// Registers the type in this process. Returns false if its name is taken.
     pub fn register(&'static self) -> bool {
-        let mut types = TYPE_REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+        let mut types = TYPE_REGISTRY
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         let is_new = types
             .registered_types
             .iter()
@@ -104,7 +106,7 @@ impl CustomData for OpaqueValue {
         self.write(out);
     }
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         self.1.len()
     }
 
@@ -128,7 +130,7 @@ impl Custom {
     pub fn new(custom_type: &'static CustomType, data: Box<dyn CustomData>) -> Custom {
         Custom {
             custom_type,
-            cached_size: data.bytes(),
+            cached_size: data.size_bytes(),
             data,
             digest: Cell::new(None),
         }
@@ -211,7 +213,7 @@ impl Custom {
         let changed = catch_unwind(AssertUnwindSafe(|| data.downcast_mut().map(change)));
         // Refresh the caches even if `change` panicked midway.
         self.digest.set(None);
-        self.cached_size = self.data.bytes();
+        self.cached_size = self.data.size_bytes();
         changed.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
@@ -261,7 +263,7 @@ impl fmt::Debug for Custom {
     }
 }
 
-impl ValueKind for Custom {
+impl ValueVariant for Custom {
     fn into_value(self) -> Value {
         Value::Custom(Box::new(self))
     }
@@ -271,9 +273,9 @@ impl ValueKind for Custom {
     }
 }
 
-// SAFETY: no other implementor of `Structure` uses `Type::Custom`.
-unsafe impl Structure for Custom {
-    const TYPE: Type = Type::Custom;
+// SAFETY: no other implementor of `NonStringValue` uses `NonStringType::Custom`.
+unsafe impl NonStringValue for Custom {
+    const TYPE: NonStringType = NonStringType::Custom;
 }
 
 #[cfg(test)]
@@ -292,7 +294,7 @@ mod tests {
             self.write(out);
         }
 
-        fn bytes(&self) -> usize {
+        fn size_bytes(&self) -> usize {
             self.0 as usize
         }
 

@@ -10,47 +10,47 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EncodingLimits {
     /// `hash-max-listpack-entries`
-    pub hash_fields: usize,
+    pub hash_listpack_entries_max: usize,
     /// `hash-max-listpack-value`: the maximum length of a field or value.
-    pub hash_bytes: usize,
+    pub hash_listpack_value_len_max: usize,
     /// `set-max-intset-entries`
-    pub intset_entries: usize,
+    pub intset_entries_max: usize,
     /// `set-max-listpack-entries`
-    pub set_members: usize,
+    pub set_listpack_entries_max: usize,
     /// `set-max-listpack-value`: the maximum length of a member.
-    pub set_bytes: usize,
+    pub set_listpack_value_len_max: usize,
     /// `zset-max-listpack-entries`
-    pub zset_members: usize,
+    pub zset_listpack_entries_max: usize,
     /// `zset-max-listpack-value`: the maximum length of a member.
-    pub zset_bytes: usize,
+    pub zset_listpack_value_len_max: usize,
     /// `list-max-listpack-size`: the maximum element count or, if negative, a byte limit from 4 KB (-1) to 64 KB (-5).
-    pub list_size: i64,
+    pub list_listpack_size_max: i64,
     /// `stream-node-max-entries`: the most entries per block; 0 selects the built-in upper limit.
-    pub stream_entries: usize,
+    pub stream_node_entries_max: usize,
     /// `stream-node-max-bytes`: the most bytes per block; 0 selects the built-in upper limit.
-    pub stream_bytes: usize,
+    pub stream_node_bytes_max: usize,
     /// `stream-idmp-duration` and `stream-idmp-maxsize`: the defaults for a new stream.
-    pub stream_window: IdempotencyWindow,
+    pub stream_idempotency_window: IdempotencyWindow,
     /// `hll-sparse-max-bytes`: the size limit of a sparse HyperLogLog.
-    pub hll_sparse_bytes: usize,
+    pub hll_sparse_bytes_max: usize,
 }
 
 impl Default for EncodingLimits {
     /// The defaults of Redis 7.2.
     fn default() -> Self {
         EncodingLimits {
-            hash_fields: 512,
-            hash_bytes: 64,
-            intset_entries: 512,
-            set_members: 128,
-            set_bytes: 64,
-            zset_members: 128,
-            zset_bytes: 64,
-            list_size: -2,
-            stream_entries: 100,
-            stream_bytes: 4096,
-            stream_window: IdempotencyWindow::DEFAULT,
-            hll_sparse_bytes: 3000,
+            hash_listpack_entries_max: 512,
+            hash_listpack_value_len_max: 64,
+            intset_entries_max: 512,
+            set_listpack_entries_max: 128,
+            set_listpack_value_len_max: 64,
+            zset_listpack_entries_max: 128,
+            zset_listpack_value_len_max: 64,
+            list_listpack_size_max: -2,
+            stream_node_entries_max: 100,
+            stream_node_bytes_max: 4096,
+            stream_idempotency_window: IdempotencyWindow::DEFAULT,
+            hll_sparse_bytes_max: 3000,
         }
     }
 }
@@ -84,18 +84,18 @@ const LIST_SAFETY_BYTES_MAX: usize = 8192;
 impl EncodingLimits {
     /// No limits, for loading a serialized value that already specifies its encoding.
     pub(super) const UNLIMITED: EncodingLimits = EncodingLimits {
-        hash_fields: usize::MAX,
-        hash_bytes: usize::MAX,
-        intset_entries: usize::MAX,
-        set_members: usize::MAX,
-        set_bytes: usize::MAX,
-        zset_members: usize::MAX,
-        zset_bytes: usize::MAX,
-        list_size: i64::MAX,
-        stream_entries: 0,
-        stream_bytes: 0,
-        stream_window: IdempotencyWindow::DEFAULT,
-        hll_sparse_bytes: 0,
+        hash_listpack_entries_max: usize::MAX,
+        hash_listpack_value_len_max: usize::MAX,
+        intset_entries_max: usize::MAX,
+        set_listpack_entries_max: usize::MAX,
+        set_listpack_value_len_max: usize::MAX,
+        zset_listpack_entries_max: usize::MAX,
+        zset_listpack_value_len_max: usize::MAX,
+        list_listpack_size_max: i64::MAX,
+        stream_node_entries_max: 0,
+        stream_node_bytes_max: 0,
+        stream_idempotency_window: IdempotencyWindow::DEFAULT,
+        hll_sparse_bytes_max: 0,
     };
 
     /// Whether a list of this size exceeds the listpack limit.
@@ -117,11 +117,13 @@ impl EncodingLimits {
     }
 
     fn list_bytes_max(&self) -> Option<usize> {
-        let step = usize::try_from(-1 - self.list_size).ok()?;
+        let step = usize::try_from(-1 - self.list_listpack_size_max).ok()?;
         Some(LIST_SIZE_CLASSES[step.min(LIST_SIZE_CLASSES.len() - 1)])
     }
 
     fn list_elements_max(&self) -> usize {
-        usize::try_from(self.list_size).unwrap_or(0).max(1)
+        usize::try_from(self.list_listpack_size_max)
+            .unwrap_or(0)
+            .max(1)
     }
 }

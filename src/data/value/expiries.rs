@@ -16,7 +16,7 @@ pub(super) struct FieldExpiries {
     name_bytes: usize,
     /// The time at which the keyspace's expiry index will next check this hash, or 0 if none. This field is local to
     /// the node and is not replicated.
-    pub scheduled_ms: u64,
+    pub scheduled_check_ms: u64,
 }
 
 impl FieldExpiries {

@@ -9,15 +9,15 @@ use super::expiries::FieldExpiries;
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::packed::{
-    Block, BlockFull, Either, PACKED_BYTES_MAX, REPACK_MEMBERS_MAX, Thin, View, ViewMut,
-    may_repack, records,
+    Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, REPACK_MEMBERS_MAX, View, ViewMut,
+    records, should_try_repack,
 };
-use super::{Value, ValueKind};
+use super::{Value, ValueVariant};
 
 /// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
 /// the gap.
 #[derive(Debug, Clone)]
-pub struct Hash(Thin<LargeHash>);
+pub struct Hash(CollectionPtr<LargeHash>);
 
 #[derive(Debug, Clone)]
 struct LargeHash {
@@ -88,14 +88,14 @@ impl<'h> LiveFields<'h> {
     }
 
     /// The underlying hash if no field has expired, which allows access by index.
-    pub fn unfiltered(self) -> Option<&'h Hash> {
+    pub fn hash_if_none_expired(self) -> Option<&'h Hash> {
         self.now_ms.is_none().then_some(self.hash)
     }
 }
 
 impl Default for Hash {
     fn default() -> Self {
-        Hash(Thin::packed(Block::new(0)))
+        Hash(CollectionPtr::packed(Block::new(0)))
     }
 }
 
@@ -132,9 +132,9 @@ impl Hash {
             ViewMut::Large(large) => Ok(large.fields.insert(field, value)),
         };
         let is_new = is_new.unwrap_or_else(|BlockFull| self.unpack_and_insert(field, value));
-        if field.len() > limits.hash_bytes
-            || value.len() > limits.hash_bytes
-            || (is_new && self.len() > limits.hash_fields)
+        if field.len() > limits.hash_listpack_value_len_max
+            || value.len() > limits.hash_listpack_value_len_max
+            || (is_new && self.len() > limits.hash_listpack_entries_max)
         {
             self.set_reports_hashtable(true);
         }
@@ -154,7 +154,7 @@ impl Hash {
                         large.expiries = None;
                     }
                 }
-                if may_repack(large.fields.len()) && large.expiries.is_none() {
+                if should_try_repack(large.fields.len()) && large.expiries.is_none() {
                     self.repack();
                 }
                 is_removed
@@ -172,7 +172,7 @@ impl Hash {
 
     /// A view of the fields that are live at `now_ms`. O(1).
     #[inline]
-    pub fn fields_at(&self, now_ms: u64) -> LiveFields<'_> {
+    pub fn live_fields_at(&self, now_ms: u64) -> LiveFields<'_> {
         let next_ms = self.next_expiry_ms();
         LiveFields {
             hash: self,
@@ -208,7 +208,7 @@ impl Hash {
             return;
         }
         if matches!(self.0.view(), View::Packed(_)) {
-            self.0 = Thin::large(self.to_large_hash());
+            self.0 = CollectionPtr::large(self.to_large_hash());
         }
         let ViewMut::Large(large) = self.0.view_mut() else {
             return;
@@ -240,17 +240,19 @@ impl Hash {
             return None;
         };
         let expiries = large.expiries.as_deref_mut()?;
-        let (next_ms, scheduled_ms) = (expiries.earliest_expiry_ms()?, expiries.scheduled_ms);
-        let is_scheduled = only_if_earlier && scheduled_ms != 0 && scheduled_ms <= next_ms;
+        let (next_ms, scheduled_check_ms) =
+            (expiries.earliest_expiry_ms()?, expiries.scheduled_check_ms);
+        let is_scheduled =
+            only_if_earlier && scheduled_check_ms != 0 && scheduled_check_ms <= next_ms;
         (!is_scheduled).then(|| {
-            expiries.scheduled_ms = next_ms;
+            expiries.scheduled_check_ms = next_ms;
             next_ms
         })
     }
 
     /// The time at which the keyspace's expiry index will next check this hash for expired fields.
-    pub fn scheduled_ms(&self) -> Option<u64> {
-        self.expiries().map(|expiries| expiries.scheduled_ms)
+    pub fn scheduled_check_ms(&self) -> Option<u64> {
+        self.expiries().map(|expiries| expiries.scheduled_check_ms)
     }
 
     /// Field and value at `index`. O(1).
@@ -363,7 +365,7 @@ impl Hash {
     fn unpack_and_insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         let mut large = self.to_large_hash();
         let is_new = large.fields.insert(field, value);
-        self.0 = Thin::large(large);
+        self.0 = CollectionPtr::large(large);
         is_new
     }
 
@@ -377,7 +379,7 @@ impl Hash {
                 return;
             }
         }
-        self.0 = Thin::packed(block);
+        self.0 = CollectionPtr::packed(block);
     }
 }
 
@@ -391,7 +393,7 @@ impl Drop for LargeHash {
     }
 }
 
-impl ValueKind for Hash {
+impl ValueVariant for Hash {
     #[inline]
     fn has_volatile_fields(&self) -> bool {
         self.next_expiry_ms().is_some()
@@ -410,7 +412,7 @@ impl ValueKind for Hash {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
                 let expiries = large.expiries.as_deref();
-                Thin::<LargeHash>::LARGE_BYTES
+                CollectionPtr::<LargeHash>::LARGE_BOX_BYTES
                     + large.fields.heap_bytes()
                     + expiries.map_or(0, FieldExpiries::heap_bytes)
             }
@@ -434,17 +436,20 @@ mod tests {
             hash.set_expiry(field, Some(at_ms));
         }
         let live = |hash: &Hash, now_ms| {
-            let fields = hash.fields_at(now_ms);
+            let fields = hash.live_fields_at(now_ms);
             let names: Vec<u8> = fields.iter().map(|(field, _)| field[0]).collect();
             assert_eq!(names.len(), fields.len());
-            assert_eq!(fields.unfiltered().is_some(), names.len() == hash.len());
+            assert_eq!(
+                fields.hash_if_none_expired().is_some(),
+                names.len() == hash.len()
+            );
             String::from_utf8(names).unwrap()
         };
         assert_eq!(live(&hash, 9), "abcd");
         assert_eq!(live(&hash, 10), "acd");
         assert_eq!(live(&hash, 99), "d");
-        assert_eq!(hash.fields_at(20).get(b"c"), None);
-        assert_eq!(hash.fields_at(20).get(b"a"), Some(&b"value"[..]));
+        assert_eq!(hash.live_fields_at(20).get(b"c"), None);
+        assert_eq!(hash.live_fields_at(20).get(b"a"), Some(&b"value"[..]));
         assert!(hash.expired_fields(20).eq([&b"b"[..], b"c"]));
         let mut serialized = Vec::new();
         hash.serialize(&mut serialized);
@@ -477,16 +482,16 @@ mod tests {
         for (at_ms, scheduled) in [(50, Some(50)), (60, None), (40, Some(40))] {
             hash.set_expiry(b"a", Some(at_ms));
             assert_eq!(hash.schedule_expiry(true), scheduled);
-            assert!(hash.scheduled_ms() <= hash.next_expiry_ms());
+            assert!(hash.scheduled_check_ms() <= hash.next_expiry_ms());
         }
         hash.set_expiry(b"b", Some(70));
         hash.remove(b"a");
         assert_eq!(
-            (hash.schedule_expiry(true), hash.scheduled_ms()),
+            (hash.schedule_expiry(true), hash.scheduled_check_ms()),
             (None, Some(40))
         );
         assert_eq!(
-            (hash.schedule_expiry(false), hash.scheduled_ms()),
+            (hash.schedule_expiry(false), hash.scheduled_check_ms()),
             (Some(70), Some(70))
         );
     }

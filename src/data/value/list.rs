@@ -6,20 +6,20 @@ use std::collections::VecDeque;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::encoding::EncodingLimits;
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::packed::elements::{self, ElementBuffer, End, element_bytes};
-use super::packed::{Block, Either, LIST_NODE_BYTES, ListNode, Thin, View, ViewMut};
-use super::{Text, Value, ValueKind};
+use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, View, ViewMut};
+use super::{Text, Value, ValueVariant};
 
 /// The size limit of a packed list, so that its block with the header takes at most 2 KB.
 const PACKED_BYTES_MAX: usize = 2048 - Block::HEADER_BYTES;
 
 /// A sequence of byte strings. O(1) at both ends, O(number of nodes) to reach an index.
 #[derive(Debug, Clone)]
-pub struct List(Thin<LargeList>);
+pub struct List(CollectionPtr<LargeList>);
 
 /// A list too large for one block. No node is empty.
 #[derive(Debug, Clone)]
@@ -45,7 +45,7 @@ fn element_fits(block: &Block, len: usize) -> bool {
 
 impl Default for List {
     fn default() -> Self {
-        List(Thin::packed(Block::new(0)))
+        List(CollectionPtr::packed(Block::new(0)))
     }
 }
 
@@ -263,7 +263,7 @@ impl List {
                 elements::append(&mut node, block);
                 large.insert_node(0, node);
             }
-            self.0 = Thin::large(large);
+            self.0 = CollectionPtr::large(large);
         }
         match self.0.view_mut() {
             ViewMut::Large(large) => large,
@@ -283,7 +283,7 @@ impl List {
             if let Some(node) = large.nodes.front() {
                 elements::append(&mut block, node);
             }
-            self.0 = Thin::packed(block);
+            self.0 = CollectionPtr::packed(block);
         }
     }
 }
@@ -440,7 +440,9 @@ impl LargeList {
         self.update_node(first, |node| elements::trim(node, first_offset, count));
         let kept = self.nodes.split_off(first);
         removed.extend(std::mem::replace(&mut self.nodes, kept));
-        removed.iter().for_each(|node| self.subtract_node_from_counts(node));
+        removed
+            .iter()
+            .for_each(|node| self.subtract_node_from_counts(node));
         if removed.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(removed);
         }
@@ -501,7 +503,7 @@ impl Drop for LargeList {
     }
 }
 
-impl ValueKind for List {
+impl ValueVariant for List {
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -515,7 +517,9 @@ impl ValueKind for List {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
                 let deque_bytes = large.nodes.capacity() * size_of::<ListNode>();
-                Thin::<LargeList>::LARGE_BYTES + good_size(deque_bytes) + large.node_bytes
+                CollectionPtr::<LargeList>::LARGE_BOX_BYTES
+                    + round_up_to_size_class(deque_bytes)
+                    + large.node_bytes
             }
         }
     }

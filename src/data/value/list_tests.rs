@@ -99,16 +99,16 @@ fn list_matches_a_vector_model() {
 
 #[test]
 fn list_converts_between_listpack_and_quicklist_at_the_size_limits() {
-    let limits = |list_size| EncodingLimits {
-        list_size,
+    let limits = |list_listpack_size_max| EncodingLimits {
+        list_listpack_size_max,
         ..EncodingLimits::default()
     };
     // Each case: the value of `list-max-listpack-size`, the most elements that a listpack holds, and the element count
     // at which a shrinking quicklist converts back to a listpack.
-    for (list_size, listpack_max, convert_back_len) in
+    for (list_listpack_size_max, listpack_max, convert_back_len) in
         [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)]
     {
-        let limits = limits(list_size);
+        let limits = limits(list_listpack_size_max);
         let mut list = List::default();
         let mut expect_encoding = |len: usize, expected: &str| {
             while list.len() < len {
@@ -116,7 +116,11 @@ fn list_converts_between_listpack_and_quicklist_at_the_size_limits() {
             }
             list.trim(0, len);
             list.update_encoding(&limits);
-            assert_eq!(list.encoding(), expected, "{len} for {list_size}");
+            assert_eq!(
+                list.encoding(),
+                expected,
+                "{len} for {list_listpack_size_max}"
+            );
         };
         expect_encoding(listpack_max, "listpack");
         expect_encoding(listpack_max + 1, "quicklist");

@@ -47,11 +47,12 @@ pub use member::Member;
 pub use serialize::string_from_serialized;
 pub use set::Set;
 pub use stream::{
-    Claim, ClaimResult, Consumer, ConsumerGroup, Idempotency, PendingEntry, ReferencePolicy,
-    Stream, StreamEntry, StreamId, StreamRules, Trim, TrimPlan, TrimThreshold,
+    ClaimParameters, ClaimResult, Consumer, ConsumerGroup, IdempotencyState, PendingEntry,
+    ReferencePolicy, Stream, StreamEntry, StreamId, StreamRules, TrimOptions, TrimPlan,
+    TrimThreshold,
 };
 pub use text::Text;
-pub use view::{StringRef, Structure, Type, ValueRef};
+pub use view::{NonStringType, NonStringValue, StringRef, ValueRef};
 pub use zset::SortedSet;
 
 /// The value of a key.
@@ -107,7 +108,7 @@ impl Value {
 }
 
 /// The Rust type held by one of the [`Value`] variants, such as [`List`] or [`Set`].
-pub trait ValueKind: Sized {
+pub trait ValueVariant: Sized {
     fn into_value(self) -> Value;
 
     /// The estimated heap bytes outside the keyspace entry. O(1).
@@ -124,7 +125,7 @@ pub trait ValueKind: Sized {
     fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }
 
-impl ValueKind for Text {
+impl ValueVariant for Text {
     #[inline]
     fn heap_bytes(&self) -> usize {
         Text::heap_bytes(self)

@@ -74,10 +74,11 @@ impl Value {
                 // A stream's blocks take the first element indexes. Its metadata items (consumer groups and idempotency
                 // state) take the rest.
                 let blocks = stream.block_count() * ELEMENTS_PER_STREAM_BLOCK;
-                let [start, end] =
-                    [sampled_range.start, sampled_range.end].map(|index| index.min(blocks) / ELEMENTS_PER_STREAM_BLOCK);
+                let [start, end] = [sampled_range.start, sampled_range.end]
+                    .map(|index| index.min(blocks) / ELEMENTS_PER_STREAM_BLOCK);
                 stream.serialize_header_and_blocks(start..end, out);
-                let [start, end] = [sampled_range.start, sampled_range.end].map(|index| index.saturating_sub(blocks));
+                let [start, end] = [sampled_range.start, sampled_range.end]
+                    .map(|index| index.saturating_sub(blocks));
                 stream.serialize_metadata_items(start..end, out);
             }
             Value::Custom(_) => {}
@@ -89,7 +90,7 @@ impl Value {
 mod tests {
     use super::*;
     use crate::data::value::{
-        EncodingLimits, Hash, List, Set, SortedSet, Stream, StreamId, Text, ValueKind,
+        EncodingLimits, Hash, List, Set, SortedSet, Stream, StreamId, Text, ValueVariant,
     };
 
     const ELEMENT_COUNT: usize = 10 * DIGEST_SAMPLE_ELEMENTS + 7;

@@ -1,6 +1,6 @@
 //! Keeps the members of a large sorted set in score order: a B+ tree with subtree counts for rank queries.
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::Text;
 use super::members::NamePtr;
@@ -49,7 +49,7 @@ impl Separator {
     fn heap_bytes(&self) -> usize {
         self.member
             .heap_slice()
-            .map_or(0, |bytes| good_size(bytes.len()))
+            .map_or(0, |bytes| round_up_to_size_class(bytes.len()))
     }
 }
 
@@ -136,7 +136,7 @@ fn append<T>(items: &mut Vec<T>, mut more: Vec<T>) {
 fn vec_bytes<T>(items: &Vec<T>) -> usize {
     match items.capacity() {
         0 => 0,
-        capacity => good_size(capacity * size_of::<T>()),
+        capacity => round_up_to_size_class(capacity * size_of::<T>()),
     }
 }
 
@@ -402,7 +402,7 @@ fn insert_into_leaf(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Nod
 
 impl InnerNode {
     fn shallow_bytes(&self) -> usize {
-        let boxes = self.children.len() * good_size(size_of::<Node>());
+        let boxes = self.children.len() * round_up_to_size_class(size_of::<Node>());
         let members = self
             .separators
             .iter()

@@ -37,7 +37,7 @@
 
 use super::field::{ByteReader, DeserializeError, put_field};
 use super::{
-    Custom, Hash, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueKind, ValueRef,
+    Custom, Hash, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueRef, ValueVariant,
 };
 
 const TYPE_STRING: u8 = 0;
@@ -74,7 +74,11 @@ impl ValueRef<'_> {
                 set.serialize(out);
             }
             ValueRef::Stream(stream) => {
-                out.push(stream.idempotency().map_or(TYPE_STREAM, |_| TYPE_IDEMPOTENT_STREAM));
+                out.push(
+                    stream
+                        .idempotency()
+                        .map_or(TYPE_STREAM, |_| TYPE_IDEMPOTENT_STREAM),
+                );
                 stream.serialize(out);
             }
             ValueRef::Custom(custom) => {
@@ -114,16 +118,16 @@ impl Value {
     /// The serialized value is malformed.
     pub fn deserialize(reader: &mut ByteReader<'_>) -> Result<Value, DeserializeError> {
         match reader.byte()? {
-            TYPE_STRING => Ok(Value::String(Text::from_value(reader.field()?))),
-            TYPE_LIST => List::deserialize(reader).map(ValueKind::into_value),
-            TYPE_SET => Set::deserialize(reader).map(ValueKind::into_value),
-            TYPE_HASH => Hash::deserialize(reader).map(ValueKind::into_value),
-            TYPE_SORTED_SET => SortedSet::deserialize(reader).map(ValueKind::into_value),
-            TYPE_STREAM => Stream::deserialize(reader).map(ValueKind::into_value),
+            TYPE_STRING => Ok(Value::String(Text::from_bytes_detect_int(reader.field()?))),
+            TYPE_LIST => List::deserialize(reader).map(ValueVariant::into_value),
+            TYPE_SET => Set::deserialize(reader).map(ValueVariant::into_value),
+            TYPE_HASH => Hash::deserialize(reader).map(ValueVariant::into_value),
+            TYPE_SORTED_SET => SortedSet::deserialize(reader).map(ValueVariant::into_value),
+            TYPE_STREAM => Stream::deserialize(reader).map(ValueVariant::into_value),
             TYPE_IDEMPOTENT_STREAM => {
-                Stream::deserialize_with_idempotency(reader).map(ValueKind::into_value)
+                Stream::deserialize_with_idempotency(reader).map(ValueVariant::into_value)
             }
-            TYPE_CUSTOM => Custom::deserialize(reader).map(ValueKind::into_value),
+            TYPE_CUSTOM => Custom::deserialize(reader).map(ValueVariant::into_value),
             _ => Err(DeserializeError("unknown kind")),
         }
     }

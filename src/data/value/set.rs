@@ -9,9 +9,10 @@ use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, scan_step};
 use super::packed::integers::{self, IntegerWidth};
 use super::packed::{
-    Block, BlockFull, Either, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, records,
+    Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, View, ViewMut, records,
+    should_try_repack,
 };
-use super::{Member, Text, Value, ValueKind};
+use super::{Member, Text, Value, ValueVariant};
 
 /// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
 /// the gap.
@@ -19,7 +20,7 @@ use super::{Member, Text, Value, ValueKind};
 /// A packed set holds integers (`packed/integers`) while all members are integers, and otherwise strings
 /// (`packed/records`).
 #[derive(Debug, Clone)]
-pub struct Set(Thin<LargeSet>);
+pub struct Set(CollectionPtr<LargeSet>);
 
 #[derive(Debug, Clone)]
 struct LargeSet {
@@ -77,16 +78,16 @@ impl Set {
     fn new(encoding: SetEncoding) -> Self {
         let mut block = Block::new(encoding as u8);
         set_integer_width(&mut block, Some(IntegerWidth::OneByte));
-        Set(Thin::packed(block))
+        Set(CollectionPtr::packed(block))
     }
 
     /// An empty set whose encoding is chosen, as in Redis, from the expected `count` and the `first` member.
     pub fn with_size_hint(count: usize, first: &[u8], limits: &EncodingLimits) -> Self {
         Set::new(match count {
-            _ if count <= limits.intset_entries && parse_int(first).is_some() => {
+            _ if count <= limits.intset_entries_max && parse_int(first).is_some() => {
                 SetEncoding::Intset
             }
-            _ if count <= limits.set_members => SetEncoding::Listpack,
+            _ if count <= limits.set_listpack_entries_max => SetEncoding::Listpack,
             _ => SetEncoding::Hashtable,
         })
     }
@@ -270,11 +271,13 @@ impl Set {
     fn update_encoding(&mut self, added: &[u8], limits: &EncodingLimits) {
         let (encoding, len) = (self.reported_encoding(), self.len());
         let next = if encoding == SetEncoding::Intset && parse_int(added).is_some() {
-            match len > limits.intset_entries {
+            match len > limits.intset_entries_max {
                 true => SetEncoding::Hashtable,
                 false => SetEncoding::Intset,
             }
-        } else if len > limits.set_members || added.len() > limits.set_bytes {
+        } else if len > limits.set_listpack_entries_max
+            || added.len() > limits.set_listpack_value_len_max
+        {
             SetEncoding::Hashtable
         } else {
             SetEncoding::Listpack
@@ -293,14 +296,14 @@ impl Set {
             members.insert(member.bytes(&mut digits), b"");
         }
         let is_new = members.insert(member, b"");
-        self.0 = Thin::large(LargeSet { members, encoding });
+        self.0 = CollectionPtr::large(LargeSet { members, encoding });
         is_new
     }
 
     /// Converts back to the packed form if the remaining members fit.
     #[inline]
     fn maybe_repack(&mut self) {
-        if may_repack(self.len()) {
+        if should_try_repack(self.len()) {
             self.try_repack();
         }
     }
@@ -377,7 +380,7 @@ impl Drop for LargeSet {
     }
 }
 
-impl ValueKind for Set {
+impl ValueVariant for Set {
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -389,7 +392,9 @@ impl ValueKind for Set {
     fn heap_bytes(&self) -> usize {
         match self.0.view() {
             View::Packed(block) => block.heap_bytes(),
-            View::Large(large) => Thin::<LargeSet>::LARGE_BYTES + large.members.heap_bytes(),
+            View::Large(large) => {
+                CollectionPtr::<LargeSet>::LARGE_BOX_BYTES + large.members.heap_bytes()
+            }
         }
     }
 }
@@ -421,8 +426,8 @@ mod tests {
     #[test]
     fn initial_set_encoding_follows_the_size_hint() {
         let limits = EncodingLimits {
-            intset_entries: 2,
-            set_members: 3,
+            intset_entries_max: 2,
+            set_listpack_entries_max: 3,
             ..EncodingLimits::default()
         };
         for (count, first, expected) in [

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::base::limits::ZERO_COPY_BYTES_MIN;
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::StringRef;
 
@@ -34,7 +34,7 @@ enum Repr {
 impl Text {
     /// Copies `bytes`, but stores a canonical decimal integer as a number (Redis' `int` encoding).
     #[inline]
-    pub fn from_value(bytes: &[u8]) -> Text {
+    pub fn from_bytes_detect_int(bytes: &[u8]) -> Text {
         StringRef::from_bytes(bytes).to_text()
     }
 
@@ -77,7 +77,7 @@ impl Text {
             **old = unique.freeze();
             return 0;
         }
-        *self = Text::from_value(bytes);
+        *self = Text::from_bytes_detect_int(bytes);
         self.heap_bytes() as isize - before as isize
     }
 
@@ -156,9 +156,12 @@ impl Text {
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Int(_) | Repr::Inline { .. } => 0,
-            Repr::Boxed(bytes) => good_size(bytes.len()),
-            Repr::Shared(bytes) => good_size(bytes.len()),
-            Repr::Growable(bytes) => good_size(bytes.capacity()) + good_size(size_of::<Vec<u8>>()),
+            Repr::Boxed(bytes) => round_up_to_size_class(bytes.len()),
+            Repr::Shared(bytes) => round_up_to_size_class(bytes.len()),
+            Repr::Growable(bytes) => {
+                round_up_to_size_class(bytes.capacity())
+                    + round_up_to_size_class(size_of::<Vec<u8>>())
+            }
         }
     }
 }
@@ -199,7 +202,7 @@ mod tests {
     #[test]
     fn a_write_does_not_change_bytes_shared_with_a_reply() {
         let [a, b, c] = [b'a', b'b', b'c'].map(|byte| vec![byte; ZERO_COPY_BYTES_MIN]);
-        let mut text = Text::from_value(&a);
+        let mut text = Text::from_bytes_detect_int(&a);
         let sent = text.shared_bytes().unwrap().clone();
         assert_eq!(text.assign(&b), 0);
         assert!(sent == a && text == b[..]);
@@ -227,17 +230,23 @@ mod tests {
             &[b'y'; 23],
             &[b'z'; 50],
         ] {
-            let mut text = Text::from_value(bytes);
+            let mut text = Text::from_bytes_detect_int(bytes);
             assert_eq!(&*text.as_bytes(), bytes);
             assert_eq!(text.len(), bytes.len());
             assert_eq!(text, Text::from_bytes(bytes));
             text.make_mut().push(b'!');
             assert_eq!(text.len(), bytes.len() + 1);
         }
-        assert_eq!(Text::from_value(b"12").view().encoding(), "int");
-        assert_eq!(Text::from_value(b"012").view().encoding(), "embstr");
-        assert_eq!(Text::from_value(&[0; 45]).view().encoding(), "raw");
-        let mut text = Text::from_value(&[b'a'; 40]);
+        assert_eq!(Text::from_bytes_detect_int(b"12").view().encoding(), "int");
+        assert_eq!(
+            Text::from_bytes_detect_int(b"012").view().encoding(),
+            "embstr"
+        );
+        assert_eq!(
+            Text::from_bytes_detect_int(&[0; 45]).view().encoding(),
+            "raw"
+        );
+        let mut text = Text::from_bytes_detect_int(&[b'a'; 40]);
         text.assign(&[b'b'; 40]);
         assert_eq!(&*text.as_bytes(), &[b'b'; 40]);
         text.assign(b"7");

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::net::resp::{Reply, parse_int};
 
-use super::{Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueKind};
+use super::{Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 
 /// The length of the longest string that Redis encodes as `embstr`.
 const EMBSTR_BYTES_MAX: usize = 44;
@@ -187,7 +187,7 @@ impl ValueRef<'_> {
 /// The non-string value types, numbered as in the header of a keyspace entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Type {
+pub enum NonStringType {
     List,
     Set,
     Hash,
@@ -200,31 +200,31 @@ pub enum Type {
 ///
 /// # Safety
 /// `TYPE` must be unique to the implementor, since a keyspace entry casts its pointer based on `TYPE` alone.
-pub unsafe trait Structure: ValueKind {
-    const TYPE: Type;
+pub unsafe trait NonStringValue: ValueVariant {
+    const TYPE: NonStringType;
 }
 
 // SAFETY: each implementor has a distinct `TYPE`.
-unsafe impl Structure for List {
-    const TYPE: Type = Type::List;
+unsafe impl NonStringValue for List {
+    const TYPE: NonStringType = NonStringType::List;
 }
 
 // SAFETY: as above.
-unsafe impl Structure for Set {
-    const TYPE: Type = Type::Set;
+unsafe impl NonStringValue for Set {
+    const TYPE: NonStringType = NonStringType::Set;
 }
 
 // SAFETY: as above.
-unsafe impl Structure for Hash {
-    const TYPE: Type = Type::Hash;
+unsafe impl NonStringValue for Hash {
+    const TYPE: NonStringType = NonStringType::Hash;
 }
 
 // SAFETY: as above.
-unsafe impl Structure for SortedSet {
-    const TYPE: Type = Type::SortedSet;
+unsafe impl NonStringValue for SortedSet {
+    const TYPE: NonStringType = NonStringType::SortedSet;
 }
 
 // SAFETY: as above.
-unsafe impl Structure for Stream {
-    const TYPE: Type = Type::Stream;
+unsafe impl NonStringValue for Stream {
+    const TYPE: NonStringType = NonStringType::Stream;
 }

@@ -7,17 +7,18 @@ use super::encoding::EncodingLimits;
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::packed::{
-    Block, BlockFull, Either, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, scored,
+    Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, View, ViewMut, scored,
+    should_try_repack,
 };
 use super::score_tree::{Item, ScoreTree};
-use super::{Text, Value, ValueKind};
+use super::{Text, Value, ValueVariant};
 
 /// A sorted set: members with scores, none of which is NaN.
 ///
 /// Besides rank order, the members have a storage order, which scans and serialization use: a new member is appended,
 /// and a removal moves the last member into the gap.
 #[derive(Debug, Clone)]
-pub struct SortedSet(Thin<LargeSortedSet>);
+pub struct SortedSet(CollectionPtr<LargeSortedSet>);
 
 /// A sorted set that is too large to be packed into one block: a hash table from member to score, and a tree in rank
 /// order that points to the member names in that table.
@@ -34,7 +35,7 @@ const FLAG_REPORTS_SKIPLIST: u8 = 1;
 
 impl Default for SortedSet {
     fn default() -> Self {
-        SortedSet(Thin::packed(Block::new(0)))
+        SortedSet(CollectionPtr::packed(Block::new(0)))
     }
 }
 
@@ -75,7 +76,8 @@ impl SortedSet {
         let before =
             before.unwrap_or_else(|BlockFull| self.convert_to_large().insert(member, score));
         if before.is_none()
-            && (self.len() > limits.zset_members || member.len() > limits.zset_bytes)
+            && (self.len() > limits.zset_listpack_entries_max
+                || member.len() > limits.zset_listpack_value_len_max)
         {
             self.set_reports_skiplist(true);
         }
@@ -188,7 +190,9 @@ impl SortedSet {
 
     fn set_reports_skiplist(&mut self, reports_skiplist: bool) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(reports_skiplist as u8 * FLAG_REPORTS_SKIPLIST),
+            ViewMut::Packed(block) => {
+                block.set_flags(reports_skiplist as u8 * FLAG_REPORTS_SKIPLIST)
+            }
             ViewMut::Large(large) => large.reports_skiplist = reports_skiplist,
         }
     }
@@ -235,7 +239,7 @@ impl SortedSet {
         for (member, score) in self.iter() {
             large.insert(member, score);
         }
-        self.0 = Thin::large(large);
+        self.0 = CollectionPtr::large(large);
         match self.0.view_mut() {
             ViewMut::Large(large) => large,
             ViewMut::Packed(_) => unreachable!("converted to the large form above"),
@@ -245,7 +249,7 @@ impl SortedSet {
     /// Converts back to the packed form if the remaining members are few and short enough.
     #[inline]
     fn maybe_repack(&mut self) {
-        if may_repack(self.len()) {
+        if should_try_repack(self.len()) {
             self.try_repack();
         }
     }
@@ -259,7 +263,7 @@ impl SortedSet {
                 return;
             }
         }
-        self.0 = Thin::packed(block);
+        self.0 = CollectionPtr::packed(block);
     }
 }
 
@@ -328,12 +332,15 @@ impl Drop for LargeSortedSet {
     fn drop(&mut self) {
         if self.scores.len() > INLINE_FREE_ELEMENTS_MAX {
             let scores = std::mem::replace(&mut self.scores, Members::new());
-            discard((std::mem::replace(&mut self.score_tree, ScoreTree::new()), scores));
+            discard((
+                std::mem::replace(&mut self.score_tree, ScoreTree::new()),
+                scores,
+            ));
         }
     }
 }
 
-impl ValueKind for SortedSet {
+impl ValueVariant for SortedSet {
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -346,7 +353,7 @@ impl ValueKind for SortedSet {
         match self.0.view() {
             View::Packed(block) => block.heap_bytes(),
             View::Large(large) => {
-                Thin::<LargeSortedSet>::LARGE_BYTES
+                CollectionPtr::<LargeSortedSet>::LARGE_BOX_BYTES
                     + large.scores.heap_bytes()
                     + large.score_tree.heap_bytes()
             }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::Sender;
 
 use crate::base::key_version::Version;
-use crate::base::limits::{CHANGES_PROGRESS_QUEUED_MAX, CHANGES_QUEUED_BYTES_MAX};
+use crate::base::limits::{CHANGE_FEED_PROGRESS_QUEUED_MAX, CHANGE_FEED_QUEUED_BYTES_MAX};
 use crate::base::slot::SlotRange;
 
 use super::position::LogHistory;
@@ -86,7 +86,7 @@ impl ChangeBuffer {
             return;
         }
         let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
-        if queued_bytes + self.report.changes.len() > CHANGES_QUEUED_BYTES_MAX {
+        if queued_bytes + self.report.changes.len() > CHANGE_FEED_QUEUED_BYTES_MAX {
             return self.mark_lost(index);
         }
         let (flag, key) = match key {
@@ -133,7 +133,7 @@ impl ChangeBuffer {
 
     /// Sets the shard's Raft group and recovery generation, which loading a checkpoint may have changed. Call before
     /// `report_applied`.
-    pub fn set_history(&mut self, group: u16, generation: u32) {
+    pub fn set_group_and_generation(&mut self, group: u16, generation: u32) {
         self.advance_history(self.last_lost_index, group, generation);
     }
 
@@ -164,7 +164,7 @@ impl ChangeBuffer {
             return;
         }
         let is_progress_only = self.last_reported_index.is_some() && self.report.changes.is_empty();
-        if is_progress_only && self.sender.len() >= CHANGES_PROGRESS_QUEUED_MAX {
+        if is_progress_only && self.sender.len() >= CHANGE_FEED_PROGRESS_QUEUED_MAX {
             return;
         }
         self.last_reported_index = Some(index);
@@ -189,9 +189,9 @@ mod tests {
     fn reports_without_changes_do_not_pile_up_while_the_writer_stalls() {
         let (sender, receiver) = crossbeam::channel::unbounded();
         let mut change_buffer = ChangeBuffer::new(0, sender, Arc::default(), Arc::default());
-        let last = 10 * CHANGES_PROGRESS_QUEUED_MAX as u64;
+        let last = 10 * CHANGE_FEED_PROGRESS_QUEUED_MAX as u64;
         (1..=last).for_each(|index| change_buffer.report_applied(index));
-        assert_eq!(receiver.try_iter().count(), CHANGES_PROGRESS_QUEUED_MAX);
+        assert_eq!(receiver.try_iter().count(), CHANGE_FEED_PROGRESS_QUEUED_MAX);
         change_buffer.report_applied(last);
         assert!(
             matches!(receiver.try_recv(), Ok(WriterMessage::Report(report)) if report.applied_index == last)

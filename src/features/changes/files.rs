@@ -11,12 +11,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::disk;
-use crate::base::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ_BYTES};
+use crate::base::limits::{
+    CHANGE_FEED_FILE_BYTES_MAX, CHANGE_FEED_FILE_BYTES_MIN, CHANGE_FEED_READ_BYTES,
+};
 
 use super::buffer::DATABASE_WIDE_FLAG;
 use super::consumer::Cursor;
 use super::merge::MergedRecord;
-use super::position::{generation_of_position, group_of, log_index_of_position};
+use super::position::{generation_of_position, group_of_position, log_index_of_position};
 use super::{Change, ChangeSet, Gone};
 
 /// The magic bytes at the start of each file.
@@ -222,7 +224,11 @@ impl FeedFiles {
         options.read(true).write(true).create(true).truncate(true);
         let file = options.open(self.path(segment))?;
         file.write_all_at(&MAGIC, 0)?;
-        (self.newest_file, self.progress_record_offset, self.is_newest_file_corrupt) = (Some(file), None, false);
+        (
+            self.newest_file,
+            self.progress_record_offset,
+            self.is_newest_file_corrupt,
+        ) = (Some(file), None, false);
         self.segments.push_back(segment);
         Ok(())
     }
@@ -243,7 +249,7 @@ impl FeedFiles {
         }
         self.append_records(records, last_covered_index)?;
         let file_bytes = self.bytes_max / TARGET_FILE_COUNT;
-        let file_bytes = file_bytes.clamp(CHANGES_FILE_BYTES_MIN, CHANGES_FILE_BYTES_MAX);
+        let file_bytes = file_bytes.clamp(CHANGE_FEED_FILE_BYTES_MIN, CHANGE_FEED_FILE_BYTES_MAX);
         if self
             .segments
             .back()
@@ -252,7 +258,7 @@ impl FeedFiles {
             self.sync()?;
             match self.add_file() {
                 // Out of file descriptors: keep appending to the current file, and retry at the next write.
-                Err(error) if disk::lacks_descriptors(&error) => {}
+                Err(error) if disk::is_out_of_descriptors(&error) => {}
                 result => result?,
             }
         }
@@ -271,7 +277,11 @@ impl FeedFiles {
         Ok(())
     }
 
-    fn append_records(&mut self, records: &[MergedRecord], last_covered_index: u64) -> io::Result<()> {
+    fn append_records(
+        &mut self,
+        records: &[MergedRecord],
+        last_covered_index: u64,
+    ) -> io::Result<()> {
         let (Some(file), Some(newest)) = (&self.newest_file, self.segments.back()) else {
             return Err(io::Error::other("no file of the change feed is open"));
         };
@@ -284,13 +294,17 @@ impl FeedFiles {
             Record::encode(item.index, &item.changes, &mut bytes);
             last = Some(item.index);
         }
-        let progress_record_offset = (last != Some(last_covered_index)).then_some(offset + bytes.len() as u64);
+        let progress_record_offset =
+            (last != Some(last_covered_index)).then_some(offset + bytes.len() as u64);
         if progress_record_offset.is_some() {
             Record::encode(last_covered_index, &[], &mut bytes);
         }
         file.write_all_at(&bytes, offset)?;
-        (self.last_covered_index, self.progress_record_offset, self.is_synced) =
-            (last_covered_index, progress_record_offset, false);
+        (
+            self.last_covered_index,
+            self.progress_record_offset,
+            self.is_synced,
+        ) = (last_covered_index, progress_record_offset, false);
         self.set_newest_file_size(offset + bytes.len() as u64);
         Ok(())
     }
@@ -322,7 +336,7 @@ impl FeedFiles {
             return skip_to(cursor, first);
         }
         // Report a gap if the cursor comes from the feed of a Raft group that has split off from this node's group.
-        if group_of(after) > group_of(self.last_covered_index)
+        if group_of_position(after) > group_of_position(self.last_covered_index)
             && log_index_of_position(after) < log_index_of_position(self.last_covered_index)
         {
             return skip_to(cursor, self.last_covered_index);
@@ -343,7 +357,8 @@ impl FeedFiles {
         // Report a gap if the cursor comes from a Raft log that has diverged from this node's: the parent group's log
         // after this node's group split off, or the log on the other side of a forced recovery.
         let is_other_history = |next: u64| {
-            log_index_of_position(next) <= log_index_of_position(after) || generation_of_position(next) != generation_of_position(after)
+            log_index_of_position(next) <= log_index_of_position(after)
+                || generation_of_position(next) != generation_of_position(after)
         };
         match sets.first().map(|set| set.index) {
             Some(next) if is_other_history(next) => skip_to(cursor, next - 1),
@@ -351,7 +366,7 @@ impl FeedFiles {
         }
     }
 
-    /// Reads up to about `CHANGES_READ_BYTES` from the cursor's file into `sets`, and advances the cursor.
+    /// Reads up to about `CHANGE_FEED_READ_BYTES` from the cursor's file into `sets`, and advances the cursor.
     fn read_next_records(&self, cursor: &mut Cursor, sets: &mut Vec<ChangeSet>) -> io::Result<()> {
         let mut after = cursor.after.unwrap_or(self.last_covered_index);
         let found = self
@@ -401,8 +416,13 @@ impl FeedFiles {
         Ok(())
     }
 
-    /// Reads up to `CHANGES_READ_BYTES` at `offset`, or more if the first record is longer. Never reads past `end`.
-    fn read_record_bytes(&self, segment: FeedSegment, offset: u64, end: u64) -> io::Result<Vec<u8>> {
+    /// Reads up to `CHANGE_FEED_READ_BYTES` at `offset`, or more if the first record is longer. Never reads past `end`.
+    fn read_record_bytes(
+        &self,
+        segment: FeedSegment,
+        offset: u64,
+        end: u64,
+    ) -> io::Result<Vec<u8>> {
         let other;
         let file = match (&self.newest_file, self.segments.back()) {
             (Some(open), Some(newest)) if newest.after_index == segment.after_index => open,
@@ -412,7 +432,7 @@ impl FeedFiles {
                 &other
             }
         };
-        let mut bytes = vec![0; CHANGES_READ_BYTES.min((end - offset) as usize)];
+        let mut bytes = vec![0; CHANGE_FEED_READ_BYTES.min((end - offset) as usize)];
         file.read_exact_at(&mut bytes, offset)?;
         let first = RECORD_HEADER_BYTES + payload_len(&bytes).unwrap_or(0);
         if first > bytes.len() && offset + first as u64 <= end {
@@ -553,7 +573,7 @@ mod tests {
     #[test]
     fn retention_deletes_the_oldest_files_and_a_slow_consumer_sees_a_gap() {
         let folder = tempfile::tempdir().unwrap();
-        let mut files = FeedFiles::open(folder.path(), 8 * CHANGES_FILE_BYTES_MIN).unwrap();
+        let mut files = FeedFiles::open(folder.path(), 8 * CHANGE_FEED_FILE_BYTES_MIN).unwrap();
         files.resume(0).unwrap();
         let mut slow = cursor_after(0);
         let key = "k".repeat(10_000);
@@ -566,7 +586,7 @@ mod tests {
             let entries = fs::read_dir(folder.path()).unwrap();
             entries.map(|item| item.unwrap().metadata().unwrap().len())
         };
-        assert!(on_disk().sum::<u64>() <= 8 * CHANGES_FILE_BYTES_MIN);
+        assert!(on_disk().sum::<u64>() <= 8 * CHANGE_FEED_FILE_BYTES_MIN);
         let first = files.segments[0].after_index + 1;
         assert_eq!(read_all_indexes(&mut files, &mut slow), Err(Gone { first }));
         assert_eq!(

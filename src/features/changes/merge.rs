@@ -32,7 +32,8 @@ impl ChangeMerger {
 
     pub fn add(&mut self, report: ShardReport) {
         self.first_reported_indexes[report.shard].get_or_insert(report.applied_index);
-        self.shard_merger.add(report.shard, report.applied_index, report);
+        self.shard_merger
+            .add(report.shard, report.applied_index, report);
     }
 
     /// The log index at which the feed starts or resumes: the lowest applied index among the shards' first reports.
@@ -49,26 +50,27 @@ impl ChangeMerger {
     /// Removes and returns the changes up to `last_index`, which all shards must have reported.
     pub fn take_records(&mut self, last_index: u64) -> Vec<MergedRecord> {
         let mut merged: Vec<MergedRecord> = Vec::new();
-        self.shard_merger.drain(last_index, |version, report, offset| {
-            let (index, change) = (
-                version.index(),
-                report
-                    .change_at(offset)
-                    .map_or(&[][..], |(_, change)| change),
-            );
-            match merged.last_mut().filter(|last| last.index == index) {
-                Some(last) => last.changes.extend_from_slice(change),
-                None => merged.push(MergedRecord {
-                    index,
-                    changes: change.to_vec(),
-                }),
-            }
-            let end = offset + CHANGE_HEADER_BYTES + change.len();
-            if end == report.changes.len() {
-                self.freed_bytes += end;
-            }
-            end
-        });
+        self.shard_merger
+            .drain(last_index, |version, report, offset| {
+                let (index, change) = (
+                    version.index(),
+                    report
+                        .change_at(offset)
+                        .map_or(&[][..], |(_, change)| change),
+                );
+                match merged.last_mut().filter(|last| last.index == index) {
+                    Some(last) => last.changes.extend_from_slice(change),
+                    None => merged.push(MergedRecord {
+                        index,
+                        changes: change.to_vec(),
+                    }),
+                }
+                let end = offset + CHANGE_HEADER_BYTES + change.len();
+                if end == report.changes.len() {
+                    self.freed_bytes += end;
+                }
+                end
+            });
         merged
     }
 }

@@ -50,7 +50,7 @@ mod writer;
 
 pub use buffer::ChangeBuffer;
 pub use consumer::{Consumer, Cursor, FeedResponse};
-pub use position::group_of;
+pub use position::group_of_position;
 pub use writer::FeedWriter;
 
 use std::fmt;

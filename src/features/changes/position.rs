@@ -14,7 +14,7 @@ const GROUP_MULTIPLIER: u64 = 1_000_000_000_000_000;
 const GENERATION_MAX: u64 = GROUP_MULTIPLIER / GENERATION_MULTIPLIER - 1;
 
 /// The id of a position's group.
-pub fn group_of(position: u64) -> u64 {
+pub fn group_of_position(position: u64) -> u64 {
     position / GROUP_MULTIPLIER
 }
 
@@ -72,8 +72,11 @@ mod tests {
             16_383_998_000_000_000_020,
         ];
         assert_eq!(positions, expected);
-        assert_eq!(positions.map(group_of), [0, 8192, 8192, 16383]);
-        assert_eq!(positions.map(generation_of_position), [0, 0, 1, GENERATION_MAX]);
+        assert_eq!(positions.map(group_of_position), [0, 8192, 8192, 16383]);
+        assert_eq!(
+            positions.map(generation_of_position),
+            [0, 0, 1, GENERATION_MAX]
+        );
         assert_eq!(positions.map(log_index_of_position), [9, 10, 15, 20]);
     }
 }

@@ -150,7 +150,9 @@ impl WriterThread {
     }
 
     fn add_report(&mut self, report: ShardReport) {
-        self.last_lost_index = self.last_lost_index.max(report.last_lost_index.unwrap_or(0));
+        self.last_lost_index = self
+            .last_lost_index
+            .max(report.last_lost_index.unwrap_or(0));
         for (start_index, history) in &report.history_changes {
             self.timeline.push(*start_index, *history);
         }

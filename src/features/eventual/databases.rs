@@ -10,8 +10,8 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
 use crate::base::metrics::Fields;
-use crate::catalog::{Catalog, Change};
-use crate::client::Commands;
+use crate::catalog::{Catalog, CatalogChange};
+use crate::client::DirectCommands;
 use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error};
@@ -23,7 +23,7 @@ use super::replica::{Replica, ReplicaStats};
 use super::stamp::Stamp;
 use super::sync::{PeerSync, SyncStatus};
 
-const LOADING_ERROR: Error = Error::fixed(
+const LOADING_ERROR: Error = Error::from_static(
     "LOADING this node is waiting for the initial sync of its eventual databases from another node",
 );
 
@@ -43,9 +43,9 @@ pub struct EventualState {
     /// The status last broadcast to the cores. Used only on the Raft core.
     last_broadcast_status: Option<SyncStatus>,
     /// Commands for other cores' replicas, indexed by core.
-    pub(super) outbox: Vec<Commands>,
+    pub(super) outbox: Vec<DirectCommands>,
     /// Commands received from other cores that have not run yet.
-    pub(super) inbox: VecDeque<Commands>,
+    pub(super) inbox: VecDeque<DirectCommands>,
     /// The monotonic time at which changes are next pushed to peers.
     pub(super) next_push_ms: u64,
     /// Memory use is above the limit, and this core can evict nothing.
@@ -80,7 +80,9 @@ impl EventualState {
             sync,
             status: SyncStatus::default(),
             last_broadcast_status: None,
-            outbox: (0..layout.cores).map(|_| Commands::default()).collect(),
+            outbox: (0..layout.cores)
+                .map(|_| DirectCommands::default())
+                .collect(),
             inbox: VecDeque::new(),
             next_push_ms: 0,
             is_memory_full: false,
@@ -107,7 +109,7 @@ impl EventualState {
         }
         if !self.is_enabled() {
             // Assume that the initial sync is pending until the Raft core reports its status.
-            self.status.is_loading = true;
+            self.status.is_initial_sync_pending = true;
         }
         self.database_mask = databases;
         self.last_broadcast_status = None;
@@ -122,7 +124,8 @@ impl EventualState {
         let replica = self.replica.get_or_insert_with(new);
         replica.set_databases(databases);
         replica.set_sync_status(true, Stamp::default(), Stamp::default());
-        let has_keys = |db: u8| !shard.is_lent() && !shard.keyspace().db(db.into()).is_empty();
+        let has_keys =
+            |db: u8| !shard.is_keyspace_lent() && !shard.keyspace().db(db.into()).is_empty();
         for db in (0..16).filter(|db| self.is_eventually_consistent(*db) && has_keys(*db)) {
             tracing::warn!(
                 "database {db} is eventual but still has replicated keys, which are hidden: remove it from \
@@ -135,25 +138,25 @@ impl EventualState {
     pub fn receive(&mut self, from: usize, message: Message) {
         match message {
             Message::Commands(commands) => self.inbox.push_back(*commands),
-            Message::Changed(changed) => {
+            Message::ChangedKeys(changed) => {
                 if let Some(sync) = &self.sync {
                     sync.record_core_status(
                         from,
-                        changed.purged_up_to,
+                        changed.purge_watermark,
                         (changed.tombstones, changed.is_memory_full),
                     );
                     if !changed.records.is_empty() {
-                        sync.push(&changed.records.into());
+                        sync.push_to_peers(&changed.records.into());
                     }
                 }
             }
-            Message::Status(status) => {
+            Message::SyncStatus(status) => {
                 self.status = status;
                 if let Some(replica) = &mut self.replica {
                     replica.set_sync_status(
                         status.has_peers,
-                        status.purged_up_to,
-                        status.purge_horizon,
+                        status.purge_watermark,
+                        status.cluster_purge_watermark,
                     );
                 }
             }
@@ -171,7 +174,7 @@ impl EventualState {
             .as_ref()
             .map_or_else(SyncStatus::default, PeerSync::tick);
         if self.last_broadcast_status.replace(status) != Some(status) {
-            (0..self.layout.cores).for_each(|core| out.send(core, Message::Status(status)));
+            (0..self.layout.cores).for_each(|core| out.send(core, Message::SyncStatus(status)));
         }
     }
 
@@ -184,20 +187,20 @@ impl EventualState {
         }
     }
 
-    /// Whether commands from other cores are waiting for [`EventualRunner::run_inbox`].
+    /// Whether commands from other cores are waiting for [`EventualRunner::run_forwarded_commands`].
     #[inline]
     pub fn has_commands(&self) -> bool {
         !self.inbox.is_empty()
     }
 
-    /// Whether requests from other nodes are waiting for [`EventualRunner::serve_peers`].
+    /// Whether requests from other nodes are waiting for [`EventualRunner::serve_peer_sync_requests`].
     #[inline]
     pub fn has_peer_requests(&self) -> bool {
         self.sync.as_ref().is_some_and(|sync| sync.has_requests())
     }
 
     /// Milliseconds until this core next pushes its changes to peers, or `None` if it has no replica or no peers.
-    pub fn next_sync_ms(&self) -> Option<u64> {
+    pub fn ms_until_next_push(&self) -> Option<u64> {
         let sends = self.replica.is_some() && self.status.has_peers;
         sends.then(|| self.next_push_ms.saturating_sub(clock::monotonic_ms()))
     }
@@ -222,7 +225,7 @@ impl EventualState {
     pub fn admission_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
         eventual_db_error(spec, args)
-            .or_else(|| self.status.is_loading.then_some(LOADING_ERROR))
+            .or_else(|| self.status.is_initial_sync_pending.then_some(LOADING_ERROR))
             .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
     }
 
@@ -244,7 +247,7 @@ impl EventualState {
     }
 
     /// The `INFO` fields of the sync between nodes. Empty except on the Raft core.
-    pub fn sync_fields(&self) -> Fields {
+    pub fn sync_info_fields(&self) -> Fields {
         let sync = self.sync.as_ref().filter(|_| self.is_enabled());
         sync.map_or(Vec::new(), |sync| sync.info_fields())
     }
@@ -259,8 +262,8 @@ pub fn plan_config_change(
     catalog: &Catalog,
     settings: &[(String, String)],
     mut used: impl Iterator<Item = usize>,
-) -> Result<Change, Error> {
-    let change = Change::from_settings(settings);
+) -> Result<CatalogChange, Error> {
+    let change = CatalogChange::from_settings(settings);
     let mut next = catalog.clone();
     let result = next.apply_change(change.clone());
     result.map_err(|reason| Error::new(format!("ERR {reason}")))?;

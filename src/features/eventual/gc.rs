@@ -5,8 +5,9 @@
 //! counts as deleted. A background *sweep* scans the database and removes that data.
 
 use crate::base::limits::{
-    DATABASES, EVENTUAL_EVICTED_MAX, EVENTUAL_EVICTION_SAMPLE, EVENTUAL_EVICTION_STEPS,
-    EVENTUAL_GC_STEP_MAX, EVENTUAL_STEP_KEYS, EVENTUAL_TOMBSTONE_AGE_MS_MIN,
+    DATABASES, EVENTUAL_EVICTION_SAMPLE_KEYS, EVENTUAL_EVICTION_STEP_KEYS_MAX,
+    EVENTUAL_EVICTION_STEPS, EVENTUAL_GC_STEP_TOMBSTONES_MAX, EVENTUAL_SWEEP_STEP_KEYS,
+    EVENTUAL_TOMBSTONE_AGE_MS_MIN,
 };
 use crate::base::slot::slot_of;
 use crate::command::Spec;
@@ -38,7 +39,7 @@ impl Replica {
                 }
                 // No tombstone is needed for a key that all nodes have received and that is unmodified since its `SET`:
                 // each node expires it independently.
-                let is_known = stamps.newest_stamp <= self.purged_up_to;
+                let is_known = stamps.newest_stamp <= self.purge_watermark;
                 let was_changed = metadata.key_meta.remove(&hash).is_some();
                 if self.has_peers && (was_changed || !is_known) {
                     self.add_tombstone(db as u8, hash, slot_of(key), stamps);
@@ -84,7 +85,7 @@ impl Replica {
         };
         let (seed, metadata) = (self.rng.next_u64(), &self.metadata_by_db[db]);
         let database = self.keyspace.db(db);
-        let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
+        let sample = database.sample(EVENTUAL_EVICTION_SAMPLE_KEYS, false, seed);
         let starts = |entry: &EntryRef<'_>| {
             metadata.newest_start_stamp(self.hasher.hash(entry.key()), *entry)
         };
@@ -104,9 +105,9 @@ impl Replica {
             let Some(db) = self.pick_random_database(true) else {
                 break;
             };
-            while freed < bytes && evicted < EVENTUAL_EVICTED_MAX {
+            while freed < bytes && evicted < EVENTUAL_EVICTION_STEP_KEYS_MAX {
                 let (database, seed) = (self.keyspace.db_mut(db), self.rng.next_u64());
-                let mut sample = database.sample(EVENTUAL_EVICTION_SAMPLE, true, seed);
+                let mut sample = database.sample(EVENTUAL_EVICTION_SAMPLE_KEYS, true, seed);
                 sample.sort_by_key(|entry| entry.version());
                 sample.dedup_by_key(|entry| entry.address());
                 let oldest = sample.iter().take(sample.len().div_ceil(8));
@@ -172,14 +173,16 @@ impl Replica {
     pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
         let before_s = (before_ms / 1000) as u32;
         let newest = Stamp::from_unix_ms(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
-        let is_old =
-            |tombstone: &Tombstone| tombstone.created_at_s < before_s && tombstone.newest_stamp() < newest;
+        let is_old = |tombstone: &Tombstone| {
+            tombstone.created_at_s < before_s && tombstone.newest_stamp() < newest
+        };
         let total: usize = self
             .metadata_by_db
             .iter()
             .map(|metadata| metadata.tombstones.len())
             .sum();
-        let mut remaining = (total / 64).clamp(EVENTUAL_STEP_KEYS, EVENTUAL_GC_STEP_MAX);
+        let mut remaining =
+            (total / 64).clamp(EVENTUAL_SWEEP_STEP_KEYS, EVENTUAL_GC_STEP_TOMBSTONES_MAX);
         for _ in 0..DATABASES {
             let (db, position) = self.purge_cursor;
             let tombstones = &mut self.metadata_by_db[db].tombstones;
@@ -189,7 +192,7 @@ impl Replica {
             for position in &seen {
                 if let Some(tombstone) = tombstones.get(position).copied().filter(is_old) {
                     tombstones.remove(position);
-                    self.purged_up_to = self.purged_up_to.max(tombstone.newest_stamp());
+                    self.purge_watermark = self.purge_watermark.max(tombstone.newest_stamp());
                 }
             }
             remaining -= seen.len();
@@ -205,9 +208,9 @@ impl Replica {
             self.metadata_by_db
                 .iter_mut()
                 .for_each(|metadata| metadata.tombstones.clear());
-            self.purged_up_to = Stamp::default();
+            self.purge_watermark = Stamp::default();
         }
-        self.purged_up_to
+        self.purge_watermark
     }
 
     /// Raises a database's floor after a flush or eviction, and starts a sweep of the keys below it.
@@ -248,12 +251,14 @@ impl Replica {
         let (metadata, database) = (&self.metadata_by_db[db], self.keyspace.db(db));
         let (bytes, mut below) = (database.memory_bytes(), Vec::new());
         let from = metadata.sweep_cursor.unwrap_or(0);
-        let next = database.table().scan(from, EVENTUAL_STEP_KEYS, |entry| {
-            let hash = self.hasher.hash(entry.key());
-            if metadata.stamps_of(hash, entry).write_stamp <= metadata.floor {
-                below.push(entry.key().to_vec());
-            }
-        });
+        let next = database
+            .table()
+            .scan(from, EVENTUAL_SWEEP_STEP_KEYS, |entry| {
+                let hash = self.hasher.hash(entry.key());
+                if metadata.stamps_of(hash, entry).write_stamp <= metadata.floor {
+                    below.push(entry.key().to_vec());
+                }
+            });
         self.metadata_by_db[db].sweep_cursor = (next != 0).then_some(next);
         below.iter().for_each(|key| self.sweep_key(db, key, now_ms));
         bytes.saturating_sub(self.keyspace.db(db).memory_bytes()) as u64

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use futures::channel::oneshot;
 
 use crate::base::metrics::Timing;
-use crate::client::{Commands, Request};
+use crate::client::{DirectCommands, Request};
 use crate::command::session::Session;
 use crate::command::{Combine, Listener, Rng, Spec, combine_replies};
 use crate::data::keyspace::Change;
@@ -26,7 +26,7 @@ pub trait Host: Listener + Outbox<Message> {
     fn set_caller(&mut self, caller: &Caller);
 
     /// Reports key changes that no local command made: those from expiry, eviction or merging a peer's records.
-    fn notify(&mut self, changes: &[Change]);
+    fn notify_changes(&mut self, changes: &[Change]);
 
     /// Records a command in the command statistics. Returns its duration in microseconds, if it was timed.
     fn record_command(
@@ -61,18 +61,18 @@ pub trait Host: Listener + Outbox<Message> {
 /// A message between two cores about the eventual databases.
 pub enum Message {
     /// Commands to run on the receiving core's replica.
-    Commands(Box<Commands>),
+    Commands(Box<DirectCommands>),
     /// Sent to the core that runs Raft: changed keys to push to the other nodes.
-    Changed(Box<CoreChanges>),
+    ChangedKeys(Box<CoreChanges>),
     /// Sent by the core that runs Raft: the status of the synchronization between nodes.
-    Status(SyncStatus),
+    SyncStatus(SyncStatus),
 }
 
 /// The encoded records of a core's changed keys, and its tombstone and memory status.
 pub struct CoreChanges {
     pub(super) records: Vec<u8>,
     /// The timestamp up to which the core has purged tombstones.
-    pub(super) purged_up_to: Stamp,
+    pub(super) purge_watermark: Stamp,
     pub(super) tombstones: usize,
     pub(super) is_memory_full: bool,
 }

@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_FLUSH_BYTES, EVENTUAL_HEARTBEAT_MS, EVENTUAL_RESERVE_DIVISOR, EXPIRE_SCAN_KEYS,
+    EVENTUAL_HEARTBEAT_MS, EVENTUAL_MEMORY_RESERVE_DIVISOR, EVENTUAL_REPLICATION_STEP_BYTES,
+    EXPIRE_SCAN_KEYS,
 };
 use crate::client::INTERNAL_CLIENT;
 use crate::rt::memory;
@@ -22,7 +23,7 @@ const EVICTION_HEADROOM_DIVISOR: u64 = 64;
 impl<H: Host> EventualRunner<'_, H> {
     /// Does a bounded amount of expiry, eviction and pushing of changed keys. Called once per event-loop iteration.
     /// Returns whether work remains.
-    pub fn maintain(&mut self) -> bool {
+    pub fn run_maintenance(&mut self) -> bool {
         let now_ms = self.state.cluster_time_ms(self.now_ms);
         let (events, mut budget) = (self.host.wanted_events(), EXPIRE_SCAN_KEYS);
         let Some(replica) = &mut self.state.replica else {
@@ -31,7 +32,7 @@ impl<H: Host> EventualRunner<'_, H> {
         let mut changes = replica.expire(now_ms, &mut budget, events);
         let (swept, is_sweeping) = replica.sweep(now_ms, events);
         changes.extend(swept);
-        self.host.notify(&changes);
+        self.host.notify_changes(&changes);
         let is_evicting = self.evict(now_ms);
         let has_unsent = self.send_changed_keys(now_ms);
         budget == 0 || is_sweeping || is_evicting || has_unsent
@@ -47,11 +48,12 @@ impl<H: Host> EventualRunner<'_, H> {
             return false;
         }
         let wanted = in_use - (limit - limit / EVICTION_HEADROOM_DIVISOR);
-        let share = wanted.min(limit / EVICTION_HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
+        let share =
+            wanted.min(limit / EVICTION_HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
         let (policy, events) = (self.catalog.eviction().policy, self.host.wanted_events());
         if let (Some(_), Some(replica)) = (policy, &self.state.replica)
             && replica.stats().bytes as u64
-                <= limit / EVENTUAL_RESERVE_DIVISOR / self.state.layout.shards as u64
+                <= limit / EVENTUAL_MEMORY_RESERVE_DIVISOR / self.state.layout.shards as u64
         {
             // Raft-replicated keys use most of the memory, so let those be evicted instead.
             self.state.is_memory_full = false;
@@ -66,7 +68,7 @@ impl<H: Host> EventualRunner<'_, H> {
         let freed = evicted.as_ref().map_or(0, |(_, freed)| *freed);
         self.state.is_memory_full = freed == 0 && in_use > limit;
         if let Some((changes, _)) = evicted {
-            self.host.notify(&changes);
+            self.host.notify_changes(&changes);
         }
         freed > 0
     }
@@ -82,7 +84,7 @@ impl<H: Host> EventualRunner<'_, H> {
             return false;
         }
         let mut records = Vec::new();
-        let has_more = replica.encode_changed_keys(EVENTUAL_FLUSH_BYTES, &mut records);
+        let has_more = replica.encode_changed_keys(EVENTUAL_REPLICATION_STEP_BYTES, &mut records);
         if !has_more {
             let interval_ms = self.config.eventual_sync_ms();
             self.state.next_push_ms = monotonic_ms + interval_ms;
@@ -94,14 +96,14 @@ impl<H: Host> EventualRunner<'_, H> {
                 replica.encode_floors(&mut records);
             }
         }
-        let purged_up_to = replica.purge_tombstones(self.state.status.purge_before_ms, now_ms);
+        let purge_watermark = replica.purge_tombstones(self.state.status.purge_before_ms, now_ms);
         let changed = CoreChanges {
             records,
-            purged_up_to,
+            purge_watermark,
             tombstones: replica.stats().tombstones,
             is_memory_full: self.state.is_memory_full,
         };
-        let message = Message::Changed(changed.into());
+        let message = Message::ChangedKeys(changed.into());
         self.host.send(self.state.layout.raft_core, message);
         has_more
     }
@@ -119,21 +121,23 @@ impl<H: Host> EventualRunner<'_, H> {
                 replica.list_summaries(*slice, *since, now_ms, &mut response)
             }
             SyncRequest::FetchRecords(positions) => replica.fetch_records(positions, &mut response),
-            SyncRequest::MergeRecords(records) => match replica.merge_records(records, now_ms, events) {
-                Ok(changes) => self.host.notify(&changes),
-                Err(error) => {
-                    tracing::error!(
-                        "eventual databases: malformed record from a peer: {}",
-                        error.0
-                    );
+            SyncRequest::MergeRecords(records) => {
+                match replica.merge_records(records, now_ms, events) {
+                    Ok(changes) => self.host.notify_changes(&changes),
+                    Err(error) => {
+                        tracing::error!(
+                            "eventual databases: malformed record from a peer: {}",
+                            error.0
+                        );
+                    }
                 }
-            },
+            }
         }
         response
     }
 
     /// On the core that runs Raft: forwards the pending sync requests to all cores, and gathers their responses.
-    pub fn serve_peers(&mut self) {
+    pub fn serve_peer_sync_requests(&mut self) {
         let Some(sync) = &self.state.sync else { return };
         for (request, response) in sync.take_requests() {
             let join = ResponseJoin::PeerSync(Rc::new(RefCell::new(Some(response))));

@@ -12,7 +12,7 @@ use crate::data::keyspace::{Change, EntryRef, EventSet, Hash64, ScanOrderRange, 
 use crate::data::value::{DeserializeError, Text, Value};
 
 use super::Stamp;
-use super::metadata::{Counter, KeyMeta, DatabaseMetadata, Tombstone};
+use super::metadata::{Counter, DatabaseMetadata, KeyMeta, Tombstone};
 use super::record::{self, Record, RecordKey};
 use super::replica::{Replica, parse_counter_base};
 use super::state::{CrdtState, KeyStamps};
@@ -151,8 +151,8 @@ impl Replica {
         let (first, last) = slice.bounds();
         for (db, metadata) in (0..).zip(metadata_by_db) {
             let tombstone = metadata.tombstones.range(first..=last);
-            for (scan_position, tombstone) in
-                tombstone.filter(|(_, tombstone)| tombstone.newest_stamp() > since.max(metadata.floor))
+            for (scan_position, tombstone) in tombstone
+                .filter(|(_, tombstone)| tombstone.newest_stamp() > since.max(metadata.floor))
             {
                 let item = KeySummary {
                     db,
@@ -273,7 +273,8 @@ impl Replica {
                     .all(|started| started <= metadata.floor);
             // Ignore a record that predates the last flush (flushes replicate separately), and a delete whose tombstone
             // was already purged.
-            if is_below || !remote.has_data() && remote.stamps.newest_stamp <= self.purged_up_to {
+            if is_below || !remote.has_data() && remote.stamps.newest_stamp <= self.purge_watermark
+            {
                 return;
             }
         }
@@ -296,11 +297,11 @@ impl Replica {
             // If the key has a local tombstone, a plain merge is safe. Otherwise the key may have been deleted and its
             // tombstone purged, and the merge must not resurrect it.
             Some(_) => merged.merge(&remote),
-            None => merged.merge_after_purge(&remote, self.purged_up_to),
+            None => merged.merge_after_purge(&remote, self.purge_watermark),
         }
         // If the merged state has updates that the sender lacks, queue the key to be pushed to the peers.
-        let sender_is_stale =
-            merged.stamps.write_stamp > remote.stamps.write_stamp || merged.contributions != remote.contributions;
+        let sender_is_stale = merged.stamps.write_stamp > remote.stamps.write_stamp
+            || merged.contributions != remote.contributions;
         if sender_is_stale && self.has_peers {
             metadata.dirty_keys.insert(hash);
         }
@@ -333,11 +334,12 @@ impl Replica {
             metadata.key_meta.remove(&hash);
             return self.add_tombstone(db, hash, slot, stamps);
         };
-        let value = Value::String(Text::from_value(&text));
+        let value = Value::String(Text::from_bytes_detect_int(&text));
         handle.set(key, value, stamps.expires_at_ms);
         metadata.tombstones.remove(&hash.sort_key());
         let before = metadata.key_meta.remove(&hash);
-        let local_contribution_id = before.and_then(|meta| Some(meta.counter?.local_contribution_id));
+        let local_contribution_id =
+            before.and_then(|meta| Some(meta.counter?.local_contribution_id));
         let is_counter = !state.contributions.is_empty();
         let base_value = state.value.as_deref().map(parse_counter_base);
         let counter = match base_value {
@@ -347,7 +349,9 @@ impl Replica {
                 Box::new(Counter {
                     base_value: base_value.flatten(),
                     local_contribution_id: local_contribution_id
-                        .filter(|local_contribution_id| has_counter_contribution(&state, *local_contribution_id))
+                        .filter(|local_contribution_id| {
+                            has_counter_contribution(&state, *local_contribution_id)
+                        })
                         .unwrap_or(0),
                     contributions: state.contributions,
                 })
@@ -368,11 +372,19 @@ impl Replica {
 
 fn has_counter_contribution(state: &CrdtState, id: u64) -> bool {
     let contributions = &state.contributions;
-    contributions.binary_search_by_key(&id, |contribution| contribution.id).is_ok()
+    contributions
+        .binary_search_by_key(&id, |contribution| contribution.id)
+        .is_ok()
 }
 
 /// Appends the record of an existing key.
-fn encode_entry(metadata: &DatabaseMetadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
+fn encode_entry(
+    metadata: &DatabaseMetadata,
+    db: u8,
+    hash: Hash64,
+    entry: EntryRef<'_>,
+    out: &mut Vec<u8>,
+) {
     let key = entry.key();
     let (slot_and_db, stamps) = ((slot_of(key), db), metadata.stamps_of(hash, entry));
     let counter = metadata

@@ -112,7 +112,9 @@ impl DatabaseMetadata {
         let counter = meta.and_then(|one| one.counter.as_deref());
         let contributions = counter.iter().flat_map(|counter| &counter.contributions);
         let written = meta.map_or(Stamp(entry.version()), |one| one.write_stamp);
-        contributions.map(|contribution| contribution.start_stamp).fold(written, Stamp::max)
+        contributions
+            .map(|contribution| contribution.start_stamp)
+            .fold(written, Stamp::max)
     }
 
     /// The full CRDT state of an existing key.
@@ -122,7 +124,9 @@ impl DatabaseMetadata {
         CrdtState {
             stamps: self.stamps_of(hash, entry),
             value: match counter {
-                Some(counter) => counter.base_value.map(|base_value| base_value.to_string().into_bytes()),
+                Some(counter) => counter
+                    .base_value
+                    .map(|base_value| base_value.to_string().into_bytes()),
                 None => Some(text().unwrap_or_default()),
             },
             contributions: counter.map_or_else(Vec::new, |counter| counter.contributions.clone()),

@@ -147,7 +147,9 @@ fn decode_record_body<'r>(
             increment_sum: record.u64()? as i64,
         };
         if contribution.start_stamp >= Stamp::INFINITY
-            || contributions.last().is_some_and(|last| last.id >= contribution.id)
+            || contributions
+                .last()
+                .is_some_and(|last| last.id >= contribution.id)
         {
             return Err(DeserializeError("counter contributions out of order"));
         }
@@ -197,16 +199,29 @@ mod tests {
             RecordKey::Floor,
         ];
         for (subject, value) in subjects.into_iter().zip([Some(&b"value"[..]), None, None]) {
-            encode(&mut bytes, (5, 14), subject, stamps, (value, &contributions));
+            encode(
+                &mut bytes,
+                (5, 14),
+                subject,
+                stamps,
+                (value, &contributions),
+            );
         }
         let records = decode_records(&bytes, |_, _| true).unwrap();
         assert_eq!(
-            records.iter().map(|record| record.subject).collect::<Vec<_>>(),
+            records
+                .iter()
+                .map(|record| record.subject)
+                .collect::<Vec<_>>(),
             subjects
         );
         assert_eq!(records[0].state.value, Some(b"value".to_vec()));
         assert!(records.iter().all(|record| record.state.stamps == stamps));
-        assert!(records.iter().all(|record| record.state.contributions == contributions));
+        assert!(
+            records
+                .iter()
+                .all(|record| record.state.contributions == contributions)
+        );
         // A floor record is returned even if the filter rejects its slot.
         assert_eq!(decode_records(&bytes, |_, _| false).unwrap().len(), 1);
         for cut in 1..bytes.len() {

@@ -22,7 +22,7 @@ use crate::data::keyspace::{
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::Stamp;
-use super::metadata::{Counter, KeyMeta, DatabaseMetadata, Tombstone};
+use super::metadata::{Counter, DatabaseMetadata, KeyMeta, Tombstone};
 use super::state::{CounterContribution, CrdtState, KeyStamps};
 
 /// The key events that require an update of the CRDT metadata.
@@ -47,9 +47,9 @@ pub struct Replica {
     /// An empty table with the keyspace's seed, used only to hash keys.
     pub(super) hasher: Table,
     /// The timestamp up to which this node has purged tombstones.
-    pub(super) purged_up_to: Stamp,
+    pub(super) purge_watermark: Stamp,
     /// The highest timestamp up to which any node has purged tombstones. New writes get a later timestamp.
-    pub(super) purge_horizon: Stamp,
+    pub(super) cluster_purge_watermark: Stamp,
     /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
     /// Where tombstone GC resumes: database and scan position.
@@ -142,7 +142,11 @@ impl KeyUpdate {
             (Event::Created, Some(delta)) if !is_new => {
                 let start = self.deletion_cutoff;
                 (self.stamps.write_stamp, self.stamps.expiry_stamp) = (start, start);
-                (self.creates_counter, self.increment_count, self.increment_sum) = (true, 1, delta);
+                (
+                    self.creates_counter,
+                    self.increment_count,
+                    self.increment_sum,
+                ) = (true, 1, delta);
                 self.exists = true;
             }
             (Event::Written, Some(delta)) if !is_new => {
@@ -151,7 +155,11 @@ impl KeyUpdate {
             }
             (Event::Created | Event::Written, _) => {
                 (self.stamps.write_stamp, self.stamps.expiry_stamp) = (stamp, stamp);
-                (self.creates_counter, self.increment_count, self.increment_sum) = (false, 0, 0);
+                (
+                    self.creates_counter,
+                    self.increment_count,
+                    self.increment_sum,
+                ) = (false, 0, 0);
                 self.exists = true;
             }
             (Event::ExpirySet | Event::ExpiryRemoved, _) => self.stamps.expiry_stamp = stamp,
@@ -243,13 +251,15 @@ impl Replica {
     pub fn new(shard_index_and_count: (usize, usize), seed: u64) -> Replica {
         Replica {
             keyspace: Keyspace::new(seed),
-            metadata_by_db: (0..DATABASES).map(|_| DatabaseMetadata::default()).collect(),
+            metadata_by_db: (0..DATABASES)
+                .map(|_| DatabaseMetadata::default())
+                .collect(),
             sink: ChangeSink::default(),
             rng: Rng::new(rand::random()),
             shard_index_and_count,
             hasher: Table::new(seed),
-            purged_up_to: Stamp::default(),
-            purge_horizon: Stamp::default(),
+            purge_watermark: Stamp::default(),
+            cluster_purge_watermark: Stamp::default(),
             has_peers: false,
             purge_cursor: (0, 0),
             unsent_keys: Vec::new(),
@@ -299,8 +309,13 @@ impl Replica {
     }
 
     /// Applies the status of the synchronization between nodes. This node has purged tombstones up to the timestamp
-    /// `purged_up_to`; `purge_horizon` is the highest such timestamp of any node.
-    pub fn set_sync_status(&mut self, has_peers: bool, purged_up_to: Stamp, purge_horizon: Stamp) {
+    /// `purge_watermark`; `cluster_purge_watermark` is the highest such timestamp of any node.
+    pub fn set_sync_status(
+        &mut self,
+        has_peers: bool,
+        purge_watermark: Stamp,
+        cluster_purge_watermark: Stamp,
+    ) {
         if self.has_peers && !has_peers {
             for metadata in &mut self.metadata_by_db {
                 metadata.dirty_keys.clear();
@@ -313,11 +328,14 @@ impl Replica {
                 .metadata_by_db
                 .iter()
                 .map(|metadata| metadata.newest_stamp);
-            self.purged_up_to = newest.fold(self.purged_up_to, Stamp::max);
+            self.purge_watermark = newest.fold(self.purge_watermark, Stamp::max);
         }
         self.has_peers = has_peers;
-        self.purged_up_to = self.purged_up_to.max(purged_up_to);
-        self.purge_horizon = self.purge_horizon.max(purge_horizon).max(self.purged_up_to);
+        self.purge_watermark = self.purge_watermark.max(purge_watermark);
+        self.cluster_purge_watermark = self
+            .cluster_purge_watermark
+            .max(cluster_purge_watermark)
+            .max(self.purge_watermark);
     }
 
     /// Runs a command on this shard's keys. Passes the reply to `on_reply` and the changes to `listener`.
@@ -437,8 +455,8 @@ impl Replica {
             &self.metadata_by_db[usize::from(db)],
             self.keyspace.db(db.into()).table(),
         );
-        let purge_horizon = self.purge_horizon.max(metadata.floor);
-        let mut stamp = Stamp::from_unix_ms(now_ms).max(purge_horizon.next());
+        let cluster_purge_watermark = self.cluster_purge_watermark.max(metadata.floor);
+        let mut stamp = Stamp::from_unix_ms(now_ms).max(cluster_purge_watermark.next());
         if !spec.has_keys() {
             // The timestamp of a flush must be at least as new as the keys that it removes.
             return match self.flush_floor {
@@ -585,11 +603,16 @@ impl Counter {
             self.local_contribution_id = rng.next_u64().max(1);
         }
         let local_contribution_id = self.local_contribution_id;
-        match self.contributions.binary_search_by_key(&local_contribution_id, |contribution| contribution.id) {
+        match self
+            .contributions
+            .binary_search_by_key(&local_contribution_id, |contribution| contribution.id)
+        {
             Ok(index) => {
                 let contribution = &mut self.contributions[index];
                 contribution.increment_count += update.increment_count;
-                contribution.increment_sum = contribution.increment_sum.wrapping_add(update.increment_sum);
+                contribution.increment_sum = contribution
+                    .increment_sum
+                    .wrapping_add(update.increment_sum);
             }
             Err(index) => {
                 let contribution = CounterContribution {

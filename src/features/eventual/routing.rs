@@ -3,9 +3,11 @@
 //! A multi-shard command is sent to the cores as one subrequest each, and their responses are combined into one reply.
 
 use crate::base::slot::{shard_of, slot_of};
-use crate::client::{Client, Commands, Flow, INTERNAL_CLIENT, Request, write_command};
+use crate::client::{
+    Client, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command,
+};
 use crate::command::{
-    Combine, Route, Spec, built_in, by_id, cursor_shard, mutation, user_or_deny_all,
+    Combine, Route, Spec, built_in_command, by_id, mutation, shard_for_cursor, user_or_deny_all,
 };
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_int};
 use crate::shard::Caller;
@@ -26,17 +28,17 @@ enum TargetCores {
     CrossSlot,
 }
 
-const CROSS_SLOT: Error = Error::fixed(
+const CROSS_SLOT: Error = Error::from_static(
     "CROSSSLOT Keys in request don't hash to the same slot: in an eventual database, scripts and MSETNX need \
      that",
 );
 
-pub const WATCH_UNSUPPORTED: Error = Error::fixed(
+pub const WATCH_UNSUPPORTED: Error = Error::from_static(
     "ERR WATCH is refused in an eventual database: other nodes may write at the same moment. Use a database \
      with a log",
 );
 
-pub const DURABILITY_UNSUPPORTED: Error = Error::fixed(
+pub const DURABILITY_UNSUPPORTED: Error = Error::from_static(
     "ERR WITH DURABILITY is refused in an eventual database: a write waits for no other node. Use a database \
      with a log",
 );
@@ -55,10 +57,10 @@ impl<H: Host> EventualRunner<'_, H> {
         let Request { spec, args, .. } = request;
         match self.target_cores(spec, args) {
             TargetCores::Core(core) if core == self.state.core => self.run_local(client, request),
-            TargetCores::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Wait),
+            TargetCores::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Retry),
             TargetCores::Core(core) => self.forward(client, request, core),
             TargetCores::CrossSlot => return Err(CROSS_SLOT),
-            _ if client.has_remote_in_flight() => return Ok(Flow::Wait),
+            _ if client.has_remote_request_in_flight() => return Ok(Flow::Retry),
             several => {
                 // Only this core's subrequest is timed.
                 let timing = self.host.start_nested(spec, args);
@@ -87,9 +89,9 @@ impl<H: Host> EventualRunner<'_, H> {
         }
         if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
             return match combine {
-                Combine::Cursor => {
+                Combine::ShardInCursor => {
                     let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
-                    TargetCores::Core(layout.core_of(cursor_shard(cursor as u64, shards)))
+                    TargetCores::Core(layout.core_of(shard_for_cursor(cursor as u64, shards)))
                 }
                 _ if shards == 1 => TargetCores::Core(layout.core_of(0)),
                 _ => TargetCores::AllShards,
@@ -150,11 +152,11 @@ impl<H: Host> EventualRunner<'_, H> {
     /// Queues a command for another core.
     fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
         client.read_window.start();
-        let seq = client.reserve_remote();
+        let seq = client.reserve_remote_reply();
         let caller = client.caller(self.state.core, request.id, seq);
         let out = &mut self.state.outbox[core];
         let command = (request.spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
-        write_command(
+        encode_client_command(
             client,
             self.catalog,
             &mut out.commands,
@@ -166,7 +168,7 @@ impl<H: Host> EventualRunner<'_, H> {
 
     /// Runs the commands that other cores have forwarded, at least one, until `is_out_of_time` returns true. The
     /// remaining commands wait for the next event-loop iteration.
-    pub fn run_inbox(
+    pub fn run_forwarded_commands(
         &mut self,
         is_out_of_time: impl Fn(&H) -> bool,
         mut reply: impl FnMut(&mut H, &Caller, &Reply<'_>),
@@ -175,7 +177,7 @@ impl<H: Host> EventualRunner<'_, H> {
             let mut commands = &batch.commands[..];
             for (index, caller) in batch.callers.iter().enumerate() {
                 if index > 0 && is_out_of_time(&self.host) {
-                    return self.state.inbox.push_front(Commands {
+                    return self.state.inbox.push_front(DirectCommands {
                         callers: batch.callers[index..].to_vec(),
                         commands: commands.to_vec(),
                     });
@@ -218,7 +220,9 @@ impl<H: Host> EventualRunner<'_, H> {
         let now_ms = self.state.cluster_time_ms(self.now_ms);
         let is_memory_full = self.state.is_out_of_memory();
         let (Some((header, spec, args)), Some(replica)) = (found, &mut self.state.replica) else {
-            return Reply::Error(Error::fixed("ERR this core has no part of the database"));
+            return Reply::Error(Error::from_static(
+                "ERR this core has no part of the database",
+            ));
         };
         let floor = decode_floor(spec, args);
         let args = if floor.is_some() { no_args() } else { args };
@@ -265,11 +269,16 @@ impl<H: Host> EventualRunner<'_, H> {
             command = self.encode_flush(spec, client.session.db);
         } else {
             let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
-            write_command(client, self.catalog, &mut command, header, args);
+            encode_client_command(client, self.catalog, &mut command, header, args);
         }
         let layout = self.state.layout;
         let subrequests = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
-        self.scatter(client, id, ResponseJoin::Combined(combine), subrequests.collect());
+        self.scatter(
+            client,
+            id,
+            ResponseJoin::Combined(combine),
+            subrequests.collect(),
+        );
         Ok(())
     }
 
@@ -319,7 +328,7 @@ impl<H: Host> EventualRunner<'_, H> {
         join: ResponseJoin,
         subrequests: Vec<(usize, Vec<u8>)>,
     ) {
-        let seq = client.reserve_remote();
+        let seq = client.reserve_remote_reply();
         let caller = client.caller(self.state.core, id, seq);
         let (mut local, mut requests) = (None, Vec::new());
         for (core, command) in subrequests {
@@ -355,11 +364,11 @@ impl<H: Host> EventualRunner<'_, H> {
     /// Implements `FLUSHALL` for the eventually consistent databases, on every shard. The other databases are flushed
     /// through the Raft log.
     pub fn flush_all(&mut self) {
-        let flushdb = built_in("flushdb");
+        let flushdb = built_in_command("flushdb");
         let caller = Caller {
             client: INTERNAL_CLIENT,
             seq: 0,
-            core: Caller::pack_core(self.state.core, false),
+            core: Caller::pack_core_and_tracking(self.state.core, false),
             is_read: false,
             is_ordered: false,
             protocol: Protocol::Resp2,

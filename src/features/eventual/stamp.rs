@@ -54,7 +54,8 @@ mod tests {
             assert!(stamp >= last && stamp.next() > stamp && stamp < Stamp::INFINITY);
             assert!(ms <= now_ms || stamp > last, "{ms}");
             assert!(
-                !(now_ms..MS_SINCE_EPOCH_MAX).contains(&ms) || stamp.with_max_logical_counter() < Stamp::from_unix_ms(ms + 1)
+                !(now_ms..MS_SINCE_EPOCH_MAX).contains(&ms)
+                    || stamp.with_max_logical_counter() < Stamp::from_unix_ms(ms + 1)
             );
             last = stamp;
         }

@@ -85,9 +85,11 @@ impl CrdtState {
     /// contribution.
     pub fn start_stamps(&self) -> impl Iterator<Item = Stamp> {
         let value = self.value.is_some().then_some(self.stamps.write_stamp);
-        value
-            .into_iter()
-            .chain(self.contributions.iter().map(|contribution| contribution.start_stamp))
+        value.into_iter().chain(
+            self.contributions
+                .iter()
+                .map(|contribution| contribution.start_stamp),
+        )
     }
 
     /// The value that clients see. A sum saturates at the `i64` limits, identically on every node.
@@ -102,7 +104,11 @@ impl CrdtState {
                 None => return Some(value.clone()),
             },
         };
-        let added: i128 = self.contributions.iter().map(|contribution| i128::from(contribution.increment_sum)).sum();
+        let added: i128 = self
+            .contributions
+            .iter()
+            .map(|contribution| i128::from(contribution.increment_sum))
+            .sum();
         let sum = i128::from(base) + added;
         let sum = sum.clamp(i64::MIN.into(), i64::MAX.into());
         Some(sum.to_string().into_bytes())
@@ -134,22 +140,25 @@ impl CrdtState {
                 .contributions
                 .binary_search_by_key(&contribution.id, |existing| existing.id)
             {
-                Ok(index) => self.contributions[index] = self.contributions[index].max(*contribution),
+                Ok(index) => {
+                    self.contributions[index] = self.contributions[index].max(*contribution)
+                }
                 Err(index) => self.contributions.insert(index, *contribution),
             }
         }
-        self.contributions.retain(|contribution| contribution.start_stamp >= written);
+        self.contributions
+            .retain(|contribution| contribution.start_stamp >= written);
     }
 
-    /// Like [`Self::merge`], for a node that has received all data up to the timestamp `purged_up_to` and has purged
+    /// Like [`Self::merge`], for a node that has received all data up to the timestamp `purge_watermark` and has purged
     /// the tombstones up to it. Incoming data from before that timestamp that is missing locally must have been
     /// deleted, so it is dropped. The exception is a key that still has even older data locally: a delete would have
     /// removed that data too, so there was no delete.
-    pub fn merge_after_purge(&mut self, other: &CrdtState, purged_up_to: Stamp) {
+    pub fn merge_after_purge(&mut self, other: &CrdtState, purge_watermark: Stamp) {
         let first = self.start_stamps().min().unwrap_or(Stamp::INFINITY);
         let deleted = other
             .start_stamps()
-            .filter(|start| *start <= purged_up_to && *start < first);
+            .filter(|start| *start <= purge_watermark && *start < first);
         if let Some(last) = deleted.max() {
             self.merge(&CrdtState::from_deletion_stamp(last.next()));
         }
@@ -173,8 +182,9 @@ mod tests {
             increment_sum: increment_count as i64 * (id as i64 - 2),
         };
         let contributions = (1..5).map(|id| contribution(id, random(4)));
-        let contributions =
-            contributions.filter(|contribution| contribution.increment_count > 0 && contribution.start_stamp >= write_stamp);
+        let contributions = contributions.filter(|contribution| {
+            contribution.increment_count > 0 && contribution.start_stamp >= write_stamp
+        });
         let contributions: Vec<CounterContribution> = contributions.collect();
         CrdtState {
             stamps: KeyStamps {
@@ -281,7 +291,7 @@ mod tests {
     fn deleted_data_stays_deleted_after_its_tombstone_is_purged() {
         // Each case: the start timestamps of the local and the incoming contribution, the timestamp up to which
         // tombstones are purged, and the expected value.
-        for (ours, theirs, purged_up_to, sum) in [
+        for (ours, theirs, purge_watermark, sum) in [
             (None, 5, 9, None),
             (None, 5, 4, Some("1000")),
             (Some(20), 5, 9, Some("1")),
@@ -290,11 +300,11 @@ mod tests {
             (Some(3), 5, 9, Some("1001")),
         ] {
             let mut local = ours.map_or_else(CrdtState::default, |started| counter(started, 1, 1));
-            local.merge_after_purge(&counter(theirs, 2, 1000), Stamp(purged_up_to));
+            local.merge_after_purge(&counter(theirs, 2, 1000), Stamp(purge_watermark));
             assert_eq!(
                 local.visible_value(),
                 sum.map(Vec::from),
-                "{ours:?} {theirs} {purged_up_to}"
+                "{ours:?} {theirs} {purge_watermark}"
             );
             // The stale node converges too.
             let mut stale = counter(theirs, 2, 1000);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::base::clock;
 use crate::base::slot::{shard_of, slot_of};
-use crate::catalog::{Catalog, Change};
+use crate::catalog::{Catalog, CatalogChange};
 use crate::command::{Listener, by_name};
 use crate::data::keyspace::{EventSet, ScanOrderRange};
 use crate::net::resp::{Args, OwnedArgs, Protocol, Span, encode};
@@ -33,7 +33,7 @@ impl TestCluster {
         let mut catalog = Catalog::default();
         let setting = ("eventual-databases".to_string(), "0".to_string());
         catalog
-            .apply_change(Change::from_settings(&[setting]))
+            .apply_change(CatalogChange::from_settings(&[setting]))
             .unwrap();
         let node = |shards: &usize| {
             let replica = |shard| {
@@ -148,14 +148,17 @@ impl TestCluster {
         records
     }
 
-    fn purged_up_to(&self, node: usize) -> Stamp {
+    fn purge_watermark(&self, node: usize) -> Stamp {
         let replicas = self.nodes[node].replicas.iter();
-        replicas.map(|replica| replica.purged_up_to).max().unwrap()
+        replicas
+            .map(|replica| replica.purge_watermark)
+            .max()
+            .unwrap()
     }
 
     /// Runs anti-entropy between two nodes. Returns whether they differed.
     fn run_anti_entropy(&mut self, node: usize, other: usize) -> bool {
-        let since = self.purged_up_to(node).max(self.purged_up_to(other));
+        let since = self.purge_watermark(node).max(self.purge_watermark(other));
         let (ours, theirs) = (
             self.key_summaries(node, since),
             self.key_summaries(other, since),
@@ -235,9 +238,9 @@ impl TestCluster {
             assert_eq!(replica.stats().tombstones, 0);
         }
         // All nodes learn the timestamp up to which tombstones were purged, and give new writes a later one.
-        let purge_horizon = self.purged_up_to(node);
+        let cluster_purge_watermark = self.purge_watermark(node);
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
-            replica.set_sync_status(true, Stamp::default(), purge_horizon);
+            replica.set_sync_status(true, Stamp::default(), cluster_purge_watermark);
         }
     }
 
@@ -534,7 +537,7 @@ struct PropagatingListener;
 
 impl Listener for PropagatingListener {
     fn wanted_events(&self) -> EventSet {
-        EventSet::PROPAGATED
+        EventSet::CHANGES_AND_PROPAGATION
     }
 }
 

@@ -36,7 +36,7 @@ pub enum NameFilter {
     /// The listed channels. Not valid in a query for pattern subscriptions.
     ChannelList(Vec<Vec<u8>>),
     /// The listed channels, to which a script may publish. All kinds of subscription are counted, and the keys of the
-    /// response are built by [`CountKind::key`](crate::command::subscriber_counts::CountKind::key).
+    /// response are built by [`SubscriberCountKind::key`](crate::command::subscriber_counts::SubscriberCountKind::key).
     ForScript(Vec<Vec<u8>>),
 }
 
@@ -104,7 +104,7 @@ impl CountsQuery {
         let kind = match bytes.try_get_u8().ok()? {
             0 => SubscriptionKind::Channel,
             1 => SubscriptionKind::Pattern,
-            2 => SubscriptionKind::Shard,
+            2 => SubscriptionKind::ShardChannel,
             _ => return None,
         };
         let filter = match bytes.try_get_u8().ok()? {
@@ -196,10 +196,13 @@ mod tests {
             (SubscriptionKind::Channel, NameFilter::All),
             (SubscriptionKind::Pattern, NameFilter::All),
             (
-                SubscriptionKind::Shard,
+                SubscriptionKind::ShardChannel,
                 NameFilter::Glob(b"a*".to_vec()),
             ),
-            (SubscriptionKind::Channel, NameFilter::ChannelList(names.clone())),
+            (
+                SubscriptionKind::Channel,
+                NameFilter::ChannelList(names.clone()),
+            ),
             (
                 SubscriptionKind::Channel,
                 NameFilter::ForScript(names.clone()),

@@ -19,14 +19,14 @@ use super::subscriptions::SubscriptionKind;
 
 impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
-    pub fn publish_request(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    pub fn handle_publish_command(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if client.has_ordered_in_flight() || !self.has_publish_capacity() {
-            return Flow::Wait;
+        if client.has_ordered_request_in_flight() || !self.has_publish_capacity() {
+            return Flow::Retry;
         }
         let publisher = || Publisher::Client {
             id,
-            seq: client.reserve_remote(),
+            seq: client.reserve_remote_reply(),
         };
         match self.publish(spec, args, PublishScope::Cluster, Some(publisher)) {
             Some(receivers) => reply_now(client, Ok(Reply::Int(receivers as i64))),
@@ -46,7 +46,7 @@ impl PubSub {
         kind: SubscriptionKind,
     ) -> Result<Flow, Error> {
         if !self.can_change_subscriptions(client) || self.must_wait_for_replay_end(client) {
-            return Ok(Flow::Wait);
+            return Ok(Flow::Retry);
         }
         for name in request.args.iter_from(1) {
             if self.subscriptions.subscribe(request.id, kind, name)? {
@@ -65,7 +65,7 @@ impl PubSub {
         kind: SubscriptionKind,
     ) -> Flow {
         if !self.can_change_subscriptions(client) {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         let Request { id, args, .. } = request;
         let all = match args.len() {
@@ -108,19 +108,22 @@ impl PubSub {
     }
 
     /// Whether the ACL rules of `user` permit every current subscription of connection `id`.
-    pub fn is_permitted(&self, id: u64, user: &User) -> bool {
+    pub fn are_subscriptions_permitted(&self, id: u64, user: &User) -> bool {
         let kinds = [
             SubscriptionKind::Channel,
             SubscriptionKind::Pattern,
-            SubscriptionKind::Shard,
+            SubscriptionKind::ShardChannel,
         ];
         kinds.into_iter().all(|kind| {
-            self.subscriptions.subscribed_names(id, kind).iter().all(|name| {
-                let mut selectors = user.selectors().iter();
-                selectors.any(|selector| {
-                    selector.may_use_channel(name, kind == SubscriptionKind::Pattern)
+            self.subscriptions
+                .subscribed_names(id, kind)
+                .iter()
+                .all(|name| {
+                    let mut selectors = user.selectors().iter();
+                    selectors.any(|selector| {
+                        selector.may_use_channel(name, kind == SubscriptionKind::Pattern)
+                    })
                 })
-            })
         })
     }
 }
@@ -134,7 +137,7 @@ impl CountsQuery {
         let (name, args) = (request.spec.name, request.args);
         let kind = match name {
             "pubsub|numpat" => SubscriptionKind::Pattern,
-            "pubsub|shardchannels" | "pubsub|shardnumsub" => SubscriptionKind::Shard,
+            "pubsub|shardchannels" | "pubsub|shardnumsub" => SubscriptionKind::ShardChannel,
             _ => SubscriptionKind::Channel,
         };
         let filter = if name.ends_with("numsub") {
@@ -156,13 +159,18 @@ impl CountsQuery {
 
 /// Updates a connection's subscription counts, their memory use, and its role, after a subscription was added or
 /// removed.
-fn update_subscription_usage(client: &mut Client, kind: SubscriptionKind, name: &[u8], is_added: bool) {
+fn update_subscription_usage(
+    client: &mut Client,
+    kind: SubscriptionKind,
+    name: &[u8],
+    is_added: bool,
+) {
     let session = &mut client.session;
     let usage = &mut session.subscriptions;
     let count = match kind {
         SubscriptionKind::Channel => &mut usage.channels,
         SubscriptionKind::Pattern => &mut usage.patterns,
-        SubscriptionKind::Shard => &mut usage.shard_channels,
+        SubscriptionKind::ShardChannel => &mut usage.shard_channels,
     };
     if is_added {
         *count += 1;
@@ -181,10 +189,15 @@ fn update_subscription_usage(client: &mut Client, kind: SubscriptionKind, name: 
 }
 
 /// Sends the confirmation of a subscription change, with the connection's new number of subscriptions.
-fn confirm_subscription_change(client: &mut Client, request: Request<'_>, kind: SubscriptionKind, name: Reply<'_>) {
+fn confirm_subscription_change(
+    client: &mut Client,
+    request: Request<'_>,
+    kind: SubscriptionKind,
+    name: Reply<'_>,
+) {
     let usage = &client.session.subscriptions;
     let count = match kind {
-        SubscriptionKind::Shard => usage.shard_channels,
+        SubscriptionKind::ShardChannel => usage.shard_channels,
         _ => usage.channels + usage.patterns,
     };
     let command = Reply::bulk(request.spec.name.as_bytes());

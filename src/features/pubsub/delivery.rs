@@ -61,7 +61,12 @@ impl PubSub {
     }
 
     /// On the Raft core, sends the messages of `core` to the other nodes.
-    fn relay_to_peers(&mut self, core: usize, published: PublishBatch, out: &mut impl Outbox<Message>) {
+    fn relay_to_peers(
+        &mut self,
+        core: usize,
+        published: PublishBatch,
+        out: &mut impl Outbox<Message>,
+    ) {
         if let Some(relay) = &self.relay {
             return relay.publish(core, published);
         }
@@ -114,7 +119,7 @@ impl PubSub {
     }
 
     /// Sends the messages published in this event-loop iteration to the other cores. The caller must then call
-    /// [`PubSub::mark_flushed`].
+    /// [`PubSub::mark_sent_to_cores`].
     pub fn send_to_cores(&mut self, out: &mut impl Outbox<Message>) {
         if let Some(gap) = self.unannounced_gap.take() {
             self.announce_gap(gap, out);
@@ -155,12 +160,12 @@ impl PubSub {
     /// Writes queued messages to this core's connections. Returns whether there were any.
     #[inline]
     pub fn deliver(&mut self, clients: &mut impl Clients, counters: &mut Counters) -> bool {
-        counters.messages_dropped += std::mem::take(&mut self.dropped_count);
+        counters.pubsub_messages_dropped += std::mem::take(&mut self.dropped_count);
         if self.pushes.is_empty() && self.clients_to_disconnect.is_empty() {
             return false;
         }
         self.pushes.for_each(|id, message| {
-            if let Some(client) = clients.push_target(id, message.len()) {
+            if let Some(client) = clients.client_for_push(id, message.len()) {
                 client.push(message);
             }
         });

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use crate::base::layout::Layout;
-use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX};
+use crate::base::limits::{CLEANUP_ITEMS_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX};
 use crate::base::slot::slot_of;
 use crate::command::subscriber_counts::PublishDetector;
 use crate::command::{Fanout, SPUBLISH_ID, Spec};
@@ -17,7 +17,7 @@ use super::channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 use super::gap::Gap;
 use super::notifications::NotificationSettings;
 use super::pending::{PeerBatch, PendingPublishes, Publisher};
-use super::progress::{ReplayStatus, PublishProgress};
+use super::progress::{PublishProgress, ReplayStatus};
 use super::publish_batch::{PublishAck, PublishBatch, for_each_publish_command};
 use super::pushes::PushQueue;
 use super::relay::Relay;
@@ -145,7 +145,7 @@ impl PubSub {
     /// Sets the index and Unix time (ms) of the Raft log entry that subsequent messages come from, or `None` if they
     /// come from no entry.
     #[inline]
-    pub fn set_entry(&mut self, entry: Option<(u64, u64)>) {
+    pub fn set_current_log_entry(&mut self, entry: Option<(u64, u64)>) {
         (self.entry_replay_status, self.entry_index) = match entry {
             Some((index, stamp_ms)) => (self.progress.replay_status(index, stamp_ms), index),
             None => (ReplayStatus::Live, 0),
@@ -154,8 +154,8 @@ impl PubSub {
 
     /// Marks the Raft log entries up to `index` as replayed. Their messages predate this node's start and are not
     /// delivered.
-    pub fn end_replay(&self, index: u64) {
-        self.progress.end_replay(index);
+    pub fn set_replay_end_index(&self, index: u64) {
+        self.progress.set_replay_end_index(index);
     }
 
     /// Unsubscribes connection `id`. Its subscriptions are removed later by [`PubSub::clean_up`].
@@ -171,7 +171,7 @@ impl PubSub {
 
     /// Removes a bounded number of closed connections' subscriptions. Returns whether more remain.
     pub fn clean_up(&mut self) -> bool {
-        self.subscriptions.clean_up(CLEANUP_PER_ITERATION_MAX)
+        self.subscriptions.clean_up(CLEANUP_ITEMS_PER_ITERATION_MAX)
     }
 
     /// Whether the next iteration has messages to write or subscriptions to remove.
@@ -211,7 +211,8 @@ impl PubSub {
         });
         match publisher {
             Some(publisher) if missing > 0 => {
-                self.pending_publishes.register(publisher(), receivers, missing);
+                self.pending_publishes
+                    .register(publisher(), receivers, missing);
                 None
             }
             _ => Some(receivers),
@@ -270,7 +271,8 @@ impl PubSub {
         self.subscriptions
             .for_each_match(is_shard_channel, channel, |_, ids| missing.extend(ids));
         let (filter, slot) = (self.subscriptions.filter(), slot_of(channel));
-        let is_subscribed = |core| core != self.core && filter.may_match(core, slot, is_shard_channel);
+        let is_subscribed =
+            |core| core != self.core && filter.may_match(core, slot, is_shard_channel);
         let has_remote_subscribers = (0..self.batches_for_cores.len()).any(is_subscribed);
         if has_remote_subscribers {
             let now = Instant::now();
@@ -300,7 +302,7 @@ impl PubSub {
 
     /// Records that this iteration's messages have reached the other cores' queues.
     #[inline]
-    pub fn mark_flushed(&mut self) {
+    pub fn mark_sent_to_cores(&mut self) {
         if self.script_log_index != 0 {
             self.progress
                 .record_script_delivered(std::mem::take(&mut self.script_log_index));
@@ -322,9 +324,14 @@ impl PubSub {
         if self.batches_for_cores.len() > 1 {
             let slot = slot_of(channel);
             for core in 0..self.batches_for_cores.len() {
-                if core != self.core && self.subscriptions.filter().may_match(core, slot, is_shard_channel)
+                if core != self.core
+                    && self
+                        .subscriptions
+                        .filter()
+                        .may_match(core, slot, is_shard_channel)
                 {
-                    self.core_in_flight_bytes += add_and_count_bytes(&mut self.batches_for_cores[core], &add);
+                    self.core_in_flight_bytes +=
+                        add_and_count_bytes(&mut self.batches_for_cores[core], &add);
                     others += 1;
                 }
             }
@@ -338,7 +345,12 @@ impl PubSub {
 
     /// Queues a message for this core's subscribers, and returns their number.
     #[inline]
-    fn queue_for_subscribers(&mut self, is_shard_channel: bool, channel: &[u8], message: &[u8]) -> u64 {
+    fn queue_for_subscribers(
+        &mut self,
+        is_shard_channel: bool,
+        channel: &[u8],
+        message: &[u8],
+    ) -> u64 {
         let (pushes, mut receivers) = (&mut self.pushes, 0);
         self.subscriptions
             .for_each_match(is_shard_channel, channel, |pattern, ids| {
@@ -388,8 +400,12 @@ impl PubSub {
     /// Handles the receiver counts from another core or from the other nodes. Calls `on_complete` for each message
     /// whose total is now known.
     pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
-        self.core_in_flight_bytes = self.core_in_flight_bytes.saturating_sub(ack.acked_core_bytes);
-        self.peer_in_flight_bytes = self.peer_in_flight_bytes.saturating_sub(ack.acked_peer_bytes);
+        self.core_in_flight_bytes = self
+            .core_in_flight_bytes
+            .saturating_sub(ack.acked_core_bytes);
+        self.peer_in_flight_bytes = self
+            .peer_in_flight_bytes
+            .saturating_sub(ack.acked_peer_bytes);
         for (sequence, count) in &ack.counts {
             if let Some((publisher, count)) = self.pending_publishes.add_count(*sequence, *count) {
                 on_complete(publisher, count);

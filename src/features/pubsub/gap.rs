@@ -99,7 +99,11 @@ impl Gap {
             gap.channels = None;
         }
         while let Ok(kind) = bytes.try_get_u8() {
-            gap.add(kind != 0, &take_length_prefixed(&mut bytes)?, gap.last_published_at);
+            gap.add(
+                kind != 0,
+                &take_length_prefixed(&mut bytes)?,
+                gap.last_published_at,
+            );
         }
         Some(gap)
     }

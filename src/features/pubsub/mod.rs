@@ -40,7 +40,7 @@ mod subscriptions;
 pub use channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 pub use delivery::Message;
 pub use exchange::{PubSub, Shared};
-pub use notifications::each_change;
+pub use notifications::for_each_change_feed_record;
 pub use relay::{PeerResponder, Relay};
 pub use script_counts::Scripts;
 pub use subscriptions::SubscriptionKind;

@@ -23,7 +23,7 @@ const NOTIFIED_EVENTS: EventSet = EventSet::from_events(&[
     Event::Written,
     Event::ExpirySet,
     Event::ExpiryRemoved,
-    Event::Secondary(""),
+    Event::SecondaryEffect(""),
     Event::Removed,
     Event::Expired,
     Event::Evicted,
@@ -95,7 +95,7 @@ const KEY_EMPTYING_COMMANDS: &[&str] = &[
 ];
 
 /// Commands that emit no event merely for modifying a key: consumer group reads and claims, HyperLogLog re-encoding,
-/// and hash field expiry changes. They record any events explicitly, as `Event::Secondary`.
+/// and hash field expiry changes. They record any events explicitly, as `Event::SecondaryEffect`.
 const COMMANDS_WITHOUT_WRITE_EVENT: &[&str] = &[
     "__expire",
     "hexpire",
@@ -149,7 +149,7 @@ impl PubSub {
 
     /// The keyspace events that commands have to report.
     #[inline]
-    pub fn events(&self) -> EventSet {
+    pub fn required_key_events(&self) -> EventSet {
         self.notifications.events
     }
 
@@ -203,7 +203,7 @@ type RedisEvent<'c> = (EventClass, &'static str, u8, &'c Text);
 /// Calls `each` for every record that a command adds to the change feed, with the event name, the database, and the key
 /// (`None` if all keys are affected). Skips `new` and `keymiss` events. A change for which Redis has no event is named
 /// after its command.
-pub fn each_change(
+pub fn for_each_change_feed_record(
     spec: &Spec,
     args: Args<'_>,
     changes: &[Change],
@@ -252,8 +252,8 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
         let mut add = |class, name| events.push((class, name, change.db, &change.key));
         match change.event {
             Event::Written if COMMANDS_WITHOUT_WRITE_EVENT.contains(&spec.name) => {}
-            Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
-            Event::Secondary(name) => add(class, name),
+            Event::SecondaryEffect("hexpired") => add(EventClass::Hash, "hexpired"),
+            Event::SecondaryEffect(name) => add(class, name),
             Event::Created | Event::Written => {
                 // `COPY` and `RESTORE` emit `new` even when they overwrite an existing key.
                 let is_new = matches!(spec.name, "copy" | "restore");
@@ -315,7 +315,10 @@ fn key_move_events<'c>(
         .find(|change| matches!(change.event, Event::Created | Event::Written));
     let source = changes.iter().find(|change| change.event == Event::Removed);
     let new = destination.map(|change| (EventClass::New, "new", change.db, &change.key));
-    let others = changes.iter().filter_map(command_independent_event).chain(new);
+    let others = changes
+        .iter()
+        .filter_map(command_independent_event)
+        .chain(new);
     others
         .chain(source.map(|change| generic(from, change)))
         .chain(destination.map(|change| generic(to, change)))
@@ -331,7 +334,10 @@ fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> V
             if args.is(4, "left") { "lpush" } else { "rpush" },
         ),
     };
-    let mut events: Vec<RedisEvent<'c>> = changes.iter().filter_map(command_independent_event).collect();
+    let mut events: Vec<RedisEvent<'c>> = changes
+        .iter()
+        .filter_map(command_independent_event)
+        .collect();
     let is_filled = |change: &&Change| matches!(change.event, Event::Created | Event::Written);
     for (index, name) in [(2, push), (1, pop)] {
         let mut filled = changes.iter().filter(is_filled);
@@ -373,7 +379,9 @@ fn event_name(spec: &Spec, args: Args<'_>) -> &'static str {
         "increx" => "incrby",
         "zadd" if has("incr") => "zincr",
         name => {
-            let found = EVENT_NAME_OVERRIDES.iter().find(|(command, _)| *command == name);
+            let found = EVENT_NAME_OVERRIDES
+                .iter()
+                .find(|(command, _)| *command == name);
             found.map_or(name, |(_, event)| event)
         }
     }

@@ -7,12 +7,13 @@ use crate::base::clock::now_ms;
 use crate::command::golden::Fixture;
 use crate::command::golden::fuzz::round_count;
 use crate::command::golden::grammar::{
-    COLLECTIONS, CONSUMER_GROUPS, FIELD_EXPIRY_AND_CLAIMS, GEO, HYPERLOGLOGS, SORTS, STREAMS,
-    STRINGS, generate, with_args,
+    COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES, FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
+    GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, SORT_TEMPLATES, STREAM_TEMPLATES, STRING_TEMPLATES,
+    generate, with_args,
 };
-use crate::command::golden::newer_commands::REDIS_8;
+use crate::command::golden::newer_commands::REDIS_8_TEMPLATES;
 use crate::command::golden::redis::{Connection, Redis};
-use crate::command::golden::streams::{GROUP_REFERENCES, IDEMPOTENCY};
+use crate::command::golden::streams::{IDEMPOTENCY_TEMPLATES, REFERENCE_POLICY_TEMPLATES};
 use crate::command::{Rng, resolve};
 
 use super::*;
@@ -197,7 +198,7 @@ fn known_event_differences_from_redis_and_valkey_still_occur() {
 fn redis_matches_on_keyspace_events() {
     let mut redis = Redis::start();
     let known = redis.known_differences();
-    let is_redis_8 = redis.is_at_least("redis", 8);
+    let is_redis_8 = redis.has_version_at_least("redis", 8);
     redis.run_line("CONFIG SET notify-keyspace-events AEnm");
     let mut subscriber = redis.connect();
     subscriber.run_line("PSUBSCRIBE __keyevent@*__:*");
@@ -206,18 +207,18 @@ fn redis_matches_on_keyspace_events() {
     for seed in 0..round_count() {
         let mut rng = Rng::new(seed);
         let grammars = [
-            STRINGS,
-            COLLECTIONS,
-            SORTS,
-            STREAMS,
-            CONSUMER_GROUPS,
-            HYPERLOGLOGS,
-            GEO,
+            STRING_TEMPLATES,
+            COLLECTION_TEMPLATES,
+            SORT_TEMPLATES,
+            STREAM_TEMPLATES,
+            CONSUMER_GROUP_TEMPLATES,
+            HYPERLOGLOG_TEMPLATES,
+            GEO_TEMPLATES,
         ];
         let commands = match is_redis_8 && seed % 2 == 0 {
-            true if seed % 8 == 0 => &[GROUP_REFERENCES, IDEMPOTENCY].concat(),
-            true if seed % 4 == 0 => FIELD_EXPIRY_AND_CLAIMS,
-            true => REDIS_8,
+            true if seed % 8 == 0 => &[REFERENCE_POLICY_TEMPLATES, IDEMPOTENCY_TEMPLATES].concat(),
+            true if seed % 4 == 0 => FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
+            true => REDIS_8_TEMPLATES,
             false => grammars[seed as usize % grammars.len()],
         };
         let commands = [commands, EXTRA_WRITE_TEMPLATES].concat();

@@ -133,13 +133,20 @@ impl QueuedBatch {
             std::mem::take(holds) && holders.replace(holders.get() - 1) == 1
         };
         let (batch, mut ack) = (&self.batch, PublishAck::default());
-        if health >= PeerHealth::Suspect && is_last(&mut self.awaits_receiver_counts, &batch.queues_awaiting_counts) {
+        if health >= PeerHealth::Suspect
+            && is_last(
+                &mut self.awaits_receiver_counts,
+                &batch.queues_awaiting_counts,
+            )
+        {
             let counts = batch.receiver_counts.borrow();
             let sequences = batch.messages.sequences.iter().copied();
             let counts = sequences.zip(counts.iter().copied());
             ack.counts = counts.filter(|(sequence, _)| *sequence > 0).collect();
         }
-        if health >= PeerHealth::Down && is_last(&mut self.throttles_publishers, &batch.throttling_queues) {
+        if health >= PeerHealth::Down
+            && is_last(&mut self.throttles_publishers, &batch.throttling_queues)
+        {
             ack.acked_peer_bytes = batch.size_bytes();
         }
         if !ack.counts.is_empty() || ack.acked_peer_bytes > 0 {
@@ -247,7 +254,7 @@ impl PeerMessageQueue {
             None if !self.queue.is_empty() => self.build_next_rpc(),
             None if self.is_responsive() => return None,
             gap => {
-                let mut request = vec![PeerCall::Gap as u8];
+                let mut request = vec![PeerCall::PubSubMessagesDropped as u8];
                 let none = Gap::new(Instant::now());
                 gap.as_ref().unwrap_or(&none).encode(&mut request);
                 (PeerRpc::Gap(gap), request.into())
@@ -268,14 +275,14 @@ impl PeerMessageQueue {
         }
         if script_log_index > self.script_log_index && !self.is_non_replica {
             let request = [
-                &[PeerCall::AfterScript as u8][..],
+                &[PeerCall::WaitForScriptMessages as u8][..],
                 &script_log_index.to_le_bytes(),
             ]
             .concat();
             return (PeerRpc::AfterScript(script_log_index), request.into());
         }
         let mut request = BytesMut::with_capacity(1 + bytes);
-        request.put_u8(PeerCall::Published as u8);
+        request.put_u8(PeerCall::PubSubMessages as u8);
         for queued in self.queue.iter().take(count) {
             request.put_slice(&queued.batch.messages.commands);
         }
@@ -348,8 +355,12 @@ impl PeerMessageQueue {
         };
         let transfer_ms = *bytes as u64 / LARGE_VALUE_BYTES_PER_MS;
         match (since.elapsed().as_millis() as u64).saturating_sub(transfer_ms) {
-            late_ms if late_ms > PUBLISH_THROTTLE_MS => self.degrade_health(PeerHealth::Down, outcomes),
-            late_ms if late_ms > PUBLISH_TIMEOUT_MS => self.degrade_health(PeerHealth::Suspect, outcomes),
+            late_ms if late_ms > PUBLISH_THROTTLE_MS => {
+                self.degrade_health(PeerHealth::Down, outcomes)
+            }
+            late_ms if late_ms > PUBLISH_TIMEOUT_MS => {
+                self.degrade_health(PeerHealth::Suspect, outcomes)
+            }
             _ => {}
         }
     }
@@ -361,7 +372,11 @@ mod tests {
 
     /// Publishes one message whose publisher waits for the receiver count. Returns the immediate acknowledgements and
     /// drop count.
-    fn publish(queue: &mut PeerMessageQueue, bytes: usize, script_log_index: u64) -> PublishOutcomes {
+    fn publish(
+        queue: &mut PeerMessageQueue,
+        bytes: usize,
+        script_log_index: u64,
+    ) -> PublishOutcomes {
         let (mut messages, mut outcomes) = (PublishBatch::default(), PublishOutcomes::default());
         messages.add_internal(b"channel", &vec![0; bytes]);
         messages.sequences[0] = 1;
@@ -373,7 +388,10 @@ mod tests {
 
     /// Starts the next RPC and ends it with `result`. Returns the RPC's kind, and the resulting acknowledgements and
     /// drop count.
-    fn run_rpc(queue: &mut PeerMessageQueue, result: RpcOutcome<'_>) -> (PeerCall, PublishOutcomes) {
+    fn run_rpc(
+        queue: &mut PeerMessageQueue,
+        result: RpcOutcome<'_>,
+    ) -> (PeerCall, PublishOutcomes) {
         let kind = PeerCall::from_request(&queue.start_rpc().unwrap()).unwrap();
         let mut outcomes = PublishOutcomes::default();
         assert_eq!(queue.start_rpc(), None, "only one call is in flight");
@@ -398,14 +416,19 @@ mod tests {
             let outcomes = publish(&mut queue, HALF_QUEUE_BYTES, 0);
             let ack = &outcomes.acks[0].1;
             assert_eq!(
-                (outcomes.dropped_count, ack.counts.len(), ack.acked_peer_bytes),
+                (
+                    outcomes.dropped_count,
+                    ack.counts.len(),
+                    ack.acked_peer_bytes
+                ),
                 (0, 1, 0)
             );
         }
         for _ in 0..3 {
             let (kind, outcomes) = run_rpc(&mut queue, TWO_RECEIVERS);
             assert!(
-                kind == PeerCall::Published && outcomes.acks[0].1.acked_peer_bytes > HALF_QUEUE_BYTES
+                kind == PeerCall::PubSubMessages
+                    && outcomes.acks[0].1.acked_peer_bytes > HALF_QUEUE_BYTES
             );
         }
         assert!(queue.is_responsive() && queue.start_rpc().is_none());
@@ -420,15 +443,24 @@ mod tests {
             0,
             "an unsent batch is retried"
         );
-        assert_eq!(run_rpc(&mut queue, RpcOutcome::NoResponse).1.dropped_count, 1);
+        assert_eq!(
+            run_rpc(&mut queue, RpcOutcome::NoResponse).1.dropped_count,
+            1
+        );
         assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped_count, 0);
         assert_eq!(publish(&mut queue, HALF_QUEUE_BYTES, 0).dropped_count, 1);
-        assert_eq!(run_rpc(&mut queue, RpcOutcome::NoResponse).0, PeerCall::Gap);
-        assert_eq!(run_rpc(&mut queue, TWO_RECEIVERS).0, PeerCall::Gap);
+        assert_eq!(
+            run_rpc(&mut queue, RpcOutcome::NoResponse).0,
+            PeerCall::PubSubMessagesDropped
+        );
+        assert_eq!(
+            run_rpc(&mut queue, TWO_RECEIVERS).0,
+            PeerCall::PubSubMessagesDropped
+        );
         assert!(
             queue
                 .start_rpc()
-                .is_some_and(|request| request[0] == PeerCall::Published as u8)
+                .is_some_and(|request| request[0] == PeerCall::PubSubMessages as u8)
         );
     }
 
@@ -438,12 +470,12 @@ mod tests {
             (
                 false,
                 &[
-                    PeerCall::AfterScript,
-                    PeerCall::Published,
-                    PeerCall::Published,
+                    PeerCall::WaitForScriptMessages,
+                    PeerCall::PubSubMessages,
+                    PeerCall::PubSubMessages,
                 ][..],
             ),
-            (true, &[PeerCall::Published, PeerCall::Published]),
+            (true, &[PeerCall::PubSubMessages, PeerCall::PubSubMessages]),
         ] {
             let (mut queue, mut kinds) = (PeerMessageQueue::new(is_non_replica), Vec::new());
             for _ in 0..2 {

@@ -56,7 +56,7 @@ impl Default for PublishProgress {
 
 impl PublishProgress {
     /// Sets the last replayed log index. Entries after `index` are live.
-    pub fn end_replay(&self, index: u64) {
+    pub fn set_replay_end_index(&self, index: u64) {
         self.0.replay_end_index.store(index, SeqCst);
     }
 
@@ -112,7 +112,7 @@ mod tests {
         progress.admit_early_subscriber();
         assert_eq!(progress.replay_status(7, old), ReplayStatus::Replayed);
         assert_eq!(progress.replay_status(7, new), ReplayStatus::Uncertain);
-        progress.end_replay(7);
+        progress.set_replay_end_index(7);
         assert_eq!(progress.replay_status(7, new), ReplayStatus::Uncertain);
         assert_eq!(
             progress.replay_status(8, old),

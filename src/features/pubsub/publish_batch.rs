@@ -39,7 +39,9 @@ impl PublishBatch {
     #[cold]
     pub fn add_dropped(&mut self, is_shard_channel: bool, channel: &[u8]) {
         let now = Instant::now();
-        let gap = self.dropped_channels.get_or_insert_with(|| Gap::new(now).into());
+        let gap = self
+            .dropped_channels
+            .get_or_insert_with(|| Gap::new(now).into());
         gap.add(is_shard_channel, channel, now);
     }
 
@@ -64,7 +66,7 @@ pub(super) fn for_each_publish_command(
         ) else {
             return false;
         };
-        if !spec.publishes() || args.len() != 3 {
+        if !spec.is_publish_command() || args.len() != 3 {
             return false;
         }
         each(spec, args);

@@ -36,7 +36,8 @@ impl PushQueue {
 
     fn finish_message(&mut self, clients: impl IntoIterator<Item = u64>) {
         self.clients.extend(clients);
-        self.end_offsets.push((self.bytes.len(), self.clients.len()));
+        self.end_offsets
+            .push((self.bytes.len(), self.clients.len()));
     }
 
     #[inline]

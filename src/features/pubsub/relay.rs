@@ -31,14 +31,14 @@ use crate::base::address::NodeAddress;
 use crate::base::limits::{
     PUBLISH_REORDER_TIMEOUT_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS,
 };
-use crate::command::subscriber_counts::CountKind;
+use crate::command::subscriber_counts::SubscriberCountKind;
 use crate::raft::response::{error, ok, parse_ok};
 use crate::raft::{CallError, Group, PeerCall, Transport};
 use crate::rt::{self, Parker, net};
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::gap::Gap;
-use super::peer_queue::{SharedBatch, RpcOutcome, PeerMessageQueue, PublishOutcomes};
+use super::peer_queue::{PeerMessageQueue, PublishOutcomes, RpcOutcome, SharedBatch};
 use super::progress::PublishProgress;
 use super::publish_batch::PublishBatch;
 use super::subscriber_filter::SubscriberFilter;
@@ -118,7 +118,7 @@ impl Relay {
 
     /// Sets the nodes of all Raft groups, each as its group, node id and address, so that messages reach the other
     /// groups too.
-    pub fn set_groups(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
+    pub fn set_group_nodes(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
         self.group_nodes.replace(nodes);
         self.membership_index.set(None);
     }
@@ -193,7 +193,11 @@ impl Relay {
     }
 
     /// Applies `change` to a node's queue, and wakes the event loop if that produced work for it.
-    fn with_queue(&self, peer: &Peer, change: impl FnOnce(&mut PeerMessageQueue, &mut PublishOutcomes)) {
+    fn with_queue(
+        &self,
+        peer: &Peer,
+        change: impl FnOnce(&mut PeerMessageQueue, &mut PublishOutcomes),
+    ) {
         change(
             &mut peer.queue.borrow_mut(),
             &mut self.inbox.borrow_mut().outcomes,
@@ -280,9 +284,12 @@ impl Relay {
     }
 
     /// Handles another node's messages. Responds once their receivers are counted.
-    pub fn handle_published(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
+    pub fn handle_published_messages(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
         let (response, counted) = oneshot::channel();
-        self.inbox.borrow_mut().peer_batches.push((commands, response));
+        self.inbox
+            .borrow_mut()
+            .peer_batches
+            .push((commands, response));
         self.parker.notify();
         await_response(counted)
     }
@@ -323,7 +330,9 @@ impl Relay {
         for result in futures::future::join_all(self.peers().into_iter().map(query_peer)).await {
             match result {
                 Some(result) => all.merge(&result),
-                None if is_for_script => all.add(&CountKind::Unreachable.key(b""), 1),
+                None if is_for_script => {
+                    all.add(&SubscriberCountKind::UnreachableNodes.key(b""), 1)
+                }
                 None => {}
             }
         }

@@ -5,7 +5,7 @@
 //! cover every subscription that was confirmed before the client sent the request.
 
 use crate::catalog::{Catalog, version};
-use crate::client::{Client, PendingCounts};
+use crate::client::{Client, PendingSubscriberCounts};
 use crate::command::session::Transaction;
 use crate::command::{Group, Spec, by_id, decode_queued_command, mutation, subscriber_counts};
 use crate::net::resp::Args;
@@ -17,20 +17,20 @@ use super::subscriptions::SubscriptionKind;
 /// The script calls that a client request contains.
 #[derive(Clone, Copy)]
 pub enum Scripts<'s> {
-    One(&'s Spec, Args<'s>),
+    Single(&'s Spec, Args<'s>),
     /// The script calls queued in a transaction. Those in eventually consistent databases are skipped, because commands
     /// there never wait for other nodes.
-    Queued(&'s Transaction),
+    InTransaction(&'s Transaction),
 }
 
 impl Scripts<'_> {
     fn for_each(self, catalog: &Catalog, mut visit: impl FnMut(&Spec, Args<'_>)) {
         let transaction = match self {
-            Scripts::One(spec, args) => return visit(spec, args),
-            Scripts::Queued(transaction) => transaction,
+            Scripts::Single(spec, args) => return visit(spec, args),
+            Scripts::InTransaction(transaction) => transaction,
         };
         let mut spans = Vec::new();
-        for queued in &transaction.queued {
+        for queued in &transaction.queued_commands {
             let spec = mutation::parse_header(queued).and_then(|head| by_id(head.id));
             if spec.is_some_and(|spec| spec.group == Group::Scripting)
                 && let Some((spec, db, args)) = decode_queued_command(queued, &mut spans)
@@ -89,12 +89,12 @@ impl PubSub {
             ),
             false => (send_query(query, cores), None),
         };
-        client.subscriber_counts = Some(PendingCounts { query_id, counts }.into());
+        client.subscriber_counts = Some(PendingSubscriberCounts { query_id, counts }.into());
         is_local
     }
 
     /// Clears the cache of which scripts publish, after the stored scripts or functions may have changed.
-    pub fn clear_script_cache(&mut self) {
+    pub fn clear_publish_detector_cache(&mut self) {
         self.publish_detector.invalidate();
     }
 }

@@ -45,7 +45,8 @@ impl SubscriberFilter {
     pub(super) fn may_match(&self, core: usize, slot: u16, is_shard_channel: bool) -> bool {
         let filter = &self.0[core];
         let slots = filter.slots[usize::from(slot / 64)].load(Ordering::SeqCst);
-        slots >> (slot % 64) & 1 == 1 || (!is_shard_channel && filter.has_patterns.load(Ordering::SeqCst))
+        slots >> (slot % 64) & 1 == 1
+            || (!is_shard_channel && filter.has_patterns.load(Ordering::SeqCst))
     }
 
     /// The cores that have a subscriber.

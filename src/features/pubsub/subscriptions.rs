@@ -8,7 +8,7 @@ use indexmap::IndexSet;
 
 use crate::base::glob::{self, PatternError};
 use crate::base::slot::slot_of;
-use crate::command::subscriber_counts::CountKind;
+use crate::command::subscriber_counts::SubscriberCountKind;
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter, SubscriptionStats};
 use super::gap::Gap;
@@ -26,7 +26,7 @@ pub enum SubscriptionKind {
     /// `PSUBSCRIBE`
     Pattern,
     /// `SSUBSCRIBE`
-    Shard,
+    ShardChannel,
 }
 
 /// The channels and patterns that one connection is subscribed to, indexed by [`SubscriptionKind`].
@@ -53,7 +53,7 @@ fn may_match_keyspace_notifications(kind: SubscriptionKind, name: &[u8]) -> bool
     let matches = |prefix: &[u8]| {
         name.starts_with(prefix) || wildcard.is_some_and(|at| prefix.starts_with(&name[..at]))
     };
-    kind != SubscriptionKind::Shard && (matches(b"__keyspace@") || matches(b"__keyevent@"))
+    kind != SubscriptionKind::ShardChannel && (matches(b"__keyspace@") || matches(b"__keyevent@"))
 }
 
 impl Subscriptions {
@@ -79,7 +79,7 @@ impl Subscriptions {
         kind: SubscriptionKind,
     ) -> &mut HashMap<Arc<[u8]>, SubscriberIds> {
         match kind {
-            SubscriptionKind::Shard => &mut self.shard_channels,
+            SubscriptionKind::ShardChannel => &mut self.shard_channels,
             _ => &mut self.channels,
         }
     }
@@ -109,7 +109,8 @@ impl Subscriptions {
                 self.filter.add_channel(slot_of(&name));
             }
         }
-        self.notification_subscriptions += usize::from(may_match_keyspace_notifications(kind, &name));
+        self.notification_subscriptions +=
+            usize::from(may_match_keyspace_notifications(kind, &name));
         self.names_by_client.entry(id).or_default()[kind as usize].insert(name);
         self.subscribed_at.entry(id).or_insert_with(Instant::now);
         Ok(true)
@@ -132,7 +133,8 @@ impl Subscriptions {
     }
 
     fn remove_from_index(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
-        self.notification_subscriptions -= usize::from(may_match_keyspace_notifications(kind, name));
+        self.notification_subscriptions -=
+            usize::from(may_match_keyspace_notifications(kind, name));
         if kind == SubscriptionKind::Pattern {
             self.patterns.unsubscribe(name, id);
             self.filter.set_has_patterns(!self.patterns.is_empty());
@@ -160,7 +162,7 @@ impl Subscriptions {
         let kinds = [
             SubscriptionKind::Channel,
             SubscriptionKind::Pattern,
-            SubscriptionKind::Shard,
+            SubscriptionKind::ShardChannel,
         ];
         for _ in 0..names_max {
             let Some((id, names)) = self.pending_removal.last_mut() else {
@@ -239,17 +241,21 @@ impl Subscriptions {
     /// to any other channel or pattern. `channels` must not contain duplicates.
     fn counts_for_script(&self, channels: &[Vec<u8>]) -> ChannelCounts {
         let mut counts = ChannelCounts::default();
-        let mut add = |kind: CountKind, channel: &[u8], count: usize| {
+        let mut add = |kind: SubscriberCountKind, channel: &[u8], count: usize| {
             if count > 0 {
                 counts.add(&kind.key(channel), count as u64);
             }
         };
         for (exact, kind, others) in [
-            (&self.channels, CountKind::Channel, CountKind::OtherChannels),
+            (
+                &self.channels,
+                SubscriberCountKind::Channel,
+                SubscriberCountKind::UncountedChannels,
+            ),
             (
                 &self.shard_channels,
-                CountKind::Shard,
-                CountKind::OtherShards,
+                SubscriberCountKind::ShardChannel,
+                SubscriberCountKind::UncountedShardChannels,
             ),
         ] {
             let mut uncounted = exact.len();
@@ -263,10 +269,10 @@ impl Subscriptions {
             add(others, b"", uncounted);
         }
         if !self.patterns.is_empty() {
-            add(CountKind::OtherPatterns, b"", 1);
+            add(SubscriberCountKind::UncountedPatterns, b"", 1);
             for channel in channels {
                 for (_, ids) in self.patterns.matching(channel) {
-                    add(CountKind::Pattern, channel, ids.len());
+                    add(SubscriberCountKind::Pattern, channel, ids.len());
                 }
             }
         }
@@ -283,7 +289,7 @@ impl Subscriptions {
         let channels = self.channels.keys();
         channels.for_each(|name| stats.add(SubscriptionKind::Channel, name));
         let shards = self.shard_channels.keys();
-        shards.for_each(|name| stats.add(SubscriptionKind::Shard, name));
+        shards.for_each(|name| stats.add(SubscriptionKind::ShardChannel, name));
         stats
     }
 
@@ -297,7 +303,7 @@ impl Subscriptions {
                 all.for_each(|(name, ids)| add(name, ids));
                 return counts;
             }
-            SubscriptionKind::Shard => &self.shard_channels,
+            SubscriptionKind::ShardChannel => &self.shard_channels,
             SubscriptionKind::Channel => &self.channels,
         };
         match &query.filter {
@@ -349,7 +355,7 @@ mod tests {
             (1, SubscriptionKind::Channel, "a"),
             (2, SubscriptionKind::Channel, "a"),
             (2, SubscriptionKind::Pattern, "a*"),
-            (3, SubscriptionKind::Shard, "a"),
+            (3, SubscriptionKind::ShardChannel, "a"),
         ] {
             assert_eq!(subscriptions.subscribe(id, kind, name.as_bytes()), Ok(true));
             assert_eq!(
@@ -379,7 +385,7 @@ mod tests {
         assert_eq!(receivers(&subscriptions, false, "a"), []);
         let slot = slot_of(b"a");
         assert!(filter.may_match(0, slot, true), "the shard channel remains");
-        assert!(subscriptions.unsubscribe(3, SubscriptionKind::Shard, b"a"));
+        assert!(subscriptions.unsubscribe(3, SubscriptionKind::ShardChannel, b"a"));
         assert!(!filter.may_match(0, slot, false));
         assert!(subscriptions.names_by_client.is_empty() && subscriptions.channels.is_empty());
     }

@@ -65,7 +65,7 @@ impl Batch {
         for (reason, count) in self.dropped_writes.reasons() {
             self.arguments.push(encode_dropped_writes(reason, *count));
         }
-        let applied = cluster.log_batch(&self.arguments, is_durable)?;
+        let applied = cluster.commit_source_batch(&self.arguments, is_durable)?;
         if let Some(first) = applied.first_error {
             let failed = applied.failed_count;
             tracing::warn!("{failed} replicated commands failed; first error: {first}");

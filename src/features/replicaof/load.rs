@@ -9,7 +9,7 @@ use crate::base::clock;
 use crate::base::limits::{DATABASES, RDB_PART_BYTES};
 use crate::catalog::{DroppedWrites, Source, SourcePhase, SourcePosition};
 use crate::data::rdb::{
-    Dialect, Entry, FileReader, Item, append_footer, read_value, version_for_dialect,
+    Entry, FileReader, Item, RdbDialect, append_footer, payload_version_for_dialect, read_value,
 };
 use crate::data::value::{EncodingLimits, Value};
 use crate::net::resp::parse_int;
@@ -97,7 +97,9 @@ fn load_items<'r>(
                 }
                 has_more_databases = true;
                 if !entry.is_continuation {
-                    batch.count_dropped_write(&missing_database_reason(clamp_db_index(entry.db as i64)));
+                    batch.count_dropped_write(&missing_database_reason(clamp_db_index(
+                        entry.db as i64,
+                    )));
                 }
             }
             Item::Entry(entry) => {
@@ -158,7 +160,11 @@ fn load_items<'r>(
 
 /// Adds the commands that recreate one key of the snapshot to `batch`. The key's database number must be below
 /// `DATABASES`.
-fn add_commands_for_key(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
+fn add_commands_for_key(
+    entry: &Entry<'_>,
+    dialect: RdbDialect,
+    batch: &mut Batch,
+) -> Result<(), String> {
     let db = entry.db as u8;
     let limits = EncodingLimits::default();
     let value = || {
@@ -186,7 +192,10 @@ fn add_commands_for_key(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) 
         return Ok(());
     }
     let mut payload = entry.content.to_vec();
-    append_footer(&mut payload, version_for_dialect(entry.content, dialect));
+    append_footer(
+        &mut payload,
+        payload_version_for_dialect(entry.content, dialect),
+    );
     let words = [
         b"RESTORE",
         entry.key,

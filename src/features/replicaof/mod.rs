@@ -78,7 +78,11 @@ pub trait Cluster {
 
     /// Appends a batch to the Raft log and waits until a quorum has it. With `is_durable`, the quorum must have it on
     /// disk.
-    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<BatchResult, String>;
+    fn commit_source_batch(
+        &self,
+        arguments: &[Vec<u8>],
+        is_durable: bool,
+    ) -> Result<BatchResult, String>;
 
     /// Applies `change` to the link status that `INFO replication` reports.
     fn update_link_status(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));

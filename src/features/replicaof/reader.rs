@@ -137,7 +137,8 @@ impl CommandReader {
         self.bytes.clear();
         self.bytes.shrink_to(RDB_PART_BYTES);
         self.argument_ends.clear();
-        self.argument_ends.shrink_to(RDB_PART_BYTES / size_of::<usize>());
+        self.argument_ends
+            .shrink_to(RDB_PART_BYTES / size_of::<usize>());
         (self.remaining_arguments, self.wire_bytes, self.skip_reason) = (None, 0, None);
     }
 }

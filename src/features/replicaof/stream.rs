@@ -188,7 +188,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             b"flushdb" => {}
             // `FLUSHALL`, `FUNCTION LOAD`, `PUBLISH` and the like do the same in every database.
             _ if find_command(words)
-                .is_some_and(|spec| spec.publishes() || is_db_independent(spec)) =>
+                .is_some_and(|spec| spec.is_publish_command() || is_db_independent(spec)) =>
             {
                 self.add_to_batch(words, 0)?;
             }
@@ -225,7 +225,8 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
     #[cold]
     fn count_dropped_write(&mut self, reason: String) {
         self.batch.count_dropped_write(&reason);
-        if self.warned_drop_reasons.len() < WARNED_DROP_REASONS_MAX && !self.warned_drop_reasons.contains(&reason)
+        if self.warned_drop_reasons.len() < WARNED_DROP_REASONS_MAX
+            && !self.warned_drop_reasons.contains(&reason)
         {
             tracing::warn!("dropped a write of the source: {reason}");
             self.warned_drop_reasons.insert(reason);
@@ -253,7 +254,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
         let offset = match self
             .dropped_writes
             .as_ref()
-            .map(DroppedWrites::complete_offset)
+            .map(DroppedWrites::offset_before_first_drop)
         {
             None => 0,
             Some(Some(offset)) => offset,

@@ -78,7 +78,7 @@ pub fn encode_mutation_for_version(
     cluster_version: impl Fn() -> u16,
 ) -> Result<Vec<u8>, String> {
     let is_on_keys = |spec: &&Spec| {
-        (spec.route != Route::Session || spec.publishes())
+        (spec.route != Route::Session || spec.is_publish_command())
             && !spec.flags.has(Flags::ADMIN)
             && !spec.name.starts_with("__")
     };

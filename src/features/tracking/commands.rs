@@ -30,7 +30,7 @@ impl<'a> TrackingOptions<'a> {
                 Some(id) if args.is(index, "redirect") => {
                     if options.redirect.is_some() {
                         let message = "ERR A client can only redirect to a single other client";
-                        return Err(Error::fixed(message));
+                        return Err(Error::from_static(message));
                     }
                     options.redirect = Some(parse_int(id).ok_or(Error::NOT_INTEGER)?);
                     index += 1;
@@ -75,13 +75,13 @@ impl<'a> TrackingOptions<'a> {
                 _ => TrackingMode::Reads,
             });
         };
-        Err(Error::fixed(message))
+        Err(Error::from_static(message))
     }
 }
 
 impl Tracking {
     /// Handles `CLIENT TRACKING ON|OFF [option ..]`. With `REDIRECT`, it calls `find_target` to look up the target
-    /// client id on all cores, and returns `Flow::Wait` until every core has responded.
+    /// client id on all cores, and returns `Flow::Retry` until every core has responded.
     ///
     /// # Errors
     /// With `BCAST`, the user's ACL rules do not allow reading every key that starts with the given prefixes.
@@ -98,7 +98,7 @@ impl Tracking {
         };
         if options.is_bcast && !may_track_prefixes(client, &options.prefixes) {
             let message = "NOPERM No permissions to access a key";
-            return Err(Error::fixed(message));
+            return Err(Error::from_static(message));
         }
         let lookup = &mut client.session.tracking.redirect_lookup;
         let redirect = match (options.redirect, *lookup) {
@@ -106,13 +106,13 @@ impl Tracking {
             (Some(session), None) => {
                 *lookup = Some(RedirectLookup::Pending);
                 find_target(session as u64);
-                return Ok(Flow::Wait);
+                return Ok(Flow::Retry);
             }
-            (_, Some(RedirectLookup::Pending)) => return Ok(Flow::Wait),
+            (_, Some(RedirectLookup::Pending)) => return Ok(Flow::Retry),
             (_, Some(RedirectLookup::NotFound)) => {
                 *lookup = None;
                 let message = "ERR The client ID you want redirect to does not exist";
-                return Ok(reply_now(client, Err(Error::fixed(message))));
+                return Ok(reply_now(client, Err(Error::from_static(message))));
             }
             (_, Some(RedirectLookup::Found(redirect))) => {
                 *lookup = None;
@@ -182,7 +182,7 @@ impl Tracking {
     }
 
     /// The reply to `CLIENT TRACKINGINFO` for connection `id`.
-    pub fn info(&self, client: &Client, id: u64) -> Reply<'static> {
+    pub fn tracking_info_reply(&self, client: &Client, id: u64) -> Reply<'static> {
         let prefixes = self.prefixes.client_prefixes(id).into_iter().flatten();
         Reply::Map(vec![
             Reply::bulk(b"flags"),
@@ -195,7 +195,7 @@ impl Tracking {
     }
 
     /// Whether `user` may read every key that starts with one of the `BCAST` prefixes that connection `id` tracks.
-    pub fn is_permitted(&self, id: u64, user: &User) -> bool {
+    pub fn are_prefixes_permitted(&self, id: u64, user: &User) -> bool {
         let mut prefixes = self.prefixes.client_prefixes(id).into_iter().flatten();
         prefixes.all(|prefix| may_read_prefix(user, prefix))
     }
@@ -203,7 +203,7 @@ impl Tracking {
 
 fn may_read_prefix(user: &User, prefix: &[u8]) -> bool {
     let mut selectors = user.selectors().iter();
-    selectors.any(|one| one.may_read_from(prefix))
+    selectors.any(|one| one.may_read_keys_with_prefix(prefix))
 }
 
 /// Whether a connection may read every key with one of these prefixes. An empty list means all keys.
@@ -235,12 +235,12 @@ pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) ->
     } else if args.is(2, "no") && tracking.mode() != TrackingMode::OptOut {
         "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
     } else if args.is(2, "yes") || args.is(2, "no") {
-        tracking.set_override(true);
+        tracking.update_caching_override(true);
         return Ok(());
     } else {
         return Err(Error::SYNTAX);
     };
-    Err(Error::fixed(message))
+    Err(Error::from_static(message))
 }
 
 /// Clears the `CLIENT CACHING` override after a request. The override lasts for a whole transaction, and `CLIENT`
@@ -248,22 +248,28 @@ pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) ->
 #[cold]
 pub fn clear_caching_override(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
     let is_client_command = spec.is_some_and(|spec| spec.name.starts_with("client|"));
-    if flow != Flow::Wait && !is_client_command && client.session.transaction.is_none() {
-        client.session.tracking.set_override(false);
+    if flow != Flow::Retry && !is_client_command && client.session.transaction.is_none() {
+        client.session.tracking.update_caching_override(false);
     }
 }
 
 fn tracking_info_flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
     let mode = tracking.mode();
-    let has_override = tracking.has_override();
+    let has_caching_override = tracking.has_caching_override();
     let names = [
         (tracking.is_on(), "on"),
         (!tracking.is_on(), "off"),
         (mode == TrackingMode::Broadcast, "bcast"),
         (mode == TrackingMode::OptIn, "optin"),
-        (mode == TrackingMode::OptIn && has_override, "caching-yes"),
+        (
+            mode == TrackingMode::OptIn && has_caching_override,
+            "caching-yes",
+        ),
         (mode == TrackingMode::OptOut, "optout"),
-        (mode == TrackingMode::OptOut && has_override, "caching-no"),
+        (
+            mode == TrackingMode::OptOut && has_caching_override,
+            "caching-no",
+        ),
         (tracking.no_loop, "noloop"),
         (tracking.is_redirect_broken, "broken_redirect"),
     ];

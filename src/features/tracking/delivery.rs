@@ -86,7 +86,7 @@ impl Tracking {
         } else if client.session.protocol == Protocol::Resp3 {
             let message = invalidation.encode(Protocol::Resp3);
             let bytes = message.len() + client.held_bytes();
-            if let Some(client) = clients.push_target(id, bytes) {
+            if let Some(client) = clients.client_for_push(id, bytes) {
                 client.push_after_replies(&message, *invalidation == Invalidation::AllKeys);
             }
         }
@@ -129,7 +129,7 @@ fn deliver_redirected(
 ) -> Vec<u64> {
     let mut broken = Vec::new();
     for redirect in redirected {
-        let Some(client) = clients.push_target(redirect.target_client, 0) else {
+        let Some(client) = clients.client_for_push(redirect.target_client, 0) else {
             broken.push(redirect.tracking_client);
             continue;
         };
@@ -165,7 +165,7 @@ fn notify_broken_redirects(ids: &[u64], clients: &mut impl Clients) {
 }
 
 fn push_to_client(id: u64, message: &[u8], clients: &mut impl Clients) {
-    if let Some(client) = clients.push_target(id, message.len()) {
+    if let Some(client) = clients.client_for_push(id, message.len()) {
         client.push(message);
     }
 }

@@ -5,12 +5,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::base::layout::Layout;
-use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_MS};
+use crate::base::limits::{CLEANUP_ITEMS_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_MS};
 use crate::base::slot::{shard_of, slot_of};
 use crate::rt::mesh::Outbox;
 
 use super::flags::TrackingFlags;
-use super::message::{ClientRef, Invalidation, RedirectedInvalidation, PendingInvalidations, TrackingMessage};
+use super::message::{
+    ClientRef, Invalidation, PendingInvalidations, RedirectedInvalidation, TrackingMessage,
+};
 use super::prefixes::TrackingClients;
 use super::table::{KeyWithReaders, TrackingTable};
 
@@ -65,7 +67,9 @@ impl Tracking {
             prefixes: TrackingClients::new(core, flags),
             table: TrackingTable::default(),
             keys_max: 0,
-            pending_invalidations: (0..layout.cores).map(|_| PendingInvalidations::default()).collect(),
+            pending_invalidations: (0..layout.cores)
+                .map(|_| PendingInvalidations::default())
+                .collect(),
             pending_redirects: (0..layout.cores).map(|_| Vec::new()).collect(),
             invalidate_all: false,
             last_isolation_flush_ms: None,
@@ -99,12 +103,12 @@ impl Tracking {
     /// Does a bounded amount of cleanup: removes the `BCAST` prefixes of closed connections, and evicts keys from the
     /// tracking table while it is over its limit. Returns whether more cleanup remains.
     pub fn clean_up(&mut self) -> bool {
-        let more = self.prefixes.clean_up(CLEANUP_PER_ITERATION_MAX);
+        let more = self.prefixes.clean_up(CLEANUP_ITEMS_PER_ITERATION_MAX);
         if !self.prefixes.flags().is_active() {
             // No client has tracking on, and one that enables it later has cached nothing, so the table is not needed.
             self.table.clear();
         }
-        more | self.evict(CLEANUP_PER_ITERATION_MAX)
+        more | self.evict(CLEANUP_ITEMS_PER_ITERATION_MAX)
     }
 
     /// Evicts up to `keys_max` keys from the tracking table while it is over its limit, and invalidates them for their
@@ -159,7 +163,9 @@ impl Tracking {
         for core in 0..self.layout.cores {
             if self.prefixes.flags().has_prefixes(core) {
                 let key = shared.get_or_insert_with(|| Arc::from(key));
-                self.pending_invalidations[core].for_bcast.push((key.clone(), writer));
+                self.pending_invalidations[core]
+                    .for_bcast
+                    .push((key.clone(), writer));
             }
         }
     }
@@ -178,7 +184,7 @@ impl Tracking {
 
     /// Periodically invalidates all client caches while the node is isolated (cut off from a quorum), because it then
     /// misses writes. Called about ten times a second.
-    pub fn check_isolation(&mut self, is_isolated: bool, now_ms: u64) {
+    pub fn invalidate_all_if_isolated(&mut self, is_isolated: bool, now_ms: u64) {
         let last_ms = self.last_isolation_flush_ms.filter(|_| is_isolated);
         let is_due = |last_ms: u64| now_ms.abs_diff(last_ms) >= TRACKING_LEADERLESS_FLUSH_MS;
         self.last_isolation_flush_ms = last_ms;
@@ -190,7 +196,10 @@ impl Tracking {
 
     /// Sends `core` the invalidations that were queued for it in this event loop iteration.
     pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<TrackingMessage>) {
-        let (stale, redirected) = (&mut self.pending_invalidations[core], &mut self.pending_redirects[core]);
+        let (stale, redirected) = (
+            &mut self.pending_invalidations[core],
+            &mut self.pending_redirects[core],
+        );
         if !stale.is_empty() {
             out.send(core, TrackingMessage::Invalidate(std::mem::take(stale)));
         }
@@ -216,7 +225,7 @@ impl Tracking {
     }
 
     /// Whether any connection of this core has tracking on.
-    pub fn has_trackers(&self) -> bool {
+    pub fn has_tracking_clients(&self) -> bool {
         self.prefixes.clients().next().is_some()
     }
 

@@ -75,7 +75,8 @@ impl TrackingTable {
 
     fn subtract_from_totals(&mut self, key: Arc<[u8]>, readers: Vec<ClientRef>) -> KeyWithReaders {
         self.reader_count -= readers.len();
-        self.memory_bytes -= KEY_OVERHEAD_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
+        self.memory_bytes -=
+            KEY_OVERHEAD_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
         (key, readers)
     }
 
@@ -119,7 +120,10 @@ mod tests {
         );
         assert!(table.remove(b"a").is_none());
         table.remove(b"b").unwrap();
-        assert_eq!((table.len(), table.total_readers(), table.memory_bytes), (0, 0, 0));
+        assert_eq!(
+            (table.len(), table.total_readers(), table.memory_bytes),
+            (0, 0, 0)
+        );
     }
 
     #[test]
@@ -140,6 +144,8 @@ mod tests {
             table.insert(b"x", ClientRef::new(0, reader));
         }
         while table.evict(0, SHARDS).is_some() {}
-        assert!(table.remove(b"x").is_none() && table.memory_bytes <= TRACKING_TABLE_BYTES_MAX / SHARDS);
+        assert!(
+            table.remove(b"x").is_none() && table.memory_bytes <= TRACKING_TABLE_BYTES_MAX / SHARDS
+        );
     }
 }

@@ -79,12 +79,17 @@ impl KubernetesSource {
             self.read_service_account_file("namespace")?,
         );
         let tls = tls::client_config(Some(&self.service_account_dir.join("ca.crt")), None, None)?;
-        let (server, selector) = (&self.server, utf8_percent_encode(&self.selector, ESCAPED_CHARACTERS));
+        let (server, selector) = (
+            &self.server,
+            utf8_percent_encode(&self.selector, ESCAPED_CHARACTERS),
+        );
         let url = format!(
             "https://{server}/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector={selector}"
         );
         let exchange = async {
-            let client = http_client::builder(&tls).no_proxy().timeout(2 * SOURCE_TIMEOUT);
+            let client = http_client::builder(&tls)
+                .no_proxy()
+                .timeout(2 * SOURCE_TIMEOUT);
             let request = client.build()?.get(url).bearer_auth(token);
             let mut response = request.header("accept", "application/json").send().await?;
             let mut body = Vec::new();
@@ -149,7 +154,10 @@ mod tests {
                     {"addressType":"IPv4","endpoints":null}]}"#;
 
     /// Starts a mock API server that requires a bearer token and returns `ENDPOINT_SLICES_JSON`.
-    fn start_mock_api_server(folder: &Path, request_count: usize) -> (String, mpsc::Receiver<String>) {
+    fn start_mock_api_server(
+        folder: &Path,
+        request_count: usize,
+    ) -> (String, mpsc::Receiver<String>) {
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_string()]).unwrap();
         std::fs::write(folder.join("ca.crt"), certified.cert.pem()).unwrap();
         let key =

@@ -158,7 +158,7 @@ impl PeerDiscovery {
     }
 
     /// Lowers the polling rate once the node has joined a cluster.
-    pub fn slow_down(&self) {
+    pub fn use_joined_poll_interval(&self) {
         self.0.lock().has_joined = true;
     }
 }

@@ -52,7 +52,9 @@ impl Discover for ExecSource {
         let status = loop {
             match running.0.try_wait().map_err(|error| error.to_string())? {
                 Some(status) => break status,
-                None if started.elapsed() > SOURCE_TIMEOUT => return Err("the program timed out".into()),
+                None if started.elapsed() > SOURCE_TIMEOUT => {
+                    return Err("the program timed out".into());
+                }
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         };

@@ -137,7 +137,7 @@ impl OwnedArgs {
 
     /// Builds arguments from an empty command name followed by `words`. Used where the command is identified by its
     /// numeric id instead of its name.
-    pub fn unnamed(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
+    pub fn with_empty_name(words: impl IntoIterator<Item: AsRef<[u8]>>) -> OwnedArgs {
         OwnedArgs::new([""]).with_words(words)
     }
 

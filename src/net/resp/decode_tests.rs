@@ -37,7 +37,11 @@ fn decoding_does_not_depend_on_where_a_read_ends() {
     assert!(unsplit.0[2].is_empty() && unsplit.0[4].is_empty());
     assert_eq!(unsplit.0[5], [&b"ECHO"[..], b""]);
     for split in 0..input.len() {
-        assert_eq!(decode_in_two_reads(&input, split), unsplit, "cut at {split}");
+        assert_eq!(
+            decode_in_two_reads(&input, split),
+            unsplit,
+            "cut at {split}"
+        );
     }
 }
 
@@ -54,7 +58,10 @@ fn malformed_input_returns_redis_errors() {
         (b"PING \"a\r\n", "unbalanced quotes in request"),
         (&long, "too big inline request"),
     ] {
-        assert_eq!(decode_in_two_reads(input, input.len()).1.as_deref(), Some(text));
+        assert_eq!(
+            decode_in_two_reads(input, input.len()).1.as_deref(),
+            Some(text)
+        );
         // The decoder must be reusable for another connection.
         let mut decoder = Decoder::default();
         assert!(decoder.decode(input).is_err() && !decoder.has_partial_request());

@@ -22,5 +22,5 @@ pub use encode::{
     encode_error, encode_int,
 };
 pub use number::{format_double, parse_double, parse_int};
-pub use parse::{Token, parse, reply_len, reply_line};
+pub use parse::{Token, parse, parse_first_line, reply_len};
 pub use reply::{Error, Reply};

@@ -34,7 +34,7 @@ impl<'b> Token<'b> {
     /// Takes the first token off `rest`. `None` if it is incomplete, or its length is not a number.
     #[inline]
     pub fn take(rest: &mut &'b [u8]) -> Option<Token<'b>> {
-        let (kind, text, used) = reply_line(rest)?;
+        let (kind, text, used) = parse_first_line(rest)?;
         *rest = rest.get(used..)?;
         // Returns `Some(None)` for a negative length, which RESP2 uses for null.
         let length = || Some(usize::try_from(parse_int(text)?).ok());
@@ -67,7 +67,7 @@ impl<'b> Token<'b> {
 
 /// Returns the first line's RESP type byte, the text after that byte, and the line's length including the CRLF.
 #[inline]
-pub fn reply_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
+pub fn parse_first_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
     let (kind, rest) = bytes.split_first()?;
     let end = memchr::memchr(b'\r', rest)?;
     Some((*kind, &rest[..end], end + 3))

@@ -63,7 +63,7 @@ impl Error {
     pub const OVERFLOW: Error = Error(Cow::Borrowed("ERR increment or decrement would overflow"));
 
     /// An error with a static message, which includes the error code.
-    pub const fn fixed(text: &'static str) -> Error {
+    pub const fn from_static(text: &'static str) -> Error {
         Error(Cow::Borrowed(text))
     }
 
@@ -87,7 +87,7 @@ const LARGE_BULK_BYTES_MIN: usize = 64 * 1024;
 impl<'a> Reply<'a> {
     /// Whether this is a bulk string that takes significant time to write.
     #[inline]
-    pub fn is_long(&self) -> bool {
+    pub fn is_large_bulk(&self) -> bool {
         match self {
             Reply::Bulk(bytes) => bytes.len() >= LARGE_BULK_BYTES_MIN,
             Reply::Shared(bytes) => bytes.len() >= LARGE_BULK_BYTES_MIN,
@@ -117,7 +117,7 @@ impl<'a> Reply<'a> {
 
     /// The integer reply `1` for true, or `0` for false.
     #[inline]
-    pub fn flag(yes: bool) -> Reply<'static> {
+    pub fn int_from_bool(yes: bool) -> Reply<'static> {
         Reply::Int(yes as i64)
     }
 
@@ -153,7 +153,7 @@ impl<'a> Reply<'a> {
 
 impl From<PatternError> for Error {
     fn from(error: PatternError) -> Self {
-        Error::fixed(error.0)
+        Error::from_static(error.0)
     }
 }
 

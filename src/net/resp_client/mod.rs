@@ -187,7 +187,8 @@ impl RespClient {
         }
         let before = self.input.len();
         // Double the read size, so that a long reply is not rescanned for every packet.
-        self.input.resize(before + READ_BUFFER_BYTES_MIN.max(before), 0);
+        self.input
+            .resize(before + READ_BUFFER_BYTES_MIN.max(before), 0);
         let read = self.stream.read(&mut self.input[before..]);
         self.input.truncate(before + *read.as_ref().unwrap_or(&0));
         match read? {

@@ -39,7 +39,8 @@ impl Url {
         let mut endpoint = endpoint.map_err(|_| "invalid URL: expected HOST[:PORT]")?;
         // As in redis-cli, credentials without a colon are a password with no user name.
         let (user, password) = login.split_once(':').unwrap_or(("", login));
-        (endpoint.user, endpoint.password) = (decode_credential(user)?, decode_credential(password)?);
+        (endpoint.user, endpoint.password) =
+            (decode_credential(user)?, decode_credential(password)?);
         Ok(Some(Url {
             endpoint,
             wants_tls,

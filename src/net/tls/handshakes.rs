@@ -24,7 +24,7 @@ pub type EstablishedCallback = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
 
 /// A handle to the handshake thread. The thread exits when the last clone of the handle is dropped.
 #[derive(Clone)]
-pub struct Handshakes(Arc<HandleInner>);
+pub struct HandshakeThreadHandle(Arc<HandleInner>);
 
 struct HandleInner {
     shared: Arc<SharedInbox>,
@@ -46,13 +46,13 @@ struct Inbox {
     should_stop: bool,
 }
 
-impl Handshakes {
+impl HandshakeThreadHandle {
     /// Loads the certificate and key files that `settings` names, with blocking I/O. The thread is not spawned until
-    /// [`Handshakes::start`] is called.
+    /// [`HandshakeThreadHandle::start`] is called.
     ///
     /// # Errors
     /// If the settings or the files are invalid.
-    pub fn new(settings: Settings) -> Result<Handshakes, String> {
+    pub fn new(settings: Settings) -> Result<HandshakeThreadHandle, String> {
         let tls_config = settings.load_server_config()?;
         let (wake_tx, wake_rx) = UnixStream::pair().map_err(|error| error.to_string())?;
         for end in [&wake_tx, &wake_rx] {
@@ -66,7 +66,7 @@ impl Handshakes {
             accepted_sockets: Vec::new(),
             should_stop: false,
         };
-        Ok(Handshakes(Arc::new(HandleInner {
+        Ok(HandshakeThreadHandle(Arc::new(HandleInner {
             shared: Arc::new(SharedInbox(Mutex::new(inbox))),
             wake_tx,
             wake_rx: Mutex::new(Some(wake_rx)),

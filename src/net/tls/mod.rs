@@ -29,7 +29,7 @@ mod tests;
 
 pub use files::{load_certificates, load_private_key, load_root_store};
 pub use handshake::Handshake;
-pub use handshakes::Handshakes;
+pub use handshakes::HandshakeThreadHandle;
 pub use outgoing::{ClientIdentity, client_config, client_config_without_roots};
 pub use session::Session;
 pub use settings::Settings;

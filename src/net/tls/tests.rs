@@ -97,7 +97,11 @@ fn feed_client(client: &mut ClientConnection, mut bytes: &[u8]) -> Result<(), ru
 }
 
 /// Runs a handshake, passing the client's output to the server in chunks of `chunk_len` bytes.
-fn establish_session(client: &mut ClientConnection, settings: &Settings, chunk_len: usize) -> Session {
+fn establish_session(
+    client: &mut ClientConnection,
+    settings: &Settings,
+    chunk_len: usize,
+) -> Session {
     let mut handshake = Handshake::new(settings.load_server_config().unwrap()).unwrap();
     loop {
         let mut is_done = false;
@@ -381,7 +385,7 @@ fn an_encrypted_key_needs_its_password() {
 #[test]
 fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     let fixture = Fixture::new();
-    let handshakes = Handshakes::new(fixture.settings(&[])).unwrap();
+    let handshakes = HandshakeThreadHandle::new(fixture.settings(&[])).unwrap();
     handshakes.start().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (sender, receiver) = channel();
@@ -400,7 +404,11 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     other.write_all(b"PING\r\n\r\n\r\n\r\n").unwrap();
     let mut alert = Vec::new();
     other.read_to_end(&mut alert).unwrap();
-    assert_eq!(alert.first(), Some(&21), "expected a TLS alert record: {alert:?}");
+    assert_eq!(
+        alert.first(),
+        Some(&21),
+        "expected a TLS alert record: {alert:?}"
+    );
     let config = Arc::new(fixture.client_tls_config(rustls::ALL_VERSIONS));
     let run_handshake = || {
         let mut socket = connect();

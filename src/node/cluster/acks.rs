@@ -23,7 +23,8 @@ use futures::channel::oneshot;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::base::limits::{
-    ACK_LONG_POLL_MS, ACK_REQUEST_ENTRIES_MAX, FORWARD_RETRY_MS, SYNC_RETRY_MS, WAIT_ROUND_MS,
+    ACK_LONG_POLL_MS, ACK_REQUEST_ENTRIES_MAX, LEADER_REQUEST_RETRY_MS, PEER_FSYNC_RETRY_MS,
+    WAIT_LONG_POLL_MS,
 };
 use crate::node::raft_status::{RaftRole, RaftStatus};
 use crate::raft::{Group, MemberProgress, PeerCall, Transport};
@@ -94,7 +95,7 @@ struct AckWaiter {
 }
 
 /// Tracks the pending waits for replication acknowledgements. Owned by the core that runs Raft.
-pub struct Acks {
+pub struct AckWaiters {
     group: Group,
     log: Rc<dyn Log>,
     transport: Option<Transport>,
@@ -112,9 +113,9 @@ const VOTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Extra time allowed for the response of a busy leader.
 const RESPONSE_GRACE: Duration = Duration::from_millis(200);
 
-impl Acks {
-    pub fn new(group: Group, log: Rc<dyn Log>, transport: Option<Transport>) -> Acks {
-        Acks {
+impl AckWaiters {
+    pub fn new(group: Group, log: Rc<dyn Log>, transport: Option<Transport>) -> AckWaiters {
+        AckWaiters {
             group,
             log,
             transport,
@@ -148,7 +149,7 @@ impl Acks {
     }
 
     /// Whether this node is the leader and cannot reach some voter.
-    pub fn are_voters_missing(&self) -> bool {
+    pub fn has_unreachable_voter(&self) -> bool {
         self.has_unreachable_voter.get()
     }
 
@@ -184,7 +185,7 @@ impl Acks {
             };
             return Ok(self.wait(target, timeout).await.follower_acks);
         }
-        self.sync_local(wait.index).await?;
+        self.sync_local_log(wait.index).await?;
         Ok(self.sync_peer_logs(&wait, timeout).await)
     }
 
@@ -192,8 +193,8 @@ impl Acks {
     ///
     /// # Errors
     /// If the log cannot be synced.
-    pub async fn sync_local(&self, index: u64) -> io::Result<()> {
-        if self.log.synced() < index {
+    pub async fn sync_local_log(&self, index: u64) -> io::Result<()> {
+        if self.log.synced_index() < index {
             self.log.sync().await?;
         }
         Ok(())
@@ -207,7 +208,7 @@ impl Acks {
         }
         let deadline = Instant::now() + timeout;
         let mut request = BytesMut::new();
-        request.put_u8(PeerCall::SyncUpTo as u8);
+        request.put_u8(PeerCall::SyncLog as u8);
         request.put_u64_le(wait.index);
         let request = request.freeze();
         let state = self.group.state();
@@ -232,7 +233,7 @@ impl Acks {
                 }
                 // All peers responded, but too few synced. Pause before the caller retries.
                 Some(None) => {
-                    rt::sleep(remaining.min(Duration::from_millis(SYNC_RETRY_MS))).await;
+                    rt::sleep(remaining.min(Duration::from_millis(PEER_FSYNC_RETRY_MS))).await;
                     break;
                 }
                 None => break,
@@ -241,19 +242,19 @@ impl Acks {
         synced
     }
 
-    /// Serves `PeerCall::SyncUpTo`: syncs the local log once the requested index is applied.
-    pub async fn sync_up_to(self: Rc<Self>, request: Bytes) -> Bytes {
+    /// Serves `PeerCall::SyncLog`: syncs the local log once the requested index is applied.
+    pub async fn handle_sync_request(self: Rc<Self>, request: Bytes) -> Bytes {
         let index = request
             .get(1..)
             .and_then(|mut rest| rest.try_get_u64_le().ok());
         let Some(index) = index else {
             return rpc::error("truncated request");
         };
-        let deadline = Instant::now() + Duration::from_millis(WAIT_ROUND_MS);
+        let deadline = Instant::now() + Duration::from_millis(WAIT_LONG_POLL_MS);
         if let Err(reason) = self.group.wait_applied(index, deadline).await {
             return rpc::error(&reason.to_string());
         }
-        if let Err(error) = self.sync_local(index).await {
+        if let Err(error) = self.sync_local_log(index).await {
             return rpc::error(&error.to_string());
         }
         rpc::ok()
@@ -264,16 +265,17 @@ impl Acks {
         while let Some(deadline) = self.earliest_deadline() {
             let long_poll = Instant::now() + Duration::from_millis(ACK_LONG_POLL_MS);
             let deadline = deadline.min(long_poll);
-            let group = self.group.leader_group();
+            let group = self.group.leader_group_id();
             let progress = if self.group.is_leader() {
-                self.wait_for_progress(deadline, || self.waiter_targets()).await
+                self.wait_for_progress(deadline, || self.waiter_targets())
+                    .await
             } else {
                 self.query_leader_progress(deadline).await
             };
             let is_known = progress.is_some();
             self.complete_waiters(&progress.unwrap_or_default(), group);
             if !is_known {
-                rt::sleep(Duration::from_millis(FORWARD_RETRY_MS)).await;
+                rt::sleep(Duration::from_millis(LEADER_REQUEST_RETRY_MS)).await;
             }
         }
         self.is_polling.set(false);
@@ -315,7 +317,7 @@ impl Acks {
         targets: impl Fn() -> Vec<AckTarget>,
     ) -> Option<ReplicationProgress> {
         let progress = |members: &[MemberProgress]| ReplicationProgress {
-            synced_index: self.log.synced(),
+            synced_index: self.log.synced_index(),
             followers: members
                 .iter()
                 .filter(|member| !member.is_witness)
@@ -336,9 +338,13 @@ impl Acks {
         let leader = self.group.leader()?.address.parse().ok()?;
         let long_poll = deadline.saturating_duration_since(Instant::now());
         let mut request = BytesMut::new();
-        request.put_u8(PeerCall::Acks as u8);
+        request.put_u8(PeerCall::ReplicationProgress as u8);
         request.put_u16_le(long_poll.as_millis() as u16);
-        for target in self.waiter_targets().into_iter().take(ACK_REQUEST_ENTRIES_MAX) {
+        for target in self
+            .waiter_targets()
+            .into_iter()
+            .take(ACK_REQUEST_ENTRIES_MAX)
+        {
             request.put_u64_le(target.index);
             request.put_u8(match target.required {
                 AckRequirement::AllVoters => u8::MAX,
@@ -351,7 +357,7 @@ impl Acks {
     }
 
     /// Serves another node's query for replication progress.
-    pub async fn handle_query(self: Rc<Self>, mut request: Bytes) -> Bytes {
+    pub async fn handle_progress_query(self: Rc<Self>, mut request: Bytes) -> Bytes {
         let mut decode = || -> Option<(u64, Vec<AckTarget>)> {
             request.advance(1);
             let hold_ms = request.try_get_u16_le().ok()?;

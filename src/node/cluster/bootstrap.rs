@@ -11,7 +11,8 @@
 //! its cluster.
 //!
 //! The `Promise` RPC:
-//! - Request: the byte 42 (`PeerCall::Promise`), then the candidate's id (u64). Id 0 only queries the node's state.
+//! - Request: the byte 42 (`PeerCall::BootstrapPromise`), then the candidate's id (u64). Id 0 only queries the node's
+//!   state.
 //! - Response: the byte 0, for success; 1 if the node is a cluster member, else 0 (u8); the id of the candidate that it
 //!   has voted for, or 0 (u64); then the node's id, zone and address, encoded as a join request (see `membership_rpc`).
 
@@ -24,7 +25,7 @@ use futures::future::join_all;
 use crate::base::address::NodeAddress;
 use crate::base::error::Fatal;
 use crate::raft::{Member, PeerCall};
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::membership::Cluster;
 use super::membership_rpc::{decode_join_request, encode_join_request};
@@ -41,7 +42,7 @@ const ATTEMPTS_PER_LOWER_ID_PEER: u32 = 15;
 
 /// This node's persisted bootstrap vote.
 pub struct BootstrapPromise {
-    meta: Rc<Meta>,
+    meta: Rc<MetaStore>,
     /// The id of the candidate that the node has voted for, or 0 if there is none.
     promised_to: Cell<u64>,
     /// A new promise is being written to disk. Until the write ends, peers are told that there is no promise.
@@ -54,7 +55,7 @@ pub struct BootstrapPromise {
 impl BootstrapPromise {
     /// # Errors
     /// If the stored value is not a valid id.
-    pub fn load(meta: Rc<Meta>) -> Result<BootstrapPromise, Fatal> {
+    pub fn load(meta: Rc<MetaStore>) -> Result<BootstrapPromise, Fatal> {
         let stored = meta.get(PROMISE_KEY).unwrap_or(vec![0; 8]);
         let to = stored
             .try_into()
@@ -102,13 +103,14 @@ impl BootstrapPromise {
         }
         let to = self.promised_to.get();
         if candidate_id != 0 && to == candidate_id {
-            self.confirmation_count.update(|confirmations| confirmations + 1);
+            self.confirmation_count
+                .update(|confirmations| confirmations + 1);
         }
         to
     }
 }
 
-/// A peer's response to [`PeerCall::Promise`].
+/// A peer's response to [`PeerCall::BootstrapPromise`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PromiseResponse {
     node: Member,
@@ -168,7 +170,9 @@ fn next_action(
         let chosen = peers.iter().find(|peer| peer.node.id == promised);
         return match chosen {
             Some(chosen) if chosen.is_member => BootstrapAction::Join(vec![chosen.clone()]),
-            Some(chosen) if chosen.promised_to != chosen.node.id => BootstrapAction::WithdrawPromise,
+            Some(chosen) if chosen.promised_to != chosen.node.id => {
+                BootstrapAction::WithdrawPromise
+            }
             _ => BootstrapAction::Wait,
         };
     }
@@ -204,7 +208,7 @@ fn next_action(
 }
 
 impl Cluster {
-    /// Builds the response to [`PeerCall::Promise`].
+    /// Builds the response to [`PeerCall::BootstrapPromise`].
     pub(super) async fn handle_promise_request(&self, candidate_id: u64) -> Bytes {
         let is_member = || !self.rpc.group.state().members.is_empty();
         let promised = self
@@ -239,7 +243,7 @@ impl Cluster {
             self.bootstrap_promise.promised_to.get(),
             self.bootstrap_promise.confirmation_count.get(),
         );
-        let mut request = BytesMut::from(&[PeerCall::Promise as u8][..]);
+        let mut request = BytesMut::from(&[PeerCall::BootstrapPromise as u8][..]);
         request.put_u64_le(if promised == self.local.id {
             promised
         } else {

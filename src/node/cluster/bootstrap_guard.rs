@@ -42,7 +42,7 @@ impl BootstrapGuard {
 
     /// Whether this node started so recently that, if it has bootstrapped a cluster and then receives a claim, that
     /// bootstrap is taken to be a mistake.
-    pub fn is_recent(&self) -> bool {
+    pub fn has_started_recently(&self) -> bool {
         clock::monotonic_ms() < self.started_ms + RECENT_BOOTSTRAP_MS
     }
 

@@ -47,7 +47,8 @@ impl Simulation {
         if self.nodes[index].cluster_founder_id != 0 {
             return;
         }
-        let Some((promised, confirmations, mut remaining, mut responses)) = self.nodes[index].round.take()
+        let Some((promised, confirmations, mut remaining, mut responses)) =
+            self.nodes[index].round.take()
         else {
             let node = &self.nodes[index];
             let mut others: Vec<usize> = (0..count).filter(|other| *other != index).collect();
@@ -103,15 +104,23 @@ impl Simulation {
         }
     }
 
-    fn apply_action(&mut self, index: usize, promised: u64, confirmations: u64, action: BootstrapAction) {
-        let may_change =
-            self.nodes[index].promised_to == promised && self.nodes[index].confirmation_count == confirmations;
+    fn apply_action(
+        &mut self,
+        index: usize,
+        promised: u64,
+        confirmations: u64,
+        action: BootstrapAction,
+    ) {
+        let may_change = self.nodes[index].promised_to == promised
+            && self.nodes[index].confirmation_count == confirmations;
         match action {
             BootstrapAction::BecomeCandidate if may_change => {
                 self.nodes[index].promised_to = node_id(index)
             }
             BootstrapAction::WithdrawPromise if may_change => self.nodes[index].promised_to = 0,
-            BootstrapAction::Wait | BootstrapAction::BecomeCandidate | BootstrapAction::WithdrawPromise => {}
+            BootstrapAction::Wait
+            | BootstrapAction::BecomeCandidate
+            | BootstrapAction::WithdrawPromise => {}
             BootstrapAction::Bootstrap(others) => {
                 self.founder_ids.push(node_id(index));
                 self.nodes[index].cluster_founder_id = node_id(index);
@@ -150,11 +159,16 @@ fn no_node_joins_two_clusters() {
             founder_ids: Vec::new(),
         };
         simulation.expected = 1 + simulation.random_below(4) as usize;
-        let count = simulation.expected + simulation.random_below(simulation.expected as u64 + 2) as usize;
+        let count =
+            simulation.expected + simulation.random_below(simulation.expected as u64 + 2) as usize;
         simulation.nodes = vec![ModelNode::default(); count];
         for _ in 0..100_000 {
             simulation.step();
-            if simulation.nodes.iter().all(|node| node.cluster_founder_id != 0) {
+            if simulation
+                .nodes
+                .iter()
+                .all(|node| node.cluster_founder_id != 0)
+            {
                 break;
             }
         }
@@ -164,7 +178,10 @@ fn no_node_joins_two_clusters() {
             "seed {seed}: {:?}",
             simulation.founder_ids
         );
-        let all_joined = simulation.nodes.iter().all(|node| node.cluster_founder_id != 0);
+        let all_joined = simulation
+            .nodes
+            .iter()
+            .all(|node| node.cluster_founder_id != 0);
         assert!(
             all_joined,
             "seed {seed}: {count} nodes, {} expected: a node never joined",

@@ -4,54 +4,66 @@
 use crate::base::address::NodeAddress;
 use crate::base::error::Unavailable;
 use crate::net::resp::Error;
-use crate::raft::{ChangeError, Group, Member, MemberState, epoch_of, group_of};
+use crate::raft::{Group, Member, MemberState, MembershipChangeError, epoch_of, group_of};
 
-use super::membership::{ChangeFailure, Cluster};
-use super::view::{ClusterChange, MemberName};
+use super::membership::{Cluster, ClusterChangeFailure};
+use super::view::{ClusterChange, MemberSelector};
 
 /// Executes a membership change, leadership transfer or group split, and returns once it is committed.
 ///
 /// # Errors
 /// If the change was rejected or its outcome is unknown. The message includes the error code.
-pub async fn execute_change(cluster: &Cluster, change: ClusterChange) -> Result<(), ChangeFailure> {
+pub async fn execute_change(
+    cluster: &Cluster,
+    change: ClusterChange,
+) -> Result<(), ClusterChangeFailure> {
     let group = &cluster.rpc.group;
-    let id_of = |name: &MemberName| {
+    let id_of = |name: &MemberSelector| {
         let found = resolve_member_id(&group.state().members, name);
         found.map_err(|unknown| {
-            ChangeFailure::Refused(other_group_error(cluster, name).unwrap_or(unknown))
+            ClusterChangeFailure::Refused(other_group_error(cluster, name).unwrap_or(unknown))
         })
     };
     let result = match &change {
         ClusterChange::AddPeer { address, learner } => {
             let member = identify_new_member(cluster, address).await;
-            add_member(group, member.map_err(ChangeFailure::Refused)?, *learner).await
+            add_member(
+                group,
+                member.map_err(ClusterChangeFailure::Refused)?,
+                *learner,
+            )
+            .await
         }
         ClusterChange::Remove(name) => {
             let id = id_of(name)?;
-            ensure_not_moving_to_new_group(cluster, id).map_err(ChangeFailure::Refused)?;
+            ensure_not_moving_to_new_group(cluster, id).map_err(ClusterChangeFailure::Refused)?;
             group.remove(id).await
         }
         ClusterChange::Promote(name) => group.promote(id_of(name)?).await,
         ClusterChange::Demote(name) => group.demote(id_of(name)?).await,
         ClusterChange::Transfer(name) => {
             let to = name.as_ref().map(id_of).transpose()?;
-            group.transfer(to).await.map(drop)
+            group.transfer_leadership(to).await.map(drop)
         }
         ClusterChange::Split(request) => {
-            let partitioner = cluster.partitioner().ok_or(ChangeFailure::Retryable)?;
+            let partitioner = cluster
+                .partitioner()
+                .ok_or(ClusterChangeFailure::Retryable)?;
             let ids: Result<Vec<u64>, _> = request.members.iter().map(id_of).collect();
             partitioner.split(ids?, request.slot, request.force).await
         }
         ClusterChange::AbortSplit => {
-            let partitioner = cluster.partitioner().ok_or(ChangeFailure::Retryable)?;
+            let partitioner = cluster
+                .partitioner()
+                .ok_or(ClusterChangeFailure::Retryable)?;
             partitioner.abort_split().await
         }
     };
     result.map_err(|error| match error {
-        ChangeError::Unavailable(Unavailable::NotLeader { .. } | Unavailable::Busy(_)) => {
-            ChangeFailure::Retryable
-        }
-        error => ChangeFailure::Refused(Error::new(error.to_string())),
+        MembershipChangeError::Unavailable(
+            Unavailable::NotLeader { .. } | Unavailable::Busy(_),
+        ) => ClusterChangeFailure::Retryable,
+        error => ClusterChangeFailure::Refused(Error::new(error.to_string())),
     })
 }
 
@@ -84,7 +96,7 @@ pub(super) async fn identify_new_member(
     let (id, is_member) = (identity.node_id, identity.is_member);
     let members = cluster.rpc.group.state().members;
     let is_known = members.iter().any(|known| known.member.id == id);
-    if let Some(error) = other_group_error(cluster, &MemberName::Id(id)) {
+    if let Some(error) = other_group_error(cluster, &MemberSelector::Id(id)) {
         return Err(error);
     }
     if is_member && identity.cluster_id == cluster.cluster_id.get() && !is_known {
@@ -123,13 +135,13 @@ async fn ensure_compatible_log(cluster: &Cluster, member: &Member) -> Result<(),
 }
 
 /// Returns the error reply if the named node is known to belong to another Raft group.
-fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
+fn other_group_error(cluster: &Cluster, name: &MemberSelector) -> Option<Error> {
     let (map, local_group) = (cluster.group_map.borrow(), cluster.rpc.group.id());
     let (group, _) = map.members().find(|(group, member)| {
         *group != local_group
             && match name {
-                MemberName::Id(id) => member.id == *id,
-                MemberName::Address(named) => member.address.client() == named.client(),
+                MemberSelector::Id(id) => member.id == *id,
+                MemberSelector::Address(named) => member.address.client() == named.client(),
             }
     })?;
     Some(Error::new(format!(
@@ -139,7 +151,11 @@ fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
 
 /// Adds a node as a learner and, unless `learner` is set, promotes it once it has caught up. An existing member with
 /// the same address but another id is replaced: it is the same node, from before it lost its data and its id.
-async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), ChangeError> {
+async fn add_member(
+    group: &Group,
+    member: Member,
+    learner: bool,
+) -> Result<(), MembershipChangeError> {
     let id = member.id;
     let members = group.state().members;
     let mut others = members
@@ -158,10 +174,10 @@ async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), 
 
 /// Finds the id of the member that `name` identifies by id or by address. Addresses are compared by host and client
 /// port only.
-fn resolve_member_id(members: &[MemberState], name: &MemberName) -> Result<u64, Error> {
+fn resolve_member_id(members: &[MemberState], name: &MemberSelector) -> Result<u64, Error> {
     let is_named = |state: &&MemberState| match name {
-        MemberName::Id(id) => state.member.id == *id,
-        MemberName::Address(named) => {
+        MemberSelector::Id(id) => state.member.id == *id,
+        MemberSelector::Address(named) => {
             let address = state.member.address.parse::<NodeAddress>();
             address.is_ok_and(|address| address.client() == named.client())
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::base::error::Fatal;
 use crate::raft::{Group, Member};
 use crate::rt;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::membership::{Cluster, generate_id};
 
@@ -27,7 +27,7 @@ const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// This node's persisted copy of the cluster id.
 pub struct ClusterId {
-    meta: Rc<Meta>,
+    meta: Rc<MetaStore>,
     id: Cell<u64>,
     /// The id that is being persisted, or 0.
     pending_id: Cell<u64>,
@@ -38,7 +38,7 @@ impl ClusterId {
     ///
     /// # Errors
     /// If the stored id is invalid, or a new one cannot be persisted.
-    pub async fn load(meta: Rc<Meta>, group: &Group) -> Result<ClusterId, Fatal> {
+    pub async fn load(meta: Rc<MetaStore>, group: &Group) -> Result<ClusterId, Fatal> {
         let stored = meta.get(CLUSTER_ID_KEY).unwrap_or(vec![0; 8]);
         let id = stored.try_into().map(u64::from_le_bytes);
         let id = id.map_err(|_| Fatal::Corrupt {
@@ -66,7 +66,7 @@ impl ClusterId {
 
     /// The id reported to peers. An id that is still being persisted is reported too, so that the leader does not
     /// assign a second one.
-    pub fn announced(&self) -> u64 {
+    pub fn announced_id(&self) -> u64 {
         match self.get() {
             0 => self.pending_id.get(),
             known => known,
@@ -121,7 +121,7 @@ impl ClusterId {
 }
 
 /// The id on a node's disk, if it has one.
-pub fn read_stored(meta: &Meta) -> Option<u64> {
+pub fn read_stored_id(meta: &MetaStore) -> Option<u64> {
     let id = meta.get(CLUSTER_ID_KEY)?.try_into().map(u64::from_le_bytes);
     id.ok().filter(|id| *id != 0)
 }
@@ -130,7 +130,7 @@ pub fn read_stored(meta: &Meta) -> Option<u64> {
 ///
 /// # Errors
 /// If the write fails.
-pub async fn replace(meta: &Meta, id: u64) -> io::Result<()> {
+pub async fn replace(meta: &MetaStore, id: u64) -> io::Result<()> {
     meta.put(CLUSTER_ID_KEY, id.to_le_bytes().to_vec()).await
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
     use crate::rt::net::run_test;
 
-    fn persisted_id(meta: &Meta) -> u64 {
+    fn persisted_id(meta: &MetaStore) -> u64 {
         let stored = meta.get(CLUSTER_ID_KEY).unwrap_or(vec![0; 8]);
         u64::from_le_bytes(stored.try_into().unwrap())
     }
@@ -197,7 +197,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().to_path_buf();
         run_test(async move {
-            let meta = Rc::new(Meta::open(&dir).unwrap());
+            let meta = Rc::new(MetaStore::open(&dir).unwrap());
             let cluster_id = ClusterId {
                 meta: meta.clone(),
                 id: Cell::default(),

@@ -41,15 +41,15 @@ struct ConditionState {
 
 /// The state of each condition, by key.
 #[derive(Debug)]
-pub struct Conditions<K>(BTreeMap<K, ConditionState>);
+pub struct ConditionLogLimiter<K>(BTreeMap<K, ConditionState>);
 
-impl<K> Default for Conditions<K> {
+impl<K> Default for ConditionLogLimiter<K> {
     fn default() -> Self {
-        Conditions(BTreeMap::new())
+        ConditionLogLimiter(BTreeMap::new())
     }
 }
 
-impl<K: Ord> Conditions<K> {
+impl<K: Ord> ConditionLogLimiter<K> {
     /// Records whether the condition `key` holds now, and returns the transition to log, if any. Call it periodically,
     /// also while the condition does not hold.
     pub fn update(&mut self, key: K, is_active: bool, now_ms: u64) -> Option<Transition> {
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn quick_recurrences_are_counted_instead_of_logged() {
-        let mut conditions = Conditions::default();
+        let mut conditions = ConditionLogLimiter::default();
         let mut update = |is_active, now_ms| conditions.update("gone", is_active, now_ms);
         assert_eq!(update(false, 0), None);
         assert_eq!(

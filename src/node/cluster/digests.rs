@@ -64,7 +64,7 @@ pub struct PeerDigests {
 }
 
 /// This node's recent digest samples, and the state of their comparison. Owned by the core that runs Raft.
-pub struct Digests(RefCell<DigestState>);
+pub struct DigestChecker(RefCell<DigestState>);
 
 struct DigestState {
     shards: usize,
@@ -99,9 +99,9 @@ struct Sweep {
     pending_request: Option<(ScanOrderRange, u64)>,
 }
 
-impl Digests {
-    pub fn new(shards: usize) -> Digests {
-        Digests(RefCell::new(DigestState {
+impl DigestChecker {
+    pub fn new(shards: usize) -> DigestChecker {
+        DigestChecker(RefCell::new(DigestState {
             shards,
             partial_samples: VecDeque::new(),
             history: VecDeque::new(),
@@ -121,7 +121,9 @@ impl Digests {
 
     /// Adds one shard's digest to the sample for its log index. The shard took `elapsed_us` to compute it.
     pub fn add_shard_digest(&self, shard_sample: DigestSample, elapsed_us: u64) {
-        self.0.borrow_mut().add_shard_digest(shard_sample, elapsed_us);
+        self.0
+            .borrow_mut()
+            .add_shard_digest(shard_sample, elapsed_us);
     }
 
     /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second.
@@ -138,14 +140,17 @@ impl Digests {
             .next_due_slice(last_command_index, last_index, now_ms)
     }
 
-    /// Starts a comparison if one is due. If it returns true, follow with [`Digests::finish_comparison`].
+    /// Starts a comparison if one is due. If it returns true, follow with [`DigestChecker::finish_comparison`].
     pub fn start_comparison(&self, now_ms: u64) -> bool {
         let mut state = self.0.borrow_mut();
         let newest = state.history.back().map(|sample| sample.index);
         let due = now_ms.saturating_sub(state.last_comparison_ms) >= DIGEST_COMPARE_MS;
         // Peers learn the agreed index only from the next request.
         let agreed = state.view.agreed_index;
-        if state.is_comparing || !due || (newest <= agreed && state.announced_agreed_index == agreed) {
+        if state.is_comparing
+            || !due
+            || (newest <= agreed && state.announced_agreed_index == agreed)
+        {
             return false;
         }
         state.announced_agreed_index = agreed;
@@ -165,10 +170,10 @@ impl Digests {
     }
 
     /// Builds a request for a peer's samples after the last agreed index. It also carries any known mismatch.
-    pub fn request(&self) -> Bytes {
+    pub fn encode_request(&self) -> Bytes {
         let state = self.0.borrow();
         let mut request = BytesMut::new();
-        request.put_u8(PeerCall::Digests as u8);
+        request.put_u8(PeerCall::KeyspaceDigests as u8);
         request.put_u8(DIGEST_VERSION);
         request.put_u64_le(state.view.agreed_index.unwrap_or(0));
         request.put_slice(
@@ -196,7 +201,7 @@ impl Digests {
         response.put_u8(DIGEST_VERSION);
         for sample in state.history.iter().filter(|sample| sample.index > since) {
             response.put_u64_le(sample.index);
-            response.put_u64_le(sample.slice.to_code());
+            response.put_u64_le(sample.slice.to_u64());
             response.put_slice(&sample.digest.to_bytes());
         }
         Some(())
@@ -219,10 +224,13 @@ impl Digests {
 }
 
 /// Builds a request for all samples that a node retains.
-pub fn request_for_all() -> Bytes {
-    [&[PeerCall::Digests as u8, DIGEST_VERSION][..], &[0; 8]]
-        .concat()
-        .into()
+pub fn encode_all_samples_request() -> Bytes {
+    [
+        &[PeerCall::KeyspaceDigests as u8, DIGEST_VERSION][..],
+        &[0; 8],
+    ]
+    .concat()
+    .into()
 }
 
 /// Decodes a response. Returns `None` if it is truncated or of another version.
@@ -234,7 +242,7 @@ pub fn decode_samples(response: &[u8]) -> Option<Vec<DigestSample>> {
     let sample = |mut bytes: &[u8]| {
         Some(DigestSample {
             index: bytes.try_get_u64_le().ok()?,
-            slice: ScanOrderRange::from_code(bytes.try_get_u64_le().ok()?)?,
+            slice: ScanOrderRange::from_u64(bytes.try_get_u64_le().ok()?)?,
             digest: Digest::from_bytes(bytes.try_into().ok()?),
         })
     };
@@ -306,8 +314,10 @@ impl DigestState {
         if partial.missing_shards == 0
             && let Some(complete) = self.partial_samples.remove(position)
         {
-            let elapsed_us =
-                key_hashing_time_us(complete.slowest_shard_us, complete.sample.digest.entry_count());
+            let elapsed_us = key_hashing_time_us(
+                complete.slowest_shard_us,
+                complete.sample.digest.entry_count(),
+            );
             self.sweep.advance(complete.sample.slice, elapsed_us);
             if self.history.len() == DIGESTS_RETAINED {
                 self.history.pop_front();
@@ -402,8 +412,8 @@ mod tests {
     }
 
     /// A single-shard node with these samples.
-    fn digests_with_samples(samples: &[DigestSample]) -> Digests {
-        let digests = Digests::new(1);
+    fn digests_with_samples(samples: &[DigestSample]) -> DigestChecker {
+        let digests = DigestChecker::new(1);
         samples
             .iter()
             .for_each(|one| digests.add_shard_digest(*one, 1));
@@ -412,7 +422,7 @@ mod tests {
 
     #[test]
     fn sample_is_complete_once_every_shard_has_reported() {
-        let digests = Digests::new(3);
+        let digests = DigestChecker::new(3);
         for part in 0..3 {
             assert!(!digests.start_comparison(10_000));
             // Some shards may report a later sample first.
@@ -424,7 +434,7 @@ mod tests {
         assert!(digests.start_comparison(10_000));
         let mut response = BytesMut::new();
         assert_eq!(
-            digests.handle_request(&digests.request()[1..], &mut response),
+            digests.handle_request(&digests.encode_request()[1..], &mut response),
             Some(())
         );
         let samples = decode_samples(&response).unwrap();
@@ -480,7 +490,7 @@ mod tests {
         );
         // Peers learn the result from the next request.
         let other = digests_with_samples(&local);
-        let request = digests.request();
+        let request = digests.encode_request();
         assert_eq!(
             other.handle_request(&request[1..], &mut BytesMut::new()),
             Some(())
@@ -493,7 +503,7 @@ mod tests {
 
     #[test]
     fn sweep_adapts_slice_size_and_pauses_without_writes() {
-        let digests = Digests::new(1);
+        let digests = DigestChecker::new(1);
         let (mut now_ms, mut index) = (100_000, 10);
         // Nothing was written.
         assert_eq!(digests.next_due_slice(0, 0, now_ms), None);

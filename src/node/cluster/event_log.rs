@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::raft::{GroupState, MemberState, Role, display_term};
 
-use super::conditions::{Conditions, Transition, format_repeats};
+use super::conditions::{ConditionLogLimiter, Transition, format_repeats};
 
 /// A node warns after this long without a leader. Most elections take less.
 const LEADERLESS_WARNING_MS: u64 = 1000;
@@ -66,7 +66,7 @@ pub struct EventLog {
     leaderless_since_ms: Option<u64>,
     /// The time since which this node has been the leader.
     leading_since_ms: Option<u64>,
-    conditions: Conditions<Condition>,
+    conditions: ConditionLogLimiter<Condition>,
     /// On the leader: recent (time, last log index) pairs, which show how old the entries are that a member lacks.
     last_index_history: VecDeque<(u64, u64)>,
     lines: Vec<LogLine>,
@@ -82,7 +82,7 @@ impl EventLog {
             has_warned_leaderless: false,
             leaderless_since_ms: None,
             leading_since_ms: None,
-            conditions: Conditions::default(),
+            conditions: ConditionLogLimiter::default(),
             last_index_history: VecDeque::new(),
             lines: Vec::new(),
         }
@@ -185,7 +185,9 @@ impl EventLog {
         });
         let Some(member) = member else {
             let since_ms = *self.leaderless_since_ms.get_or_insert(now_ms);
-            if now_ms.saturating_sub(since_ms) >= LEADERLESS_WARNING_MS && !self.has_warned_leaderless {
+            if now_ms.saturating_sub(since_ms) >= LEADERLESS_WARNING_MS
+                && !self.has_warned_leaderless
+            {
                 self.has_warned_leaderless = true;
                 let last = match &self.leader {
                     Some(last) if last.id != state.node_id => {
@@ -201,7 +203,8 @@ impl EventLog {
             }
             return;
         };
-        let leaderless_ms = self.leaderless_since_ms
+        let leaderless_ms = self
+            .leaderless_since_ms
             .take()
             .map(|since_ms| now_ms.saturating_sub(since_ms));
         let last_contact_at_ms = now_ms.saturating_sub(member.last_contact_ms.unwrap_or(0));

@@ -21,7 +21,7 @@ fn group_state(leader: Option<u64>, term: u64) -> GroupState {
             _ => Role::Follower,
         },
         term,
-        terms_started: 0,
+        terms_since_start: 0,
         leader,
         last_index: Some(100),
         committed_index: Some(100),

@@ -39,7 +39,7 @@ use crate::base::clock;
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::catalog::{SplitAttempt, SplitDecision};
-use crate::raft::{EPOCH_MAX, Member, Split, display_term, encode_term, epoch_of};
+use crate::raft::{EPOCH_MAX, Member, SplitStep, display_term, encode_term, epoch_of};
 
 use super::topology::GroupView;
 use super::view::{MemberView, address_of};
@@ -67,10 +67,10 @@ impl GroupMap {
     }
 
     /// Adds the group that is being split and the group that the split creates, unless the map already has them.
-    pub fn record_split(&mut self, split: &Split) {
+    pub fn record_split(&mut self, split: &SplitStep) {
         self.merge(GroupView {
             epoch: split.parent_epoch,
-            ..placeholder_report(split.parent, &split.staying)
+            ..placeholder_report(split.parent_group, &split.staying_members)
         });
         if !self.groups.contains_key(&split.group) {
             self.newest_group = Some((split.group, clock::monotonic_ms()));
@@ -78,19 +78,22 @@ impl GroupMap {
         self.merge(GroupView {
             epoch: split.epoch.unwrap_or(split.parent_epoch),
             is_undecided: split.epoch.is_some(),
-            ..placeholder_report(split.group, &split.leaving)
+            ..placeholder_report(split.group, &split.leaving_members)
         });
     }
 
     /// The group that a split added so recently that it may still be in its first election.
-    pub fn starting_group(&self) -> Option<u16> {
+    pub fn newly_split_group(&self) -> Option<u16> {
         let (group, since_ms) = self.newest_group?;
         (clock::monotonic_ms() < since_ms + SPLIT_WAIT_MS).then_some(group)
     }
 
     /// Resolves the groups whose split was undecided: keeps a group if its split completed, and removes it if the split
     /// was aborted.
-    pub fn apply_decisions(&mut self, decision: impl Fn(SplitAttempt) -> Option<SplitDecision>) {
+    pub fn resolve_undecided_splits(
+        &mut self,
+        decision: impl Fn(SplitAttempt) -> Option<SplitDecision>,
+    ) {
         let before = self.groups.len();
         self.groups.retain(|id, (group, _)| {
             let handover = SplitAttempt {
@@ -133,7 +136,7 @@ impl GroupMap {
     }
 
     /// The groups whose splits are final, in the order of their ids.
-    pub fn decided_groups(&self) -> impl Iterator<Item = SplitAttempt> {
+    pub fn groups_with_final_split(&self) -> impl Iterator<Item = SplitAttempt> {
         let groups = self
             .groups
             .iter()
@@ -150,7 +153,7 @@ impl GroupMap {
         (!group.is_undecided).then_some(group.epoch)
     }
 
-    pub fn highest_revision(&self) -> u64 {
+    pub fn highest_catalog_revision(&self) -> u64 {
         let revisions = self.groups.values().map(|(group, _)| group.revision);
         revisions.max().unwrap_or(0)
     }
@@ -192,7 +195,7 @@ impl GroupMap {
     }
 
     /// Whether some slots belong to a group that is not in the map.
-    pub fn has_gap(&self) -> bool {
+    pub fn has_unmapped_slots(&self) -> bool {
         let served = self.groups.iter().map(|(id, (group, _))| {
             usize::from(group.slots.end.min(self.route(*id).end).saturating_sub(*id))
         });
@@ -201,7 +204,7 @@ impl GroupMap {
 
     /// Whether group `id` may still consider itself the owner of slots that belong to the next group in slot order: its
     /// last report includes those slots, or it has not sent a report yet.
-    pub fn may_overlap(&self, id: u16) -> bool {
+    pub fn may_claim_next_groups_slots(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.slots.end > self.route(id).end)
     }
@@ -443,9 +446,9 @@ pub(in crate::node) mod tests {
                     .map(|report| report.slots.start)
                     .collect::<Vec<_>>()
             };
-            map.apply_decisions(|_| None);
+            map.resolve_undecided_splits(|_| None);
             assert_eq!((map.route(200).start, gossiped(&map)), (100, vec![0]));
-            map.apply_decisions(|_| Some(decision));
+            map.resolve_undecided_splits(|_| Some(decision));
             assert_eq!((map.ids().collect(), gossiped(&map)), (ids.clone(), ids));
         }
     }
@@ -455,12 +458,12 @@ pub(in crate::node) mod tests {
         let mut map = GroupMap::default();
         map.merge(group_led_by(0..100, 1, 0));
         map.merge(group_led_by(9000..16384, 2, 0));
-        assert!(map.has_gap());
+        assert!(map.has_unmapped_slots());
         assert_eq!(map.route(5000).to_string(), "0-8999");
         map.merge(group_led_by(100..16384, 3, 0));
-        assert!(!map.has_gap());
+        assert!(!map.has_unmapped_slots());
         assert_eq!(
-            [0, 100, 9000].map(|id| map.may_overlap(id)),
+            [0, 100, 9000].map(|id| map.may_claim_next_groups_slots(id)),
             [false, true, false]
         );
         let routes = [99, 100, 16383].map(|slot| map.route(slot).to_string());

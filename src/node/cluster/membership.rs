@@ -25,10 +25,11 @@ use crate::catalog::version;
 use crate::net::discovery::PeerDiscovery;
 use crate::net::resp::Error;
 use crate::raft::{
-    CallError, ChangeError, Member, MemberState, PeerCall, PeerHandler, Role, witness_ratio_error,
+    CallError, Member, MemberState, MembershipChangeError, PeerCall, PeerHandler, Role,
+    witness_ratio_error,
 };
 use crate::rt;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::bootstrap::BootstrapPromise;
 use super::bootstrap_guard::BootstrapGuard;
@@ -69,7 +70,7 @@ const CLUSTER_CHANGE_RETRY_DELAY: Duration = Duration::from_millis(100);
 const WAIT_FOR_LEADER_ATTEMPTS_MAX: usize = 20;
 
 /// Why a cluster change failed.
-pub enum ChangeFailure {
+pub enum ClusterChangeFailure {
     /// The leader has changed, or another change is in progress.
     Retryable,
     /// The change is not retried. Holds the error to send to the client.
@@ -108,7 +109,7 @@ impl BootstrapMode {
 ///
 /// # Errors
 /// If the id cannot be persisted, or the stored one is invalid.
-pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
+pub async fn load_node_id(meta: &MetaStore) -> Result<u64, Fatal> {
     if let Some(bytes) = meta.get(NODE_ID_KEY) {
         let id = bytes.try_into().map(u64::from_le_bytes);
         return id.map_err(|_| Fatal::Corrupt {
@@ -127,7 +128,11 @@ pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
 ///
 /// # Errors
 /// If the meta store cannot be written.
-pub async fn reset_identity(meta: &Meta, node_id: u64, cluster: Option<u64>) -> io::Result<()> {
+pub async fn reset_identity(
+    meta: &MetaStore,
+    node_id: u64,
+    cluster: Option<u64>,
+) -> io::Result<()> {
     withheld_vote::clear(meta).await?;
     cluster_id::replace(meta, cluster.unwrap_or_else(generate_id)).await?;
     meta.put(NODE_ID_KEY, node_id.to_le_bytes().to_vec()).await
@@ -143,7 +148,7 @@ pub fn generate_id() -> u64 {
 /// # Errors
 /// As [`load_node_id`].
 pub async fn local_member(
-    meta: &Meta,
+    meta: &MetaStore,
     config: &Config,
     address: Option<&NodeAddress>,
 ) -> Result<Member, Fatal> {
@@ -162,7 +167,7 @@ pub async fn local_member(
 /// # Errors
 /// If the flag has changed or cannot be persisted, or if a witness would start standalone.
 pub async fn check_witness_flag(
-    meta: &Meta,
+    meta: &MetaStore,
     config: &Config,
     mode: Option<&BootstrapMode>,
 ) -> Result<(), Fatal> {
@@ -191,7 +196,7 @@ pub async fn check_witness_flag(
 }
 
 /// Whether the meta store belongs to a witness.
-pub fn was_witness(meta: &Meta) -> bool {
+pub fn was_witness(meta: &MetaStore) -> bool {
     meta.get(WITNESS_KEY).is_some_and(|byte| byte == [1])
 }
 
@@ -242,7 +247,7 @@ pub struct Cluster {
     pub address: NodeAddress,
     /// This node started without any data.
     pub is_new: bool,
-    pub meta: Rc<Meta>,
+    pub meta: Rc<MetaStore>,
     pub cluster_id: Rc<ClusterId>,
     /// Peer discovery, if the `discover` setting enables it.
     pub discovery: Option<PeerDiscovery>,
@@ -276,7 +281,7 @@ pub struct JoinOptions {
 }
 
 impl JoinOptions {
-    pub fn new(config: &Config, meta: &Meta, is_new: bool) -> JoinOptions {
+    pub fn new(config: &Config, meta: &MetaStore, is_new: bool) -> JoinOptions {
         let is_joining = is_new || is_join_unfinished(meta);
         JoinOptions {
             keeps_role: !is_joining
@@ -288,7 +293,7 @@ impl JoinOptions {
     }
 }
 
-fn is_join_unfinished(meta: &Meta) -> bool {
+fn is_join_unfinished(meta: &MetaStore) -> bool {
     meta.get(JOINING_KEY).is_some_and(|byte| byte == [1])
 }
 
@@ -301,10 +306,10 @@ pub trait Partitioner {
         ids: Vec<u64>,
         slot: Option<u16>,
         force: bool,
-    ) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
+    ) -> LocalBoxFuture<'static, Result<(), MembershipChangeError>>;
 
     /// Executes `RAFT SPLIT ABORT` on the leader.
-    fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>>;
+    fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), MembershipChangeError>>;
 
     /// The group to which a split has moved the node at `address`, if any.
     fn destination_group(&self, address: &str) -> Option<u16>;
@@ -340,13 +345,14 @@ impl Cluster {
     /// Bootstraps or joins the cluster, retrying without a time limit.
     async fn ensure_membership(self: Rc<Self>, mode: BootstrapMode) {
         let mut attempts = 0;
-        self.persist_joining_flag(!self.join_options.keeps_role).await;
+        self.persist_joining_flag(!self.join_options.keeps_role)
+            .await;
         self.retry_until_joined(&mode, &mut attempts).await;
         if self.rpc.group.state().role != Role::Down {
             self.persist_joining_flag(false).await;
         }
         if let Some(finder) = &self.discovery {
-            finder.slow_down();
+            finder.use_joined_poll_interval();
         }
     }
 
@@ -383,7 +389,9 @@ impl Cluster {
                 return;
             }
             *attempts += 1;
-            if *attempts % JOIN_ATTEMPTS_BETWEEN_LOG_LINES == JOIN_ATTEMPTS_BEFORE_FIRST_LOG_LINE && !self.has_joined() {
+            if *attempts % JOIN_ATTEMPTS_BETWEEN_LOG_LINES == JOIN_ATTEMPTS_BEFORE_FIRST_LOG_LINE
+                && !self.has_joined()
+            {
                 let reason = self.last_join_error.take();
                 let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
                 tracing::info!("still waiting to join the cluster{reason}");
@@ -448,7 +456,7 @@ impl Cluster {
             Err(error) => {
                 tracing::debug!("bootstrap failed on this node: {error}");
                 // After any other error, the bootstrap may have taken effect.
-                if matches!(error, ChangeError::Invalid(_)) {
+                if matches!(error, MembershipChangeError::Invalid(_)) {
                     self.cluster_id.roll_back().await?;
                 }
             }
@@ -557,7 +565,7 @@ impl Cluster {
         node: Member,
         is_new: bool,
         options: JoinOptions,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let group = &self.rpc.group;
         let state = group.state();
         let mut members = state.members.iter().map(|one| &one.member);
@@ -565,7 +573,7 @@ impl Cluster {
         let predecessor =
             members.find(|member| member.address == node.address && member.id != node.id);
         if known.is_none() && !is_new {
-            return Err(ChangeError::Invalid(format!(
+            return Err(MembershipChangeError::Invalid(format!(
                 "{0} has data but is not a member: if it was removed, add it again with RAFT ADDPEER {0}; \
                  otherwise join with an empty directory",
                 node.address
@@ -576,7 +584,7 @@ impl Cluster {
             .partitioner()
             .is_some_and(|one| one.has_unknown_groups());
         if lacks_groups && known.or(predecessor).is_none() {
-            return Err(ChangeError::Timeout(format!(
+            return Err(MembershipChangeError::Timeout(format!(
                 "the leader does not know all groups yet: if this persists, use RAFT ADDPEER {}",
                 node.address
             )));
@@ -587,7 +595,7 @@ impl Cluster {
             .partitioner()
             .and_then(|one| one.destination_group(&node.address));
         if let (Some(other), None) = (left_for, known.or(predecessor)) {
-            return Err(ChangeError::Invalid(format!(
+            return Err(MembershipChangeError::Invalid(format!(
                 "{0} has left for group {other} in a split: name a member of that group with --join, or add it \
                  to this one with RAFT ADDPEER {0}",
                 node.address
@@ -597,7 +605,7 @@ impl Cluster {
         let has_groups = is_bootstrapping || !self.group_map.borrow().is_empty();
         if has_groups && known.or(predecessor).is_none() && !options.has_explicit_group {
             let reason = "the cluster has several groups: name a member of one with --join";
-            return Err(ChangeError::Invalid(reason.to_string()));
+            return Err(MembershipChangeError::Invalid(reason.to_string()));
         }
         let is_voter = |id: u64| state.voters.iter().any(|voter| voter.id == id);
         let replaces_voter =
@@ -618,7 +626,7 @@ impl Cluster {
             }
             (Some(_), Some(predecessor)) if !self.responds_at_its_address(&node).await => {
                 let text = format!("{} is the address of node {}", node.address, predecessor.id);
-                return Err(ChangeError::Invalid(text));
+                return Err(MembershipChangeError::Invalid(text));
             }
             (Some(known), _) if *known == node && is_promoted => {}
             (Some(_), _) => group.update_member(node.clone()).await?,
@@ -638,7 +646,7 @@ impl Cluster {
         hello.is_some_and(|hello| hello.node_id == node.id)
     }
 
-    fn error_response(&self, error: &ChangeError) -> Bytes {
+    fn error_response(&self, error: &MembershipChangeError) -> Bytes {
         let group = &self.rpc.group;
         match group.leader().filter(|_| !group.is_leader()) {
             Some(leader) => rpc::not_leader(Some(&leader.address)),
@@ -651,24 +659,24 @@ impl Cluster {
     ///
     /// # Errors
     /// The error reply for the client.
-    pub async fn request_change(&self, change: &str) -> Result<(), Error> {
+    pub async fn request_membership_change(&self, change: &str) -> Result<(), Error> {
         for attempts in 0..CLUSTER_CHANGE_ATTEMPTS_MAX {
             if self.rpc.group.leader().is_some() || attempts >= WAIT_FOR_LEADER_ATTEMPTS_MAX {
-                match self.try_change(change).await {
+                match self.try_change_membership(change).await {
                     Ok(()) => return Ok(()),
-                    Err(ChangeFailure::Refused(error)) => return Err(error),
-                    Err(ChangeFailure::Retryable) => {}
+                    Err(ClusterChangeFailure::Refused(error)) => return Err(error),
+                    Err(ClusterChangeFailure::Retryable) => {}
                 }
             }
             rt::sleep(CLUSTER_CHANGE_RETRY_DELAY).await;
         }
-        Err(Error::fixed(
+        Err(Error::from_static(
             "TRYAGAIN the leader has changed, or another membership change is in progress",
         ))
     }
 
-    pub async fn try_change(&self, change: &str) -> Result<(), ChangeFailure> {
-        let refused = |reason: String| ChangeFailure::Refused(Error::new(reason));
+    pub async fn try_change_membership(&self, change: &str) -> Result<(), ClusterChangeFailure> {
+        let refused = |reason: String| ClusterChangeFailure::Refused(Error::new(reason));
         let group = &self.rpc.group;
         if group.is_leader() {
             let change = change
@@ -694,7 +702,7 @@ impl Cluster {
         match (rpc::parse_ok(&response), rpc::parse_error(&response)) {
             (Some(_), _) => Ok(()),
             (None, Some(reason)) => Err(refused(reason)),
-            (None, None) => Err(ChangeFailure::Retryable),
+            (None, None) => Err(ClusterChangeFailure::Retryable),
         }
     }
 
@@ -728,7 +736,7 @@ impl Cluster {
         let mut addresses: Vec<NodeAddress> = addresses.collect::<Option<_>>()?;
         if is_partitioned {
             let (map, own_group) = (self.group_map.borrow(), self.rpc.group.id());
-            if map.has_gap() {
+            if map.has_unmapped_slots() {
                 return None;
             }
             let others = map.members().filter(|(group, _)| *group != own_group);

@@ -27,7 +27,7 @@ use crate::catalog::version;
 use crate::raft::{Member, PeerCall};
 use crate::storage::log::Position;
 
-use super::membership::{ChangeFailure, Cluster, JoinOptions};
+use super::membership::{Cluster, ClusterChangeFailure, JoinOptions};
 use super::rpc;
 
 /// A node's response to [`PeerCall::Hello`]: its identity.
@@ -115,7 +115,7 @@ pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) ->
     request.put_u8(if options.is_learner {
         PeerCall::AdmitLearner as u8
     } else {
-        PeerCall::Admit as u8
+        PeerCall::AdmitMember as u8
     });
     request.put_u64_le(node.id);
     request.put_u8(flags.map(|(_, flag)| flag).sum());
@@ -152,7 +152,7 @@ impl Cluster {
         let mut response = BytesMut::from(&rpc::ok()[..]);
         response.put_u64_le(self.local.id);
         response.put_u8((!state.members.is_empty()).into());
-        response.put_u64_le(self.cluster_id.announced());
+        response.put_u64_le(self.cluster_id.announced_id());
         response.put_u16_le(version::supported());
         response.put_u8(self.local.is_witness.into());
         response.put_slice(self.local.zone.as_bytes());
@@ -188,14 +188,17 @@ impl Cluster {
         }
     }
 
-    pub async fn handle_change(self: Rc<Self>, payload: Bytes) -> Bytes {
+    pub async fn handle_change_membership(self: Rc<Self>, payload: Bytes) -> Bytes {
         if !self.rpc.group.is_leader() {
             return rpc::not_leader(None);
         }
-        match self.try_change(&String::from_utf8_lossy(&payload)).await {
+        match self
+            .try_change_membership(&String::from_utf8_lossy(&payload))
+            .await
+        {
             Ok(()) => rpc::ok(),
-            Err(ChangeFailure::Retryable) => rpc::not_leader(None),
-            Err(ChangeFailure::Refused(error)) => rpc::error(&error.0),
+            Err(ClusterChangeFailure::Retryable) => rpc::not_leader(None),
+            Err(ClusterChangeFailure::Refused(error)) => rpc::error(&error.0),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Member reachability. The leader is in contact with all members. A follower is in contact only with the leader, and
 //! asks the leader which of the other members are reachable.
 //!
-//! The request is the byte 12 (`PeerCall::Presence`). The response is the byte 0, followed by the id (u64) of each
-//! member that the leader reaches, including its own.
+//! The request is the byte 12 (`PeerCall::ReachableMembers`). The response is the byte 0, followed by the id (u64) of
+//! each member that the leader reaches, including its own.
 
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::base::limits::PRESENCE_TIMEOUT_MS;
+use crate::base::limits::REACHABILITY_QUERY_TIMEOUT_MS;
 use crate::raft::{MemberState, PeerCall};
 use crate::rt::net;
 
@@ -25,15 +25,15 @@ impl Rpc {
 
     /// On a follower, asks the leader which members are reachable, and updates `view` with the answer. Leaves `view`
     /// unchanged on a timeout.
-    pub async fn fetch_presence(&self, view: &mut ClusterView) {
+    pub async fn fetch_member_reachability(&self, view: &mut ClusterView) {
         let (local_id, is_leader) = (view.node_id, view.is_leader());
         let Some(leader) = view.leader().filter(|_| !is_leader) else {
             return;
         };
         let (leader, address) = (leader.id, leader.address.clone());
-        let request = Bytes::from_static(&[PeerCall::Presence as u8]);
+        let request = Bytes::from_static(&[PeerCall::ReachableMembers as u8]);
         let call = self.transport.call(&address, request);
-        let timeout = Duration::from_millis(PRESENCE_TIMEOUT_MS);
+        let timeout = Duration::from_millis(REACHABILITY_QUERY_TIMEOUT_MS);
         let Some(Ok(response)) = net::with_timeout(timeout, call).await else {
             return;
         };
@@ -47,7 +47,7 @@ impl Rpc {
         }
     }
 
-    pub fn handle_presence(&self) -> Bytes {
+    pub fn handle_reachability_query(&self) -> Bytes {
         if !self.group.status().is_leader {
             return rpc::not_leader(None);
         }

@@ -24,8 +24,11 @@ pub async fn fetch_log_end(transport: &Transport, member: &Member) -> Result<Log
     let address: NodeAddress = member.address.parse()?;
     let started = Instant::now();
     loop {
-        let result =
-            net::with_timeout(PROBE_TIMEOUT, try_fetch_log_end(transport, member.id, &address)).await;
+        let result = net::with_timeout(
+            PROBE_TIMEOUT,
+            try_fetch_log_end(transport, member.id, &address),
+        )
+        .await;
         let reason = match result {
             Some(Ok(response)) => return response,
             Some(Err(error)) => error.to_string(),

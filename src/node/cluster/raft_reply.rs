@@ -34,7 +34,7 @@ pub fn peers(view: &ClusterView) -> Reply<'static> {
             ("id", Reply::Int(member.id as i64)),
             ("address", bulk_string(member.address.to_string())),
             ("role", bulk_string(role_of(view, member))),
-            ("reachable", Reply::flag(member.reachable)),
+            ("reachable", Reply::int_from_bool(member.reachable)),
             ("last_contact_ms", number(member.last_contact_ms)),
             ("matched_index", number(member.matched_index)),
             ("zone", bulk_string(&member.zone)),

@@ -166,7 +166,8 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
         groups.iter().map(count).sum::<usize>(),
     );
     // Report `ok` while a Raft group is being split in two: ioredis never completes a `connect()` that sees `fail`.
-    let is_ok = (served == SLOTS || topology.are_missing_leaders_due_to_split(view)) && !topology.is_bootstrapping;
+    let is_ok = (served == SLOTS || topology.are_missing_leaders_due_to_split(view))
+        && !topology.is_bootstrapping;
     let state = if is_ok { "ok" } else { "fail" };
     let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
     let epoch = groups.iter().map(|group| group.term).max().unwrap_or(0);
@@ -258,7 +259,11 @@ impl<'v> ClusterShard<'v> {
     fn slots_entry(&self) -> Option<Reply<'static>> {
         let mut range = self.slot_bounds();
         range.push(endpoint_entry(self.owner()?));
-        range.extend(self.replicas().filter(|one| one.reachable).map(endpoint_entry));
+        range.extend(
+            self.replicas()
+                .filter(|one| one.reachable)
+                .map(endpoint_entry),
+        );
         Some(Reply::Array(range))
     }
 
@@ -377,10 +382,10 @@ fn replicas_of(shards: &[ClusterShard<'_>], id: Option<u64>, now_ms: u64) -> Rep
     let has_member =
         |shard: &&ClusterShard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
     let Some(shard) = shards.iter().find(has_member) else {
-        return Reply::Error(Error::fixed("ERR Unknown node"));
+        return Reply::Error(Error::from_static("ERR Unknown node"));
     };
     if shard.owner_id != id {
-        return Reply::Error(Error::fixed("ERR The specified node is not a master"));
+        return Reply::Error(Error::from_static("ERR The specified node is not a master"));
     }
     let lines = shard
         .replicas()

@@ -434,7 +434,7 @@ fn cluster_info_reports_ok_during_the_first_election_after_a_group_split() {
     };
     let (old, new) = (group(0, 8192, None), group(8192, 16384, None));
     let failed = group(8192, 16384, Some(9000));
-    for (local, view, other, starting_group, state) in [
+    for (local, view, other, newly_split_group, state) in [
         (&old, leader_view(), &new, Some(8192), "ok"),
         (&new, leaderless_view(), &old, Some(8192), "ok"),
         (&old, leader_view(), &new, None, "fail"),
@@ -444,7 +444,7 @@ fn cluster_info_reports_ok_during_the_first_election_after_a_group_split() {
         let topology = Topology {
             local: local.clone(),
             others: vec![other.clone()],
-            starting_group,
+            newly_split_group,
             ..Topology::default()
         };
         let info = info(&view, &topology);

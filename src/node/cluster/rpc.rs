@@ -47,9 +47,11 @@ use crate::command::lua;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::node::order::entry;
-use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
+use crate::node::order::forward::{
+    ForwardCall, ForwardCallResult, ForwardResponder, ForwardedBatch,
+};
 use crate::node::order::proxy::ProxyCall;
-use crate::node::order::remote::{Outcome, REFUSED, RemoteReplies, UNKNOWN};
+use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
 use crate::raft::response::OK;
@@ -58,10 +60,10 @@ use crate::raft::{CurrentVote, Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::{self, net};
 
 use super::access_reports::AccessReports;
-use super::acks::Acks;
-use super::digests::{self, Digests, PeerDigests};
+use super::acks::AckWaiters;
+use super::digests::{self, DigestChecker, PeerDigests};
 
-const NOT_LEADER: u8 = REFUSED;
+const NOT_LEADER: u8 = STATUS_REFUSED;
 const VOTER_UNREACHABLE: u8 = 4;
 
 /// Flags of a `Forward` request: the writes must be synced to disk; every voter must have synced them.
@@ -81,8 +83,8 @@ pub struct Rpc {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub transport: Transport,
-    pub digests: Rc<Digests>,
-    pub acks: Rc<Acks>,
+    pub digests: Rc<DigestChecker>,
+    pub acks: Rc<AckWaiters>,
     /// Exchanges pub/sub messages with other nodes.
     pub relay: Rc<Relay>,
     /// Synchronizes the eventually consistent databases with other nodes.
@@ -98,10 +100,10 @@ pub struct Rpc {
 impl Rpc {
     /// Sends the `Forward`, `Proxy` and `ReadIndex` requests that the sequencer has queued.
     pub fn send_pending(self: &Rc<Self>) {
-        if let Some(forward) = self.sequencer.take_forward() {
+        if let Some(forward) = self.sequencer.take_forward_call() {
             let rpc = self.clone();
             rt::spawn(async move {
-                let call = forward.call;
+                let call = forward.call_id;
                 let result = rpc.forward(forward).await;
                 rpc.sequencer.on_forward_done(call, result);
             });
@@ -109,7 +111,7 @@ impl Rpc {
         if let Some(call) = self.sequencer.take_proxy_call() {
             let rpc = self.clone();
             rt::spawn(async move {
-                let call_id = call.call;
+                let call_id = call.call_id;
                 let end = rpc.proxy(call).await;
                 rpc.sequencer.on_proxy_done(call_id, end);
             });
@@ -135,7 +137,7 @@ impl Rpc {
         let (rpc, call) = (
             self.clone(),
             self.transport
-                .call(&leader, vec![PeerCall::Busy as u8].into()),
+                .call(&leader, vec![PeerCall::IsBusyWithScript as u8].into()),
         );
         rt::spawn(async move {
             if call.await.is_ok_and(|response| response[..] == [OK, 1]) {
@@ -144,9 +146,9 @@ impl Rpc {
         });
     }
 
-    async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardReply> {
+    async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardCallResult> {
         let encode = |out: &mut Vec<u8>| {
-            out.put_u8(PeerCall::Forward as u8);
+            out.put_u8(PeerCall::ForwardWrites as u8);
             out.put_u64_le(forward.term);
             let all = if forward.needs_all_voters {
                 FLAG_ALL_VOTERS
@@ -157,8 +159,8 @@ impl Rpc {
             out.put_slice(&forward.batches);
         };
         let decode = |status, _| match status {
-            OK => Some(Outcome::Done(ForwardReply::Applied)),
-            VOTER_UNREACHABLE => Some(Outcome::Done(ForwardReply::NoReplicas)),
+            OK => Some(Outcome::Done(ForwardCallResult::Applied)),
+            VOTER_UNREACHABLE => Some(Outcome::Done(ForwardCallResult::NoReplicas)),
             NOT_LEADER => Some(Outcome::Refused),
             _ => None,
         };
@@ -169,7 +171,7 @@ impl Rpc {
     async fn proxy(&self, call: ProxyCall) -> Outcome<RemoteReplies> {
         let leader = call.leader;
         let encode = move |out: &mut Vec<u8>| {
-            out.put_u8(PeerCall::Proxy as u8);
+            out.put_u8(PeerCall::RunOnLeader as u8);
             call.request().encode(out);
         };
         self.call_leader(leader, encode, Outcome::decode).await
@@ -186,7 +188,7 @@ impl Rpc {
         let Some(leader) = self.group.address_of(leader) else {
             return Outcome::Refused;
         };
-        match self.transport.call_with(&leader, encode).await {
+        match self.transport.call_with_encoder(&leader, encode).await {
             Ok(mut response) => {
                 let status = response.try_get_u8().ok();
                 status
@@ -205,7 +207,7 @@ impl Rpc {
         if !self.group.status().is_leader {
             return ready_response(not_leader(None));
         }
-        let Some(served) = self.sequencer.submit_proxied(request) else {
+        let Some(served) = self.sequencer.submit_proxied_request(request) else {
             return ready_response(error("cannot serve this proxied request"));
         };
         Box::pin(async move {
@@ -217,7 +219,7 @@ impl Rpc {
                     response.freeze()
                 }
                 Ok(None) => not_leader(None),
-                Err(_) => Bytes::from_static(&[UNKNOWN]),
+                Err(_) => Bytes::from_static(&[STATUS_UNKNOWN]),
             }
         })
     }
@@ -226,7 +228,7 @@ impl Rpc {
     /// confirms one.
     pub async fn read_index(&self) -> Option<u64> {
         #[cfg(feature = "sim")]
-        if rt::sim::has_bug(rt::sim::Bug::ReadWithoutIndex) {
+        if rt::sim::has_bug(rt::sim::Bug::SkipReadIndex) {
             return Some(self.group.applied_index().unwrap_or(0));
         }
         #[cfg(feature = "sim")]
@@ -262,7 +264,11 @@ impl Rpc {
     pub fn poll_leader_clock(self: &Rc<Self>) {
         let role = self.sequencer.raft_status().0.role;
         let is_follower = matches!(role, RaftRole::Follower { .. }) && !self.group.is_witness();
-        if is_follower && self.sequencer.take_clock_poll(clock::monotonic_ms()) {
+        if is_follower
+            && self
+                .sequencer
+                .start_clock_poll_if_due(clock::monotonic_ms())
+        {
             let rpc = self.clone();
             rt::spawn(async move {
                 rpc.read_index().await;
@@ -296,12 +302,12 @@ impl Rpc {
         {
             return Ok(index);
         }
-        self.group.read_index_for(caller_vote).await
+        self.group.read_index_for_member(caller_vote).await
     }
 
     /// Asks the other members for their digests and compares them with this node's.
     pub async fn compare_digests(self: Rc<Self>) {
-        let request = self.digests.request();
+        let request = self.digests.encode_request();
         let state = self.group.state();
         let name = |member: &Member| format!("node {} ({})", member.id, member.address);
         let reachable = state
@@ -334,7 +340,9 @@ impl Rpc {
 
     /// Fetches all digest samples that a node retains.
     pub async fn fetch_digests(&self, node: &NodeAddress) -> Option<Vec<digests::DigestSample>> {
-        let call = self.transport.call(node, digests::request_for_all());
+        let call = self
+            .transport
+            .call(node, digests::encode_all_samples_request());
         let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
         digests::decode_samples(parse_ok(&response)?)
     }
@@ -358,7 +366,7 @@ impl Rpc {
         let (sync, term) = (header[8] & FLAG_SYNC != 0, u64::from_le_bytes(*term));
         let all = header[8] & FLAG_ALL_VOTERS != 0;
         let batches = request.slice(FORWARD_HEADER_BYTES..);
-        let parts = match entry::decode_parts(&batches) {
+        let parts = match entry::decode_batches(&batches) {
             Some(parts) if !parts.is_empty() => parts,
             _ => return ready_response(error("truncated batches")),
         };
@@ -372,13 +380,13 @@ impl Rpc {
         if !self.group.status().is_leader || is_leaving {
             return ready_response(Bytes::from_static(&[NOT_LEADER]));
         }
-        if all && self.acks.are_voters_missing() {
+        if all && self.acks.has_unreachable_voter() {
             return ready_response(Bytes::from_static(&[VOTER_UNREACHABLE]));
         }
         let (sender, outcome) = oneshot::channel();
         let response = ForwardResponder::new(sender, parts.len());
         for (id, range) in parts {
-            self.sequencer.submit_forwarded(ForwardedBatch {
+            self.sequencer.submit_forwarded_batch(ForwardedBatch {
                 id,
                 commands: batches.slice(range),
                 sync,
@@ -390,15 +398,15 @@ impl Rpc {
             Bytes::from_static(match outcome.await {
                 Ok(Ok(())) => &[OK],
                 Ok(Err(reason)) if reason.had_no_effect() => &[NOT_LEADER],
-                _ => &[UNKNOWN],
+                _ => &[STATUS_UNKNOWN],
             })
         })
     }
 }
 
 /// Reports whether a long script runs on this node.
-pub fn handle_busy() -> Bytes {
-    vec![OK, lua::is_busy().into()].into()
+pub fn handle_script_busy_query() -> Bytes {
+    vec![OK, lua::is_long_script_running().into()].into()
 }
 
 /// Decodes the caller's current vote: its term and leader.

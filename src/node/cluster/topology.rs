@@ -39,7 +39,7 @@ pub struct Topology {
     pub local: GroupView,
     pub others: Vec<GroupView>,
     /// Members of this node's group that a split has moved to another group.
-    pub departed_ids: Vec<u64>,
+    pub moved_member_ids: Vec<u64>,
     /// A new cluster still has to be split into its initial groups.
     pub is_bootstrapping: bool,
     /// After a split, this node still stores keys whose slots belong to another group.
@@ -50,7 +50,7 @@ pub struct Topology {
     /// A split that involves this group is neither completed nor aborted yet.
     pub is_split_undecided: bool,
     /// The group that a split has just added. Set only for as long as that group's first election may take.
-    pub starting_group: Option<u16>,
+    pub newly_split_group: Option<u16>,
     /// Checksum of the shared catalog (the settings, users and scripts that all groups have in common).
     pub catalog_digest: u64,
 }
@@ -78,7 +78,7 @@ impl Topology {
     /// All groups, in the order of their slots.
     pub fn groups(&self, view: &ClusterView) -> Vec<GroupView> {
         let members = view.members.iter();
-        let members = members.filter(|member| !self.departed_ids.contains(&member.id));
+        let members = members.filter(|member| !self.moved_member_ids.contains(&member.id));
         let local = GroupView {
             term: view.term,
             leader_id: view
@@ -99,7 +99,7 @@ impl Topology {
     pub fn are_missing_leaders_due_to_split(&self, view: &ClusterView) -> bool {
         let is_up_or_unreported =
             |group: &GroupView| group.leader_id.is_some() || group.age_ms.is_none();
-        self.starting_group.is_some_and(|id| {
+        self.newly_split_group.is_some_and(|id| {
             (view.has_quorum || id == self.local.slots.start)
                 && self.others.iter().all(is_up_or_unreported)
         })

@@ -110,7 +110,7 @@ pub struct DigestView {
 
 /// A command argument that identifies a member, by id or by address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MemberName {
+pub enum MemberSelector {
     Id(u64),
     Address(NodeAddress),
 }
@@ -124,13 +124,13 @@ pub enum ClusterChange {
         address: NodeAddress,
         learner: bool,
     },
-    Remove(MemberName),
+    Remove(MemberSelector),
     /// Promote a learner to a voter.
-    Promote(MemberName),
+    Promote(MemberSelector),
     /// Demote a voter to a learner.
-    Demote(MemberName),
+    Demote(MemberSelector),
     /// Transfer leadership to the given voter or, with `None`, to the voter with the longest log.
-    Transfer(Option<MemberName>),
+    Transfer(Option<MemberSelector>),
     /// Split this Raft group: some of its learners become a new group, which takes over part of its slots.
     Split(SplitRequest),
     /// Abort a split before the new group has taken its slots.
@@ -141,7 +141,7 @@ pub enum ClusterChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SplitRequest {
     /// The learners that become the new group.
-    pub members: Vec<MemberName>,
+    pub members: Vec<MemberSelector>,
     /// The new group's first slot; `None` selects the slot that divides the data in half.
     pub slot: Option<u16>,
     /// Split even if the safety checks find risks.
@@ -169,16 +169,16 @@ impl SplitRequest {
     }
 }
 
-impl fmt::Display for MemberName {
+impl fmt::Display for MemberSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MemberName::Id(id) => write!(f, "{id}"),
-            MemberName::Address(address) => write!(f, "{address}"),
+            MemberSelector::Id(id) => write!(f, "{id}"),
+            MemberSelector::Address(address) => write!(f, "{address}"),
         }
     }
 }
 
-impl FromStr for MemberName {
+impl FromStr for MemberSelector {
     type Err = String;
 
     /// Parses a decimal node id, a node id of 40 hexadecimal digits as `CLUSTER NODES` shows it, or an address.
@@ -186,13 +186,13 @@ impl FromStr for MemberName {
         if text.len() == 40
             && let Ok(id) = u64::from_str_radix(text, 16)
         {
-            return Ok(MemberName::Id(id));
+            return Ok(MemberSelector::Id(id));
         }
         if let Ok(id) = text.parse() {
-            return Ok(MemberName::Id(id));
+            return Ok(MemberSelector::Id(id));
         }
         let no_member = |_| format!("invalid member '{text}': expected a node id or host:port");
-        text.parse().map(MemberName::Address).map_err(no_member)
+        text.parse().map(MemberSelector::Address).map_err(no_member)
     }
 }
 
@@ -318,7 +318,10 @@ mod tests {
             assert_eq!(text.parse::<ClusterChange>().unwrap().to_string(), text);
         }
         let hex = format!("removepeer {:040x}", 255);
-        assert_eq!(hex.parse(), Ok(ClusterChange::Remove(MemberName::Id(255))));
+        assert_eq!(
+            hex.parse(),
+            Ok(ClusterChange::Remove(MemberSelector::Id(255)))
+        );
         for (text, error) in [
             (
                 "ADDPEER here",

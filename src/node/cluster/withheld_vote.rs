@@ -18,7 +18,7 @@ use crate::base::limits::WITHHELD_VOTE_VALID_MS;
 use crate::raft::{Member, PeerCall, Role};
 use crate::rt;
 use crate::storage::log::Position;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::membership::{Cluster, RETRY_INTERVAL};
 use super::membership_rpc;
@@ -32,11 +32,11 @@ const NEEDS_CATCH_UP_KEY: &str = "behind";
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether an earlier start found that entries may be lost, and the node has not caught up since.
-pub fn needs_catch_up(meta: &Meta) -> bool {
+pub fn needs_catch_up(meta: &MetaStore) -> bool {
     meta.get(NEEDS_CATCH_UP_KEY).is_some_and(|byte| byte == [1])
 }
 
-pub(super) async fn clear(meta: &Meta) -> io::Result<()> {
+pub(super) async fn clear(meta: &MetaStore) -> io::Result<()> {
     meta.put(NEEDS_CATCH_UP_KEY, vec![0]).await
 }
 
@@ -45,14 +45,16 @@ pub(super) async fn clear(meta: &Meta) -> io::Result<()> {
 /// # Errors
 /// If the meta store cannot be written.
 pub async fn decide_at_startup(
-    meta: &Meta,
+    meta: &MetaStore,
     may_have_lost: bool,
     config: &Config,
 ) -> Result<bool, Fatal> {
     let must_catch_up = may_have_lost || needs_catch_up(meta);
     let accepted = must_catch_up && config.votes_after_loss();
     if may_have_lost || accepted {
-        let persisted = meta.put(NEEDS_CATCH_UP_KEY, vec![u8::from(!accepted)]).await;
+        let persisted = meta
+            .put(NEEDS_CATCH_UP_KEY, vec![u8::from(!accepted)])
+            .await;
         persisted
             .map_err(|error| Fatal::Setup(format!("cannot persist the catch-up flag: {error}")))?;
     }
@@ -96,7 +98,7 @@ impl Cluster {
                 let deadline = Instant::now() + CATCH_UP_TIMEOUT;
                 let caught_up = group.wait_applied(index, deadline).await.is_ok();
                 // An entry may be applied before it is on disk. Sync the log, so that the entries survive a restart.
-                let caught_up = caught_up && self.rpc.acks.sync_local(index).await.is_ok();
+                let caught_up = caught_up && self.rpc.acks.sync_local_log(index).await.is_ok();
                 if caught_up && clear(&self.meta).await.is_ok() {
                     group.set_may_vote(true);
                     tracing::info!("caught up: this node votes again");

@@ -25,7 +25,7 @@ pub struct AdmissionState {
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
     source_phase: Option<SourcePhase>,
     /// When a warning about an HTTP request on the RESP port was last logged.
-    pub http_logged_ms: u64,
+    pub last_http_warning_ms: u64,
 }
 
 /// A `CLIENT PAUSE` in effect.
@@ -48,7 +48,7 @@ impl AdmissionState {
             // the cluster version.
             is_cluster_version_outdated: true,
             source_phase: None,
-            http_logged_ms: 0,
+            last_http_warning_ms: 0,
         };
         state.configure(config);
         state
@@ -62,7 +62,8 @@ impl AdmissionState {
     }
 
     pub fn on_catalog_change(&mut self, catalog: &Catalog) {
-        self.is_cluster_version_outdated = catalog.version() < version::supported().max(version::NEWEST);
+        self.is_cluster_version_outdated =
+            catalog.version() < version::supported().max(version::NEWEST);
         let source = catalog.source().filter(|source| source.is_active());
         self.source_phase = source.map(|source| source.position.phase);
     }
@@ -76,7 +77,10 @@ impl AdmissionState {
     #[inline]
     pub fn is_unrestricted(&self) -> bool {
         let is_restricted = self.pause.is_some() || self.is_witness || self.source_phase.is_some();
-        !self.redirects_to_leader && !is_restricted && !self.is_cluster_version_outdated && !self.oom.leader_reports_full()
+        !self.redirects_to_leader
+            && !is_restricted
+            && !self.is_cluster_version_outdated
+            && !self.oom.leader_reports_full()
     }
 
     /// Whether a follower redirects clients to the leader.

@@ -18,12 +18,12 @@ use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rate, Stage};
 use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
-use crate::client::Commands;
+use crate::client::DirectCommands;
 use crate::data::acl::Users;
 use crate::features::eventual::{EventualRunner, EventualState};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::node::raft_core::{RaftCore, SEED};
+use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
 use crate::shard::{PlanOptions, Router, Shard};
@@ -56,7 +56,7 @@ pub struct Engine {
     pub(in crate::node) now_ms: u64,
     /// Unix time at which this core last handled work that does not wait for the log, such as a read. A blocking fsync
     /// would delay such work: see `may_sync_inline`.
-    pub(in crate::node) last_unblocked_ms: u64,
+    pub(in crate::node) last_log_independent_work_ms: u64,
     /// `Some` on a core that owns a shard.
     pub(in crate::node) shard: Option<Shard>,
     /// Id of the last delivery received; 0 before the first.
@@ -69,7 +69,7 @@ pub struct Engine {
     pub(in crate::node) has_change_feed: bool,
     /// The node's Raft status, and its degraded conditions, such as full memory or clock skew.
     pub(in crate::node) status: NodeStatus,
-    pub(in crate::node) default_levels: DefaultLevels,
+    pub(in crate::node) default_guarantees: DefaultGuarantees,
     pub(in crate::node) admission: AdmissionState,
     pub(in crate::node) writes: WriteBatcher,
     /// This core's share of the eventually consistent databases, whose writes bypass the Raft log.
@@ -79,7 +79,7 @@ pub struct Engine {
     pub(in crate::node) scatter_gather: ScatterGather,
     pub(in crate::node) auth_throttle: AuthThrottle,
     pub(in crate::node) metrics: CoreMetrics,
-    pub(in crate::node) rate: Rate,
+    pub(in crate::node) command_rate: Rate,
     pub(in crate::node) memory: MemoryUsage,
     pub(in crate::node) startup: Startup,
     pub(in crate::node) events: Sender<Event>,
@@ -87,7 +87,7 @@ pub struct Engine {
 
 /// The default durability and consistency, for connections that have not set their own.
 #[derive(Debug, Clone, Copy)]
-pub struct DefaultLevels {
+pub struct DefaultGuarantees {
     pub durability: Durability,
     pub consistency: Consistency,
 }
@@ -97,7 +97,7 @@ pub struct DefaultLevels {
 pub struct DeferredWork {
     /// Reads from other cores that did not fit into an iteration, each with its origin core. The limit on each
     /// connection's requests in flight bounds the length of this list.
-    pub reads: Vec<(usize, Commands)>,
+    pub reads: Vec<(usize, DirectCommands)>,
     pub expiry: ActiveExpiry,
     /// The number of bytes for which the Raft core has requested eviction candidates. The request is deferred while
     /// this core's keyspace is lent to another shard for a multi-shard command.
@@ -145,9 +145,9 @@ impl Startup {
     }
 }
 
-impl DefaultLevels {
-    pub fn from_config(config: &Config) -> DefaultLevels {
-        DefaultLevels {
+impl DefaultGuarantees {
+    pub fn from_config(config: &Config) -> DefaultGuarantees {
+        DefaultGuarantees {
             durability: config.durability(),
             consistency: config.consistency(),
         }
@@ -187,30 +187,30 @@ impl Engine {
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
         if let (Some(change_buffer), Some(shard)) = (&mut outbox.change_buffer, &shard) {
             let catalog = shard.catalog();
-            change_buffer.set_history(catalog.slots().start, catalog.generation());
+            change_buffer.set_group_and_generation(catalog.slots().start, catalog.generation());
             change_buffer.report_applied(shard.applied_index());
         }
         Engine {
             core,
             layout,
             now_ms: clock::now_ms(),
-            last_unblocked_ms: clock::now_ms(),
+            last_log_independent_work_ms: clock::now_ms(),
             shard,
             last_delivery: 0,
             raft,
             router,
             has_change_feed,
             status: NodeStatus::default(),
-            default_levels: DefaultLevels::from_config(&config),
+            default_guarantees: DefaultGuarantees::from_config(&config),
             admission: AdmissionState::new(&config),
             writes: WriteBatcher::new(core),
-            eventual: EventualState::new(core, layout, SEED, sync),
+            eventual: EventualState::new(core, layout, KEY_HASH_SEED, sync),
             outbox,
             deferred: DeferredWork::default(),
             scatter_gather: ScatterGather::default(),
             auth_throttle: AuthThrottle::default(),
             metrics: CoreMetrics::default(),
-            rate: Rate::default(),
+            command_rate: Rate::default(),
             startup: Startup::new(memory.bytes(), backend),
             memory,
             events,
@@ -229,14 +229,14 @@ impl Engine {
 
     /// The start time of the iteration, converted to the leader's clock. Key expiry is checked against this time.
     #[inline]
-    pub(in crate::node) fn leader_ms(&self) -> u64 {
+    pub(in crate::node) fn leader_now_ms(&self) -> u64 {
         self.now_ms
             .wrapping_add_signed(-self.status.degraded.clock_skew_ms)
     }
 
     /// Whether further commands must wait for the next iteration, to bound latency.
     #[inline]
-    pub fn is_iteration_over(&self) -> bool {
+    pub fn is_iteration_budget_spent(&self) -> bool {
         self.metrics.iteration_budget.is_exhausted() || self.writes.is_batch_full()
     }
 
@@ -248,7 +248,7 @@ impl Engine {
 
     /// Whether this node is the leader and is in contact with a quorum, as far as this core knows.
     pub fn is_leader_with_quorum(&self) -> bool {
-        self.status.raft.leads()
+        self.status.raft.is_active_leader()
     }
 
     /// Whether this node is in contact with a quorum or a leader, as far as this core knows.
@@ -302,7 +302,10 @@ impl Engine {
     /// The fatal error that stops this core, if any.
     pub fn fatal_error(&self) -> Option<&str> {
         let groups = || self.raft.as_ref()?.groups.as_ref()?.fence_reason();
-        self.shard.as_ref().and_then(Shard::fault).or_else(groups)
+        self.shard
+            .as_ref()
+            .and_then(Shard::fatal_error)
+            .or_else(groups)
     }
 
     /// Returns the runner for commands on eventually consistent databases, whose writes bypass the Raft log.
@@ -327,8 +330,11 @@ impl Engine {
     /// Stores the size of this core's data in the node-wide counters that `maxmemory` is checked against. Only a node
     /// embedded in an application needs this; the server counts the memory of its whole process.
     #[inline]
-    pub(in crate::node) fn publish_memory(&self) {
-        let shard = self.shard.as_ref().filter(|shard| !shard.is_lent());
+    pub(in crate::node) fn publish_memory_usage(&self) {
+        let shard = self
+            .shard
+            .as_ref()
+            .filter(|shard| !shard.is_keyspace_lent());
         let eventual_bytes = || self.eventual.stats().bytes;
         self.memory
             .publish(self.core, shard.map(Shard::keyspace), eventual_bytes);
@@ -337,7 +343,7 @@ impl Engine {
     /// The current options for routing a batch's commands to the shards. The change feed and keyspace notifications
     /// expose the order in which a command changes its keys, so with either of them that order must be kept.
     #[inline]
-    pub(in crate::node) fn routing(&self) -> PlanOptions {
+    pub(in crate::node) fn plan_options(&self) -> PlanOptions {
         PlanOptions {
             layout: self.layout,
             keeps_change_order: self.has_change_feed || self.outbox.pubsub.has_notifications(),
@@ -349,19 +355,20 @@ impl Engine {
         let Some(raft) = &self.raft else {
             return;
         };
-        if let Some(index) = raft.health.take_replay_end() {
-            self.outbox.pubsub.end_replay(index);
+        if let Some(index) = raft.health.take_replay_end_index() {
+            self.outbox.pubsub.set_replay_end_index(index);
         }
         let change = raft.refresh_status(&mut self.status);
         let fresh_ms = self.status.fresh_as_of_ms;
-        let was_recently_broadcast =
-            fresh_ms.saturating_sub(raft.fresh_broadcast_ms.get()) < FRESHNESS_BROADCAST_MS;
+        let was_recently_broadcast = fresh_ms
+            .saturating_sub(raft.last_broadcast_fresh_as_of_ms.get())
+            < FRESHNESS_BROADCAST_MS;
         if change == StatusChange::Unchanged
             || (change == StatusChange::FreshnessOnly && was_recently_broadcast)
         {
             return;
         }
-        raft.fresh_broadcast_ms.set(fresh_ms);
+        raft.last_broadcast_fresh_as_of_ms.set(fresh_ms);
         self.admission
             .oom
             .on_status_change(&self.status, &self.memory);
@@ -383,7 +390,7 @@ impl Engine {
     /// Submits the iteration's batch of writes, and the reads that must run in log order, to the Raft core.
     pub(in crate::node) fn submit_batch(&mut self) {
         for mut submission in self.writes.take().into_iter().flatten() {
-            submission.plan(self.routing());
+            submission.plan(self.plan_options());
             submission.sync |= self.may_not_know_min_durability();
             match &self.raft {
                 Some(raft) => raft.sequencer.submit(submission),

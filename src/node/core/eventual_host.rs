@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use crate::base::metrics::{CoreMetrics, Timing};
 use crate::client::Request;
 use crate::command::session::Session;
-use crate::command::{ChangeOrigin, Fanout, Listener, Spec, built_in};
+use crate::command::{ChangeOrigin, Fanout, Listener, Spec, built_in_command};
 use crate::data::keyspace::{Change, EventSet};
 use crate::features::eventual::{self, Host, ResponseJoin, no_args};
 use crate::features::tracking::ClientRef;
@@ -50,7 +50,8 @@ impl Listener for EventualHost<'_> {
     }
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.metrics.start_timing(self.outbox.is_short(spec, args))
+        self.metrics
+            .start_timing(self.outbox.is_known_to_be_fast(spec, args))
     }
 
     fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
@@ -60,7 +61,7 @@ impl Listener for EventualHost<'_> {
         };
         let elapsed_us = self.metrics.record_call(spec.id, timing, error);
         if let Some(elapsed_us) =
-            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_us_min)
+            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
         {
             self.outbox
                 .record_slow(self.metrics, spec, args, elapsed_us, None);
@@ -80,8 +81,8 @@ impl Host for EventualHost<'_> {
         self.client = ClientRef::from_caller(caller);
     }
 
-    fn notify(&mut self, changes: &[Change]) {
-        static SET: LazyLock<&Spec> = LazyLock::new(|| built_in("set"));
+    fn notify_changes(&mut self, changes: &[Change]) {
+        static SET: LazyLock<&Spec> = LazyLock::new(|| built_in_command("set"));
         if !changes.is_empty() {
             self.outbox
                 .notify_changes(self.metrics, None, &SET, no_args(), changes);
@@ -108,7 +109,7 @@ impl Host for EventualHost<'_> {
     #[inline]
     fn log_slow(&mut self, request: Request<'_>, elapsed_us: Option<u64>, session: &Session) {
         if let Some(elapsed_us) =
-            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_us_min)
+            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
         {
             self.outbox.record_slow(
                 self.metrics,
@@ -128,11 +129,11 @@ impl Host for EventualHost<'_> {
         caller: &Caller,
     ) {
         if let Some(elapsed_us) =
-            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_us_min)
+            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
         {
             let client = (caller.origin(), caller.client);
             self.outbox
-                .record_slow_for(self.metrics, (spec, args), elapsed_us, client);
+                .record_slow_on_client_core(self.metrics, (spec, args), elapsed_us, client);
         }
     }
 
@@ -159,7 +160,7 @@ impl Host for EventualHost<'_> {
     fn used_bytes(&self, eventual_bytes: impl FnOnce() -> usize) -> u64 {
         let keyspace = self
             .shard
-            .filter(|shard| !shard.is_lent())
+            .filter(|shard| !shard.is_keyspace_lent())
             .map(Shard::keyspace);
         self.memory
             .publish(self.outbox.core, keyspace, eventual_bytes);

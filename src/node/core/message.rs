@@ -10,16 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::error::Unavailable;
-use crate::base::metrics::SlowEntry;
+use crate::base::metrics::SlowLogEntry;
 use crate::catalog::Catalog;
-use crate::client::{Commands, WaitHandle};
+use crate::client::{DirectCommands, WaitHandle};
 use crate::data::acl::User;
 use crate::data::keyspace::Victims;
 use crate::features::eventual;
 use crate::features::pubsub;
 use crate::features::tracking;
 use crate::node::cluster::digests::DigestSample;
-use crate::node::groups::{ForwardReply, Routes};
+use crate::node::groups::{ForwardedCommandReply, Routes};
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
@@ -35,7 +35,7 @@ use super::scatter_gather::{CoreRequest, CoreResponse};
 /// A message between two cores of a node.
 pub enum Message {
     /// Reads for the receiver's shard.
-    Reads(Box<Commands>),
+    Reads(Box<DirectCommands>),
     /// Replies for the receiver's connections.
     Replies(Box<Replies>),
     /// One iteration's batch, for the Raft core.
@@ -74,7 +74,7 @@ pub enum Message {
     Request(u64, Box<CoreRequest>),
     Response(u64, Box<CoreResponse>),
     /// A slow log entry for one of the receiver's connections.
-    SlowLog(u64, Box<SlowEntry>),
+    SlowLog(u64, Box<SlowLogEntry>),
     /// Lines for the receiver's `MONITOR` clients.
     MonitorLines(Vec<u8>),
     /// A message between two shards, such as a step of a multi-shard command.
@@ -82,7 +82,7 @@ pub enum Message {
     /// One of the receiver's clients is now blocked on a key.
     Blocked(Caller, WaitHandle),
     /// To a shard of the leader: choose keys whose eviction frees this many bytes.
-    FindVictims(u64),
+    FindEvictionVictims(u64),
     /// To the Raft core: the keys chosen for eviction.
     Victims(Box<Victims>),
     /// To the Raft core of a follower: the keys that local clients have read, encoded as internal `__touch` commands,
@@ -95,7 +95,7 @@ pub enum Message {
     /// To the Raft core: commands to forward to other Raft groups.
     Forward(Vec<ForwardedCommand>),
     /// Replies from other Raft groups, for the receiver's connections.
-    ForwardReplies(Vec<ForwardReply>),
+    ForwardReplies(Vec<ForwardedCommandReply>),
     /// From the Raft core: the address of each Raft group's leader.
     Routes(Routes),
     PubSub(pubsub::Message),
@@ -122,11 +122,13 @@ impl From<&Outgoing> for Message {
     fn from(outgoing: &Outgoing) -> Message {
         match outgoing {
             Outgoing::Deliver(delivery) => Message::Deliver(delivery.clone()),
-            Outgoing::Refuse(local, reason) => {
+            Outgoing::FailBatch(local, reason) => {
                 Message::BatchRejected(local.clone(), reason.clone())
             }
-            Outgoing::Release(local, is_acked) => Message::ReleaseReplies(local.clone(), *is_acked),
-            Outgoing::Replies(local, replies) => {
+            Outgoing::ReleaseReplies(local, is_acked) => {
+                Message::ReleaseReplies(local.clone(), *is_acked)
+            }
+            Outgoing::RepliesFromLeader(local, replies) => {
                 Message::RepliesFromLeader(local.clone(), replies.clone())
             }
         }

@@ -29,7 +29,7 @@ impl Monitors {
     }
 
     /// Records whether `core` has monitors.
-    pub fn set_monitored(&mut self, core: usize, has_monitors: bool) {
+    pub fn set_core_has_monitors(&mut self, core: usize, has_monitors: bool) {
         self.cores[core] = (has_monitors, Vec::new());
         self.is_active = self.cores.iter().any(|(has_monitors, _)| *has_monitors);
     }

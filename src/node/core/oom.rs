@@ -13,7 +13,7 @@
 //!   was raised.
 
 use crate::base::clock;
-use crate::base::limits::RAISED_LIMIT_WAIT_MS;
+use crate::base::limits::MAXMEMORY_RAISED_GRACE_MS;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_status::NodeStatus;
 use crate::rt;
@@ -45,7 +45,7 @@ impl OomGuard {
         let before = std::mem::replace(&mut self.local_limit_bytes, bytes);
         let is_raised = before != 0 && (bytes == 0 || bytes > before);
         if is_raised && self.leader_reports_full && self.has_peers {
-            self.raised_limit_pending_until_ms = clock::monotonic_ms() + RAISED_LIMIT_WAIT_MS;
+            self.raised_limit_pending_until_ms = clock::monotonic_ms() + MAXMEMORY_RAISED_GRACE_MS;
         }
     }
 
@@ -59,10 +59,11 @@ impl OomGuard {
         self.has_peers = status.has_peers();
         if !self.leader_reports_full {
             self.raised_limit_pending_until_ms = 0;
-        } else if status.raft.leads() || self.limit_bytes == 0 {
+        } else if status.raft.is_active_leader() || self.limit_bytes == 0 {
             self.headroom_threshold_bytes = 0;
         } else if !was_flagged {
-            self.headroom_threshold_bytes = (self.headroom_bytes(usage) + HEADROOM_JITTER_BYTES).max(0);
+            self.headroom_threshold_bytes =
+                (self.headroom_bytes(usage) + HEADROOM_JITTER_BYTES).max(0);
         }
     }
 

@@ -11,11 +11,11 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
 use crate::base::metrics::{
-    AclLogEntry, COMMAND_EVENT, CoreMetrics, FAST_COMMAND_EVENT, SlowEntry, Timing,
+    AclLogEntry, COMMAND_EVENT, CoreMetrics, FAST_COMMAND_EVENT, SlowLogEntry, Timing,
     short_request_bytes_max,
 };
 use crate::base::slot::SlotRange;
-use crate::client::{Clients, Commands, INTERNAL_CLIENT, WaitHandle};
+use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::session::Session;
 use crate::command::{
     ChangeOrigin, EXEC_ID, Fanout, Flags, Listener, PermissionDenial, Spec, custom, mutation,
@@ -25,7 +25,7 @@ use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::features::changes::ChangeBuffer;
-use crate::features::pubsub::{PubSub, each_change};
+use crate::features::pubsub::{PubSub, for_each_change_feed_record};
 use crate::features::tracking::{self, ClientRef, Tracking};
 use crate::net::resp::{Args, Reply, encode_bulk};
 use crate::node::cluster::digests::DigestSample;
@@ -42,7 +42,7 @@ use super::shared::SharedState;
 
 /// The keyspace events that the change feed records.
 const CHANGE_FEED_EVENTS: EventSet = tracking::INVALIDATING_EVENTS
-    .with(Event::Secondary(""))
+    .with(Event::SecondaryEffect(""))
     .with(Event::Flushed)
     .with(Event::Swapped);
 
@@ -52,10 +52,10 @@ pub(in crate::node) struct Outboxes {
     pub(super) layout: Layout,
     pub mailbox: Mailbox,
     /// For each core, the read commands to send to its shard.
-    pub reads: Vec<Commands>,
+    pub reads: Vec<DirectCommands>,
     replies: Vec<Replies>,
     /// The lower of the thresholds of the slow log and the latency monitor.
-    pub slow_us_min: u64,
+    pub slow_threshold_us: u64,
     slowlog_us_min: u64,
     slowlog_len_max: usize,
     slowlog_entry_limits: (usize, usize),
@@ -93,9 +93,11 @@ impl Outboxes {
                 mesh,
                 to_self: VecDeque::new(),
             },
-            reads: (0..layout.cores).map(|_| Commands::default()).collect(),
+            reads: (0..layout.cores)
+                .map(|_| DirectCommands::default())
+                .collect(),
             replies: (0..layout.cores).map(|_| Replies::default()).collect(),
-            slow_us_min: 0,
+            slow_threshold_us: 0,
             slowlog_us_min: 0,
             slowlog_len_max: 0,
             slowlog_entry_limits: config.slowlog_entry_max(),
@@ -135,8 +137,8 @@ impl Outboxes {
 
     /// Whether a request is certain to finish below the slow log's threshold.
     #[inline]
-    pub fn is_short(&self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.is_cheap(args, short_request_bytes_max(self.slow_us_min))
+    pub fn is_known_to_be_fast(&self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.is_cheap(args, short_request_bytes_max(self.slow_threshold_us))
     }
 
     /// Applies `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold`, `acllog-max-len`,
@@ -148,7 +150,7 @@ impl Outboxes {
         let latency_ms_min = config.latency_ms_min().unwrap_or(u64::MAX);
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
         self.acl_log_len_max = config.acl_log_len_max();
-        self.slow_us_min = self.slowlog_us_min.min(self.latency_us_min);
+        self.slow_threshold_us = self.slowlog_us_min.min(self.latency_us_min);
         self.pubsub.configure(config);
         self.tracking.set_keys_max(config.tracked_keys_max());
         self.refresh_observers();
@@ -161,12 +163,15 @@ impl Outboxes {
     pub fn refresh_observers(&mut self) {
         self.tracking.refresh();
         self.wanted_events = match (self.tracking.is_active(), &self.change_buffer) {
-            (false, None) => self.pubsub.events(),
-            (true, None) => self.pubsub.events().union(tracking::INVALIDATING_EVENTS),
-            (_, Some(_)) => self.pubsub.events().union(CHANGE_FEED_EVENTS),
+            (false, None) => self.pubsub.required_key_events(),
+            (true, None) => self
+                .pubsub
+                .required_key_events()
+                .union(tracking::INVALIDATING_EVENTS),
+            (_, Some(_)) => self.pubsub.required_key_events().union(CHANGE_FEED_EVENTS),
         };
         if self.psync.is_active() {
-            self.wanted_events = self.wanted_events.union(EventSet::PROPAGATED);
+            self.wanted_events = self.wanted_events.union(EventSet::CHANGES_AND_PROPAGATION);
         }
     }
 
@@ -204,7 +209,9 @@ impl Outboxes {
         elapsed_us: u64,
         session: Option<&Session>,
     ) {
-        if let Some(entry) = self.record_latency_and_build_slow_entry(metrics, spec, args, elapsed_us) {
+        if let Some(entry) =
+            self.record_latency_and_build_slow_entry(metrics, spec, args, elapsed_us)
+        {
             self.push_slow_entry(metrics, entry, session);
         }
     }
@@ -212,7 +219,7 @@ impl Outboxes {
     /// Like `record_slow`, but the connection may belong to any core. The slow log entry is sent to that core, which
     /// knows the client's address and keeps that client's entries in order.
     #[cold]
-    pub fn record_slow_for(
+    pub fn record_slow_on_client_core(
         &mut self,
         metrics: &mut CoreMetrics,
         (spec, args): (&Spec, Args<'_>),
@@ -236,7 +243,7 @@ impl Outboxes {
         spec: &Spec,
         args: Args<'_>,
         elapsed_us: u64,
-    ) -> Option<SlowEntry> {
+    ) -> Option<SlowLogEntry> {
         if spec.id == EXEC_ID || spec.name == "with" {
             return None;
         }
@@ -261,11 +268,11 @@ impl Outboxes {
             0 => &typed,
             _ => secret::redacted_arg(name, args, index),
         };
-        Some(SlowEntry {
+        Some(SlowLogEntry {
             id: 0,
             time_s,
             duration_us: elapsed_us,
-            arguments: SlowEntry::truncate_args(args.len(), self.slowlog_entry_limits, word),
+            arguments: SlowLogEntry::truncate_args(args.len(), self.slowlog_entry_limits, word),
             client_address: String::new(),
             client_name: Vec::new(),
         })
@@ -275,7 +282,7 @@ impl Outboxes {
     pub fn push_slow_entry(
         &self,
         metrics: &mut CoreMetrics,
-        mut entry: SlowEntry,
+        mut entry: SlowLogEntry,
         session: Option<&Session>,
     ) {
         if let Some(session) = session {
@@ -362,7 +369,7 @@ impl Outboxes {
 
     pub(in crate::node) fn flush(&mut self) {
         if self.layout.cores == 1 {
-            return self.pubsub.mark_flushed();
+            return self.pubsub.mark_sent_to_cores();
         }
         // Send pub/sub messages before any reply. A client may publish again as soon as it has its reply, and that
         // message must not overtake these.
@@ -393,7 +400,7 @@ impl Outboxes {
             }
         }
         self.mailbox.mesh.flush();
-        self.pubsub.mark_flushed();
+        self.pubsub.mark_sent_to_cores();
     }
 }
 
@@ -456,7 +463,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         self.outbox
             .notify_changes(self.metrics, client, spec, args, &changes);
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
-            each_change(spec, args, &changes, |name, db, key| {
+            for_each_change_feed_record(spec, args, &changes, |name, db, key| {
                 change_buffer.record(origin, db, name, key);
             });
         }
@@ -513,12 +520,12 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         self.metrics.iteration_budget.charge_reply(bytes);
     }
 
-    fn reply_shared(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
+    fn reply_zero_copy(&mut self, origin: usize, caller: &Caller, value: &Bytes) {
         if origin == self.outbox.core {
             if let Some(client) = self.clients.client(caller.client) {
                 self.metrics
                     .iteration_budget
-                    .charge_reply(client.complete_shared(caller, value));
+                    .charge_reply(client.complete_request_zero_copy(caller, value));
             }
         } else if let Some(replies) = self.outbox.replies.get_mut(origin) {
             replies.zero_copy.push((*caller, value.clone()));
@@ -543,7 +550,9 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         match origin < self.outbox.layout.cores {
             true => self.outbox.routing.forwards.push(forward),
             // An empty reply makes the client's node reroute the request.
-            false => self.outbox.reply_to_proxied_request(&forward.caller, &mut |_| {}),
+            false => self
+                .outbox
+                .reply_to_proxied_request(&forward.caller, &mut |_| {}),
         }
     }
 
@@ -552,7 +561,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         origin: usize,
         caller: &Caller,
         waiter: WaiterId,
-        may_end_now: bool,
+        retries_immediately: bool,
     ) -> bool {
         let wait = WaitHandle {
             shard: self
@@ -561,7 +570,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
                 .shard_on(self.outbox.core)
                 .unwrap_or_default(),
             waiter,
-            may_end_now,
+            retries_immediately,
         };
         if origin != self.outbox.core {
             self.outbox.send(origin, Message::Blocked(*caller, wait));
@@ -622,7 +631,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     fn set_delivery(&mut self, delivery: Option<&Delivery>) {
         let entry = delivery.filter(|delivery| !delivery.payload.is_empty());
         let entry = entry.map(|entry| (entry.index, entry.now_ms));
-        self.outbox.pubsub.set_entry(entry);
+        self.outbox.pubsub.set_current_log_entry(entry);
     }
 
     #[inline]
@@ -631,13 +640,14 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     }
 
     #[inline]
-    fn charge(&mut self, ns: u64) {
+    fn charge_work_ns(&mut self, ns: u64) {
         self.metrics.iteration_budget.charge_estimated(ns);
     }
 
     #[inline]
     fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
-        self.metrics.start_timing(self.outbox.is_short(spec, args))
+        self.metrics
+            .start_timing(self.outbox.is_known_to_be_fast(spec, args))
     }
 
     #[inline]
@@ -660,7 +670,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         }
         let elapsed_us = self.metrics.record_call(spec.id, timing, error);
         if let (Some(elapsed_us), Some(caller)) = (elapsed_us, caller)
-            && elapsed_us >= self.outbox.slow_us_min
+            && elapsed_us >= self.outbox.slow_threshold_us
         {
             self.record_slow(spec, args, caller, elapsed_us);
         }
@@ -693,7 +703,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         ns: u64,
     ) {
         self.metrics.record_multi_shard_call(spec.id, ns);
-        if let Some(caller) = caller.filter(|_| ns / 1000 >= self.outbox.slow_us_min) {
+        if let Some(caller) = caller.filter(|_| ns / 1000 >= self.outbox.slow_threshold_us) {
             let mut spans = Vec::new();
             if let Some(args) = mutation::parse_header(bytes)
                 .and_then(|header| mutation::parse_args(bytes, header, &mut spans))
@@ -714,9 +724,12 @@ impl<C: Clients> ShardHost<'_, C> {
     fn record_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, elapsed_us: u64) {
         if caller.origin() != self.outbox.core {
             let client = (caller.origin(), caller.client);
-            return self
-                .outbox
-                .record_slow_for(self.metrics, (spec, args), elapsed_us, client);
+            return self.outbox.record_slow_on_client_core(
+                self.metrics,
+                (spec, args),
+                elapsed_us,
+                client,
+            );
         }
         let client = self.clients.client(caller.client);
         let session = client.map(|client| &client.session);

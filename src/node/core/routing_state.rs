@@ -8,7 +8,7 @@ use crate::catalog::Catalog;
 use crate::command::session::Session;
 use crate::command::{Route, Sha, Spec};
 use crate::node::groups::Routes;
-use crate::node::groups::usage::{CoreUses, PartitionUsage, SplitImpact};
+use crate::node::groups::usage::{CoreCommandCounts, PartitioningStats, SplitImpact};
 use crate::shard::ForwardedCommand;
 
 /// The maximum number of scripts that a core remembers until they appear in the replicated script cache. That cache is
@@ -27,9 +27,9 @@ pub struct RoutingState {
     /// Commands to forward to other groups. They go to the core that runs Raft at the end of the event loop iteration.
     pub forwards: Vec<ForwardedCommand>,
     /// The node-wide statistics for partitioning: shard sizes, and commands that a split would affect.
-    pub usage: PartitionUsage,
+    pub usage: PartitioningStats,
     /// This core's counts of the commands that a split would affect, not yet added to `usage`.
-    split_impact_counts: CoreUses,
+    split_impact_counts: CoreCommandCounts,
     /// Scripts that this core's clients have sent with `EVAL`, and that the catalog does not have yet.
     unreplicated_scripts: Vec<(Sha, Vec<u8>)>,
     /// The scripts that this core has sent to each group since the catalog last changed.
@@ -38,7 +38,7 @@ pub struct RoutingState {
 }
 
 impl RoutingState {
-    pub fn new(usage: PartitionUsage) -> RoutingState {
+    pub fn new(usage: PartitioningStats) -> RoutingState {
         RoutingState {
             usage,
             ..RoutingState::default()
@@ -70,8 +70,13 @@ impl RoutingState {
 
     /// Counts a command whose behaviour a split would change, unless it comes from one of quorate's own tools.
     #[cold]
-    pub fn record_use(&mut self, kind: SplitImpact, name: &'static str, session: &Session) {
-        if !session.is_tool() {
+    pub fn record_split_impact(
+        &mut self,
+        kind: SplitImpact,
+        name: &'static str,
+        session: &Session,
+    ) {
+        if !session.is_quorate_tool() {
             self.split_impact_counts.record(kind, name, &self.usage);
         }
     }
@@ -79,26 +84,30 @@ impl RoutingState {
     /// Counts a command such as `SCAN`, which after a split would cover only the keys of this node's group. `DBSIZE` is
     /// exempt, since monitoring sends it.
     #[inline]
-    pub fn record_if_per_group(&mut self, spec: &Spec, session: &Session) {
+    pub fn record_if_keyspace_wide(&mut self, spec: &Spec, session: &Session) {
         if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_))
             && matches!(
                 spec.name,
                 "scan" | "keys" | "randomkey" | "flushdb" | "flushall"
             )
         {
-            self.record_use(SplitImpact::PerGroup, spec.name, session);
+            self.record_split_impact(SplitImpact::PerGroup, spec.name, session);
         }
     }
 
-    pub fn report_uses(&mut self) {
+    pub fn report_split_impact_counts(&mut self) {
         self.split_impact_counts.report(&self.usage);
     }
 
     /// Remembers a script that the catalog does not have yet. Returns false if this core already remembers it.
     pub fn remember_script(&mut self, sha: Sha, body: &[u8]) -> bool {
-        let is_new = self.unreplicated_scripts.iter().all(|(known, _)| *known != sha);
+        let is_new = self
+            .unreplicated_scripts
+            .iter()
+            .all(|(known, _)| *known != sha);
         if is_new {
-            self.unreplicated_scripts.truncate(UNREPLICATED_SCRIPTS_MAX - 1);
+            self.unreplicated_scripts
+                .truncate(UNREPLICATED_SCRIPTS_MAX - 1);
             self.unreplicated_scripts.insert(0, (sha, body.to_vec()));
         }
         is_new
@@ -108,8 +117,14 @@ impl RoutingState {
     /// `None` if the script was already sent to the group that serves `slot`.
     pub fn script_to_send(&mut self, catalog: &Catalog, sha: Sha, slot: u16) -> Option<Vec<u8>> {
         let body = match catalog.script(sha.as_bytes()) {
-            Some(script) => Some(script.body).filter(|_| !script.is_loaded)?,
-            None => &self.unreplicated_scripts.iter().find(|(known, _)| *known == sha)?.1,
+            Some(script) => Some(script.body).filter(|_| !script.is_from_script_load)?,
+            None => {
+                &self
+                    .unreplicated_scripts
+                    .iter()
+                    .find(|(known, _)| *known == sha)?
+                    .1
+            }
         };
         let group = self.routes.lookup(slot).map_or(0, |(group, _)| group);
         self.sent_scripts

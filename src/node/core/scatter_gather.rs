@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use crate::base::config::Name;
 use crate::base::metrics::{
-    AclLogEntry, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, SlowEntry,
+    AclLogEntry, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, SlowLogEntry,
 };
 use crate::client::SourceLinkStatus;
 use crate::command::session::Redirect;
@@ -35,7 +35,7 @@ pub enum CoreRequest {
     /// Collect the core's statistics.
     Report,
     /// Like `Report`, but without the per-command statistics, whose histograms take most of the time to collect.
-    BriefReport,
+    ReportWithoutCommandStats,
     /// The connections that the filter selects, as lines of `CLIENT LIST`.
     ListClients(ClientFilter),
     /// Close the connections that the filter selects.
@@ -102,7 +102,7 @@ pub enum CoreRequest {
 pub enum CoreResponse {
     Report(Box<CoreReport>),
     Lines(Vec<String>),
-    SlowLog(Vec<SlowEntry>),
+    SlowLog(Vec<SlowLogEntry>),
     AclLog(Vec<AclLogEntry>),
     Count(usize),
     /// The requested connection, if the responding core has it.
@@ -151,7 +151,7 @@ pub struct CoreReport {
     pub eventual: ReplicaStats,
     /// From the Raft core: the `INFO` fields about the synchronization of eventually consistent databases with other
     /// nodes.
-    pub eventual_fields: Vec<(String, String)>,
+    pub eventual_sync_info_fields: Vec<(String, String)>,
     pub subscriptions: SubscriptionStats,
     pub tracking: TrackingStats,
     /// The state of replication from the `REPLICAOF` source, from the core that tracks it.
@@ -240,10 +240,10 @@ pub enum Continuation {
     LatencyReset,
     /// `LATENCY HISTOGRAM` with these commands.
     LatencyHistogram(Vec<Vec<u8>>),
-    ClientLines,
+    ClientListLines,
     /// `SLOWLOG GET` with at most this many entries.
-    SlowEntries(usize),
-    SlowCount,
+    SlowLogGet(usize),
+    SlowLogLen,
     /// `ACL LOG` with at most this many entries.
     AclLog(usize),
     /// `CLIENT KILL` replies `OK` in its old form (`CLIENT KILL addr`), and with a count in its filter form.

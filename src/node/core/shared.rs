@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
-use crate::node::groups::usage::PartitionUsage;
+use crate::node::groups::usage::PartitioningStats;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
 use crate::rt::Backend;
@@ -26,7 +26,7 @@ pub struct SharedState {
     pub user_file: Option<Arc<UserFile>>,
     pub memory: MemoryUsage,
     /// Statistics for partitioning: shard sizes, and commands that splitting the Raft group would affect.
-    pub usage: PartitionUsage,
+    pub usage: PartitioningStats,
     /// For each shard, how far it must have applied the committed writes before it may serve a read directly.
     pub fences: Fences,
     pub backend: Backend,
@@ -45,7 +45,7 @@ impl SharedState {
             user_file: None,
             next_slowlog_id: Arc::default(),
             memory: MemoryUsage::new(cores),
-            usage: PartitionUsage::default(),
+            usage: PartitioningStats::default(),
             fences: Fences::new(cores),
             backend: Backend::default(),
         }

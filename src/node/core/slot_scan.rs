@@ -44,7 +44,7 @@ impl ScatterGather {
         // Wait while another shard has borrowed some of this shard's keys for a multi-shard command, or while the
         // delivery `scan.fence` is not fully applied. No polling is needed: the message that ends either wait wakes
         // this core.
-        if !shard.is_readable() || !shard.has_passed_fence(scan.fence) {
+        if !shard.can_read_any_key() || !shard.has_passed_fence(scan.fence) {
             return false;
         }
         let wanted = scan.keys_max.unwrap_or(usize::MAX);

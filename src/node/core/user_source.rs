@@ -118,7 +118,8 @@ impl UserSource {
     /// Whether the catalog may be older than it was before the restart.
     #[inline]
     pub fn is_catching_up(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
-        self.is_catching_up = self.is_catching_up && (!self.has_reached_first_read_index || has_backlog());
+        self.is_catching_up =
+            self.is_catching_up && (!self.has_reached_first_read_index || has_backlog());
         self.is_catching_up
     }
 
@@ -164,12 +165,12 @@ impl UserSource {
         {
             self.pending_save = None;
         }
-        self.is_holding()
+        self.is_holding_replies()
     }
 
     /// The last result of [`UserSource::holds_replies`].
     #[inline]
-    pub fn is_holding(&self) -> bool {
+    pub fn is_holding_replies(&self) -> bool {
         self.pending_save.is_some()
     }
 }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::base::limits::{
-    BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, SUBMITTED_BYTES_MAX,
+    BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, WRITES_IN_FLIGHT_BYTES_MAX,
 };
 use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
@@ -56,7 +56,7 @@ impl WriteBatcher {
     /// Whether the bytes in flight are below their bound.
     #[inline]
     pub fn has_capacity(&self) -> bool {
-        self.in_flight_bytes() < SUBMITTED_BYTES_MAX
+        self.in_flight_bytes() < WRITES_IN_FLIGHT_BYTES_MAX
     }
 
     /// Bytes accepted and not yet applied or rejected.
@@ -200,7 +200,7 @@ impl WriteBatcher {
     }
 
     /// Records that the leader executed a batch of this core on this node's behalf, at log index `index` or earlier.
-    pub fn on_proxied(&mut self, local: &BatchOrigin, index: u64) {
+    pub fn on_executed_by_leader(&mut self, local: &BatchOrigin, index: u64) {
         self.on_rejected(local.bytes);
         if index > 0 {
             self.indexes.record(local.sequence, index);
@@ -209,8 +209,8 @@ impl WriteBatcher {
 
     /// An upper bound on the log indexes of batch `number` and all earlier ones. Returns 0 for number 0, which means
     /// that nothing was written.
-    pub fn index_of(&self, number: u64) -> u64 {
-        self.indexes.index_of(number)
+    pub fn log_index_upper_bound(&self, number: u64) -> u64 {
+        self.indexes.log_index_upper_bound(number)
     }
 }
 
@@ -226,7 +226,7 @@ impl BatchIndexes {
         self.0.push_back((number, index));
     }
 
-    fn index_of(&self, number: u64) -> u64 {
+    fn log_index_upper_bound(&self, number: u64) -> u64 {
         let position = self.0.partition_point(|(found, _)| *found < number);
         match self.0.get(position).or(self.0.back()) {
             Some((_, index)) if number > 0 => *index,
@@ -242,18 +242,24 @@ mod tests {
     #[test]
     fn batch_lookup_returns_an_upper_bound_on_its_log_index() {
         let mut indexes = BatchIndexes::default();
-        assert_eq!((indexes.index_of(0), indexes.index_of(3)), (0, 0));
+        assert_eq!(
+            (
+                indexes.log_index_upper_bound(0),
+                indexes.log_index_upper_bound(3)
+            ),
+            (0, 0)
+        );
         for (number, index) in [(1, 10), (2, 10), (4, 15)] {
             indexes.record(number, index);
         }
         // Batch 3 was rejected, so the next batch's index is its bound.
         for (number, index) in [(0, 0), (1, 10), (2, 10), (3, 15), (4, 15), (5, 15)] {
-            assert_eq!(indexes.index_of(number), index, "{number}");
+            assert_eq!(indexes.log_index_upper_bound(number), index, "{number}");
         }
         for number in 5..10_000 {
             indexes.record(number, 100 + number);
         }
-        assert_eq!(indexes.index_of(9_999), 10_099);
-        assert!(indexes.index_of(1) >= 10 && indexes.0.len() <= BATCH_INDEXES_MAX);
+        assert_eq!(indexes.log_index_upper_bound(9_999), 10_099);
+        assert!(indexes.log_index_upper_bound(1) >= 10 && indexes.0.len() <= BATCH_INDEXES_MAX);
     }
 }

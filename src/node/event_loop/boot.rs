@@ -41,7 +41,7 @@ use crate::node::core::message::Message;
 use crate::node::core::shared::SharedState;
 use crate::node::core::user_source::UserFile;
 use crate::node::raft_core::{
-    SEED, catalog_of_witness, configured_backend, release_store, start_raft, stop_raft,
+    KEY_HASH_SEED, catalog_of_witness, configured_backend, release_store, start_raft, stop_raft,
 };
 use crate::rt::mesh::{Mesh, create_mesh};
 use crate::rt::{self, CoreThread, Doorbell, Ring, Runtime};
@@ -51,7 +51,7 @@ use crate::storage::log;
 use crate::storage::log::directory::DirectoryLock;
 
 use super::frontend::Frontend;
-use super::main_task::Core;
+use super::main_task::CoreTask;
 
 /// The maximum number of checkpoint chunks queued for each shard during loading.
 const LOAD_QUEUE_CHUNKS: usize = 16;
@@ -67,8 +67,8 @@ pub struct Running {
     _lock: DirectoryLock,
 }
 
-/// Starts the cores of `layout`, pinned to `cpus` unless that is empty. `front` creates each core's client front end on
-/// that core's thread.
+/// Starts the cores of `layout`, pinned to `cpus` unless that is empty. `frontend` creates each core's client front end
+/// on that core's thread.
 ///
 /// # Errors
 /// If the directory is unusable, or the process is out of descriptors or threads. Any later error stops its core and is
@@ -77,7 +77,7 @@ pub fn start<F, M>(
     config: Config,
     layout: Layout,
     cpus: Vec<usize>,
-    front: M,
+    frontend: M,
 ) -> Result<Running, Fatal>
 where
     F: Frontend,
@@ -99,7 +99,7 @@ where
     let (sender, events) = unbounded();
     let stop = Arc::new(AtomicBool::new(false));
     let undrained = Arc::new(AtomicUsize::new(layout.cores));
-    let (front, mut shared) = (Arc::new(front), SharedState::new(layout.cores));
+    let (frontend, mut shared) = (Arc::new(frontend), SharedState::new(layout.cores));
     shared.backend = backend;
     shared.user_file = Some(UserFile::open(&directory));
     let feed_bytes = config.change_feed_bytes();
@@ -109,8 +109,11 @@ where
             Some(FeedWriter::start(&folder, feed_bytes, layout.shards).map_err(setup)?);
     }
     let loaded_checkpoint_index = Arc::<OnceLock<u64>>::default();
-    let (mut loads, store) =
-        spawn_checkpoint_loader(directory.join("checkpoint"), layout, loaded_checkpoint_index.clone())?;
+    let (mut loads, store) = spawn_checkpoint_loader(
+        directory.join("checkpoint"),
+        layout,
+        loaded_checkpoint_index.clone(),
+    )?;
     let mut store = Some(store);
     let mut threads = Vec::new();
     let meshes = create_mesh::<Message>(&doorbells).into_iter();
@@ -128,13 +131,13 @@ where
                 None
             },
             stop: stop.clone(),
-            undrained_cores: undrained.clone(),
+            cores_with_connections: undrained.clone(),
             events: sender.clone(),
             shared: shared.clone(),
         };
-        let (front, sender) = (front.clone(), sender.clone());
+        let (frontend, sender) = (frontend.clone(), sender.clone());
         threads.push(thread.run(move |runtime| {
-            let run = std::panic::AssertUnwindSafe(|| start.run(runtime, mesh, &*front));
+            let run = std::panic::AssertUnwindSafe(|| start.run(runtime, mesh, &*frontend));
             let result = std::panic::catch_unwind(run).unwrap_or_else(|_| {
                 Err(Fatal::Setup(format!(
                     "core {core} panicked: stopping the node"
@@ -217,7 +220,7 @@ pub(super) fn load_shard(
     chunks: impl IntoIterator<Item = Vec<u8>>,
     checkpoint_index: impl FnOnce() -> Option<u64>,
 ) -> Result<Shard, Fatal> {
-    let mut shard = Shard::new(id, layout.shards, SEED);
+    let mut shard = Shard::new(id, layout.shards, KEY_HASH_SEED);
     let installed = shard.install_all_chunks(chunks);
     installed.map_err(|reason| Fatal::Setup(format!("the checkpoint: {reason}")))?;
     if let Some(index) = checkpoint_index() {
@@ -290,7 +293,7 @@ struct CoreStartParams {
     store: Option<Receiver<Result<Store, Fatal>>>,
     stop: Arc<AtomicBool>,
     /// The number of cores that still have open connections, which a shutdown waits for.
-    undrained_cores: Arc<AtomicUsize>,
+    cores_with_connections: Arc<AtomicUsize>,
     events: Sender<Event>,
     shared: SharedState,
 }
@@ -300,10 +303,10 @@ impl CoreStartParams {
         self,
         runtime: Runtime,
         mesh: Mesh<Message>,
-        front: &dyn Fn(usize) -> Result<F, Fatal>,
+        frontend: &dyn Fn(usize) -> Result<F, Fatal>,
     ) -> Result<(), Fatal> {
         // Bind the listeners first, so that a port conflict is reported before the checkpoint is loaded.
-        let front = front(self.core)?;
+        let frontend = frontend(self.core)?;
         let shard = self.layout.shard_on(self.core).map(|id| {
             let chunks = self.chunks.iter().flatten();
             let index = || self.loaded_checkpoint_index.get().copied();
@@ -323,7 +326,7 @@ impl CoreStartParams {
         {
             tracing::warn!("cannot pin core {} to CPU {cpu}: {error}", self.core);
         }
-        runtime.run(async |ring| self.serve(ring, mesh, shard, store, front).await)
+        runtime.run(async |ring| self.serve(ring, mesh, shard, store, frontend).await)
     }
 
     async fn serve<F: Frontend>(
@@ -332,7 +335,7 @@ impl CoreStartParams {
         mesh: Mesh<Message>,
         shard: Option<Shard>,
         store: Option<Store>,
-        front: F,
+        frontend: F,
     ) -> Result<(), Fatal> {
         let (parker, backend) = (ring.parker().clone(), self.shared.backend);
         let raft = match store {
@@ -348,13 +351,13 @@ impl CoreStartParams {
         ring.set_spin_limit(self.config.spin());
         let (layout, events) = (self.layout, self.events);
         let engine = Engine::new(layout, mesh, shard, raft, self.config, events, self.shared);
-        let mut running = Core {
+        let mut running = CoreTask {
             engine,
-            front,
+            frontend,
             ring,
             parker,
             stop: self.stop,
-            undrained_cores: self.undrained_cores,
+            cores_with_connections: self.cores_with_connections,
         };
         let result = running.run().await;
         rt::blocking::shutdown();

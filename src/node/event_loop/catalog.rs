@@ -19,7 +19,7 @@ use crate::node::order::submission::internal_caller;
 use crate::shard::{UnblockReason, WaiterId};
 
 const WRONG_PASSWORD: Error =
-    Error::fixed("WRONGPASS invalid username-password pair or user is disabled.");
+    Error::from_static("WRONGPASS invalid username-password pair or user is disabled.");
 
 impl Engine {
     /// Adopts the shard's catalog if it has changed. Called once per iteration.
@@ -41,7 +41,7 @@ impl Engine {
     pub(super) fn on_catalog_change(&mut self, catalog: Arc<Catalog>) {
         self.config.follow(catalog.settings());
         self.admission.on_catalog_change(&catalog);
-        self.outbox.pubsub.clear_script_cache();
+        self.outbox.pubsub.clear_publish_detector_cache();
         if let Some(raft) = &self.raft {
             raft.on_catalog_change(&catalog);
         }
@@ -93,7 +93,7 @@ impl Engine {
             if let Some(change) = &mut change {
                 raft.report_script_memory(&self.catalog, change);
             }
-            change.or_else(|| raft.memory_change(&self.catalog))
+            change.or_else(|| raft.next_memory_catalog_change(&self.catalog))
         });
         let Some(change) = change else {
             return;
@@ -143,7 +143,7 @@ impl Engine {
             let holds_replies = self.startup.is_serving && self.status.has_peers();
             source.save(
                 &self.catalog,
-                shard.catalog_index(),
+                shard.catalog_log_index(),
                 is_first,
                 holds_replies,
             );
@@ -185,12 +185,13 @@ impl Engine {
         let current = self.users.get(before.name());
         let current =
             current.filter(|current| current.created_version() == before.created_version())?;
-        if client.session.login.used_stale_rules(current) && !current.is_open() {
+        if client.session.login.logged_in_under_stale_rules(current) && !current.is_open() {
             return None;
         }
-        let may_subscribe =
-            client.session.role != Role::Subscriber || self.outbox.pubsub.is_permitted(id, current);
-        let is_permitted = may_subscribe && self.outbox.tracking.is_permitted(id, current);
+        let may_subscribe = client.session.role != Role::Subscriber
+            || self.outbox.pubsub.are_subscriptions_permitted(id, current);
+        let is_permitted =
+            may_subscribe && self.outbox.tracking.are_prefixes_permitted(id, current);
         is_permitted.then(|| current.clone())
     }
 
@@ -236,7 +237,7 @@ impl Engine {
         user: &User,
         clients: &mut impl Clients,
     ) {
-        self.with_waiters(clients, |shard, link| {
+        self.with_shard_and_host(clients, |shard, link| {
             shard.recheck_wait_acl(waiter, user, link)
         });
     }

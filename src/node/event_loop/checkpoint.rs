@@ -26,12 +26,14 @@ impl Engine {
         let slice_us = self.config.checkpoint_slice().as_micros() as usize;
         match shard.snapshot_step(slice_us * SNAPSHOT_BYTES_PER_US) {
             SnapshotStep::Idle => return false,
-            SnapshotStep::Slice => {}
-            SnapshotStep::Full(sink, bytes) => {
+            SnapshotStep::SliceWritten => {}
+            SnapshotStep::SinkFull(sink, bytes) => {
                 // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.is_waiting_for_checkpoint_writer.replace(true) {
-                    let (is_waiting, parker) =
-                        (self.deferred.is_waiting_for_checkpoint_writer.clone(), parker.clone());
+                    let (is_waiting, parker) = (
+                        self.deferred.is_waiting_for_checkpoint_writer.clone(),
+                        parker.clone(),
+                    );
                     rt::spawn(async move {
                         sink.wait_for_capacity(bytes).await;
                         is_waiting.set(false);
@@ -40,7 +42,7 @@ impl Engine {
                 }
                 return false;
             }
-            SnapshotStep::End(result) => {
+            SnapshotStep::Finished(result) => {
                 self.outbox
                     .send(self.layout.raft_core, Message::ShardSnapshotDone(result));
             }
@@ -49,7 +51,7 @@ impl Engine {
         // so let the shard continue.
         let mut host = self.outbox.shard_host(&mut self.metrics, clients);
         shard.run(&mut host);
-        self.release_applied();
+        self.release_applied_bytes();
         self.poll_catalog();
         true
     }
@@ -66,7 +68,7 @@ impl Engine {
     /// Installs one chunk of the leader's checkpoint per iteration, so that connections and Raft tasks also get to run.
     /// Returns whether it did any work.
     pub fn install_checkpoint_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
-        let now_ms = self.leader_ms();
+        let now_ms = self.leader_now_ms();
         let Some(shard) = self
             .shard
             .as_mut()
@@ -90,11 +92,14 @@ impl Engine {
         host.outbox.tracking.clear_readers();
         match shard.install_snapshot_step(now_ms, &mut host) {
             InstallStep::Idle => return false,
-            InstallStep::Chunk => {}
+            InstallStep::ChunkLoaded => {}
             InstallStep::Pending(reader) => {
                 // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.is_waiting_for_checkpoint_chunk.replace(true) {
-                    let (is_waiting, parker) = (self.deferred.is_waiting_for_checkpoint_chunk.clone(), parker.clone());
+                    let (is_waiting, parker) = (
+                        self.deferred.is_waiting_for_checkpoint_chunk.clone(),
+                        parker.clone(),
+                    );
                     let shard = shard.id();
                     rt::spawn(async move {
                         reader.ready(shard).await;
@@ -104,7 +109,7 @@ impl Engine {
                 }
                 return false;
             }
-            InstallStep::End => {
+            InstallStep::Finished => {
                 self.outbox
                     .tracking
                     .on_snapshot_installed(&mut self.outbox.mailbox);
@@ -113,7 +118,7 @@ impl Engine {
                         .pubsub
                         .on_entries_skipped(index, &mut self.outbox.mailbox);
                 }
-                self.release_applied();
+                self.release_applied_bytes();
                 // The checkpoint may have changed the group's slots. Adopt its catalog before the next request is
                 // routed.
                 self.poll_catalog();

@@ -10,7 +10,7 @@ use crate::base::config::{Config, Name};
 use crate::base::error::Unavailable;
 use crate::base::layout::Layout;
 use crate::base::limits::{
-    EXPIRE_SCAN_KEYS, OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX,
+    EXPIRE_SCAN_KEYS, OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX,
 };
 use crate::base::metrics::Counters;
 use crate::base::slot::slot_of;
@@ -26,7 +26,7 @@ use crate::rt::mesh::create_mesh;
 use crate::rt::net::run_test;
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::{BatchOrigin, DeliveredBatch, Delivery, Shard};
-use crate::storage::checkpoint::{CheckpointOrigin, Store};
+use crate::storage::checkpoint::{CheckpointPosition, Store};
 
 pub struct NoClients;
 
@@ -73,8 +73,8 @@ fn first_core_engine(doorbells: &[Doorbell]) -> Engine {
 #[test]
 fn flush_keeps_monitor_lines_for_the_local_core() {
     let mut engine = first_core_engine(&[(); 2].map(|()| Doorbell::new().unwrap()));
-    engine.outbox.monitors.set_monitored(0, true);
-    engine.outbox.monitors.set_monitored(1, true);
+    engine.outbox.monitors.set_core_has_monitors(0, true);
+    engine.outbox.monitors.set_core_has_monitors(1, true);
     let (word, spans) = (b"get", [Span { start: 0, end: 3 }]);
     let args = Args::new(word, &spans);
     engine.outbox.monitors.record(1, 0, "client", word, args);
@@ -168,7 +168,7 @@ fn writes_resumed_by_a_snapshot_step_stop_counting_as_in_flight() {
         let parker = Parker::new(doorbell.clone());
         let mut engine = engine(&doorbell);
         let store = Store::open(&dir).unwrap();
-        let writer = store.start(CheckpointOrigin::default()).unwrap();
+        let writer = store.start(CheckpointPosition::default()).unwrap();
         deliver(&mut engine, 1, build_set_batch(0..8, &vec![1; 1 << 20]));
         let snapshot = Delivery {
             id: 2,
@@ -243,12 +243,12 @@ fn watch_is_bounded_by_the_transaction_size_limit() {
         complete_key_version_requests(&mut client, seq, 2);
         seq += 3;
         assert!(client.out.ends_with(TOO_LARGE), "{end:?}");
-        assert_eq!(client.session.watched.len(), 2);
+        assert_eq!(client.session.watched_keys.len(), 2);
         for words in end {
             dispatch(&mut engine, &mut client, words);
         }
         assert_eq!(client.session.watched_bytes, 0, "{end:?}");
-        assert!(client.session.watched.is_empty());
+        assert!(client.session.watched_keys.is_empty());
         if *end.last().unwrap() == ["exec"] {
             client.complete(seq, true, &mut |_| {});
             seq += 1;
@@ -267,12 +267,15 @@ fn watch_is_bounded_by_the_outstanding_reply_limit() {
     assert_eq!(std::mem::take(&mut client.out), TOO_LARGE);
     words.pop();
     dispatch(&mut engine, &mut client, &["watch", "key"]);
-    assert_eq!(dispatch(&mut engine, &mut client, &words), Flow::Wait);
+    assert_eq!(dispatch(&mut engine, &mut client, &words), Flow::Retry);
     complete_key_version_requests(&mut client, 0, 1);
     assert_eq!(dispatch(&mut engine, &mut client, &words), Flow::Continue);
     assert!(client.is_full());
     complete_key_version_requests(&mut client, 1, REPLIES_OUTSTANDING_MAX as u32);
-    assert_eq!(client.session.watched.len(), REPLIES_OUTSTANDING_MAX + 1);
+    assert_eq!(
+        client.session.watched_keys.len(),
+        REPLIES_OUTSTANDING_MAX + 1
+    );
     assert_eq!(client.out, b"+OK\r\n+OK\r\n");
 }
 
@@ -284,20 +287,20 @@ fn replies_queued_behind_an_unfinished_reply_are_limited_in_count_and_bytes() {
     for (words, fit) in [
         (&["ping"][..], REPLIES_OUTSTANDING_MAX - 1),
         (&["nonsense"], REPLIES_OUTSTANDING_MAX - 1),
-        (&["echo", &large], OUTPUT_BYTES_PAUSE / large.len()),
+        (&["echo", &large], OUTPUT_PAUSE_BYTES / large.len()),
     ] {
         let mut client = Client::default();
-        let oldest = client.reserve_held_for_all_voters();
+        let oldest = client.reserve_reply_held_for_all_voters();
         for _ in 0..fit {
             assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Continue);
         }
-        assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Wait);
+        assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Retry);
         client.complete(oldest, true, &mut |out| {
             out.extend_from_slice(large.as_bytes())
         });
         assert!(client.out.is_empty());
-        assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Wait);
-        client.release(oldest, None);
+        assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Retry);
+        client.release_held_reply(oldest, None);
         assert!(client.is_idle() && !client.is_full());
         assert_eq!(dispatch(&mut engine, &mut client, words), Flow::Continue);
     }
@@ -311,7 +314,7 @@ fn keys_expiring_together_are_removed_in_bounded_batches() {
     let keys = 5 * EXPIRE_SCAN_KEYS;
     let database = engine.shard.as_mut().unwrap().keyspace_mut().db_mut(0);
     for n in 0..keys {
-        let value = Value::String(Text::from_value(b"x"));
+        let value = Value::String(Text::from_bytes_detect_int(b"x"));
         database.set(format!("key:{n}").as_bytes(), value, 1000, 1);
     }
     (engine.startup.is_serving, engine.status.raft.role) = (true, RaftRole::Standalone);
@@ -321,13 +324,13 @@ fn keys_expiring_together_are_removed_in_bounded_batches() {
         assert!(iterations < 1000, "{proposed} of {keys} keys");
         engine.start_iteration();
         engine.tick();
-        engine.expire_step();
+        engine.poll_key_expiry();
         let [_, batch] = engine.writes.take();
         let removals = batch.as_ref().map_or(0, |batch| batch.local.callers.len());
         assert!(removals <= EXPIRE_SCAN_KEYS, "{removals} in one iteration");
         proposed += removals;
         if let Some(batch) = batch {
-            assert!(!engine.expire_step(), "a batch is still in flight");
+            assert!(!engine.poll_key_expiry(), "a batch is still in flight");
             engine.deferred.expiry.on_batch_done(batch.local.sequence);
         }
     }

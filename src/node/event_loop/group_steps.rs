@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::groups::ForwardReply;
+use crate::node::groups::ForwardedCommandReply;
 use crate::shard::{ForwardedCommand, Shard};
 
 impl Engine {
@@ -28,9 +28,9 @@ impl Engine {
     /// Raft core: queues commands for other groups.
     pub(super) fn queue_forwards(&mut self, forwards: Vec<ForwardedCommand>) {
         if let Some(groups) = self.raft.as_ref().and_then(|raft| raft.groups.as_ref()) {
-            return groups.forward(forwards);
+            return groups.queue_for_forwarding(forwards);
         }
-        let refuse = |forward: ForwardedCommand| ForwardReply {
+        let refuse = |forward: ForwardedCommand| ForwardedCommandReply {
             caller: forward.caller,
             reply: "-CLUSTERDOWN this node has no peer port to reach other groups\r\n".into(),
             write_position: None,
@@ -52,8 +52,8 @@ impl Engine {
         any
     }
 
-    fn send_forwarded_replies_to_cores(&mut self, replies: Vec<ForwardReply>) {
-        let mut by_core: BTreeMap<usize, Vec<ForwardReply>> = BTreeMap::new();
+    fn send_forwarded_replies_to_cores(&mut self, replies: Vec<ForwardedCommandReply>) {
+        let mut by_core: BTreeMap<usize, Vec<ForwardedCommandReply>> = BTreeMap::new();
         for reply in replies {
             by_core
                 .entry(reply.caller.origin())
@@ -67,10 +67,10 @@ impl Engine {
 
     pub(super) fn deliver_forwarded_replies(
         &mut self,
-        replies: Vec<ForwardReply>,
+        replies: Vec<ForwardedCommandReply>,
         clients: &mut impl Clients,
     ) {
-        for ForwardReply {
+        for ForwardedCommandReply {
             caller,
             reply,
             write_position,
@@ -103,14 +103,19 @@ impl Engine {
     #[inline]
     pub(super) fn redirect_moved_waiters(&mut self, clients: &mut impl Clients) {
         if std::mem::take(&mut self.outbox.routing.slots_changed) {
-            self.with_waiters(clients, |shard, link| shard.end_misplaced_waits(link));
+            self.with_shard_and_host(clients, |shard, link| {
+                shard.unblock_clients_on_moved_slots(link)
+            });
         }
     }
 
     /// Deletes some more of the keys that a split has assigned to another group. Returns whether it did any work.
     #[inline]
-    pub(super) fn drop_unowned_step(&mut self) -> bool {
-        let has_run = self.shard.as_mut().is_some_and(Shard::poll_drop);
+    pub(super) fn drop_unowned_keys_step(&mut self) -> bool {
+        let has_run = self
+            .shard
+            .as_mut()
+            .is_some_and(Shard::poll_unowned_key_drop);
         if has_run {
             self.report_key_cleanup_status();
         }
@@ -122,19 +127,19 @@ impl Engine {
     fn report_key_cleanup_status(&self) {
         if let Some(shard) = &self.shard {
             let usage = &self.outbox.routing.usage;
-            usage.set_clean_slots(shard.id(), shard.slots_if_no_unowned_keys());
+            usage.set_slots_if_no_unowned_keys(shard.id(), shard.slots_if_no_unowned_keys());
         }
     }
 
     /// Reports this core's partitioning statistics. On the Raft core, also runs the periodic work for multiple groups,
     /// and sends changed routes to all cores. Called about ten times a second.
     pub(super) fn tick_groups(&mut self) {
-        self.report_usage();
+        self.publish_split_statistics();
         self.report_key_cleanup_status();
         let Some(raft) = &self.raft else {
             return;
         };
-        raft.advise_split(&self.catalog, self.outbox.routing.usage.size().1);
+        raft.warn_if_near_maxmemory(&self.catalog, self.outbox.routing.usage.size().1);
         let Some(groups) = raft.groups.clone() else {
             return;
         };

@@ -3,15 +3,15 @@
 /// The number of ticks over which activity is measured: one second.
 const WINDOW_TICKS: u32 = 10;
 
-/// The minimum amount of work, in the units defined at [`BYTES_PER_UNIT`], between two releases of memory. A release
-/// can take milliseconds, so a light load must rarely cause one.
+/// The minimum amount of work, in the units defined at [`BYTES_PER_WORK_UNIT`], between two releases of memory. A
+/// release can take milliseconds, so a light load must rarely cause one.
 const WORK_BETWEEN_RELEASES_MIN: u64 = 10_000;
 
 /// Units of work per second up to which a core counts as idle. This allows for monitoring traffic.
 const IDLE_WORK_PER_SECOND_MAX: u64 = 200;
 
 /// This many bytes of client input count as one unit of work. A busy event-loop iteration also counts as one.
-pub const BYTES_PER_UNIT: usize = 256;
+pub const BYTES_PER_WORK_UNIT: usize = 256;
 
 #[derive(Default)]
 pub struct IdleDetector {
@@ -36,7 +36,8 @@ impl IdleDetector {
         }
         let recent = std::mem::take(&mut self.recent_work);
         self.work_since_release += recent;
-        let releases = recent <= IDLE_WORK_PER_SECOND_MAX && self.work_since_release >= WORK_BETWEEN_RELEASES_MIN;
+        let releases = recent <= IDLE_WORK_PER_SECOND_MAX
+            && self.work_since_release >= WORK_BETWEEN_RELEASES_MIN;
         if releases {
             self.work_since_release = 0;
         }

@@ -8,14 +8,14 @@ use std::time::Instant;
 use crate::base::error::Unavailable;
 use crate::base::metrics::Stage;
 use crate::base::slot::ShardSet;
-use crate::client::{Clients, Commands, INTERNAL_CLIENT};
+use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT};
 use crate::command::mutation;
-use crate::data::keyspace::PREFETCH_BATCH;
+use crate::data::keyspace::PREFETCH_BATCH_LEN;
 use crate::net::resp::{Error, encode, encode_error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
-use crate::node::order::proxied::REMOTE_ORIGIN;
+use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
@@ -41,7 +41,7 @@ impl Engine {
                 break;
             };
             did_work = true;
-            self.metrics.counters.core_messages += 1;
+            self.metrics.counters.core_messages_received += 1;
             self.handle_message(from, message, clients);
         }
         did_work |= self.receive_from_peers();
@@ -52,7 +52,7 @@ impl Engine {
             self.handle_message(self.core, message, clients);
         }
         did_work |= self.run_eventually_consistent_commands(clients);
-        did_work |= self.propose_woken(clients);
+        did_work |= self.resubmit_woken_waiters(clients);
         did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
         self.poll_users(clients);
@@ -100,7 +100,7 @@ impl Engine {
         }
         let has_requests = self.eventual.has_peer_requests();
         if has_requests {
-            self.eventual().serve_peers();
+            self.eventual().serve_peer_sync_requests();
         }
         has_messages || has_requests
     }
@@ -110,8 +110,8 @@ impl Engine {
         if !self.eventual.has_commands() {
             return false;
         }
-        self.last_unblocked_ms = self.now_ms;
-        self.eventual().run_inbox(
+        self.last_log_independent_work_ms = self.now_ms;
+        self.eventual().run_forwarded_commands(
             |host| host.metrics.iteration_budget.is_exhausted(),
             |host, caller, reply| {
                 let mut link = host.outbox.shard_host(host.metrics, clients);
@@ -150,7 +150,7 @@ impl Engine {
             return false;
         };
         shard.run(&mut self.outbox.shard_host(&mut self.metrics, clients));
-        self.release_applied();
+        self.release_applied_bytes();
         true
     }
 
@@ -186,7 +186,9 @@ impl Engine {
                     }
                 }
                 let index = sequencer.position().index;
-                if { self.raft.as_ref() }.is_some_and(|raft| raft.health.take_caught_up(index)) {
+                if { self.raft.as_ref() }
+                    .is_some_and(|raft| raft.health.take_caught_up_event(index))
+                {
                     did_work = true;
                     for shard in 0..self.layout.shards {
                         self.outbox
@@ -198,7 +200,7 @@ impl Engine {
             did_work = true;
             match &outgoing {
                 Outgoing::Deliver(delivery) => {
-                    let routing = self.routing();
+                    let routing = self.plan_options();
                     let mut shards = self.router.publish(delivery, routing);
                     if (self.has_change_feed || self.outbox.psync.is_active())
                         && !delivery.payload.is_empty()
@@ -215,21 +217,24 @@ impl Engine {
                         }
                     }
                 }
-                Outgoing::Refuse(batch, reason) if batch.core == REMOTE_ORIGIN => {
-                    sequencer.on_proxied_rejected(batch, reason);
+                Outgoing::FailBatch(batch, reason) if batch.core == REMOTE_ORIGIN_CORE => {
+                    sequencer.on_proxied_batch_rejected(batch, reason);
                     continue;
                 }
-                Outgoing::Release(batch, is_acked) if batch.core == REMOTE_ORIGIN => {
-                    sequencer.on_proxied_released(batch, (!is_acked).then_some(&NOT_ON_ALL_VOTERS));
+                Outgoing::ReleaseReplies(batch, is_acked) if batch.core == REMOTE_ORIGIN_CORE => {
+                    sequencer.on_proxied_batch_released(
+                        batch,
+                        (!is_acked).then_some(&NOT_ON_ALL_VOTERS),
+                    );
                     continue;
                 }
-                Outgoing::Replies(batch, proxied) if batch.core == REMOTE_ORIGIN => {
-                    sequencer.on_proxied_relay(batch, proxied);
+                Outgoing::RepliesFromLeader(batch, proxied) if batch.core == REMOTE_ORIGIN_CORE => {
+                    sequencer.on_proxied_batch_relayed(batch, proxied);
                     continue;
                 }
-                Outgoing::Refuse(batch, _)
-                | Outgoing::Release(batch, _)
-                | Outgoing::Replies(batch, _)
+                Outgoing::FailBatch(batch, _)
+                | Outgoing::ReleaseReplies(batch, _)
+                | Outgoing::RepliesFromLeader(batch, _)
                     if batch.core != self.core =>
                 {
                     self.outbox
@@ -238,7 +243,9 @@ impl Engine {
                         .send(batch.core, Message::from(&outgoing));
                     continue;
                 }
-                Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => {}
+                Outgoing::FailBatch(..)
+                | Outgoing::ReleaseReplies(..)
+                | Outgoing::RepliesFromLeader(..) => {}
             }
             self.handle_message(self.core, Message::from(&outgoing), clients);
         }
@@ -297,7 +304,7 @@ impl Engine {
                 self.on_core_response(request_id, *response, clients)
             }
             Message::Shard(message) => self.on_shard_message(message, clients),
-            Message::FindVictims(bytes) => self.find_victims(bytes),
+            Message::FindEvictionVictims(bytes) => self.find_victims(bytes),
             Message::AccessReport(commands) => self.send_access_report(&commands),
             Message::Victims(victims) => self.queue_victims(*victims),
             Message::Blocked(caller, wait) => match clients.client(caller.client) {
@@ -305,7 +312,9 @@ impl Engine {
                 None => self.unblock_waiter(wait, UnblockReason::Disconnected, clients),
             },
             Message::Unblock(waiter, reason) => {
-                self.with_waiters(clients, |shard, host| shard.end_wait(waiter, reason, host));
+                self.with_shard_and_host(clients, |shard, host| {
+                    shard.end_wait(waiter, reason, host)
+                });
             }
             Message::UserChanged(waiter, user) => self.recheck_waiter(waiter, &user, clients),
             Message::Psync(message) => {
@@ -336,7 +345,7 @@ impl Engine {
 
     fn on_submission(&mut self, submission: Submission) {
         if submission.is_immediate {
-            self.last_unblocked_ms = self.now_ms;
+            self.last_log_independent_work_ms = self.now_ms;
         }
         if let Some(raft) = &self.raft {
             raft.sequencer.submit(submission);
@@ -359,11 +368,11 @@ impl Engine {
 
     /// Whether `request` needs this core's keyspace while it is lent to another shard for a multi-shard command.
     fn must_postpone(&self, request: &CoreRequest) -> bool {
-        self.shard.as_ref().is_some_and(Shard::is_lent)
+        self.shard.as_ref().is_some_and(Shard::is_keyspace_lent)
             && matches!(
                 request,
                 CoreRequest::Report
-                    | CoreRequest::BriefReport
+                    | CoreRequest::ReportWithoutCommandStats
                     | CoreRequest::ResetStats
                     | CoreRequest::Reload
             )
@@ -389,7 +398,7 @@ impl Engine {
         let written = !delivery.payload.is_empty();
         shard.deliver(delivery);
         shard.run_within_budget(&mut self.outbox.shard_host(&mut self.metrics, clients));
-        self.release_applied();
+        self.release_applied_bytes();
         if written {
             self.metrics
                 .stage_latencies
@@ -400,10 +409,10 @@ impl Engine {
 
     /// Reports the applied index to the change feed. Once the shard has no backlog, also stops counting the delivered
     /// batches as in flight; until then, their bytes apply backpressure to connections.
-    pub(in crate::node) fn release_applied(&mut self) {
+    pub(in crate::node) fn release_applied_bytes(&mut self) {
         if let (Some(change_buffer), Some(shard)) = (&mut self.outbox.change_buffer, &self.shard) {
             let catalog = shard.catalog();
-            change_buffer.set_history(catalog.slots().start, catalog.generation());
+            change_buffer.set_group_and_generation(catalog.slots().start, catalog.generation());
             change_buffer.report_applied(shard.applied_index());
         }
         if self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0) {
@@ -412,22 +421,22 @@ impl Engine {
     }
 
     /// Runs reads for core `from`. Those that do not fit into this iteration are deferred to the next.
-    fn run_reads(&mut self, from: usize, reads: &Commands, clients: &mut impl Clients) {
-        self.last_unblocked_ms = self.now_ms;
-        let now_ms = self.leader_ms();
+    fn run_reads(&mut self, from: usize, reads: &DirectCommands, clients: &mut impl Clients) {
+        self.last_log_independent_work_ms = self.now_ms;
+        let now_ms = self.leader_now_ms();
         let Some(shard) = &mut self.shard else {
             return;
         };
         let mut commands = &reads.commands[..];
         for (index, caller) in reads.callers.iter().enumerate() {
             if self.metrics.iteration_budget.is_exhausted() {
-                let rest = Commands {
+                let rest = DirectCommands {
                     callers: reads.callers[index..].to_vec(),
                     commands: commands.to_vec(),
                 };
                 return self.deferred.reads.push((from, rest));
             }
-            if index.is_multiple_of(PREFETCH_BATCH) {
+            if index.is_multiple_of(PREFETCH_BATCH_LEN) {
                 shard.prefetch(commands);
             }
             let length =
@@ -458,7 +467,7 @@ impl Engine {
             if let Some(client) = clients.client(caller.client) {
                 self.metrics
                     .iteration_budget
-                    .charge_reply(client.complete_shared(caller, value));
+                    .charge_reply(client.complete_request_zero_copy(caller, value));
             }
         }
     }
@@ -486,7 +495,7 @@ impl Engine {
                 self.on_waiter_rejected(waiter, reason, clients);
             } else if let Some(client) = clients.client(caller.client) {
                 client.complete_request(caller, &mut |out| encode_error(&error, out));
-                client.release(caller.seq, None);
+                client.release_held_reply(caller.seq, None);
             }
         }
     }
@@ -499,7 +508,7 @@ impl Engine {
         clients: &mut impl Clients,
     ) {
         self.deferred.expiry.on_batch_done(batch.sequence);
-        self.writes.on_proxied(batch, proxied.index);
+        self.writes.on_executed_by_leader(batch, proxied.index);
         let error = Error::new(proxied.reason.to_string());
         for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
             if let Some(waiter) = caller.waiter() {
@@ -509,7 +518,7 @@ impl Engine {
                     Some(reply) => out.extend_from_slice(reply),
                     None => encode_error(&error, out),
                 });
-                client.release(caller.seq, None);
+                client.release_held_reply(caller.seq, None);
                 self.metrics.iteration_budget.charge_reply(bytes);
             }
         }
@@ -526,11 +535,11 @@ impl Engine {
         let error = (!is_acked).then_some(&NOT_ON_ALL_VOTERS);
         for caller in batch.callers.iter().filter(|caller| !caller.is_read) {
             if let Some(waiter) = caller.waiter() {
-                self.with_waiters(clients, |shard, host| {
+                self.with_shard_and_host(clients, |shard, host| {
                     shard.on_retry_acked_by_all(waiter, error, host);
                 });
             } else if let Some(client) = clients.client(caller.client) {
-                client.release(caller.seq, error);
+                client.release_held_reply(caller.seq, error);
             }
         }
     }
@@ -539,13 +548,13 @@ impl Engine {
         let Some(shard) = &mut self.shard else {
             return;
         };
-        let was_lent = shard.is_lent();
+        let was_lent = shard.is_keyspace_lent();
         shard.receive(message);
         // Run the postponed work before the shard resumes, because the next multi-shard command may borrow its keyspace
         // again at once.
-        if !shard.is_lent() {
+        if !shard.is_keyspace_lent() {
             if was_lent {
-                self.catch_up_maintenance();
+                self.run_postponed_maintenance();
             }
             for (from, request_id, request) in
                 std::mem::take(&mut self.scatter_gather.postponed_requests)
@@ -553,17 +562,17 @@ impl Engine {
                 self.handle_core_request(from, request_id, *request, clients);
             }
         }
-        let now_ms = self.leader_ms();
+        let now_ms = self.leader_now_ms();
         if let Some(shard) = &mut self.shard {
             let mut host = self.outbox.shard_host(&mut self.metrics, clients);
             shard.resume(now_ms, &mut host);
         }
-        self.release_applied();
+        self.release_applied_bytes();
     }
 }
 
 /// The reply to a write at durability `all` that some voter has not acknowledged.
-static NOT_ON_ALL_VOTERS: Error = Error::fixed(
+static NOT_ON_ALL_VOTERS: Error = Error::from_static(
     "UNCERTAIN the write is committed on a quorum and applied, but not known to be on the disk of every \
      voter",
 );

@@ -26,12 +26,12 @@ use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::node::*;
-use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::raft::{Applier, CheckpointChunks, CheckpointMeta};
 use crate::rt::free_port::free_port;
 use crate::rt::{self, Completion, Ring};
 use crate::shard::Caller;
 use crate::storage::checkpoint::tests::crash_copy;
-use crate::storage::checkpoint::{CheckpointOrigin, Store};
+use crate::storage::checkpoint::{CheckpointPosition, Store};
 use crate::storage::log::Position;
 
 /// A job to run on the Raft core, the thread that runs Raft.
@@ -250,7 +250,7 @@ fn build_remote_checkpoint(position: Position, membership: &Bytes) -> (Vec<Bytes
         db.set_string(format!("key:{n}").as_bytes(), value.as_bytes(), n);
     }
     let writer = store
-        .start(CheckpointOrigin {
+        .start(CheckpointPosition {
             term: position.term,
             leader: position.leader,
             index: position.index,
@@ -274,7 +274,7 @@ fn build_remote_checkpoint(position: Position, membership: &Bytes) -> (Vec<Bytes
     (block_on(chunks), keyspace.digest())
 }
 
-fn chunk_stream(chunks: &[Bytes]) -> Chunks {
+fn chunk_stream(chunks: &[Bytes]) -> CheckpointChunks {
     let chunks = chunks.to_vec();
     stream::iter(chunks.into_iter().map(Ok)).boxed_local()
 }

@@ -53,7 +53,7 @@ pub(super) trait CoreIo {
     fn release_idle_memory(&mut self);
 
     /// Whether a file operation has completed since the last call.
-    fn take_file_completed(&mut self) -> bool;
+    fn take_file_io_completed(&mut self) -> bool;
 
     /// Whether a file or peer socket operation is queued, and will be submitted only at the end of this iteration.
     fn has_unsubmitted_io(&self) -> bool;
@@ -113,7 +113,7 @@ impl EventLoop {
             core.release_idle_memory();
         }
         // A proposal or a completed log write makes the Raft tasks runnable.
-        let file_op_done = core.take_file_completed();
+        let file_op_done = core.take_file_io_completed();
         if file_op_done {
             core.engine().on_log_write_done();
         }
@@ -131,7 +131,7 @@ impl EventLoop {
         let holds_replies = core.engine().holds_replies();
         if !holds_replies {
             core.flush(now_ms);
-            core.engine().on_flushed();
+            core.engine().on_replies_flushed();
         }
         Ok(IterationOutcome {
             now_ms,
@@ -145,10 +145,10 @@ impl EventLoop {
     fn run_steps(&self, engine: &mut Engine, clients: &mut impl Clients) -> bool {
         engine.renew_budget_for_lagging_shard();
         let mut is_busy = engine.receive(clients);
-        is_busy |= engine.expire_step();
+        is_busy |= engine.poll_key_expiry();
         is_busy |= engine.snapshot_step(clients, &self.parker);
-        is_busy |= engine.scan_slot();
-        is_busy |= engine.drop_unowned_step();
+        is_busy |= engine.poll_slot_scan();
+        is_busy |= engine.drop_unowned_keys_step();
         is_busy |= engine.install_checkpoint_step(clients, &self.parker);
         is_busy
     }

@@ -15,7 +15,7 @@ use crate::node::core::engine::Engine;
 use crate::rt::{Completion, Parker, Ring, allocator, blocking, preempt};
 
 use super::frontend::Frontend;
-use super::idle::{BYTES_PER_UNIT, IdleDetector};
+use super::idle::{BYTES_PER_WORK_UNIT, IdleDetector};
 use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 
 /// How long a stopping core waits for its clients to read their pending replies, in ms.
@@ -24,25 +24,27 @@ const DRAIN_TIMEOUT_MS: u64 = 2000;
 /// For this long at the start of the drain, requests that were already received are still executed.
 const DRAIN_GRACE_PERIOD_MS: u64 = 1000;
 
-const _: () = assert!(DRAIN_GRACE_PERIOD_MS < DRAIN_TIMEOUT_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_TIMEOUT_MS);
+const _: () = assert!(
+    DRAIN_GRACE_PERIOD_MS < DRAIN_TIMEOUT_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_TIMEOUT_MS
+);
 
 /// How long a stopping core waits for the kernel to release abandoned connections. They are closed with a TCP reset, so
 /// the release is normally immediate.
 const SOCKET_RELEASE_TIMEOUT_MS: u64 = 1000;
 
 /// A core's main task.
-pub struct Core<F> {
+pub struct CoreTask<F> {
     pub engine: Engine,
-    pub front: F,
+    pub frontend: F,
     pub ring: Ring,
     pub parker: Parker,
     /// Set when the node must shut down.
     pub stop: Arc<AtomicBool>,
     /// The number of this node's cores that still have connections.
-    pub undrained_cores: Arc<AtomicUsize>,
+    pub cores_with_connections: Arc<AtomicUsize>,
 }
 
-impl<F: Frontend> Core<F> {
+impl<F: Frontend> CoreTask<F> {
     /// Runs until the node stops and its connections are closed, or until a fatal error.
     ///
     /// # Errors
@@ -57,7 +59,7 @@ impl<F: Frontend> Core<F> {
         // connections are deferred to the next event loop iteration.
         let serve_raft = async || {
             let mut completions = deferred.take();
-            blocking::allow(false);
+            blocking::set_inline_sync_allowed(false);
             for _ in 0..RAFT_YIELDS_MAX {
                 // The main task will hit the same ring error and report it.
                 let _ = ring.run_inline_writes(&mut completions);
@@ -90,29 +92,32 @@ impl<F: Frontend> Core<F> {
             if core.stop.load(Ordering::Relaxed) || core.engine.fatal_error().is_some() {
                 let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_TIMEOUT_MS);
                 let has_fatal_error = core.engine.fatal_error().is_some();
-                let is_graceful = !has_fatal_error && now_ms + DRAIN_TIMEOUT_MS - DRAIN_GRACE_PERIOD_MS < until_ms;
-                core.front.close(&core.ring, is_graceful);
+                let is_graceful = !has_fatal_error
+                    && now_ms + DRAIN_TIMEOUT_MS - DRAIN_GRACE_PERIOD_MS < until_ms;
+                core.frontend.close(&core.ring, is_graceful);
                 // Transfer leadership before exiting, so that the other nodes' clients keep a leader.
-                let is_leadership_released =
-                    has_fatal_error || core.engine.prepare_shutdown(&core.parker) || now_ms >= until_ms;
+                let is_leadership_released = has_fatal_error
+                    || core.engine.prepare_shutdown(&core.parker)
+                    || now_ms >= until_ms;
                 if now_ms >= until_ms {
-                    core.front.abandon();
+                    core.frontend.abandon();
                 }
                 // Keep running until the connections are closed: the kernel may still be sending from their buffers.
-                let is_closed = core.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_TIMEOUT_MS;
+                let is_closed =
+                    core.frontend.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_TIMEOUT_MS;
                 if !drained && is_closed && is_leadership_released && !iteration.holds_replies {
                     drained = true;
-                    core.undrained_cores.fetch_sub(1, Ordering::SeqCst);
+                    core.cores_with_connections.fetch_sub(1, Ordering::SeqCst);
                 }
                 // Until all cores are drained, their clients may need this core's shard or log.
-                let all_drained = core.undrained_cores.load(Ordering::SeqCst) == 0;
+                let all_drained = core.cores_with_connections.load(Ordering::SeqCst) == 0;
                 if drained && (all_drained || has_fatal_error || now_ms >= until_ms) {
                     return Ok(());
                 }
             }
             let sleep_max = core.engine.sleep_duration(iteration.until_tick);
             io.completions.append(&mut deferred.borrow_mut());
-            let has_work = || core.engine.has_work() || core.front.has_work();
+            let has_work = || core.engine.has_work() || core.frontend.has_work();
             core.ring
                 .submit_and_wait(&mut io.completions, iteration.is_busy, sleep_max, has_work)
                 .await?;
@@ -122,7 +127,7 @@ impl<F: Frontend> Core<F> {
 
 /// Implements the event loop's I/O with the core's ring and its client connections.
 struct RingIo<'a, F> {
-    core: &'a mut Core<F>,
+    core: &'a mut CoreTask<F>,
     /// The I/O completions that the next iteration handles.
     completions: Vec<Completion>,
     /// The I/O completions that arrived while a long script was preempted.
@@ -138,20 +143,20 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
     }
 
     fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut F) -> R) -> R {
-        step(&mut self.core.engine, &mut self.core.front)
+        step(&mut self.core.engine, &mut self.core.frontend)
     }
 
     fn on_completions(&mut self) {
         let core = &mut *self.core;
-        blocking::allow(core.engine.may_sync_inline());
+        blocking::set_inline_sync_allowed(core.engine.may_sync_inline());
         for completion in self.completions.drain(..) {
             if let Completion::Received {
                 result: Ok(bytes), ..
             } = &completion
             {
-                self.idle.record((bytes / BYTES_PER_UNIT) as u64);
+                self.idle.record((bytes / BYTES_PER_WORK_UNIT) as u64);
             }
-            core.front
+            core.frontend
                 .complete(&core.ring, completion, &mut core.engine);
         }
         core.ring.publish_buffers();
@@ -159,15 +164,17 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
 
     fn resume_clients(&mut self) -> bool {
         let core = &mut *self.core;
-        core.front.resume(&core.ring, &mut core.engine)
+        core.frontend.resume(&core.ring, &mut core.engine)
     }
 
     fn accept_clients(&mut self) {
-        self.core.front.open(&self.core.ring);
+        self.core.frontend.open(&self.core.ring);
     }
 
     fn tick_clients(&mut self) {
-        self.core.front.tick(&self.core.ring, &mut self.core.engine);
+        self.core
+            .frontend
+            .tick(&self.core.ring, &mut self.core.engine);
     }
 
     fn release_idle_memory(&mut self) {
@@ -178,8 +185,8 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
         }
     }
 
-    fn take_file_completed(&mut self) -> bool {
-        self.core.ring.take_file_completed()
+    fn take_file_io_completed(&mut self) -> bool {
+        self.core.ring.take_file_io_completed()
     }
 
     fn has_unsubmitted_io(&self) -> bool {
@@ -192,6 +199,6 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
     }
 
     fn flush(&mut self, now_ms: u64) {
-        self.core.front.flush(&self.core.ring, now_ms);
+        self.core.frontend.flush(&self.core.ring, now_ms);
     }
 }

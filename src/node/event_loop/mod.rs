@@ -27,4 +27,4 @@ mod steps;
 
 pub use boot::{Running, start};
 pub use frontend::Frontend;
-pub use main_task::Core;
+pub use main_task::CoreTask;

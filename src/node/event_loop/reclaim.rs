@@ -6,7 +6,7 @@
 
 use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
 use crate::base::slot::{SLOTS, shard_of, slot_of};
-use crate::client::Commands;
+use crate::client::DirectCommands;
 use crate::command::{EXPIRE_ID, TOUCH_ID, mutation};
 use crate::data::keyspace::Victims;
 use crate::node::core::engine::Engine;
@@ -23,7 +23,8 @@ impl Engine {
     /// On the Raft core: asks the shards for eviction candidates if memory is short. Called once per iteration.
     pub(super) fn poll_eviction(&mut self) {
         let Some(raft) = &self.raft else { return };
-        let is_allowed = self.startup.is_serving && self.status.raft.leads() && !self.is_paused();
+        let is_allowed =
+            self.startup.is_serving && self.status.raft.is_active_leader() && !self.is_paused();
         let Some(bytes) = raft.sequencer.victim_bytes_wanted().filter(|_| is_allowed) else {
             return;
         };
@@ -31,7 +32,7 @@ impl Engine {
         raft.sequencer.start_victim_search(shards);
         for shard in 0..shards {
             let wanted = bytes.div_ceil(shards as u64);
-            let message = Message::FindVictims(wanted);
+            let message = Message::FindEvictionVictims(wanted);
             self.outbox.send(self.layout.core_of(shard), message);
         }
     }
@@ -50,26 +51,26 @@ impl Engine {
 
     /// Runs the maintenance that was postponed while another shard had borrowed this shard's keyspace for a multi-shard
     /// command. It must run now, because the next such command may borrow the keyspace again at once.
-    pub(super) fn catch_up_maintenance(&mut self) {
-        self.publish_memory();
+    pub(super) fn run_postponed_maintenance(&mut self) {
+        self.publish_memory_usage();
         if let Some(bytes) = self.deferred.eviction_bytes.take() {
             self.find_victims(bytes);
         }
         self.expire_replicated_keys();
-        self.scan_slot();
-        self.drop_unowned_step();
+        self.poll_slot_scan();
+        self.drop_unowned_keys_step();
         self.defragment(1);
     }
 
     /// Chooses eviction candidates that would free about `bytes` bytes, and sends them to the Raft core.
     pub(super) fn find_victims(&mut self, bytes: u64) {
-        if self.shard.as_ref().is_some_and(Shard::is_lent) {
+        if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {
             *self.deferred.eviction_bytes.get_or_insert(0) += bytes;
             return;
         }
         // Publish the memory usage first: the Raft core must see the effect of earlier evictions before it gets more
         // candidates.
-        self.publish_memory();
+        self.publish_memory_usage();
         let found = self
             .shard
             .as_mut()
@@ -108,8 +109,8 @@ impl Engine {
     fn apply_access_reports(&mut self) {
         let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let reports = cluster.map(|cluster| cluster.rpc.access_reports.take());
-        let mut reads: Vec<Commands> = (0..self.layout.cores)
-            .map(|_| Commands::default())
+        let mut reads: Vec<DirectCommands> = (0..self.layout.cores)
+            .map(|_| DirectCommands::default())
             .collect();
         for commands in reports.unwrap_or_default() {
             let mut rest = &commands[..];
@@ -145,8 +146,8 @@ impl Engine {
 
     /// Proposes the removal of expired keys, one batch at a time so that requests and heartbeats run in between.
     /// Returns whether there was any work.
-    pub fn expire_step(&mut self) -> bool {
-        let is_busy = self.eventual.is_enabled() && self.eventual().maintain();
+    pub fn poll_key_expiry(&mut self) -> bool {
+        let is_busy = self.eventual.is_enabled() && self.eventual().run_maintenance();
         self.expire_replicated_keys() | is_busy
     }
 
@@ -160,7 +161,7 @@ impl Engine {
         {
             return false;
         }
-        if self.shard.as_ref().is_some_and(Shard::is_lent) {
+        if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {
             return false;
         }
         let number = self.writes.batch_number();

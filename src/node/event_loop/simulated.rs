@@ -1,5 +1,5 @@
 //! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the server's event loop
-//! (`iteration`) without io_uring or epoll. [`SimulatedFront`] replaces the client connections of one core.
+//! (`iteration`) without io_uring or epoll. [`SimulatedClients`] replaces the client connections of one core.
 
 use std::cell::{Cell, RefCell};
 use std::ops::DerefMut;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crossbeam::channel::{Receiver, unbounded};
 use futures::future::select;
 
-use crate::base::config::{Config, Recovery};
+use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::slot::SlotRange;
@@ -25,14 +25,14 @@ use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::SharedState;
 use crate::node::order::entry;
-use crate::node::raft_core::{PersistentState, recover_on, start_raft_on};
-use crate::raft::{ChangeError, Group, GroupState};
+use crate::node::raft_core::{PersistentState, recover_with_storage, start_raft_with_storage};
+use crate::raft::{Group, GroupState, MembershipChangeError};
 use crate::rt::mesh::create_mesh;
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::Shard;
 use crate::storage::checkpoint::{CheckpointDb, Store};
 use crate::storage::log::Log;
-use crate::storage::log::meta::{Meta, MetaDisk};
+use crate::storage::log::meta::{MetaDisk, MetaStore};
 
 use super::boot::load_shard;
 use super::iteration::{CoreIo, EventLoop};
@@ -49,7 +49,7 @@ pub struct Disks {
 }
 
 /// The simulated client connections of one core.
-pub trait SimulatedFront: Clients {
+pub trait SimulatedClients: Clients {
     /// Starts accepting clients. Called once the node is ready to serve.
     fn open(&mut self);
 
@@ -74,7 +74,7 @@ struct SimulatedCore<W> {
 }
 
 /// The simulator's handle to a running node.
-pub struct Running {
+pub struct SimulatedNode {
     engines: Vec<Rc<RefCell<Engine>>>,
     parkers: Vec<Parker>,
     has_input: Vec<Rc<Cell<bool>>>,
@@ -84,17 +84,17 @@ pub struct Running {
     _events: Receiver<Event>,
 }
 
-impl Running {
+impl SimulatedNode {
     /// Starts a node in the current simulated process. `clients` creates the client connections of each core.
     ///
     /// # Errors
     /// The same startup errors as for a real node.
-    pub async fn start<W: SimulatedFront + 'static>(
+    pub async fn start<W: SimulatedClients + 'static>(
         config: Config,
         layout: Layout,
         disks: Disks,
         clients: impl Fn(usize) -> Rc<RefCell<W>>,
-    ) -> Result<Running, Fatal> {
+    ) -> Result<SimulatedNode, Fatal> {
         let setup = |error: std::io::Error| Fatal::Setup(error.to_string());
         let store = Arc::new(Store::with_database(disks.checkpoint_db));
         let mut shards = load_shards(&config, &store, layout)?;
@@ -107,7 +107,7 @@ impl Running {
         let log_write_done = disks.log_write_done;
         let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
         let parker = parkers[layout.raft_core].clone();
-        let raft = start_raft_on(&config, layout, storage, parker).await?;
+        let raft = start_raft_with_storage(&config, layout, storage, parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
         let (events, listener) = unbounded();
         let fatal_error = Rc::new(RefCell::new(None));
@@ -139,7 +139,7 @@ impl Running {
             };
             rt::spawn(simulated.run());
         }
-        Ok(Running {
+        Ok(SimulatedNode {
             engines,
             parkers,
             has_input,
@@ -163,7 +163,7 @@ impl Running {
         for engine in &self.engines {
             let engine = engine.borrow();
             if let Some(shard) = &engine.shard {
-                if shard.backlog() > 0 || !shard.is_readable() {
+                if shard.backlog() > 0 || !shard.can_read_any_key() {
                     return None;
                 }
                 let slots = shard.catalog().digest_slots();
@@ -187,10 +187,10 @@ impl Running {
 
     /// The slots that each shard owns, or `None` for a shard on which a group split, a bootstrap or a key cleanup is
     /// pending.
-    pub fn converged_slots(&self) -> Vec<Option<SlotRange>> {
+    pub fn owned_slots_if_stable(&self) -> Vec<Option<SlotRange>> {
         let slots = |engine: &Rc<RefCell<Engine>>| {
             let engine = engine.borrow();
-            engine.shard.as_ref().map(Shard::converged_slots)
+            engine.shard.as_ref().map(Shard::owned_slots_if_stable)
         };
         self.engines.iter().filter_map(slots).collect()
     }
@@ -213,13 +213,13 @@ impl Running {
     ///
     /// # Errors
     /// If the transfer is rejected or fails.
-    pub async fn transfer(&self) -> Result<(), ChangeError> {
+    pub async fn transfer_leadership(&self) -> Result<(), MembershipChangeError> {
         let group = self.group.clone();
-        group.transfer(None).await.map(drop)
+        group.transfer_leadership(None).await.map(drop)
     }
 
     /// Gives up leadership, as a node does before it stops.
-    pub async fn leave(&self) {
+    pub async fn prepare_shutdown(&self) {
         let group = self.group.clone();
         group.prepare_shutdown().await;
     }
@@ -228,22 +228,22 @@ impl Running {
     ///
     /// # Errors
     /// The error reply of the command.
-    pub async fn change(&self, change: &str) -> Result<(), String> {
+    pub async fn change_membership(&self, change: &str) -> Result<(), String> {
         let cluster = self.cluster.clone().ok_or("no cluster")?;
-        let changed = cluster.request_change(change).await;
+        let changed = cluster.request_membership_change(change).await;
         changed.map_err(|error| error.0.to_string())
     }
 
-    /// Tries [`Running::change`] once, without retries. Returns whether it succeeded.
-    pub async fn try_change(&self, change: &str) -> bool {
+    /// Tries [`SimulatedNode::change_membership`] once, without retries. Returns whether it succeeded.
+    pub async fn try_change_membership(&self, change: &str) -> bool {
         match self.cluster.clone() {
-            Some(cluster) => cluster.try_change(change).await.is_ok(),
+            Some(cluster) => cluster.try_change_membership(change).await.is_ok(),
             None => false,
         }
     }
 
     /// The fatal error of one of the node's cores, if any.
-    pub fn fault(&self) -> Option<String> {
+    pub fn fatal_error(&self) -> Option<String> {
         self.fatal_error.borrow().clone()
     }
 }
@@ -257,16 +257,16 @@ fn persistent_state(
     PersistentState {
         log,
         may_have_lost_entries,
-        meta: Rc::new(Meta::with_disk(meta)),
+        meta: Rc::new(MetaStore::with_disk(meta)),
         store,
         log_backend: "simulated",
     }
 }
 
 /// Decodes the commands in a log entry that commit or abort the split of a Raft group, in order.
-pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
+pub fn decode_split_decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
     let (mut found, mut spans) = (Vec::new(), Vec::new());
-    for (_, range) in entry::decode_parts(payload).unwrap_or_default() {
+    for (_, range) in entry::decode_batches(payload).unwrap_or_default() {
         let mut rest = &payload[range];
         while let Some(head) = mutation::parse_header(rest) {
             if let (COMMIT_SPLIT_ID | ABORT_SPLIT_ID, Some(args)) =
@@ -297,18 +297,26 @@ pub fn decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
 ///
 /// # Errors
 /// If the recovery is rejected or fails.
-pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
+pub async fn recover(
+    config: &Config,
+    disks: Disks,
+    recovery: &RecoveryOptions,
+) -> Result<String, Fatal> {
     let store = Arc::new(Store::with_database(disks.checkpoint_db));
     let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
     let (version, slots) = (
         crate::catalog::version::NEWEST,
         crate::base::slot::SlotRange::ALL,
     );
-    recover_on(config, storage, recovery, version, slots).await
+    recover_with_storage(config, storage, recovery, version, slots).await
 }
 
 /// Loads the shards from the newest checkpoint on the calling thread; the real server uses a loader thread.
-fn load_shards(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
+fn load_shards(
+    config: &Config,
+    store: &Store,
+    layout: Layout,
+) -> Result<Vec<Option<Shard>>, Fatal> {
     let queues: Vec<_> = (0..layout.shards).map(|_| unbounded::<Vec<u8>>()).collect();
     let sink = |id: usize| {
         let (sender, _) = &queues[id];
@@ -324,7 +332,7 @@ fn load_shards(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Opt
     (0..layout.shards).map(|id| shard(id).map(Some)).collect()
 }
 
-impl<W: SimulatedFront> SimulatedCore<W> {
+impl<W: SimulatedClients> SimulatedCore<W> {
     /// Runs the event loop until the simulated process ends or the engine reports a fatal error.
     async fn run(mut self) {
         let mut event_loop = EventLoop::new(self.parker.clone());
@@ -352,7 +360,7 @@ impl<W: SimulatedFront> SimulatedCore<W> {
     }
 }
 
-impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
+impl<W: SimulatedClients> CoreIo for SimulatedCore<W> {
     type Clients = W;
 
     fn engine(&mut self) -> impl DerefMut<Target = Engine> {
@@ -360,7 +368,10 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
     }
 
     fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut W) -> R) -> R {
-        step(&mut self.engine.borrow_mut(), &mut self.clients.borrow_mut())
+        step(
+            &mut self.engine.borrow_mut(),
+            &mut self.clients.borrow_mut(),
+        )
     }
 
     fn on_completions(&mut self) {
@@ -383,7 +394,7 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
 
     fn release_idle_memory(&mut self) {}
 
-    fn take_file_completed(&mut self) -> bool {
+    fn take_file_io_completed(&mut self) -> bool {
         self.engine.borrow().raft.is_some() && self.log_write_done.take()
     }
 

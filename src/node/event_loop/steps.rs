@@ -44,7 +44,7 @@ impl Engine {
 
     /// Periodic work, about ten times a second.
     pub fn tick(&mut self) {
-        crate::rt::allocator::maintain();
+        crate::rt::allocator::run_periodic_maintenance();
         if let Some(raft) = &self.raft {
             self.memory.sample();
             raft.tick(self.config.checkpoint_log_bytes());
@@ -56,9 +56,9 @@ impl Engine {
         let lacks_quorum = !self.has_quorum();
         self.outbox
             .tracking
-            .check_isolation(lacks_quorum, self.now_ms);
+            .invalidate_all_if_isolated(lacks_quorum, self.now_ms);
         // Report the applied log index to the change feed again, because an earlier report may have been postponed.
-        self.release_applied();
+        self.release_applied_bytes();
         self.publish_leader_change();
         self.tick_groups();
         self.outbox
@@ -68,7 +68,7 @@ impl Engine {
         self.deferred.expiry.schedule_scan();
         self.report_reads_to_leader();
         self.defragment(DEFRAG_WORK_UNITS_PER_TICK);
-        self.rate
+        self.command_rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);
     }
 
@@ -92,8 +92,8 @@ impl Engine {
     }
 
     /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether such a scan was in progress.
-    pub(super) fn scan_slot(&mut self) -> bool {
-        let now_ms = self.leader_ms();
+    pub(super) fn poll_slot_scan(&mut self) -> bool {
+        let now_ms = self.leader_now_ms();
         self.scatter_gather
             .scan_slot(self.shard.as_ref(), now_ms, &mut self.outbox)
     }
@@ -106,7 +106,7 @@ impl Engine {
     }
 
     /// Called after the replies were submitted to their sockets.
-    pub fn on_flushed(&mut self) {
+    pub fn on_replies_flushed(&mut self) {
         if let Some(applied) = self.metrics.iteration_budget.take_first_applied_at() {
             self.metrics
                 .stage_latencies
@@ -122,7 +122,7 @@ impl Engine {
 
     /// Sends the iteration's output to the other cores and to the log. Returns whether this core proposed an entry.
     pub fn end_iteration(&mut self) -> bool {
-        self.publish_memory();
+        self.publish_memory_usage();
         self.submit_batch();
         self.submit_forwards();
         self.outbox.pubsub.send_to_peers(&mut self.outbox.mailbox);
@@ -145,7 +145,8 @@ impl Engine {
     /// Whether this core may write and fsync the log synchronously, blocking its event loop. It may if it runs Raft for
     /// a standalone node, and all of its recent requests had to wait for the log anyway.
     pub fn may_sync_inline(&self) -> bool {
-        let recent = self.now_ms.abs_diff(self.last_unblocked_ms) < INLINE_SYNC_COOLDOWN_MS;
+        let recent =
+            self.now_ms.abs_diff(self.last_log_independent_work_ms) < INLINE_SYNC_COOLDOWN_MS;
         self.raft.is_some() && self.status.raft.role == RaftRole::Standalone && !recent
     }
 
@@ -183,16 +184,21 @@ impl Engine {
         let pause = self.admission.pause_ms_left().map(Duration::from_millis);
         // Poll every millisecond while waiting for memory to be freed, or for another core to save the ACL users,
         // because neither event wakes this core.
-        let polls = self.admission.oom.last_wait_ms == self.now_ms || self.user_source.is_holding();
+        let polls =
+            self.admission.oom.last_wait_ms == self.now_ms || self.user_source.is_holding_replies();
         let poll = polls.then_some(Duration::from_millis(1));
         let earliest = commit_delay
             .into_iter()
             .chain(pause)
             .chain(poll)
-            .chain(self.eventual.next_sync_ms().map(Duration::from_millis))
+            .chain(
+                self.eventual
+                    .ms_until_next_push()
+                    .map(Duration::from_millis),
+            )
             .chain(self.next_waiter_timeout())
             .chain(self.next_snapshot_delay())
-            .chain(self.shard.as_ref().and_then(Shard::next_drop_delay))
+            .chain(self.shard.as_ref().and_then(Shard::next_key_drop_delay))
             .min();
         earliest.map_or(limit, |earliest| earliest.min(limit))
     }

@@ -16,11 +16,11 @@ use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;
 
 use super::Groups;
-use super::forwarder::{ForwardReply, GroupCall};
+use super::forwarder::{ForwardedCommandReply, GroupCall};
 
 impl Groups {
-    /// Queues commands for other groups. [`Groups::send`] sends them.
-    pub fn forward(&self, commands: Vec<ForwardedCommand>) {
+    /// Queues commands for other groups. [`Groups::send_pending_calls`] sends them.
+    pub fn queue_for_forwarding(&self, commands: Vec<ForwardedCommand>) {
         let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.group_map.borrow());
         let now_ms = clock::monotonic_ms();
         for command in commands {
@@ -35,14 +35,14 @@ impl Groups {
     }
 
     #[inline]
-    pub fn take_replies(&self) -> Vec<ForwardReply> {
+    pub fn take_replies(&self) -> Vec<ForwardedCommandReply> {
         self.forwarder.borrow_mut().take_replies()
     }
 
     /// Starts every RPC that is ready to be sent, and any split maintenance that is due. Called once per event loop
     /// iteration.
     #[inline]
-    pub fn send(self: &Rc<Self>) {
+    pub fn send_pending_calls(self: &Rc<Self>) {
         self.add_new_groups_to_pubsub_relay();
         if self.is_maintenance_due.take() {
             self.run_split_maintenance();
@@ -88,7 +88,7 @@ impl Groups {
             leader,
             changes_shared_catalog,
         } = call;
-        let header = self.request_header(PeerCall::GroupRun);
+        let header = self.request_header(PeerCall::RunForwardedCommands);
         let response = self.call_node_with_encoder(&leader.1, |out| {
             out.put_slice(&header);
             out.put_u16_le(group);
@@ -141,7 +141,7 @@ impl Groups {
     ) -> usize {
         let query = async |(group, index): &(u16, u64)| -> Option<usize> {
             let (_, leader) = self.leader_of(*group)?;
-            let mut request = self.request_header(PeerCall::GroupAcks);
+            let mut request = self.request_header(PeerCall::WaitForForwardedWriteAcks);
             request.put_u16_le(*group);
             request.put_u64_le(*index);
             request.put_slice(&[wait.replicas, wait.on_disk.into()]);

@@ -14,13 +14,13 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::base::clock;
 use crate::base::error::Unavailable;
-use crate::base::limits::{GOSSIP_MS, SPLIT_DECISION_MS, SPLIT_WAIT_MS};
+use crate::base::limits::{GOSSIP_INTERVAL_MS, SPLIT_ABORT_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::catalog::{SplitAttempt, SplitDecision};
-use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID, OWN_SLOTS_ID};
+use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID, TAKE_SLOT_OWNERSHIP_ID};
 use crate::command::mutation;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
-use crate::raft::{ChangeError, MemberState, PeerCall, SplitTarget};
+use crate::raft::{MemberState, MembershipChangeError, PeerCall, SplitTarget};
 use crate::rt::{self, net};
 
 use super::fence::REJOIN_ADVICE;
@@ -45,7 +45,7 @@ impl Groups {
         id: u16,
         attempt: SplitAttempt,
         extra_args: &[String],
-    ) -> Result<bool, ChangeError> {
+    ) -> Result<bool, MembershipChangeError> {
         let numbers = [attempt.group.to_string(), attempt.epoch.to_string()];
         let arguments: Vec<&[u8]> = numbers
             .iter()
@@ -78,11 +78,11 @@ impl Groups {
         self: &Rc<Self>,
         attempt: SplitAttempt,
         parent: u16,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let term = self.group().status().term;
         let is_ready = self.is_leader_with_quorum() && self.catalog().awaited_split().is_some();
         if !is_ready {
-            rt::sleep(Duration::from_millis(GOSSIP_MS)).await;
+            rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS)).await;
         }
         let decision = self.query_parent_group(attempt, parent, is_ready).await;
         #[cfg(feature = "sim")]
@@ -94,7 +94,7 @@ impl Groups {
             Some(SplitDecision::Committed) if is_ready => {
                 rt::failpoint("slots-given");
                 let (mut command, group) = (Vec::new(), attempt.group.to_string());
-                mutation::write_slices(&mut command, OWN_SLOTS_ID, mutation::NO_SINGLE_SLOT, 0, &[group.as_bytes()]);
+                mutation::write_slices(&mut command, TAKE_SLOT_OWNERSHIP_ID, mutation::NO_SINGLE_SLOT, 0, &[group.as_bytes()]);
                 let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(command, term)).await;
                 logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
                 self.wait_until(SPLIT_WAIT_MS, || self.awaited_split().is_none()).await;
@@ -121,7 +121,7 @@ impl Groups {
             request.put_u16_le(attempt.group);
             request.put_u32_le(attempt.epoch);
             request.put_u8(is_ready.into());
-            let timeout = Duration::from_millis(GOSSIP_MS);
+            let timeout = Duration::from_millis(GOSSIP_INTERVAL_MS);
             net::with_timeout(timeout, self.call_node(&to, request))
                 .await?
                 .ok()
@@ -153,7 +153,7 @@ impl Groups {
     }
 
     /// In the old group: handles the new group's request for its slots.
-    pub async fn serve_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
+    pub async fn serve_split_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut decode = || {
             let (parent, group) = (body.try_get_u16_le().ok()?, body.try_get_u16_le().ok()?);
             let epoch = body.try_get_u32_le().ok()?;
@@ -180,8 +180,7 @@ impl Groups {
             false => DECISION_MAYBE_LOST,
         };
         if !is_ready {
-            let is_aborted =
-                self.catalog().split_decision(attempt) == Some(SplitDecision::Aborted);
+            let is_aborted = self.catalog().split_decision(attempt) == Some(SplitDecision::Aborted);
             return ok_response(is_aborted.then_some(refusal).as_slice());
         }
         let members = self.group().state().members.into_iter();
@@ -202,17 +201,14 @@ impl Groups {
     /// On the old group's leader: whether it has waited too long for the new group to request its slots. Called about
     /// ten times a second.
     pub(super) fn is_split_overdue(&self, attempt: SplitAttempt) -> bool {
-        let (now_ms, waiting) = (
-            clock::monotonic_ms(),
-            (attempt, self.group().status().term),
-        );
+        let (now_ms, waiting) = (clock::monotonic_ms(), (attempt, self.group().status().term));
         let since = self
             .split_undecided_since
             .get()
             .filter(|(known, _)| *known == waiting);
         let since_ms = since.map_or(now_ms, |(_, since_ms)| since_ms);
         self.split_undecided_since.set(Some((waiting, since_ms)));
-        now_ms - since_ms > SPLIT_DECISION_MS
+        now_ms - since_ms > SPLIT_ABORT_TIMEOUT_MS
     }
 
     /// Aborts a split, unless its slots are already handed over.
@@ -220,12 +216,9 @@ impl Groups {
         &self,
         attempt: SplitAttempt,
         reason: &str,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let group = attempt.group;
-        if self
-            .run_split_command(ABORT_SPLIT_ID, attempt, &[])
-            .await?
-        {
+        if self.run_split_command(ABORT_SPLIT_ID, attempt, &[]).await? {
             return invalid_request_error(format!(
                 "the split cannot be aborted: group {group} has its slots"
             ));
@@ -235,7 +228,7 @@ impl Groups {
     }
 
     /// Implements `RAFT SPLIT ABORT`.
-    pub(super) async fn abort_split_on_request(&self) -> Result<(), ChangeError> {
+    pub(super) async fn abort_split_on_request(&self) -> Result<(), MembershipChangeError> {
         // A forced recovery removes the learners that were to form the new group from the membership, but leaves the
         // split undecided. The split is then recorded only in the catalog.
         let unmarked = self
@@ -266,10 +259,15 @@ impl Groups {
     ///
     /// # Errors
     /// If the split was aborted, or is still undecided.
-    pub(super) async fn wait_for_split_decision(&self, attempt: SplitAttempt) -> Result<(), ChangeError> {
+    pub(super) async fn wait_for_split_decision(
+        &self,
+        attempt: SplitAttempt,
+    ) -> Result<(), MembershipChangeError> {
         let decision = || self.catalog.borrow().split_decision(attempt);
-        self.wait_until(SPLIT_DECISION_MS + SPLIT_WAIT_MS, || decision().is_some())
-            .await;
+        self.wait_until(SPLIT_ABORT_TIMEOUT_MS + SPLIT_WAIT_MS, || {
+            decision().is_some()
+        })
+        .await;
         match decision().ok_or(Unavailable::Uncertain)? {
             SplitDecision::Committed => Ok(()),
             SplitDecision::Aborted => invalid_request_error(

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use crate::base::error::Fatal;
 use crate::raft::{epoch_of, group_of};
 use crate::rt;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::Groups;
 use super::caller::GossipCaller;
@@ -26,7 +26,7 @@ pub(super) const REJOIN_ADVICE: &str =
 ///
 /// # Errors
 /// The reason for fencing, if the node has been fenced.
-pub fn ensure_not_fenced(meta: &Meta) -> Result<(), Fatal> {
+pub fn ensure_not_fenced(meta: &MetaStore) -> Result<(), Fatal> {
     match meta
         .get(FENCE_REASON_KEY)
         .filter(|reason| !reason.is_empty())
@@ -40,7 +40,7 @@ pub fn ensure_not_fenced(meta: &Meta) -> Result<(), Fatal> {
 ///
 /// # Errors
 /// If the meta store cannot be written.
-pub async fn clear(meta: &Meta) -> io::Result<()> {
+pub async fn clear(meta: &MetaStore) -> io::Result<()> {
     match ensure_not_fenced(meta) {
         Ok(()) => Ok(()),
         Err(_) => meta.put(FENCE_REASON_KEY, Vec::new()).await,
@@ -117,7 +117,7 @@ impl Groups {
         } else if cluster.cluster_id.get() == 0 {
             // This node does not know its cluster id yet, so it may well be in the caller's cluster.
         } else if cluster.is_new
-            && cluster.bootstrap_guard.is_recent()
+            && cluster.bootstrap_guard.has_started_recently()
             && self.group().has_initial_members()
         {
             self.fence(format!(

@@ -13,7 +13,7 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
     BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
-    FORWARD_BYTES_PER_MS, FORWARD_CALLS_MAX, FORWARD_TIMEOUT_MS,
+    FORWARD_BYTES_PER_MS, FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
@@ -25,7 +25,7 @@ const SPLIT_ABORTED_ERROR: &str =
 
 /// The reply to a forwarded command.
 #[derive(Debug)]
-pub struct ForwardReply {
+pub struct ForwardedCommandReply {
     pub caller: Caller,
     pub reply: Bytes,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
@@ -49,7 +49,7 @@ pub struct Forwarder {
     next_sequence: u64,
     /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
-    replies: Vec<ForwardReply>,
+    replies: Vec<ForwardedCommandReply>,
 }
 
 #[derive(Default)]
@@ -88,18 +88,24 @@ impl QueuedCommand {
     }
 
     fn connection(&self) -> ConnectionId {
-        (self.forwarded_command.caller.origin(), self.forwarded_command.caller.client)
+        (
+            self.forwarded_command.caller.origin(),
+            self.forwarded_command.caller.client,
+        )
     }
 
     /// Whether the command changes the shared catalog (settings, users, scripts), and whether it has durability `all`.
     /// Only commands that agree on both may be sent in the same call.
     fn batch_key(&self) -> (bool, bool) {
-        let is_shared = self.forwarded_command.placement == Placement::Shared;
-        (is_shared, self.forwarded_command.durability == Durability::All)
+        let is_shared = self.forwarded_command.placement == Placement::FirstGroup;
+        (
+            is_shared,
+            self.forwarded_command.durability == Durability::All,
+        )
     }
 
-    fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardReply {
-        ForwardReply {
+    fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
+        ForwardedCommandReply {
             caller: self.forwarded_command.caller,
             reply: format!("-{text}\r\n").into(),
             write_position: None,
@@ -109,7 +115,7 @@ impl QueuedCommand {
 
 impl GroupQueue {
     /// Fails the commands that have timed out, if the group that serves `slots` is unreachable.
-    fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardReply>) {
+    fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardedCommandReply>) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
         let is_due = |item: &QueuedCommand| is_down && now_ms > item.queued_ms + BATCH_TIMEOUT_MS;
         while self.items.front().is_some_and(is_due)
@@ -144,7 +150,7 @@ impl Forwarder {
         self.needs_poll || !self.replies.is_empty()
     }
 
-    pub fn take_replies(&mut self) -> Vec<ForwardReply> {
+    pub fn take_replies(&mut self) -> Vec<ForwardedCommandReply> {
         std::mem::take(&mut self.replies)
     }
 
@@ -202,7 +208,7 @@ impl Forwarder {
             .iter()
             .filter(|call| call.slots.overlaps(slots))
             .collect();
-        if busy.len() >= FORWARD_CALLS_MAX {
+        if busy.len() >= FORWARD_RPCS_IN_FLIGHT_MAX {
             return None;
         }
         let (mut items, mut held) = (Vec::<QueuedCommand>::new(), Vec::new());
@@ -298,7 +304,7 @@ impl Forwarder {
                     let write_position = (!caller.is_read).then_some((slots.start, index));
                     match reply.is_empty() {
                         true => retries.push(item),
-                        false => self.replies.push(ForwardReply {
+                        false => self.replies.push(ForwardedCommandReply {
                             caller,
                             reply,
                             write_position,
@@ -316,8 +322,11 @@ impl Forwarder {
             Outcome::Done(..) | Outcome::Unknown => {
                 // Retry only the reads of connections without a write in this call. Any other retried read might see a
                 // later write of its own connection.
-                let writes = items.iter().filter(|item| !item.forwarded_command.caller.is_read);
-                let writers: HashSet<ConnectionId> = writes.map(QueuedCommand::connection).collect();
+                let writes = items
+                    .iter()
+                    .filter(|item| !item.forwarded_command.caller.is_read);
+                let writers: HashSet<ConnectionId> =
+                    writes.map(QueuedCommand::connection).collect();
                 for item in items {
                     match writers.contains(&item.connection()) {
                         true => self

@@ -21,7 +21,7 @@ use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
-use crate::base::limits::{GOSSIP_MS, GOSSIP_TIMEOUT_MS};
+use crate::base::limits::{GOSSIP_INTERVAL_MS, GOSSIP_TIMEOUT_MS};
 use crate::catalog::SplitDecision;
 use crate::node::cluster::group_map::{self, GroupMap};
 use crate::node::cluster::membership::{Cluster, Partitioner};
@@ -30,7 +30,7 @@ use crate::node::cluster::topology::{GroupView, Topology};
 use crate::node::cluster::view::{MemberView, address_of};
 use crate::raft::{CallError, MemberState, PeerCall, display_term};
 use crate::rt::{self, net};
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::caller::GossipCaller;
 use super::{Groups, TaskLock, ok_response};
@@ -74,7 +74,7 @@ impl Routes {
 }
 
 /// Loads the persisted group map at startup.
-pub fn load_stored_map(meta: &Meta) -> GroupMap {
+pub fn load_stored_map(meta: &MetaStore) -> GroupMap {
     let mut map = GroupMap::default();
     if meta
         .get(GROUP_MAP_KEY)
@@ -126,7 +126,7 @@ impl Groups {
             .unwrap_or_else(|| catalog.shared_digest());
         self.catalog_digest.set(Some(catalog_digest));
         Topology {
-            departed_ids: members
+            moved_member_ids: members
                 .iter()
                 .filter(is_listed)
                 .map(|peer| peer.member.id)
@@ -136,7 +136,7 @@ impl Groups {
             owned_slots: Some(catalog.slots()).filter(|slots| slots.count() > 0),
             is_split_undecided: catalog.undecided_split().is_some()
                 || catalog.awaited_split().is_some(),
-            starting_group: map.starting_group(),
+            newly_split_group: map.newly_split_group(),
             catalog_digest,
             local,
             others,
@@ -150,13 +150,13 @@ impl Groups {
         match self.cluster.local.is_witness {
             // A witness stores no payloads, so it cannot read how a split ended. It assumes an abort: if the new group
             // did get its slots, the leader's gossip reports that group.
-            true => map.apply_decisions(|_| {
+            true => map.resolve_undecided_splits(|_| {
                 self.group()
                     .split_in_progress()
                     .is_none()
                     .then_some(SplitDecision::Aborted)
             }),
-            false => map.apply_decisions(|handover| catalog.split_decision(handover)),
+            false => map.resolve_undecided_splits(|handover| catalog.split_decision(handover)),
         }
         if !catalog.is_partitioned() && catalog.split_epoch() > 0 {
             map.clear_if_single_group();
@@ -250,7 +250,11 @@ impl Groups {
         };
         let known = self.cluster.group_map.borrow().epoch(caller.group);
         let may_be_outdated = known != Some(caller.epoch)
-            || self.cluster.group_map.borrow().may_overlap(caller.group);
+            || self
+                .cluster
+                .group_map
+                .borrow()
+                .may_claim_next_groups_slots(caller.group);
         let response = ok_response(&self.encode_reports(full_map || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
@@ -302,7 +306,7 @@ impl Groups {
         let members = map
             .members()
             .map(|(group, peer)| (group, peer.id, peer.address.clone()));
-        self.rpc().relay.set_groups(members.collect());
+        self.rpc().relay.set_group_nodes(members.collect());
     }
 
     pub(super) fn gossip_when_due(self: &Rc<Self>) {
@@ -328,18 +332,22 @@ impl Groups {
         }
         self.store_map_if_changed();
         let map = self.cluster.group_map.borrow();
-        let is_complete = !map.has_gap() && map.ids().all(|id| map.has_had_leader(id));
+        let is_complete = !map.has_unmapped_slots() && map.ids().all(|id| map.has_had_leader(id));
         drop(map);
         let now_ms = clock::monotonic_ms();
         // Gossip more often while the map is incomplete.
-        let early_ms = if is_complete { 0 } else { GOSSIP_MS * 3 / 4 };
+        let early_ms = if is_complete {
+            0
+        } else {
+            GOSSIP_INTERVAL_MS * 3 / 4
+        };
         if now_ms + early_ms < self.gossip.next_round_ms.get() {
             return;
         }
         let Some(round) = self.gossip.round_lock.try_lock() else {
             return;
         };
-        self.gossip.next_round_ms.set(now_ms + GOSSIP_MS);
+        self.gossip.next_round_ms.set(now_ms + GOSSIP_INTERVAL_MS);
         let groups = self.clone();
         rt::spawn(async move {
             groups.run_gossip_round().await;
@@ -364,12 +372,15 @@ impl Groups {
             let call = self
                 .rpc()
                 .transport
-                .call_on_eventual_connection(&leader, self.build_reports_request(true, None));
+                .call_on_eventual_consistency_connection(
+                    &leader,
+                    self.build_reports_request(true, None),
+                );
             self.receive_reports(call).await;
             return;
         }
         // A node that started from another node's checkpoint has seen no split entry, and may know only its own group.
-        if self.cluster.group_map.borrow().has_gap() {
+        if self.cluster.group_map.borrow().has_unmapped_slots() {
             self.poll_group(local, false).await;
         }
         let ids: Vec<u16> = self
@@ -428,7 +439,7 @@ impl Groups {
         else {
             return false;
         };
-        let full_map = self.cluster.group_map.borrow().has_gap();
+        let full_map = self.cluster.group_map.borrow().has_unmapped_slots();
         let call = self
             .rpc()
             .transport
@@ -518,7 +529,7 @@ impl Groups {
                 Some(Ok(())) => drop(groups.gossip.stored_map.replace(encoded_map)),
                 Some(Err(error)) => {
                     tracing::warn!("cannot persist the map of the groups: {error}");
-                    let backoff = rt::sleep(Duration::from_millis(GOSSIP_MS));
+                    let backoff = rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS));
                     groups.unless_stopped(backoff).await;
                 }
                 None => {}

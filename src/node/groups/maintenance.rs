@@ -16,7 +16,7 @@ use std::rc::Rc;
 use crate::base::limits::SPLIT_WAIT_MS;
 use crate::catalog::{Catalog, SplitAttempt, version};
 use crate::command::handover::{CEDE_SLOTS_ID, COMMIT_SPLIT_ID};
-use crate::raft::{ChangeError, MemberState, SplitTarget};
+use crate::raft::{MemberState, MembershipChangeError, SplitTarget};
 use crate::rt;
 
 use super::{Groups, TaskLock};
@@ -56,7 +56,10 @@ impl Groups {
         }
         self.sync_shared_catalog_if_stale();
         if let Some(owner) = self.conflicting_slot_owner(&catalog) {
-            self.spawn_step(MaintenanceStep::CedeSlots(owner), &self.urgent_maintenance_lock);
+            self.spawn_step(
+                MaintenanceStep::CedeSlots(owner),
+                &self.urgent_maintenance_lock,
+            );
         } else if let Some(step) = self.next_maintenance_step(&catalog) {
             self.spawn_step(step, &self.maintenance_lock);
         }
@@ -65,7 +68,9 @@ impl Groups {
     /// Another group that owns slots which the local log still assigns to this group.
     fn conflicting_slot_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
         let (map, slots) = (self.cluster.group_map.borrow(), catalog.slots());
-        let next = map.decided_groups().find(|peer| peer.group > slots.start)?;
+        let next = map
+            .groups_with_final_split()
+            .find(|peer| peer.group > slots.start)?;
         // A log of epoch 0 has never been through a forced recovery, so it cannot have lost a split.
         let may_lack = catalog.version() >= version::THIRD && self.group().epoch() > 0;
         (may_lack && next.group < slots.end).then_some(next)
@@ -89,9 +94,9 @@ impl Groups {
                 .then_some(MaintenanceStep::RemoveMovedNodes(to));
         }
         match catalog.has_unowned_keys() {
-            true => (catalog.split_off_group().is_none_or(has_had_leader))
+            true => (catalog.last_child_group().is_none_or(has_had_leader))
                 .then_some(MaintenanceStep::DropUnownedKeys(catalog.slots().end)),
-            false => (catalog.planned_groups() > 1).then_some(MaintenanceStep::FormNextGroup),
+            false => (catalog.planned_group_count() > 1).then_some(MaintenanceStep::FormNextGroup),
         }
     }
 
@@ -123,7 +128,7 @@ impl Groups {
         });
     }
 
-    async fn remove_moved_nodes(&self, to: SplitTarget) -> Result<(), ChangeError> {
+    async fn remove_moved_nodes(&self, to: SplitTarget) -> Result<(), MembershipChangeError> {
         for peer in self.group().state().members {
             if peer.destination_group.is_some() && self.group().split_in_progress() == Some(to) {
                 self.group().remove(peer.member.id).await?;
@@ -132,7 +137,7 @@ impl Groups {
         Ok(())
     }
 
-    async fn cede_slots(&self, owner: SplitAttempt) -> Result<(), ChangeError> {
+    async fn cede_slots(&self, owner: SplitAttempt) -> Result<(), MembershipChangeError> {
         // The split may be in the log but not yet applied on this node. In that case the first command finds that the
         // slots are already handed over, or the second finds nothing to cede.
         if self.run_split_command(COMMIT_SPLIT_ID, owner, &[]).await?
@@ -153,9 +158,9 @@ impl Groups {
     }
 
     /// Splits off the next group while a cluster with several groups is being bootstrapped.
-    async fn form_next_group(self: &Rc<Self>) -> Result<(), ChangeError> {
+    async fn form_next_group(self: &Rc<Self>) -> Result<(), MembershipChangeError> {
         let (catalog, state) = (self.catalog(), self.group().state());
-        let planned = catalog.planned_groups();
+        let planned = catalog.planned_group_count();
         let members: Vec<&MemberState> = state
             .members
             .iter()
@@ -165,13 +170,13 @@ impl Groups {
             .iter()
             .any(|peer| peer.destination_group.is_some() || !peer.is_reachable)
         {
-            return Err(ChangeError::Timeout(
+            return Err(MembershipChangeError::Timeout(
                 "a node is unreachable, or is leaving".into(),
             ));
         }
         let ids = choose_new_members(&members, state.node_id, members.len() / planned);
         if ids.is_empty() {
-            return Err(ChangeError::Timeout(format!(
+            return Err(MembershipChangeError::Timeout(format!(
                 "too few nodes for {planned} groups"
             )));
         }

@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
 use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
-use crate::catalog::{Change, version};
+use crate::catalog::{CatalogChange, version};
 use crate::command::group_split;
 use crate::command::handover::BUMP_REVISION_ID;
 use crate::net::resp::owned::Reply;
@@ -39,7 +39,7 @@ impl Groups {
             if self.leader_of(id).is_none() {
                 self.poll_group(id, true).await;
             }
-            let mut request = self.request_header(PeerCall::MirrorCatalog);
+            let mut request = self.request_header(PeerCall::UpdateSharedCatalog);
             request.put_u64_le(revision);
             self.call_node(&self.leader_of(id)?.1, request)
                 .await
@@ -65,8 +65,8 @@ impl Groups {
         if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.local.is_witness {
             return rpc::error("this node does not have the shared catalog");
         }
-        match Change::from_bytes(inventory) {
-            Ok(inventory) => ok_response(&catalog.difference(&inventory).to_bytes()),
+        match CatalogChange::from_bytes(inventory) {
+            Ok(inventory) => ok_response(&catalog.diff_shared_rows(&inventory).to_bytes()),
             Err(reason) => rpc::error(&reason),
         }
     }
@@ -92,11 +92,14 @@ impl Groups {
     /// recovery of the first group may have set it back, and the others fetch only higher revisions.
     fn raise_catalog_revision(self: &Rc<Self>) {
         let (highest, catalog) = (
-            self.cluster.group_map.borrow().highest_revision(),
+            self.cluster.group_map.borrow().highest_catalog_revision(),
             self.catalog(),
         );
         let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
-        let Some(mirroring) = is_due.then(|| self.catalog_mirror_lock.try_lock()).flatten() else {
+        let Some(mirroring) = is_due
+            .then(|| self.catalog_mirror_lock.try_lock())
+            .flatten()
+        else {
             return;
         };
         let groups = self.clone();
@@ -146,11 +149,14 @@ impl Groups {
             .ok()?;
         let difference = rpc::parse_ok(&response)?;
         // A change that this build cannot apply must not reach the log.
-        let (change, base) = (Change::from_bytes(difference).ok()?, catalog.revision());
+        let (change, base) = (
+            CatalogChange::from_bytes(difference).ok()?,
+            catalog.revision(),
+        );
         let needed_version = change.required_version();
         (*catalog)
             .clone()
-            .apply_change(catalog.mirror_change(base, change)?)
+            .apply_change(catalog.change_to_mirror_shared_rows(base, change)?)
             .ok()?;
         // The change needs a cluster version that the first group already has. This group upgrades to it even if one of
         // its members is down.

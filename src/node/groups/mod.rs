@@ -86,15 +86,15 @@ use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::order::gate::AdmissionGate;
 use crate::node::order::remote::{RemoteRequest, decode_replies};
-use crate::raft::{CallError, ChangeError, Group, PeerCall, PeerHandler, response};
+use crate::raft::{CallError, Group, MembershipChangeError, PeerCall, PeerHandler, response};
 use crate::rt::{self, net};
 
 use caller::GossipCaller;
-pub use forwarder::ForwardReply;
+pub use forwarder::ForwardedCommandReply;
 use forwarder::Forwarder;
 use gossip::Gossip;
 pub use gossip::{GROUP_MAP_KEY, Routes, load_stored_map};
-use usage::PartitionUsage;
+use usage::PartitioningStats;
 
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -109,7 +109,7 @@ pub struct Groups {
     dispatcher: Rc<dyn PeerHandler>,
     /// This core's copy of the catalog.
     catalog: RefCell<Arc<Catalog>>,
-    usage: RefCell<PartitionUsage>,
+    usage: RefCell<PartitioningStats>,
     /// The number of Redis replicas that are attached to this node with `PSYNC`.
     redis_replica_count: Cell<usize>,
     forwarder: RefCell<Forwarder>,
@@ -176,7 +176,7 @@ impl Groups {
     }
 
     /// Attaches the statistics that the cores update. Called once, before the cores serve clients.
-    pub fn attach_usage(&self, usage: PartitionUsage) {
+    pub fn attach_usage(&self, usage: PartitioningStats) {
         self.usage.replace(usage);
     }
 
@@ -267,12 +267,20 @@ impl Groups {
     ///
     /// # Errors
     /// If the command is rejected or fails, or its outcome is unknown.
-    async fn run_internal_command(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
-        let (mut command, mut request) = (Vec::new(), RemoteRequest::with_durability(Durability::High));
+    async fn run_internal_command(
+        &self,
+        id: u16,
+        arguments: &[&[u8]],
+    ) -> Result<Reply, MembershipChangeError> {
+        let (mut command, mut request) =
+            (Vec::new(), RemoteRequest::with_durability(Durability::High));
         mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         let is_read = by_id(id).is_some_and(|spec| !spec.writes());
         request.push(&command, is_read, Protocol::Resp2);
-        let submitted = self.rpc().sequencer.submit_proxied(request.to_bytes());
+        let submitted = self
+            .rpc()
+            .sequencer
+            .submit_proxied_request(request.to_bytes());
         let response = self
             .unless_stopped(submitted.ok_or(Unavailable::NoLeader)?)
             .await;
@@ -285,7 +293,7 @@ impl Groups {
             .first()
             .and_then(|reply| crate::net::resp::parse(reply))
         {
-            Some(Reply::Error(reason)) => Err(ChangeError::Timeout(reason)),
+            Some(Reply::Error(reason)) => Err(MembershipChangeError::Timeout(reason)),
             Some(reply) => Ok(reply),
             None => Err(Unavailable::NoLeader.into()),
         }
@@ -312,7 +320,7 @@ impl Groups {
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
         if *to != self.cluster.address {
-            return self.rpc().transport.call_with(to, encode);
+            return self.rpc().transport.call_with_encoder(to, encode);
         }
         let mut request = Vec::new();
         encode(&mut request);
@@ -321,7 +329,7 @@ impl Groups {
     }
 
     /// Checks the cluster id in a request's header. Returns the body after it, or the error response.
-    pub fn check_header(self: &Rc<Self>, request: &Bytes) -> Result<Bytes, Bytes> {
+    pub fn check_cluster_id(self: &Rc<Self>, request: &Bytes) -> Result<Bytes, Bytes> {
         let cluster_id = self.cluster.cluster_id.get();
         if cluster_id != 0 && request.get(1..9) == Some(&cluster_id.to_le_bytes()) {
             return Ok(request.slice(9..));
@@ -343,7 +351,7 @@ impl Groups {
         )
     }
 
-    pub fn serve_objections(&self) -> Bytes {
+    pub fn serve_split_objections(&self) -> Bytes {
         ok_response(self.local_split_objection().unwrap_or_default().as_bytes())
     }
 
@@ -351,7 +359,7 @@ impl Groups {
         if self.cluster.local.is_witness {
             return response::unsupported();
         }
-        ok_response(&self.catalog().shared_copy().to_bytes())
+        ok_response(&self.catalog().copy_shared_rows().to_bytes())
     }
 }
 
@@ -372,10 +380,10 @@ impl Partitioner for Groups {
         ids: Vec<u64>,
         slot: Option<u16>,
         force: bool,
-    ) -> LocalBoxFuture<'static, Result<(), ChangeError>> {
+    ) -> LocalBoxFuture<'static, Result<(), MembershipChangeError>> {
         Box::pin(async move {
             match self.is_bootstrapping() {
-                true => Err(ChangeError::Timeout(
+                true => Err(MembershipChangeError::Timeout(
                     "the bootstrap is still forming its groups".into(),
                 )),
                 false => self.split_group(ids, slot, force).await,
@@ -383,23 +391,23 @@ impl Partitioner for Groups {
         })
     }
 
-    fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), ChangeError>> {
+    fn abort_split(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), MembershipChangeError>> {
         Box::pin(async move { self.abort_split_on_request().await })
     }
 
     fn destination_group(&self, address: &str) -> Option<u16> {
-        let group = self.catalog().departed_to_group(address);
+        let group = self.catalog().group_of_moved_node(address);
         group.filter(|group| *group != self.group().id())
     }
 
     fn is_bootstrapping(&self) -> bool {
-        self.catalog().planned_groups() > 1
+        self.catalog().planned_group_count() > 1
     }
 
     fn has_unknown_groups(&self) -> bool {
         let map = self.cluster.group_map.borrow();
         let has_split =
             self.catalog().slots().count() < crate::base::slot::SLOTS || !map.is_empty();
-        has_split && map.has_gap()
+        has_split && map.has_unmapped_slots()
     }
 }

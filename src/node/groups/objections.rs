@@ -10,7 +10,7 @@ use futures::future::join_all;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
-use crate::raft::{ChangeError, Member, MemberState, PeerCall};
+use crate::raft::{Member, MemberState, MembershipChangeError, PeerCall};
 use crate::rt::{self, net};
 
 use super::Groups;
@@ -19,7 +19,10 @@ use super::usage::SplitImpact;
 
 impl Groups {
     /// Resolves `ids` to the learners that will form the new group.
-    pub(super) fn resolve_learners(&self, ids: &[u64]) -> Result<Vec<Member>, ChangeError> {
+    pub(super) fn resolve_learners(
+        &self,
+        ids: &[u64],
+    ) -> Result<Vec<Member>, MembershipChangeError> {
         let state = self.group().state();
         let named = state
             .members
@@ -35,9 +38,13 @@ impl Groups {
         {
             let address = &member.address;
             match destination_group {
-                Some(group) => return invalid_request_error(format!("{address} belongs to group {group}")),
+                Some(group) => {
+                    return invalid_request_error(format!("{address} belongs to group {group}"));
+                }
                 _ if member.is_witness => {
-                    return invalid_request_error(format!("{address} is a witness, which stays in its group"));
+                    return invalid_request_error(format!(
+                        "{address} is a witness, which stays in its group"
+                    ));
                 }
                 _ if *is_voter => {
                     return invalid_request_error(format!(
@@ -94,7 +101,7 @@ impl Groups {
         self: &Rc<Self>,
         ids: &[u64],
         force: bool,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let state = self.group().state();
         let mut objections = resilience_objections(&state.voters, &self.resolve_learners(ids)?);
         objections.extend(self.catalog().missing_groups().map(|group| {
@@ -124,7 +131,7 @@ impl Groups {
         self: &Rc<Self>,
         member: &Member,
         is_leaving: bool,
-    ) -> Result<Option<String>, ChangeError> {
+    ) -> Result<Option<String>, MembershipChangeError> {
         let address = address_of(member);
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         loop {

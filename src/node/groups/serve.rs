@@ -18,12 +18,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::error::Unavailable;
-use crate::base::limits::WAIT_ROUND_MS;
+use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation};
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::remote::{REQUEST_FLAG_ALL_VOTERS, REFUSED, UNKNOWN, decode_replies, rewrite_request};
+use crate::node::order::remote::{
+    REQUEST_FLAG_ALL_VOTERS, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies, rewrite_request,
+};
 use crate::raft::response::OK;
 
 use super::{Groups, ok_response};
@@ -31,7 +33,10 @@ use super::{Groups, ok_response};
 impl Groups {
     /// Executes forwarded commands. They are queued before this function returns, so successive RPCs run in their order
     /// of arrival.
-    pub fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+    pub fn serve_forwarded_commands(
+        self: Rc<Self>,
+        body: &Bytes,
+    ) -> LocalBoxFuture<'static, Bytes> {
         let header = body.first_chunk::<3>();
         let is_local_group = |header: &&[u8; 3]| header[..2] == self.group().id().to_le_bytes();
         let Some([_, _, is_shared]) = header
@@ -39,17 +44,18 @@ impl Groups {
             .filter(|_| self.is_leader_with_quorum() && self.awaited_split().is_none())
             .copied()
         else {
-            return Box::pin(ready(self.build_response(REFUSED, 0, true, &[])));
+            return Box::pin(ready(self.build_response(STATUS_REFUSED, 0, true, &[])));
         };
         let request = self.check_admission(body.slice(3..));
-        let Some(served) = request.and_then(|one| self.rpc().sequencer.submit_proxied(one)) else {
+        let Some(served) = request.and_then(|one| self.rpc().sequencer.submit_proxied_request(one))
+        else {
             return Box::pin(ready(rpc::error("cannot parse the forwarded commands")));
         };
         Box::pin(async move {
             let replies = match self.unless_stopped(served).await {
                 Some(Ok(Some(replies))) => replies,
-                Some(Ok(None)) => return self.build_response(REFUSED, 0, true, &[]),
-                Some(Err(_)) | None => return self.build_response(UNKNOWN, 0, false, &[]),
+                Some(Ok(None)) => return self.build_response(STATUS_REFUSED, 0, true, &[]),
+                Some(Err(_)) | None => return self.build_response(STATUS_UNKNOWN, 0, false, &[]),
             };
             let revision = match is_shared {
                 0 => 0,
@@ -80,9 +86,13 @@ impl Groups {
     /// Applies the admission checks that only this group can make: whether its memory is full, and whether all its
     /// voters are reachable.
     fn check_admission(&self, request: Bytes) -> Option<Bytes> {
-        if request.first()? & REQUEST_FLAG_ALL_VOTERS != 0 && self.rpc().acks.are_voters_missing() {
+        if request.first()? & REQUEST_FLAG_ALL_VOTERS != 0
+            && self.rpc().acks.has_unreachable_voter()
+        {
             let error = Unavailable::NoReplicas.to_string();
-            return rewrite_request(&request, REQUEST_FLAG_ALL_VOTERS, |_, out| append_error_command(&error, out));
+            return rewrite_request(&request, REQUEST_FLAG_ALL_VOTERS, |_, out| {
+                append_error_command(&error, out)
+            });
         }
         match self.rpc().sequencer.is_memory_full() {
             true => rewrite_request(&request, 0, append_write_when_memory_full),
@@ -91,7 +101,7 @@ impl Groups {
     }
 
     /// Serves `WAIT` or `WAITAOF` for a write that another node has forwarded.
-    pub async fn serve_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
+    pub async fn serve_replica_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut decode = || {
             body.try_get_u16_le()
                 .ok()
@@ -109,7 +119,7 @@ impl Groups {
         let Some((wait, timeout_ms)) = decode() else {
             return rpc::error("this node is not of that group");
         };
-        let timeout = Duration::from_millis(timeout_ms.min(WAIT_ROUND_MS));
+        let timeout = Duration::from_millis(timeout_ms.min(WAIT_LONG_POLL_MS));
         match self.rpc().acks.wait_for_replicas(wait, timeout).await {
             Ok(count) => ok_response(&[count as u8]),
             Err(error) => rpc::error(&error.to_string()),

@@ -14,33 +14,36 @@ use futures::future::join_all;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    CAUGHT_UP_ENTRIES_MAX, DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_MS, SPLIT_WAIT_MS,
+    DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_INTERVAL_MS, PROMOTION_LAG_ENTRIES_MAX,
+    SPLIT_WAIT_MS,
 };
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::catalog::{Catalog, SplitAttempt, version};
-use crate::command::group_split::MEASURE_SLOTS_ID;
+use crate::command::group_split::MEASURE_SLOT_SIZES_ID;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::membership::Partitioner;
 use crate::node::cluster::view::address_of;
-use crate::raft::{ChangeError, EPOCH_MAX, Member};
+use crate::raft::{EPOCH_MAX, Member, MembershipChangeError};
 use crate::rt;
 
 use super::Groups;
 use super::walk::KeyspaceWalk;
 
-/// The size of one record in the reply to [`MEASURE_SLOTS_ID`]: a key's slot (u16) and its size in bytes (u64).
+/// The size of one record in the reply to [`MEASURE_SLOT_SIZES_ID`]: a key's slot (u16) and its size in bytes (u64).
 const SIZE_RECORD_BYTES: usize = 10;
 
 /// The delay between polls of a learner or of the new group.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
 
-pub(super) fn invalid_request_error<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Invalid(reason.into()))
+pub(super) fn invalid_request_error<T>(
+    reason: impl Into<String>,
+) -> Result<T, MembershipChangeError> {
+    Err(MembershipChangeError::Invalid(reason.into()))
 }
 
-pub(super) fn retryable_error<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Timeout(reason.into()))
+pub(super) fn retryable_error<T>(reason: impl Into<String>) -> Result<T, MembershipChangeError> {
+    Err(MembershipChangeError::Timeout(reason.into()))
 }
 
 impl Groups {
@@ -54,7 +57,7 @@ impl Groups {
         ids: Vec<u64>,
         slot: Option<u16>,
         force: bool,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let Some(_splitting) = self.split_lock.try_lock() else {
             return retryable_error("another split is in progress");
         };
@@ -81,13 +84,14 @@ impl Groups {
         }
         let epoch = self.new_group_epoch()?;
         self.rpc().leaving_learners.replace(ids.clone());
-        self.rpc().sequencer.reject_forwarded_from(&ids);
+        self.rpc().sequencer.reject_batches_from_nodes(&ids);
         let split = self.group().split(&ids, split_slot, epoch).await;
         self.rpc().leaving_learners.take();
         split?;
         if let Some(epoch) = epoch {
             let group = split_slot;
-            self.wait_for_split_decision(SplitAttempt { group, epoch }).await?;
+            self.wait_for_split_decision(SplitAttempt { group, epoch })
+                .await?;
         }
         let addresses: Vec<&str> = learners.iter().map(|one| &one.address[..]).collect();
         tracing::info!(
@@ -96,13 +100,14 @@ impl Groups {
         );
         self.wait_for_new_group_leader(split_slot).await;
         self.store_map_if_changed();
-        self.wait_until(GOSSIP_MS, || self.is_map_stored()).await;
+        self.wait_until(GOSSIP_INTERVAL_MS, || self.is_map_stored())
+            .await;
         Ok(())
     }
 
     /// The epoch for the new group, or `None` for a split that takes effect at once and cannot be aborted. Such splits
     /// are used below cluster version 3, and during a bootstrap, which has no data to protect and no nodes to spare.
-    fn new_group_epoch(&self) -> Result<Option<u32>, ChangeError> {
+    fn new_group_epoch(&self) -> Result<Option<u32>, MembershipChangeError> {
         let catalog = self.catalog();
         let last = catalog.split_epoch().max(self.group().epoch());
         if last >= EPOCH_MAX {
@@ -115,12 +120,12 @@ impl Groups {
 
     /// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
     /// new group on those slots would supersede that owner, which would then drop its keys.
-    async fn check_sole_slot_owner(&self) -> Result<(), ChangeError> {
+    async fn check_sole_slot_owner(&self) -> Result<(), MembershipChangeError> {
         let conflict = || {
             let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
             let slots = catalog.slots();
             let mut others = map
-                .decided_groups()
+                .groups_with_final_split()
                 .map(|one| one.group)
                 .filter(|id| *id != slots.start);
             others.find_map(|id| match slots.contains(id) {
@@ -134,17 +139,22 @@ impl Groups {
             })
         };
         // A newly started leader needs a round of gossip before it has heard from the other groups.
-        self.wait_until(GOSSIP_MS, || conflict().is_none()).await;
+        self.wait_until(GOSSIP_INTERVAL_MS, || conflict().is_none())
+            .await;
         conflict().map_or(Ok(()), retryable_error)
     }
 
-    async fn check_learners_caught_up(&self, learners: &[Member]) -> Result<(), ChangeError> {
+    async fn check_learners_caught_up(
+        &self,
+        learners: &[Member],
+    ) -> Result<(), MembershipChangeError> {
         let lagging = || {
             let (members, last) = (self.group().progress()?, self.group().last_index());
             learners.iter().find_map(|learner| {
                 let member = members.iter().find(|member| member.id == learner.id);
                 let matched = member.and_then(|member| member.matched_index);
-                let is_near = matched.is_some_and(|index| index + CAUGHT_UP_ENTRIES_MAX >= last);
+                let is_near =
+                    matched.is_some_and(|index| index + PROMOTION_LAG_ENTRIES_MAX >= last);
                 (!is_near).then(|| (&learner.address, matched.unwrap_or(0), last))
             })
         };
@@ -158,11 +168,14 @@ impl Groups {
     }
 
     /// Measures the data in each slot, in bytes.
-    async fn slot_sizes(&self) -> Result<Vec<u64>, ChangeError> {
+    async fn slot_sizes(&self) -> Result<Vec<u64>, MembershipChangeError> {
         let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new());
         while let Some(slice) = walk.current_slice() {
             let Reply::Array(shard_replies) = self
-                .run_internal_command(MEASURE_SLOTS_ID, &[slice.to_code().to_string().as_bytes()])
+                .run_internal_command(
+                    MEASURE_SLOT_SIZES_ID,
+                    &[slice.to_u64().to_string().as_bytes()],
+                )
                 .await?
             else {
                 return retryable_error("cannot weigh the slots");
@@ -185,7 +198,7 @@ impl Groups {
 
     /// Checks that each learner has the same data as this node. Each slice of the keyspace gets a log entry that makes
     /// all replicas compute its digest.
-    async fn compare_digests(&self, learners: &[Member]) -> Result<(), ChangeError> {
+    async fn compare_digests(&self, learners: &[Member]) -> Result<(), MembershipChangeError> {
         let (rpc, mut walk, mut samples) = (self.rpc(), KeyspaceWalk::new(), Vec::new());
         if let Some(mismatch) = rpc.digests.view().mismatch {
             return invalid_request_error(format!(
@@ -204,8 +217,12 @@ impl Groups {
             walk.advance(sample.digest.entry_count());
             samples.push(sample);
             if samples.len() == DIGESTS_RETAINED / 4 || walk.current_slice().is_none() {
-                let compared =
-                    join_all(learners.iter().map(|one| self.compare_digests_with_learner(one, &samples))).await;
+                let compared = join_all(
+                    learners
+                        .iter()
+                        .map(|one| self.compare_digests_with_learner(one, &samples)),
+                )
+                .await;
                 compared.into_iter().collect::<Result<(), _>>()?;
                 samples.clear();
             }
@@ -217,7 +234,7 @@ impl Groups {
         &self,
         learner: &Member,
         samples: &[DigestSample],
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         let address = &learner.address;
         while Instant::now() < deadline && !self.has_stopped() {
@@ -256,7 +273,10 @@ impl Groups {
     }
 }
 
-fn check_catalog_allows_split(catalog: &Catalog, slot: Option<u16>) -> Result<(), ChangeError> {
+fn check_catalog_allows_split(
+    catalog: &Catalog,
+    slot: Option<u16>,
+) -> Result<(), MembershipChangeError> {
     let slots = catalog.slots();
     if catalog.has_active_source() {
         return invalid_request_error(
@@ -269,7 +289,7 @@ fn check_catalog_allows_split(catalog: &Catalog, slot: Option<u16>) -> Result<()
     if slots.count() < 2 {
         return invalid_request_error("this group has a single slot");
     }
-    if slot.is_some_and(|slot| catalog.release_change(slot).is_none()) {
+    if slot.is_some_and(|slot| catalog.change_to_release_slots(slot).is_none()) {
         return invalid_request_error(format!(
             "SLOT must be from {} to {} in this group",
             slots.start + 1,

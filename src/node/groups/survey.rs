@@ -13,9 +13,10 @@ use futures::future::{LocalBoxFuture, join_all, ready};
 
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, GOSSIP_MS, RECOVERY_SURVEY_LISTEN_MS, RECOVERY_SURVEY_MS_MAX,
+    BATCH_TIMEOUT_MS, GOSSIP_INTERVAL_MS, RECOVERY_GROUP_DISCOVERY_MS_MAX,
+    RECOVERY_GROUP_DISCOVERY_MS_MIN,
 };
-use crate::catalog::Change;
+use crate::catalog::CatalogChange;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::probe::{HelloResponse, hello};
 use crate::node::cluster::rpc;
@@ -29,7 +30,7 @@ use super::request_header;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The groups and nodes discovered so far.
-pub struct Survey {
+pub struct ClusterSurvey {
     pub map: GroupMap,
     /// The cluster id, or `None` until a node of a partitioned cluster has reported it.
     pub cluster_id: Option<u64>,
@@ -50,10 +51,10 @@ impl PeerHandler for GossipRequestListener {
     }
 }
 
-impl Survey {
+impl ClusterSurvey {
     /// Starts from the map and cluster id on the node's disk.
-    pub fn new(map: GroupMap, cluster_id: Option<u64>) -> Survey {
-        Survey {
+    pub fn new(map: GroupMap, cluster_id: Option<u64>) -> ClusterSurvey {
+        ClusterSurvey {
             map,
             cluster_id,
             responders: BTreeMap::new(),
@@ -69,8 +70,11 @@ impl Survey {
         group: u16,
         contacts: BTreeSet<NodeAddress>,
     ) {
-        let (listener, started) = (Rc::new(GossipRequestListener(contacts.into())), Instant::now());
-        transport.serve_calls(listener.clone());
+        let (listener, started) = (
+            Rc::new(GossipRequestListener(contacts.into())),
+            Instant::now(),
+        );
+        transport.serve_calls_without_group(listener.clone());
         let mut queried = BTreeSet::new();
         loop {
             let mut known = listener.0.borrow().clone();
@@ -81,9 +85,9 @@ impl Survey {
                 .ids()
                 .all(|id| id == group || self.leader(id).is_some());
             let until_ms = if is_complete {
-                RECOVERY_SURVEY_LISTEN_MS
+                RECOVERY_GROUP_DISCOVERY_MS_MIN
             } else {
-                RECOVERY_SURVEY_MS_MAX
+                RECOVERY_GROUP_DISCOVERY_MS_MAX
             };
             if known.is_subset(&queried) && started.elapsed() > Duration::from_millis(until_ms) {
                 return;
@@ -102,7 +106,7 @@ impl Survey {
             let response = transport.call(address, query.freeze()).await.ok()?;
             Some((address.clone(), identity, response))
         };
-        let timeout = Duration::from_millis(GOSSIP_MS);
+        let timeout = Duration::from_millis(GOSSIP_INTERVAL_MS);
         let responses = join_all(
             nodes
                 .iter()
@@ -166,6 +170,6 @@ impl Survey {
             .await?
             .ok()?;
         let copy = response.slice_ref(rpc::parse_ok(&response)?);
-        Change::from_bytes(&copy).is_ok().then_some(copy)
+        CatalogChange::from_bytes(&copy).is_ok().then_some(copy)
     }
 }

@@ -10,20 +10,20 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::base::error::Unavailable;
-use crate::base::limits::{DROP_POLL_MS, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::limits::{GOSSIP_TIMEOUT_MS, SLOT_CLEANUP_POLL_MS, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::catalog::version;
-use crate::command::group_split::{ALLOW_DROP_ID, DROP_UNOWNED_ID, FINISH_DROP_ID};
+use crate::command::group_split::{ALLOW_KEY_DROP_ID, DROP_UNOWNED_KEYS_ID, FINISH_KEY_DROP_ID};
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
-use crate::raft::{ChangeError, MemberState, PeerCall};
+use crate::raft::{MemberState, MembershipChangeError, PeerCall};
 use crate::rt::{self, net};
 
 use super::walk::KeyspaceWalk;
 use super::{Groups, ok_response};
 
-const DROP_POLL_INTERVAL: Duration = Duration::from_millis(DROP_POLL_MS);
+const DROP_POLL_INTERVAL: Duration = Duration::from_millis(SLOT_CLEANUP_POLL_MS);
 
 fn encode_slots(slots: SlotRange) -> Vec<u8> {
     [slots.start.to_le_bytes(), slots.end.to_le_bytes()].concat()
@@ -32,12 +32,12 @@ fn encode_slots(slots: SlotRange) -> Vec<u8> {
 impl Groups {
     /// Drops the keys outside this group's slots, which end at `end`. Replicas delete no such key until a leader has
     /// called this.
-    pub(super) async fn drop_unowned_keys(&self, end: u16) -> Result<(), ChangeError> {
+    pub(super) async fn drop_unowned_keys(&self, end: u16) -> Result<(), MembershipChangeError> {
         // A new leader's view of the group's slots may be outdated. So the internal commands carry `end`, and do
         // nothing if a later split has changed it.
         let (term, end_arg) = (self.group().status().term, end.to_string());
         if self.catalog().version() >= version::THIRD {
-            self.run_internal_command(ALLOW_DROP_ID, &[end_arg.as_bytes()])
+            self.run_internal_command(ALLOW_KEY_DROP_ID, &[end_arg.as_bytes()])
                 .await?;
             let start = self.catalog().slots().start;
             self.wait_until_keys_dropped(SlotRange { start, end }, term)
@@ -45,7 +45,7 @@ impl Groups {
         } else {
             self.drop_keys_through_log(&end_arg, term).await?;
         }
-        self.run_internal_command(FINISH_DROP_ID, &[end_arg.as_bytes()])
+        self.run_internal_command(FINISH_KEY_DROP_ID, &[end_arg.as_bytes()])
             .await?;
         let has_arrived = || !self.catalog.borrow().has_unowned_keys();
         self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
@@ -58,12 +58,18 @@ impl Groups {
 
     /// Waits until this node has no keys outside `slots`. Then waits for the other members to finish, for up to as long
     /// as this node took, or [`SPLIT_WAIT_MS`] if that is longer.
-    async fn wait_until_keys_dropped(&self, slots: SlotRange, term: u64) -> Result<(), ChangeError> {
+    async fn wait_until_keys_dropped(
+        &self,
+        slots: SlotRange,
+        term: u64,
+    ) -> Result<(), MembershipChangeError> {
         let started = Instant::now();
         while self.usage.borrow().slots_if_no_unowned_keys() != Some(slots) {
             self.check_still_leader(term)?;
             if self.has_stopped() || self.catalog().slots() != slots {
-                return Err(ChangeError::Timeout("the drop was interrupted".into()));
+                return Err(MembershipChangeError::Timeout(
+                    "the drop was interrupted".into(),
+                ));
             }
             rt::sleep(DROP_POLL_INTERVAL).await;
         }
@@ -79,7 +85,10 @@ impl Groups {
     async fn is_any_member_dropping_keys(&self, slots: SlotRange) -> bool {
         let state = self.group().state();
         let is_dropping = async |peer: &MemberState| {
-            let (address, request) = (address_of(&peer.member), self.request_header(PeerCall::CleanSlots));
+            let (address, request) = (
+                address_of(&peer.member),
+                self.request_header(PeerCall::SlotsIfNoUnownedKeys),
+            );
             let call = self.rpc().transport.call(&address, request.freeze());
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             let response = response.and_then(Result::ok);
@@ -93,29 +102,33 @@ impl Groups {
     }
 
     /// Responds with this node's slot range, or with an empty payload while the node still has unowned keys.
-    pub fn serve_clean_slots(&self) -> Bytes {
+    pub fn serve_slots_if_no_unowned_keys(&self) -> Bytes {
         let slots = self.usage.borrow().slots_if_no_unowned_keys();
         ok_response(&slots.map(encode_slots).unwrap_or_default())
     }
 
     /// Deletes the unowned keys with one log entry for each slice of the keyspace. Used below cluster version 3.
-    async fn drop_keys_through_log(&self, end: &str, term: u64) -> Result<(), ChangeError> {
+    async fn drop_keys_through_log(
+        &self,
+        end: &str,
+        term: u64,
+    ) -> Result<(), MembershipChangeError> {
         let mut walk = KeyspaceWalk::new();
         while let Some(slice) = walk.current_slice() {
             self.check_still_leader(term)?;
-            let slice = slice.to_code().to_string();
+            let slice = slice.to_u64().to_string();
             match self
-                .run_internal_command(DROP_UNOWNED_ID, &[end.as_bytes(), slice.as_bytes()])
+                .run_internal_command(DROP_UNOWNED_KEYS_ID, &[end.as_bytes(), slice.as_bytes()])
                 .await?
             {
                 Reply::Int(keys) => walk.advance(keys as u64),
-                _ => return Err(ChangeError::Timeout("unexpected reply".into())),
+                _ => return Err(MembershipChangeError::Timeout("unexpected reply".into())),
             }
         }
         Ok(())
     }
 
-    fn check_still_leader(&self, term: u64) -> Result<(), ChangeError> {
+    fn check_still_leader(&self, term: u64) -> Result<(), MembershipChangeError> {
         match self.is_leader_with_quorum() && self.group().status().term == term {
             true => Ok(()),
             false => Err(Unavailable::NoLeader.into()),

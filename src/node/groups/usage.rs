@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::clock;
-use crate::base::limits::{INCOMPATIBLE_NAMES_MAX, INCOMPATIBLE_USE_WINDOW_MS};
+use crate::base::limits::{
+    SPLIT_INCOMPATIBLE_COMMAND_NAMES_MAX, SPLIT_INCOMPATIBLE_COMMAND_WINDOW_MS,
+};
 use crate::base::metrics::Fields;
 use crate::base::slot::SlotRange;
 use crate::base::sync::Mutex;
@@ -30,7 +32,7 @@ const IMPACT_NAMES: [(SplitImpact, &str); 3] = [
 
 /// A node's statistics, shared by all cores. Each core updates them about ten times a second.
 #[derive(Clone, Default)]
-pub struct PartitionUsage(Arc<Mutex<NodeTotals>>);
+pub struct PartitioningStats(Arc<Mutex<NodeTotals>>);
 
 #[derive(Default)]
 struct NodeTotals {
@@ -61,8 +63,10 @@ struct ImpactCounter {
 impl ImpactCounter {
     fn record_command_name(&mut self, name: &'static str) {
         self.recent_commands.retain(|(known, _)| *known != name);
-        self.recent_commands.insert(0, (name, clock::monotonic_ms()));
-        self.recent_commands.truncate(INCOMPATIBLE_NAMES_MAX);
+        self.recent_commands
+            .insert(0, (name, clock::monotonic_ms()));
+        self.recent_commands
+            .truncate(SPLIT_INCOMPATIBLE_COMMAND_NAMES_MAX);
     }
 }
 
@@ -99,12 +103,12 @@ impl NodeTotals {
 
 /// For each [`SplitImpact`]: how many such commands one core has run since its last report, and their names.
 #[derive(Default)]
-pub struct CoreUses([(u64, Vec<&'static str>); IMPACT_NAMES.len()]);
+pub struct CoreCommandCounts([(u64, Vec<&'static str>); IMPACT_NAMES.len()]);
 
-impl CoreUses {
+impl CoreCommandCounts {
     /// Counts one use of command `name`. Its first use since the last report is recorded in `usage` at once.
     #[inline]
-    pub fn record(&mut self, kind: SplitImpact, name: &'static str, usage: &PartitionUsage) {
+    pub fn record(&mut self, kind: SplitImpact, name: &'static str, usage: &PartitioningStats) {
         let (count, names) = &mut self.0[kind as usize];
         *count += 1;
         if !names.iter().any(|known| std::ptr::eq(*known, name)) {
@@ -113,7 +117,7 @@ impl CoreUses {
         }
     }
 
-    pub fn report(&mut self, usage: &PartitionUsage) {
+    pub fn report(&mut self, usage: &PartitioningStats) {
         for (index, uses) in self.0.iter_mut().enumerate() {
             if uses.0 > 0 {
                 usage.0.lock().counters[index].calls += std::mem::take(uses).0;
@@ -122,8 +126,8 @@ impl CoreUses {
     }
 }
 
-impl PartitionUsage {
-    pub fn set_size(&self, core: usize, keys: u64, bytes: u64) {
+impl PartitioningStats {
+    pub fn set_shard_size(&self, core: usize, keys: u64, bytes: u64) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
         (state.keys, state.bytes) = (keys, bytes);
@@ -138,7 +142,12 @@ impl PartitionUsage {
 
     /// Records the features that are in use on a core, and whether its `follower-mode` is `forward`. A feature that is
     /// no longer in use is recorded as last used now.
-    pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, is_forward_mode: bool) {
+    pub fn set_features_in_use(
+        &self,
+        core: usize,
+        ongoing: Vec<&'static str>,
+        is_forward_mode: bool,
+    ) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
         let mut ended = std::mem::replace(&mut state.features_in_use, ongoing);
@@ -149,7 +158,7 @@ impl PartitionUsage {
         }
     }
 
-    pub fn set_clean_slots(&self, shard: usize, slots: Option<SlotRange>) {
+    pub fn set_slots_if_no_unowned_keys(&self, shard: usize, slots: Option<SlotRange>) {
         self.0.lock().slots_if_no_unowned_keys.insert(shard, slots);
     }
 
@@ -178,7 +187,9 @@ impl PartitionUsage {
         let totals = self.0.lock();
         let counts = |age_ms: u64| match kind {
             SplitImpact::SlotMap => totals.cores.iter().any(|core| core.is_forward_mode),
-            SplitImpact::CrossSlot | SplitImpact::PerGroup => age_ms < INCOMPATIBLE_USE_WINDOW_MS,
+            SplitImpact::CrossSlot | SplitImpact::PerGroup => {
+                age_ms < SPLIT_INCOMPATIBLE_COMMAND_WINDOW_MS
+            }
         };
         let ages = totals.command_ages_ms(kind).into_iter();
         ages.filter_map(|(name, age_ms)| counts(age_ms).then_some(name))

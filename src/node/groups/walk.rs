@@ -1,7 +1,7 @@
 //! Iterates over the whole keyspace in *slices*: ranges of scan positions (key hashes), sized so that each takes about
 //! a millisecond to process.
 
-use crate::base::limits::WALK_STEP_KEYS_MAX;
+use crate::base::limits::KEYSPACE_WALK_STEP_KEYS_MAX;
 use crate::data::keyspace::ScanOrderRange;
 
 /// A slice holds the scan positions that share a prefix. The first slice uses a prefix of this many bits, which keeps
@@ -28,15 +28,15 @@ impl KeyspaceWalk {
 
     /// Moves to the next slice, and adapts its size to the number of `keys` that the current slice held.
     pub fn advance(&mut self, keys: u64) {
-        if keys > WALK_STEP_KEYS_MAX {
+        if keys > KEYSPACE_WALK_STEP_KEYS_MAX {
             self.prefix_bits += 1;
-        } else if keys < WALK_STEP_KEYS_MAX / 2 {
+        } else if keys < KEYSPACE_WALK_STEP_KEYS_MAX / 2 {
             self.prefix_bits = self.prefix_bits.saturating_sub(1);
         }
         let start = self.slice.and_then(ScanOrderRange::end);
         self.slice = start.map(|start| ScanOrderRange::starting_at(start, self.prefix_bits));
         // A slice whose start is not aligned to the requested size is smaller, so read back its actual prefix length.
-        self.prefix_bits = self.slice.map_or(0, |slice| (slice.to_code() >> 32) as u8);
+        self.prefix_bits = self.slice.map_or(0, |slice| (slice.to_u64() >> 32) as u8);
     }
 }
 
@@ -53,7 +53,7 @@ mod tests {
                 assert_eq!(u128::from(first), next);
                 next = u128::from(last) + 1;
                 let share = ((u128::from(keys) * (next - u128::from(first))) >> 64) as u64;
-                assert!(share <= WALK_STEP_KEYS_MAX);
+                assert!(share <= KEYSPACE_WALK_STEP_KEYS_MAX);
                 walk.advance(share);
                 steps += 1;
             }

@@ -13,13 +13,13 @@ use bytes::Bytes;
 
 use crate::base::clock;
 use crate::base::error::Unavailable;
-use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, UNSYNCED_GRACE_MS};
+use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS};
 use crate::data::keyspace::ScanOrderRange;
 
 use super::entry::{self, BatchId, EntryWriter};
 use super::eviction::Eviction;
 use super::forward::{ForwardResponder, ForwardedBatch};
-use super::queue::{BatchSelection, BatchState, Queue, SendTarget};
+use super::queue::{BatchQueue, BatchSelection, BatchState, SendTarget};
 use super::submission::Submission;
 
 /// Chooses the contents of the next entry.
@@ -60,7 +60,7 @@ pub struct BuiltEntry {
 impl Batcher {
     pub fn push_forwarded_batch(&mut self, batch: ForwardedBatch, now_ms: u64) {
         if !batch.sync {
-            self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS;
+            self.unsynced_until_ms = now_ms + INTERNAL_ENTRY_NO_FSYNC_MS;
         }
         self.forwarded_batches.push_back(batch);
     }
@@ -90,7 +90,7 @@ impl Batcher {
         if !submission.sync && !submission.commands.is_empty() {
             match submission.is_internal() {
                 true => submission.sync = self.should_sync_internal_entry(now_ms),
-                false => self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS,
+                false => self.unsynced_until_ms = now_ms + INTERNAL_ENTRY_NO_FSYNC_MS,
             }
             submission.local.sync = submission.sync;
         }
@@ -106,7 +106,7 @@ impl Batcher {
     /// may be proposed.
     pub fn build_entry(
         &mut self,
-        queue: &mut Queue,
+        queue: &mut BatchQueue,
         eviction: &mut Eviction,
         context: EntryContext,
     ) -> Option<BuiltEntry> {
@@ -121,7 +121,8 @@ impl Batcher {
             .iter()
             .map(|forwarded| forwarded.commands.len())
             .sum();
-        let evictions = eviction.take_evictions(selection.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
+        let evictions =
+            eviction.take_evictions(selection.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
         let is_single = selection.batches == 1 && self.forwarded_batches.is_empty();
         if is_single && self.digest_range.is_none() && evictions.is_empty() {
             let (payload, sync) = queue.build_single_batch_entry(&selection, tag, now_ms, seed)?;
@@ -134,7 +135,11 @@ impl Batcher {
         let taken = self.take_forwarded_batches(&selection, context.term);
         let forwarded_bytes: usize = taken.iter().map(|forwarded| forwarded.commands.len()).sum();
         let fits = taken.is_empty() || forwarded_bytes + selection.bytes <= ENTRY_BYTES_SOFT;
-        let selection = if fits { selection } else { BatchSelection::default() };
+        let selection = if fits {
+            selection
+        } else {
+            BatchSelection::default()
+        };
         self.forwarded_has_priority = !self.forwarded_has_priority;
         let digest = self.digest_range.take();
         let batch_count = taken.len() + selection.batches;
@@ -157,13 +162,18 @@ impl Batcher {
         if let Some(slice) = digest {
             let id = BatchId {
                 node: entry::DIGEST_REQUEST_NODE_ID,
-                number: slice.to_code(),
+                number: slice.to_u64(),
             };
             writer.push(id, &[]);
         }
-        let payload = writer.seal(now_ms, seed);
+        let payload = writer.finish(now_ms, seed);
         let batches_before = responders.len() + !evictions.is_empty() as usize;
-        queue.mark_sent(&selection, &payload, batches_before, BatchState::Proposed(tag));
+        queue.mark_sent(
+            &selection,
+            &payload,
+            batches_before,
+            BatchState::Proposed(tag),
+        );
         Some(BuiltEntry {
             payload,
             sync,
@@ -173,7 +183,7 @@ impl Batcher {
 
     /// The number of commands that wait for the next entry. Each forward call counts as one command, because a follower
     /// sends only one call at a time.
-    pub fn commands_waiting(&self, queue: &Queue) -> usize {
+    pub fn commands_waiting(&self, queue: &BatchQueue) -> usize {
         let responders = self
             .forwarded_batches
             .iter()
@@ -182,7 +192,7 @@ impl Batcher {
     }
 
     /// The local batches that fit into the next entry.
-    fn select_local_batches(&self, queue: &Queue) -> BatchSelection {
+    fn select_local_batches(&self, queue: &BatchQueue) -> BatchSelection {
         let share = if self.forwarded_batches.is_empty() {
             1
         } else {
@@ -195,7 +205,11 @@ impl Batcher {
     /// Takes the forwarded batches that fit into the next entry, along with the local batches in `selection` or instead
     /// of them. Rejects batches that were sent for another term, or that follow a failed batch of the same forward
     /// call.
-    fn take_forwarded_batches(&mut self, selection: &BatchSelection, term: u64) -> Vec<ForwardedBatch> {
+    fn take_forwarded_batches(
+        &mut self,
+        selection: &BatchSelection,
+        term: u64,
+    ) -> Vec<ForwardedBatch> {
         let spare_bytes = ENTRY_BYTES_SOFT.saturating_sub(selection.bytes);
         let bytes_max = match self.forwarded_has_priority {
             true => spare_bytes.max(ENTRY_BYTES_SOFT / 2),
@@ -222,7 +236,9 @@ impl Batcher {
 }
 
 /// Counts the distinct forward calls among `responders`. The batches of one call are adjacent.
-pub fn count_forward_calls<'a>(responders: impl Iterator<Item = &'a Rc<ForwardResponder>>) -> usize {
+pub fn count_forward_calls<'a>(
+    responders: impl Iterator<Item = &'a Rc<ForwardResponder>>,
+) -> usize {
     let mut last = None;
     responders
         .map(Rc::as_ptr)

@@ -84,7 +84,7 @@ impl EntryWriter {
         self.batch_count += 1;
     }
 
-    pub fn seal(mut self, now_ms: u64, seed: u64) -> Bytes {
+    pub fn finish(mut self, now_ms: u64, seed: u64) -> Bytes {
         write_entry_header(&mut self.payload, now_ms, seed, self.batch_count);
         Bytes::from(self.payload)
     }
@@ -112,7 +112,7 @@ pub fn time_and_seed(payload: &[u8]) -> (u64, u64) {
 }
 
 /// Returns each batch's id and the byte range of its commands, or `None` if `payload` is malformed.
-pub fn decode_parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
+pub fn decode_batches(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
     if *payload.first()? != VERSION && !legacy::raft::is_legacy_entry(payload) {
         return None;
     }
@@ -156,9 +156,9 @@ mod tests {
             for number in 0..count {
                 writer.push(batch_id(number as u64), &vec![number as u8; number]);
             }
-            let payload = writer.seal(11, 12);
+            let payload = writer.finish(11, 12);
             assert_eq!(time_and_seed(&payload), (11, 12));
-            let read = decode_parts(&payload).unwrap();
+            let read = decode_batches(&payload).unwrap();
             assert_eq!(read.len(), count);
             for (number, (found, range)) in read.into_iter().enumerate() {
                 assert_eq!(found, batch_id(number as u64));
@@ -168,7 +168,7 @@ mod tests {
         let mut buffer = vec![0; RESERVED_HEADER_BYTES];
         buffer.extend_from_slice(b"commands");
         let payload = build_single_batch_entry(buffer, batch_id(3), 1, 2);
-        let read = decode_parts(&payload).unwrap();
+        let read = decode_batches(&payload).unwrap();
         assert_eq!(
             read,
             [(
@@ -183,9 +183,9 @@ mod tests {
         let mut writer = EntryWriter::new(10, 2);
         writer.push(batch_id(1), b"one");
         writer.push(batch_id(2), b"two");
-        let payload = writer.seal(1, 2);
+        let payload = writer.finish(1, 2);
         for length in 0..payload.len() {
-            assert!(decode_parts(&payload[..length]).is_none(), "{length}");
+            assert!(decode_batches(&payload[..length]).is_none(), "{length}");
         }
     }
 }

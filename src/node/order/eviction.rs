@@ -13,7 +13,7 @@
 //! (`raft_core`).
 
 use crate::base::limits::{
-    DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS,
+    DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_CANDIDATE_TTL_MS, EVICTION_RETRY_MS,
 };
 use crate::base::slot::slot_of;
 use crate::command::{EVICT_ID, mutation};
@@ -107,10 +107,12 @@ impl Eviction {
             return None;
         }
         let now_ms = now_ms();
-        if now_ms.saturating_sub(self.candidates_since_ms) > VICTIMS_VALID_MS {
+        if now_ms.saturating_sub(self.candidates_since_ms) > EVICTION_CANDIDATE_TTL_MS {
             self.clear_candidates();
         }
-        let since_empty_ms = self.last_empty_search_at_ms.map(|at| now_ms.saturating_sub(at));
+        let since_empty_ms = self
+            .last_empty_search_at_ms
+            .map(|at| now_ms.saturating_sub(at));
         if since_empty_ms.is_some_and(|ms| ms < EVICTION_RETRY_MS) {
             return None;
         }
@@ -228,6 +230,10 @@ mod tests {
             eviction.candidate_bytes_wanted(|| 1001).is_none(),
             "an immediate retry would spin"
         );
-        assert!(eviction.candidate_bytes_wanted(|| 1000 + EVICTION_RETRY_MS).is_some());
+        assert!(
+            eviction
+                .candidate_bytes_wanted(|| 1000 + EVICTION_RETRY_MS)
+                .is_some()
+        );
     }
 }

@@ -24,7 +24,7 @@ use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT};
 
 use super::entry::{BatchId, EntryWriter};
 use super::output::Output;
-use super::queue::{BatchState, Queue, SendTarget};
+use super::queue::{BatchQueue, BatchState, SendTarget};
 use super::remote::Outcome;
 
 /// A batch that another node has forwarded to this leader.
@@ -105,7 +105,7 @@ enum ForwardState {
 
 /// A call that carries this node's batches to the leader.
 pub struct ForwardCall {
-    pub call: u64,
+    pub call_id: u64,
     pub leader: u64,
     pub term: u64,
     pub sync: bool,
@@ -117,7 +117,7 @@ pub struct ForwardCall {
 
 /// The leader's final answer to a forward call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ForwardReply {
+pub enum ForwardCallResult {
     Applied,
     /// The writes fail, because they must reach the disks of all voters and one voter is unreachable.
     NoReplicas,
@@ -135,19 +135,25 @@ impl BatchForwarder {
     }
 
     /// Builds a call from the waiting batches, if there are any.
-    pub fn prepare(&mut self, queue: &mut Queue, leader: u64, term: u64) {
+    pub fn prepare(&mut self, queue: &mut BatchQueue, leader: u64, term: u64) {
         assert!(self.is_idle(), "only one forward call may be in flight");
-        let selection = queue.select_batches(SendTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_BATCHES_MAX);
+        let selection =
+            queue.select_batches(SendTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_BATCHES_MAX);
         if selection.batches == 0 {
             return;
         }
         let call_id = queue.allocate_number();
         let mut writer = EntryWriter::new(selection.bytes, selection.batches);
         let (sync, needs_all_voters) = queue.write_batches(&selection, &mut writer);
-        let batches = writer.seal(0, 0);
-        queue.mark_sent(&selection, &batches, 0, BatchState::Forwarded { call_id, term });
+        let batches = writer.finish(0, 0);
+        queue.mark_sent(
+            &selection,
+            &batches,
+            0,
+            BatchState::Forwarded { call_id, term },
+        );
         self.state = ForwardState::Ready(ForwardCall {
-            call: call_id,
+            call_id,
             leader,
             term,
             sync,
@@ -160,7 +166,7 @@ impl BatchForwarder {
     pub fn take_call(&mut self) -> Option<ForwardCall> {
         match std::mem::take(&mut self.state) {
             ForwardState::Ready(forward) => {
-                self.state = ForwardState::Sent(forward.call);
+                self.state = ForwardState::Sent(forward.call_id);
                 Some(forward)
             }
             other => {
@@ -174,16 +180,18 @@ impl BatchForwarder {
     pub fn on_done(
         &mut self,
         call_id: u64,
-        outcome: Outcome<ForwardReply>,
-        queue: &mut Queue,
+        outcome: Outcome<ForwardCallResult>,
+        queue: &mut BatchQueue,
         output: &mut Output,
     ) {
         if matches!(self.state, ForwardState::Sent(sent) if sent == call_id) {
             self.state = ForwardState::Idle;
         }
         if let Outcome::Done(reply) = outcome {
-            if reply == ForwardReply::NoReplicas {
-                queue.fail_forwarded_writes(call_id, |local| output.push_failure(local, Unavailable::NoReplicas));
+            if reply == ForwardCallResult::NoReplicas {
+                queue.fail_forwarded_writes(call_id, |local| {
+                    output.push_failure(local, Unavailable::NoReplicas)
+                });
             }
             return;
         }
@@ -200,9 +208,9 @@ impl BatchForwarder {
     }
 
     /// Stops waiting for the leader. The batches that were already sent are in doubt, and the others are queued again.
-    pub fn abandon(&mut self, queue: &mut Queue) {
+    pub fn abandon(&mut self, queue: &mut BatchQueue) {
         let unsent = match std::mem::take(&mut self.state) {
-            ForwardState::Ready(forward) => Some(forward.call),
+            ForwardState::Ready(forward) => Some(forward.call_id),
             ForwardState::Idle | ForwardState::Sent(_) => None,
         };
         for batch in queue.iter_mut() {

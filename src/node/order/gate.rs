@@ -32,7 +32,7 @@ impl Sequencer {
         term: u64,
     ) -> oneshot::Receiver<Result<(), Unavailable>> {
         let (sender, outcome) = oneshot::channel();
-        self.submit_forwarded(ForwardedBatch {
+        self.submit_forwarded_batch(ForwardedBatch {
             id: entry::LEADER_BATCH_ID,
             commands: command.into(),
             sync: true,

@@ -70,7 +70,7 @@ impl Sequencer {
 
     /// Whether to ask the leader for its time, because no ReadIndex response has carried it recently. If so, records
     /// the poll as started.
-    pub fn take_clock_poll(&self, now_ms: u64) -> bool {
+    pub fn start_clock_poll_if_due(&self, now_ms: u64) -> bool {
         let mut leader_clock = self.leader_clock();
         let is_due = now_ms >= leader_clock.last_poll_ms + CLOCK_POLL_MS;
         if is_due {
@@ -96,7 +96,11 @@ mod tests {
         let mut leader_clock = LeaderClock::default();
         let mut skew = |ahead_ms: i64, round_trip_ms| {
             let local_ms = LEADER_MS.saturating_add_signed(ahead_ms);
-            leader_clock.observe_leader_time(LEADER_MS, local_ms, Duration::from_millis(round_trip_ms));
+            leader_clock.observe_leader_time(
+                LEADER_MS,
+                local_ms,
+                Duration::from_millis(round_trip_ms),
+            );
             leader_clock.skew_ms
         };
         assert_eq!(skew(3000, 3000), 0);

@@ -70,7 +70,7 @@ impl MemoryUsage {
     /// Updates the peak, and in the server the fragmentation estimate. Called about ten times a second.
     pub fn sample(&self) {
         match self {
-            MemoryUsage::Process => memory::sample(),
+            MemoryUsage::Process => memory::sample_usage(),
             MemoryUsage::Dataset(dataset) => {
                 dataset.peak_bytes.fetch_max(self.bytes(), Relaxed);
             }
@@ -106,6 +106,7 @@ impl MemoryUsage {
             let sizes = keyspace.databases().map(|db| self.database_bytes(db));
             core.shard_bytes.store(sizes.sum(), Relaxed);
         }
-        core.eventual_db_bytes.store(eventual_db_bytes() as u64, Relaxed);
+        core.eventual_db_bytes
+            .store(eventual_db_bytes() as u64, Relaxed);
     }
 }

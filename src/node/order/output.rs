@@ -16,12 +16,12 @@ pub enum Outgoing {
     /// Hands a delivery to the shards that have work in it.
     Deliver(Arc<Delivery>),
     /// Tells the batch's core that the batch has failed.
-    Refuse(Arc<BatchOrigin>, Unavailable),
+    FailBatch(Arc<BatchOrigin>, Unavailable),
     /// Tells the batch's core to send the replies that it held until all voters had the writes on disk (durability
     /// `all`). The flag is false if some voter has not acknowledged them.
-    Release(Arc<BatchOrigin>, bool),
+    ReleaseReplies(Arc<BatchOrigin>, bool),
     /// Gives the batch's core the replies to a batch that the leader has run on this node's behalf.
-    Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
+    RepliesFromLeader(Arc<BatchOrigin>, Arc<ProxyReplies>),
 }
 
 #[derive(Default)]
@@ -51,19 +51,21 @@ impl Output {
     pub fn push_outcome(&mut self, outcome: Outgoing) {
         let last_local = self.outgoing.iter().rposition(|queued| match queued {
             Outgoing::Deliver(delivery) => delivery.batches.iter().any(|part| part.local.is_some()),
-            Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => true,
+            Outgoing::FailBatch(..)
+            | Outgoing::ReleaseReplies(..)
+            | Outgoing::RepliesFromLeader(..) => true,
         });
         self.outgoing
             .insert(last_local.map_or(0, |index| index + 1), outcome);
     }
 
     pub fn push_failure(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
-        self.push_outcome(Outgoing::Refuse(local, reason));
+        self.push_outcome(Outgoing::FailBatch(local, reason));
     }
 
     /// Queues the error for a timed-out batch at the front of the queue, so that pending deliveries do not delay it.
-    pub fn refuse_first(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
-        self.outgoing.push_front(Outgoing::Refuse(local, reason));
+    pub fn push_failure_front(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
+        self.outgoing.push_front(Outgoing::FailBatch(local, reason));
     }
 
     pub fn pop(&mut self) -> Option<Outgoing> {

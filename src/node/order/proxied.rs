@@ -1,8 +1,8 @@
 //! The leader's side of *proxying*: it runs the commands of another node's clients. The module `proxy` is the sender's
 //! side. A *call* is one RPC with such commands.
 //!
-//! The commands of a call are queued as one batch, whose originating core is `REMOTE_ORIGIN` instead of a real core.
-//! The shards' replies are collected here and returned together.
+//! The commands of a call are queued as one batch, whose originating core is `REMOTE_ORIGIN_CORE` instead of a real
+//! core. The shards' replies are collected here and returned together.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,12 +19,15 @@ use crate::shard::{BatchOrigin, Caller};
 
 use super::entry::RESERVED_HEADER_BYTES;
 use super::proxy::ProxyReplies;
-use super::remote::{REQUEST_FLAG_ALL_VOTERS, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_FSYNC, durability_flags};
+use super::remote::{
+    COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS, REQUEST_FLAG_FSYNC,
+    durability_flags,
+};
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
 /// The placeholder that a proxied batch has instead of the number of its originating core.
-pub const REMOTE_ORIGIN: usize = usize::MAX;
+pub const REMOTE_ORIGIN_CORE: usize = usize::MAX;
 
 /// The commands of a proxied call use the call's id, with this bit set, as their client id. The client ids of real
 /// connections never have this bit.
@@ -96,9 +99,16 @@ impl Sequencer {
 
     /// Queues a proxied request. The receiver yields the response, or `None` if the request was rejected without
     /// running any command. Returns `None` if the request is malformed or has a blocking command.
-    pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
+    pub fn submit_proxied_request(
+        &self,
+        request: Bytes,
+    ) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let call_id = self.proxied_clients().next_call_id.get();
-        let submission = decode_submission(request, PROXIED_CLIENT_ID_BIT | call_id, self.min_durability())?;
+        let submission = decode_submission(
+            request,
+            PROXIED_CLIENT_ID_BIT | call_id,
+            self.min_durability(),
+        )?;
         let (sender, response) = oneshot::channel();
         let callers = &submission.local.callers;
         let call = ProxiedCall {
@@ -120,14 +130,16 @@ impl Sequencer {
     }
 
     /// Whether any proxied call is pending.
-    pub fn has_proxied(&self) -> bool {
+    pub fn has_proxied_calls(&self) -> bool {
         !self.proxied_clients().calls.borrow().is_empty()
     }
 
     /// Records a shard's reply to a proxied command.
     pub fn on_proxied_reply(&self, caller: &Caller, reply: Vec<u8>) {
         self.update_call(caller.client, |call| {
-            let reply = match call.reply_bytes + reply.len() > PEER_RESPONSE_BYTES_MAX && call.reply_bytes > 0 {
+            let reply = match call.reply_bytes + reply.len() > PEER_RESPONSE_BYTES_MAX
+                && call.reply_bytes > 0
+            {
                 true => error_bytes(&REPLIES_TOO_LARGE),
                 false => reply,
             };
@@ -136,7 +148,7 @@ impl Sequencer {
     }
 
     /// Records the new leader's replies to a proxied batch that this node passed on after losing leadership.
-    pub fn on_proxied_relay(&self, local: &BatchOrigin, replies: &ProxyReplies) {
+    pub fn on_proxied_batch_relayed(&self, local: &BatchOrigin, replies: &ProxyReplies) {
         let Some(first) = local.callers.first() else {
             return;
         };
@@ -152,7 +164,7 @@ impl Sequencer {
     }
 
     /// Handles the rejection of a proxied batch. If none of its commands has run, the whole call is rejected.
-    pub fn on_proxied_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
+    pub fn on_proxied_batch_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
         let Some(first) = local.callers.first() else {
             return;
         };
@@ -177,7 +189,7 @@ impl Sequencer {
 
     /// Ends a batch's wait for the acknowledgements of all voters (durability `all`). An `error` replaces the replies
     /// to its writes.
-    pub fn on_proxied_released(&self, local: &BatchOrigin, error: Option<&Error>) {
+    pub fn on_proxied_batch_released(&self, local: &BatchOrigin, error: Option<&Error>) {
         let Some(first) = local.callers.first() else {
             return;
         };
@@ -210,7 +222,7 @@ impl Sequencer {
 }
 
 static REPLIES_TOO_LARGE: Error =
-    Error::fixed("UNCERTAIN the combined replies are too large to be proxied by this node");
+    Error::from_static("UNCERTAIN the combined replies are too large to be proxied by this node");
 
 fn error_bytes(error: &Error) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -263,7 +275,7 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
     let mut batch = Submission {
         sync: flags & REQUEST_FLAG_FSYNC != 0,
         local: BatchOrigin {
-            core: REMOTE_ORIGIN,
+            core: REMOTE_ORIGIN_CORE,
             needs_all_voters: flags & REQUEST_FLAG_ALL_VOTERS != 0,
             sync: flags & REQUEST_FLAG_FSYNC != 0,
             callers,
@@ -302,7 +314,8 @@ mod tests {
                 (Vec::new(), RemoteRequest::with_durability(Durability::Low));
             mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &[b"k"]);
             request.push(&command, id == get, Protocol::Resp2);
-            let batch = decode_submission(request.to_bytes(), PROXIED_CLIENT_ID_BIT, minimum).unwrap();
+            let batch =
+                decode_submission(request.to_bytes(), PROXIED_CLIENT_ID_BIT, minimum).unwrap();
             assert_eq!(
                 (batch.sync, batch.local.needs_all_voters),
                 sync_and_all,

@@ -20,12 +20,14 @@ use crate::node::raft_status::{RaftRole, RaftStatus};
 use crate::shard::{BatchOrigin, Caller};
 
 use super::output::{Outgoing, Output};
-use super::queue::{Batch, BatchState, Queue};
-use super::remote::{REQUEST_FLAG_ALL_VOTERS, DeposedLeaderTimer, RemoteReplies, RemoteRequest, REQUEST_FLAG_FSYNC};
+use super::queue::{Batch, BatchQueue, BatchState};
+use super::remote::{
+    DeposedLeaderTimer, REQUEST_FLAG_ALL_VOTERS, REQUEST_FLAG_FSYNC, RemoteReplies, RemoteRequest,
+};
 
 /// Client requests for the leader to execute.
 pub struct ProxyCall {
-    pub call: u64,
+    pub call_id: u64,
     pub leader: u64,
     flags: u8,
     /// Each batch's encoded writes, and its origin (its clients and reads). Both are shared with the batch queue.
@@ -80,11 +82,11 @@ impl Proxy {
 
     /// Builds a call from the waiting batches. If none of their commands can be proxied, returns the call's id: the
     /// call is then complete without being sent.
-    pub fn prepare(&mut self, queue: &mut Queue, leader: u64) -> Option<u64> {
+    pub fn prepare(&mut self, queue: &mut BatchQueue, leader: u64) -> Option<u64> {
         assert!(self.is_idle(), "only one proxy call may be in flight");
         let call_id = queue.allocate_number();
         let mut unsent_call = ProxyCall {
-            call: call_id,
+            call_id,
             leader,
             flags: 0,
             batches: Vec::new(),
@@ -92,23 +94,29 @@ impl Proxy {
         let (mut batches, mut bytes, mut has_commands) = (Vec::new(), 0, false);
         // Batches that were already proposed or forwarded must complete first.
         for batch in queue.iter_mut().take_while(|batch| batch.is_unsent()) {
-            let fits = bytes + batch.commands().len() + batch.local.reads.len() <= ENTRY_BYTES_SOFT;
+            let fits =
+                bytes + batch.commands().len() + batch.origin.reads.len() <= ENTRY_BYTES_SOFT;
             // The leader accepts or rejects a request as a whole, so do not mix durability `all` with other levels.
-            let same_durability = (unsent_call.flags & REQUEST_FLAG_ALL_VOTERS != 0) == batch.local.needs_all_voters;
+            let same_durability =
+                (unsent_call.flags & REQUEST_FLAG_ALL_VOTERS != 0) == batch.origin.needs_all_voters;
             if has_commands && !(fits && same_durability) {
                 break;
             }
             unsent_call.flags |= if batch.sync { REQUEST_FLAG_FSYNC } else { 0 };
-            unsent_call.flags |= if batch.local.needs_all_voters { REQUEST_FLAG_ALL_VOTERS } else { 0 };
+            unsent_call.flags |= if batch.origin.needs_all_voters {
+                REQUEST_FLAG_ALL_VOTERS
+            } else {
+                0
+            };
             let writes = batch.commands_as_shared_bytes();
-            let sent = commands_with_callers(&writes, &batch.local).map(|(caller, command)| {
+            let sent = commands_with_callers(&writes, &batch.origin).map(|(caller, command)| {
                 let is_sent = can_proxy(caller, command);
                 has_commands |= is_sent;
                 bytes += if is_sent { command.len() } else { 0 };
                 is_sent
             });
             batches.push((batch.number, sent.collect()));
-            unsent_call.batches.push((writes, batch.local.clone()));
+            unsent_call.batches.push((writes, batch.origin.clone()));
             batch.state = BatchState::Proxied { call_id };
         }
         if batches.is_empty() {
@@ -131,7 +139,8 @@ impl Proxy {
 
     /// Removes and returns the pending call with this id. Returns `None` if that call was abandoned.
     pub fn finish(&mut self, call_id: u64) -> Option<PendingCall> {
-        self.pending_call.take_if(|pending| pending.call_id == call_id)
+        self.pending_call
+            .take_if(|pending| pending.call_id == call_id)
     }
 
     /// Returns the id of the pending call if it should be abandoned, because its leader has been replaced and does not
@@ -141,7 +150,7 @@ impl Proxy {
         let pending = self.pending_call.as_mut()?;
         let is_deposed = match status.role {
             RaftRole::Follower { leader } => leader != pending.leader,
-            _ => status.leads(),
+            _ => status.is_active_leader(),
         };
         pending
             .deposed_timer
@@ -150,9 +159,11 @@ impl Proxy {
     }
 
     /// Drops the call if all its batches have timed out. Returns whether it did.
-    pub fn drop_orphaned_call(&mut self, queue: &mut Queue) -> bool {
+    pub fn drop_orphaned_call(&mut self, queue: &mut BatchQueue) -> bool {
         let is_orphaned = |pending: &mut PendingCall| {
-            let state = BatchState::Proxied { call_id: pending.call_id };
+            let state = BatchState::Proxied {
+                call_id: pending.call_id,
+            };
             !queue.iter_mut().any(|batch| batch.state == state)
         };
         self.pending_call.take_if(is_orphaned).is_some()
@@ -170,7 +181,7 @@ impl PendingCall {
         self,
         executed: RemoteReplies,
         reason: &Unavailable,
-        queue: &mut Queue,
+        queue: &mut BatchQueue,
         output: &mut Output,
     ) {
         let mut replies = executed.replies.into_iter();
@@ -186,7 +197,10 @@ impl PendingCall {
             };
             // The batch may have timed out meanwhile.
             if let Some(batch) = queue.remove(number) {
-                output.push_outcome(Outgoing::Replies(batch.local, proxy_replies.into()));
+                output.push_outcome(Outgoing::RepliesFromLeader(
+                    batch.origin,
+                    proxy_replies.into(),
+                ));
             }
         }
         // The leader ran the writes, and this node has not applied them. A read index obtained during the call may
@@ -195,14 +209,14 @@ impl PendingCall {
     }
 
     /// After a failed call, requeues the batches that certainly had no effect, and reports the others as uncertain.
-    pub fn retry_or_fail(self, is_refused: bool, queue: &mut Queue, output: &mut Output) {
+    pub fn retry_or_fail(self, is_refused: bool, queue: &mut BatchQueue, output: &mut Output) {
         for (number, _) in self.batches {
             let found = queue.iter_mut().find(|one| one.number == number);
             let is_retryable = |batch: &&mut Batch| is_refused || batch.commands().is_empty();
             if let Some(batch) = found.filter(is_retryable) {
                 batch.requeue();
             } else if let Some(batch) = queue.remove(number) {
-                output.push_failure(batch.local, Unavailable::Uncertain);
+                output.push_failure(batch.origin, Unavailable::Uncertain);
             }
         }
     }

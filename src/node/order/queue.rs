@@ -22,7 +22,7 @@ pub struct Batch {
     pub number: u64,
     pub data: BatchData,
     /// The core and the clients that submitted the batch, and the batch's reads.
-    pub local: Arc<BatchOrigin>,
+    pub origin: Arc<BatchOrigin>,
     pub sync: bool,
     /// When the batch was submitted.
     pub submitted_ms: u64,
@@ -52,7 +52,7 @@ pub enum BatchState {
     /// The batch is in a proxy call to the leader.
     Proxied { call_id: u64 },
     /// The batch has only reads. Holds its ReadIndex round once that has started, and the read index once it is known.
-    Reads {
+    ReadOnly {
         round: Option<u64>,
         index: Option<u64>,
     },
@@ -75,7 +75,7 @@ pub enum SendTarget {
     Leader,
 }
 
-pub struct Queue {
+pub struct BatchQueue {
     /// This node's id.
     node: u64,
     batches: VecDeque<Batch>,
@@ -88,7 +88,9 @@ impl Batch {
             BatchData::OwnedBuffer(commands) => {
                 commands.get(RESERVED_HEADER_BYTES..).unwrap_or_default()
             }
-            BatchData::SharedPayload(payload, range) => payload.get(range.clone()).unwrap_or_default(),
+            BatchData::SharedPayload(payload, range) => {
+                payload.get(range.clone()).unwrap_or_default()
+            }
         }
     }
 
@@ -138,7 +140,7 @@ impl Batch {
 
     fn mark_unsent(&mut self) {
         self.state = match self.commands().is_empty() {
-            true => BatchState::Reads {
+            true => BatchState::ReadOnly {
                 round: None,
                 index: None,
             },
@@ -148,7 +150,10 @@ impl Batch {
 
     /// Whether the batch waits to be sent, or has only reads.
     pub fn is_unsent(&self) -> bool {
-        matches!(self.state, BatchState::Waiting | BatchState::Reads { .. })
+        matches!(
+            self.state,
+            BatchState::Waiting | BatchState::ReadOnly { .. }
+        )
     }
 
     /// Consumes a read-only batch, whose reads go to the shards without a log entry.
@@ -157,11 +162,11 @@ impl Batch {
             self.commands().is_empty(),
             "a batch with writes must go through the log"
         );
-        self.local
+        self.origin
     }
 
     fn is_read_only(&self) -> bool {
-        matches!(self.state, BatchState::Reads { .. })
+        matches!(self.state, BatchState::ReadOnly { .. })
     }
 
     fn bytes(&self) -> usize {
@@ -169,9 +174,9 @@ impl Batch {
     }
 }
 
-impl Queue {
-    pub fn new(node: u64) -> Queue {
-        Queue {
+impl BatchQueue {
+    pub fn new(node: u64) -> BatchQueue {
+        BatchQueue {
             node,
             batches: VecDeque::new(),
             // A random start avoids the numbers used before a restart, without relying on the clock.
@@ -229,11 +234,11 @@ impl Queue {
             .batches
             .iter()
             .filter(|batch| batch.state == BatchState::Waiting);
-        waiting.map(|batch| batch.local.callers.len()).sum()
+        waiting.map(|batch| batch.origin.callers.len()).sum()
     }
 
     /// The size of the largest batch if it exceeds `REPLICATE_BYTES_MAX`, otherwise 0.
-    pub fn largest_oversized_bytes(&self) -> usize {
+    pub fn largest_oversized_batch_bytes(&self) -> usize {
         let bytes = self.batches.iter().map(Batch::bytes);
         bytes
             .filter(|bytes| *bytes > REPLICATE_BYTES_MAX)
@@ -244,23 +249,30 @@ impl Queue {
     /// Selects the first waiting batches, up to `bytes_max` and `batches_max`; an oversized batch is sent by itself.
     /// The selection stops at a batch that is in doubt, is proxied, or was sent to a different target, because that
     /// batch must complete first.
-    pub fn select_batches(&self, target: SendTarget, bytes_max: usize, batches_max: usize) -> BatchSelection {
+    pub fn select_batches(
+        &self,
+        target: SendTarget,
+        bytes_max: usize,
+        batches_max: usize,
+    ) -> BatchSelection {
         let mut selection = BatchSelection::default();
         for (index, batch) in self.batches.iter().enumerate() {
             match (batch.state, target) {
-                (BatchState::Reads { .. }, _) => {}
+                (BatchState::ReadOnly { .. }, _) => {}
                 (BatchState::Waiting, _) => {
                     // The leader accepts or rejects a call as a whole, so do not mix durability `all` with other
                     // levels.
                     let first = self.batches.get(selection.range.start);
                     let same_durability = first.is_none_or(|first| {
-                        first.local.needs_all_voters == batch.local.needs_all_voters
+                        first.origin.needs_all_voters == batch.origin.needs_all_voters
                     });
                     if selection.batches > 0 && target == SendTarget::Leader && !same_durability {
                         break;
                     }
                     let bytes = selection.bytes + batch.bytes();
-                    if selection.batches > 0 && (bytes > bytes_max || selection.batches == batches_max) {
+                    if selection.batches > 0
+                        && (bytes > bytes_max || selection.batches == batches_max)
+                    {
                         break;
                     }
                     if selection.batches == 0 {
@@ -319,7 +331,11 @@ impl Queue {
 
     /// Appends the batches in `selection` to `writer`. Returns whether any needs an fsync, and whether any must be
     /// acknowledged by all voters.
-    pub fn write_batches(&mut self, selection: &BatchSelection, writer: &mut EntryWriter) -> (bool, bool) {
+    pub fn write_batches(
+        &mut self,
+        selection: &BatchSelection,
+        writer: &mut EntryWriter,
+    ) -> (bool, bool) {
         self.assert_in_order(selection);
         let node = self.node;
         let (mut sync, mut needs_all_voters) = (false, false);
@@ -327,7 +343,7 @@ impl Queue {
             let number = batch.number;
             writer.push(BatchId { node, number }, batch.commands());
             sync |= batch.sync;
-            needs_all_voters |= batch.local.needs_all_voters;
+            needs_all_voters |= batch.origin.needs_all_voters;
         }
         (sync, needs_all_voters)
     }
@@ -340,7 +356,7 @@ impl Queue {
         batches_before: usize,
         state: BatchState,
     ) {
-        let batches = entry::decode_parts(payload).unwrap_or_default();
+        let batches = entry::decode_batches(payload).unwrap_or_default();
         let local_batches = batches.into_iter().skip(batches_before);
         for (batch, (_, range)) in self.waiting_batches(selection).zip(local_batches) {
             batch.mark_sent(payload.clone(), range, state);
@@ -349,19 +365,23 @@ impl Queue {
 
     /// Fails the writes of a permanently rejected forward call, and passes each of its batches to `refused`. The reads
     /// of those batches stay in the queue, at the same positions.
-    pub fn fail_forwarded_writes(&mut self, call_id: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
+    pub fn fail_forwarded_writes(
+        &mut self,
+        call_id: u64,
+        mut refused: impl FnMut(Arc<BatchOrigin>),
+    ) {
         for batch in &mut self.batches {
             if matches!(batch.state, BatchState::Forwarded { call_id: one, .. } if one == call_id) {
-                refused(batch.local.clone());
-                batch.local = Arc::new(batch.local.only_reads());
+                refused(batch.origin.clone());
+                batch.origin = Arc::new(batch.origin.without_writes());
                 batch.data = BatchData::OwnedBuffer(Vec::new());
-                batch.state = BatchState::Reads {
+                batch.state = BatchState::ReadOnly {
                     round: None,
                     index: None,
                 };
             }
         }
-        let is_empty = |batch: &Batch| batch.is_read_only() && batch.local.callers.is_empty();
+        let is_empty = |batch: &Batch| batch.is_read_only() && batch.origin.callers.is_empty();
         self.batches.retain(|batch| !is_empty(batch));
     }
 
@@ -380,7 +400,7 @@ impl Queue {
         let mut found = None;
         for batch in self.batches.drain(..=index) {
             if batch.number == number {
-                found = Some(batch.local);
+                found = Some(batch.origin);
             } else if batch.is_read_only() {
                 reads(batch.into_read_only_origin());
             } else {
@@ -394,8 +414,12 @@ impl Queue {
     }
 
     /// Pops the front batch if it is read-only and may run at log index `applied`.
-    pub fn pop_runnable_reads(&mut self, is_standalone: bool, applied: u64) -> Option<Arc<BatchOrigin>> {
-        let BatchState::Reads { index, .. } = self.batches.front()?.state else {
+    pub fn pop_runnable_reads(
+        &mut self,
+        is_standalone: bool,
+        applied: u64,
+    ) -> Option<Arc<BatchOrigin>> {
+        let BatchState::ReadOnly { index, .. } = self.batches.front()?.state else {
             return None;
         };
         if !is_standalone && index.is_none_or(|index| index > applied) {
@@ -407,12 +431,12 @@ impl Queue {
     pub fn has_reads_without_round(&self) -> bool {
         self.batches
             .iter()
-            .any(|batch| matches!(batch.state, BatchState::Reads { round: None, .. }))
+            .any(|batch| matches!(batch.state, BatchState::ReadOnly { round: None, .. }))
     }
 
     pub fn start_read_round(&mut self, number: u64) {
         for batch in &mut self.batches {
-            if let BatchState::Reads { round, .. } = &mut batch.state {
+            if let BatchState::ReadOnly { round, .. } = &mut batch.state {
                 round.get_or_insert(number);
             }
         }
@@ -421,7 +445,7 @@ impl Queue {
     /// Assigns `read_index` to the round's reads. If it is `None`, they wait for another round.
     pub fn end_read_round(&mut self, number: u64, read_index: Option<u64>) {
         for batch in &mut self.batches {
-            if let BatchState::Reads { round, index } = &mut batch.state
+            if let BatchState::ReadOnly { round, index } = &mut batch.state
                 && *round == Some(number)
             {
                 *index = read_index;
@@ -436,7 +460,7 @@ impl Queue {
     /// uncommitted entry, and the next leader's log may never grow that far.
     pub fn restart_reads(&mut self) {
         for batch in &mut self.batches {
-            if let BatchState::Reads { round, index } = &mut batch.state {
+            if let BatchState::ReadOnly { round, index } = &mut batch.state {
                 (*round, *index) = (None, None);
             }
         }
@@ -461,7 +485,7 @@ impl Queue {
     pub fn take_sent_batches(&mut self, mut sent: impl FnMut(Batch)) {
         for batch in std::mem::take(&mut self.batches) {
             match batch.state {
-                BatchState::Waiting | BatchState::Reads { .. } | BatchState::Proxied { .. } => {
+                BatchState::Waiting | BatchState::ReadOnly { .. } | BatchState::Proxied { .. } => {
                     self.batches.push_back(batch)
                 }
                 BatchState::Proposed(_)

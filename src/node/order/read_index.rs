@@ -5,9 +5,9 @@
 //! before a write batch from this node need no round: that batch enters the log after they arrived, so its index serves
 //! as their read index.
 
-use crate::base::limits::FORWARD_RETRY_MS;
+use crate::base::limits::LEADER_REQUEST_RETRY_MS;
 
-use super::queue::Queue;
+use super::queue::BatchQueue;
 
 #[derive(Default)]
 pub struct ReadRounds {
@@ -35,7 +35,7 @@ struct Freshness {
 
 impl ReadRounds {
     /// Starts a round, if reads need one and none is in flight.
-    pub fn start(&mut self, queue: &mut Queue, now_ms: u64) -> Option<u64> {
+    pub fn start(&mut self, queue: &mut BatchQueue, now_ms: u64) -> Option<u64> {
         let waits = self.round_in_flight.is_some() || now_ms < self.retry_after_ms;
         if waits || !queue.has_reads_without_round() {
             return None;
@@ -50,10 +50,16 @@ impl ReadRounds {
     }
 
     /// Completes a round. It has failed if `index` is `None`.
-    pub fn on_done(&mut self, number: u64, index: Option<u64>, queue: &mut Queue, now_ms: u64) {
+    pub fn on_done(
+        &mut self,
+        number: u64,
+        index: Option<u64>,
+        queue: &mut BatchQueue,
+        now_ms: u64,
+    ) {
         let round = self.round_in_flight.take_if(|round| round.number == number);
         if index.is_none() {
-            self.retry_after_ms = now_ms + FORWARD_RETRY_MS;
+            self.retry_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
         } else if let Some(round) = round {
             self.freshness.pending_fresh_as_of_ms = round.started_ms;
             self.freshness.pending_read_index = index;
@@ -78,14 +84,14 @@ impl ReadRounds {
     }
 
     /// Abandons the round in flight. All reads wait for a new one.
-    pub fn restart(&mut self, queue: &mut Queue) {
+    pub fn restart(&mut self, queue: &mut BatchQueue) {
         self.round_in_flight = None;
         queue.restart_reads();
     }
 
     /// Forgets all read indexes when a group split moves this node to a new Raft group, in whose log they are
     /// meaningless.
-    pub fn on_moved_to_new_group(&mut self, queue: &mut Queue) {
+    pub fn on_moved_to_new_group(&mut self, queue: &mut BatchQueue) {
         self.freshness = Freshness::default();
         self.restart(queue);
     }

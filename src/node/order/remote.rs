@@ -37,9 +37,9 @@ pub const COMMAND_FLAG_READ: u8 = 1;
 pub const COMMAND_FLAG_RESP3: u8 = 2;
 
 /// The status byte of a response for [`Outcome::Refused`].
-pub const REFUSED: u8 = 1;
+pub const STATUS_REFUSED: u8 = 1;
 /// The status byte of a response for [`Outcome::Unknown`].
-pub const UNKNOWN: u8 = 2;
+pub const STATUS_UNKNOWN: u8 = 2;
 
 /// The outcome of an RPC that carries commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Outcome<RemoteReplies> {
     pub fn decode(status: u8, replies: Bytes) -> Option<Self> {
         match status {
             OK => decode_replies(replies).map(Outcome::Done),
-            REFUSED | ERROR => Some(Outcome::Refused),
+            STATUS_REFUSED | ERROR => Some(Outcome::Refused),
             _ => Some(Outcome::Unknown),
         }
     }

@@ -46,14 +46,14 @@ use bytes::Bytes;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::base::limits::FORWARD_RETRY_MS;
+use crate::base::limits::LEADER_REQUEST_RETRY_MS;
 use crate::command::group_split::{ACQUIRE_SLOTS_ID, RELEASE_SLOTS_ID};
 use crate::command::handover::{AWAIT_SLOTS_ID, FREEZE_SLOTS_ID};
 use crate::command::lua;
 use crate::command::{Rng, mutation};
 use crate::data::keyspace::{ScanOrderRange, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
-use crate::raft::{Split, group_of};
+use crate::raft::{SplitStep, group_of};
 use crate::rt::Parker;
 use crate::shard::{BatchOrigin, DeliveredBatch, Delivery};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
@@ -62,7 +62,7 @@ use crate::storage::log::Position;
 use super::batching::{Batcher, BuiltEntry, EntryContext, count_forward_calls};
 use super::entry;
 use super::eviction::Eviction;
-use super::forward::{BatchForwarder, ForwardCall, ForwardReply, ForwardedBatch};
+use super::forward::{BatchForwarder, ForwardCall, ForwardCallResult, ForwardedBatch};
 use super::gate::AdmissionGate;
 use super::leader_clock::LeaderClock;
 pub use super::output::Outgoing;
@@ -70,7 +70,7 @@ use super::output::Output;
 use super::proposals::{Proposal, Proposals};
 use super::proxied::ProxiedClients;
 use super::proxy::{Proxy, ProxyCall, must_proxy};
-use super::queue::{Batch, BatchData, BatchState, Queue};
+use super::queue::{Batch, BatchData, BatchQueue, BatchState};
 use super::read_index::ReadRounds;
 use super::remote::{Outcome, RemoteReplies};
 use super::submission::Submission;
@@ -91,7 +91,7 @@ pub struct Sequencer {
 }
 
 struct SequencerState {
-    queue: Queue,
+    queue: BatchQueue,
     batcher: Batcher,
     proposals: Proposals,
     forwarder: BatchForwarder,
@@ -198,7 +198,7 @@ impl Sequencer {
     /// Applies a group split by delivering an internal command to the shards. If the split has no epoch, it is final at
     /// once: the parent group releases the slots, and the new group (`is_fork`) acquires them. Otherwise the parent
     /// freezes the slots, and the new group waits for their handover.
-    pub fn on_split(&self, position: Position, split: &Split) {
+    pub fn on_split(&self, position: Position, split: &SplitStep) {
         let (mut command, slot) = (Vec::new(), split.group.to_string());
         let epoch = split.epoch.map(|epoch| epoch.to_string());
         let (id, arguments) = match (&epoch, split.is_fork) {
@@ -217,7 +217,7 @@ impl Sequencer {
         state.schedule.status_polled_ms = 0;
         // The command ignores the entry's timestamp and random seed, so these need not be equal on all replicas.
         let now_ms = state.leader_clock.now_ms();
-        state.on_committed(position, None, writer.seal(now_ms, 0));
+        state.on_committed(position, None, writer.finish(now_ms, 0));
         drop(state);
         self.parker.notify();
     }
@@ -251,14 +251,14 @@ impl Sequencer {
 
     /// Takes the applied batches whose replies wait for every voter, with their log positions. The caller must call
     /// [`Sequencer::release_replies`] for each.
-    pub fn take_awaiting_all_voters(&self) -> Vec<(Position, Arc<BatchOrigin>)> {
+    pub fn take_batches_awaiting_all_voters(&self) -> Vec<(Position, Arc<BatchOrigin>)> {
         std::mem::take(&mut self.state.borrow_mut().applied.awaiting_all_voters)
     }
 
     /// Releases the replies that a batch held for durability `all`. If some voter has not acknowledged the batch, its
     /// writes get an error instead.
     pub fn release_replies(&self, origin: Arc<BatchOrigin>, is_acked: bool) {
-        let released = Outgoing::Release(origin, is_acked);
+        let released = Outgoing::ReleaseReplies(origin, is_acked);
         self.state.borrow_mut().output.push_outcome(released);
         self.parker.notify();
     }
@@ -297,7 +297,12 @@ impl Sequencer {
         let (timeouts, role) = (&mut state.timeouts, state.raft_status.role);
         timeouts.set_votes_withheld(are_votes_withheld);
         let now_ms = clock::monotonic_ms();
-        timeouts.discount_script_time(&mut state.queue, role, lua::is_busy(), now_ms);
+        timeouts.exclude_script_time(
+            &mut state.queue,
+            role,
+            lua::is_long_script_running(),
+            now_ms,
+        );
         state.check_timeouts(now_ms);
     }
 
@@ -336,32 +341,32 @@ impl Sequencer {
     }
 
     /// Sets the applied position at startup to that of the loaded checkpoint.
-    pub fn start_at(&self, position: Position) {
+    pub fn set_initial_position(&self, position: Position) {
         let mut state = self.state.borrow_mut();
         state.applied.position = position;
         state.requeue_batches_in_doubt(position.term);
     }
 
     /// Queues a batch that another node has forwarded.
-    pub fn submit_forwarded(&self, mut batch: ForwardedBatch) {
+    pub fn submit_forwarded_batch(&self, mut batch: ForwardedBatch) {
         // A restarted follower may not know the current minimum durability, so the leader enforces it too.
         batch.sync |= self.min_durability() >= Durability::High;
-        self.state.borrow_mut().submit_forwarded(batch);
+        self.state.borrow_mut().submit_forwarded_batch(batch);
         self.parker.notify();
     }
 
     /// Rejects the batches that `nodes` have forwarded and that are not proposed yet.
-    pub fn reject_forwarded_from(&self, nodes: &[u64]) {
+    pub fn reject_batches_from_nodes(&self, nodes: &[u64]) {
         let batcher = &mut self.state.borrow_mut().batcher;
         batcher.reject_forwarded_batches(|node| nodes.contains(&node));
     }
 
     /// Takes the forward call that is ready to be sent.
-    pub fn take_forward(&self) -> Option<ForwardCall> {
-        self.state.borrow_mut().take_forward()
+    pub fn take_forward_call(&self) -> Option<ForwardCall> {
+        self.state.borrow_mut().take_forward_call()
     }
 
-    pub fn on_forward_done(&self, call: u64, outcome: Outcome<ForwardReply>) {
+    pub fn on_forward_done(&self, call: u64, outcome: Outcome<ForwardCallResult>) {
         self.state
             .borrow_mut()
             .on_forward_done(call, outcome, clock::monotonic_ms());
@@ -440,7 +445,9 @@ impl Sequencer {
     /// Adds a shard's eviction candidates, which the next entries evict as needed.
     pub fn add_victims(&self, victims: Victims) {
         let mut state = self.state.borrow_mut();
-        state.eviction.add_candidates(victims, clock::monotonic_ms());
+        state
+            .eviction
+            .add_candidates(victims, clock::monotonic_ms());
         state.schedule.needs_poll |= state.eviction.needs_eviction_entry();
     }
 
@@ -465,7 +472,7 @@ impl Sequencer {
 impl SequencerState {
     fn new(node: u64) -> Self {
         SequencerState {
-            queue: Queue::new(node),
+            queue: BatchQueue::new(node),
             batcher: Batcher::default(),
             proposals: Proposals::default(),
             forwarder: BatchForwarder::default(),
@@ -500,7 +507,7 @@ impl SequencerState {
         }
         let number = self.queue.allocate_number();
         let state = if submission.commands.is_empty() {
-            BatchState::Reads {
+            BatchState::ReadOnly {
                 round: None,
                 index: None,
             }
@@ -511,7 +518,7 @@ impl SequencerState {
         self.queue.push(Batch {
             number,
             data: BatchData::OwnedBuffer(submission.commands),
-            local: Arc::new(submission.local),
+            origin: Arc::new(submission.local),
             sync: submission.sync,
             submitted_ms: now_ms,
             script_wait_ms: 0,
@@ -525,7 +532,7 @@ impl SequencerState {
             if raft_status.term > self.raft_status.term {
                 self.on_new_term();
             }
-            if raft_status.term > self.raft_status.term || raft_status.leads() {
+            if raft_status.term > self.raft_status.term || raft_status.is_active_leader() {
                 self.leader_clock = LeaderClock::default();
             } else if raft_status.role == RaftRole::Leaderless {
                 self.leader_clock.reset_skew();
@@ -550,10 +557,12 @@ impl SequencerState {
         }
         self.proposals.clear_commit_delay();
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
-        let proposed = if is_standalone && matches!(self.degraded_reason, Some(Unavailable::DiskFull(_))) {
+        let proposed = if is_standalone
+            && matches!(self.degraded_reason, Some(Unavailable::DiskFull(_)))
+        {
             // The disk is full. Do not propose, so that batches get a definite error rather than `-UNCERTAIN`.
             false
-        } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
+        } else if self.raft_status.is_active_leader() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
         } else {
             self.batcher.reject_forwarded_batches(|_| true);
@@ -618,12 +627,12 @@ impl SequencerState {
 
     fn on_committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
         let (mut batches, mut digest, mut answered) = (Vec::new(), None, 0);
-        match entry::decode_parts(&payload) {
+        match entry::decode_batches(&payload) {
             Some(found) => {
                 batches.reserve(found.len());
                 for (id, commands) in found {
                     if id.node == entry::DIGEST_REQUEST_NODE_ID {
-                        digest = ScanOrderRange::from_code(id.number);
+                        digest = ScanOrderRange::from_u64(id.number);
                         continue;
                     }
                     let origin = if id.node == self.queue.node() {
@@ -694,8 +703,10 @@ impl SequencerState {
     /// Skips the entries up to `position`. Batches in flight may be among them, and fail as uncertain.
     fn skip_to_position(&mut self, position: Position) {
         self.applied.position = position;
-        self.queue
-            .take_sent_batches(|batch| self.output.push_failure(batch.local, Unavailable::Uncertain));
+        self.queue.take_sent_batches(|batch| {
+            self.output
+                .push_failure(batch.origin, Unavailable::Uncertain)
+        });
     }
 
     /// Requeues the batches in doubt from before `term`, which cannot be in the log.
@@ -732,10 +743,10 @@ impl SequencerState {
         self.requeue_batches_in_doubt(self.applied.position.term);
         // Back off only if this node still leads. A new leader is tried at once.
         if reason.had_no_effect()
-            && self.raft_status.leads()
+            && self.raft_status.is_active_leader()
             && self.raft_status.term == proposal.term
         {
-            self.schedule.send_after_ms = self.schedule.polled_ms + FORWARD_RETRY_MS;
+            self.schedule.send_after_ms = self.schedule.polled_ms + LEADER_REQUEST_RETRY_MS;
         }
         if stopped {
             self.fail_all_batches(reason);
@@ -746,8 +757,9 @@ impl SequencerState {
         self.deliver_reads();
     }
 
-    fn submit_forwarded(&mut self, batch: ForwardedBatch) {
-        self.batcher.push_forwarded_batch(batch, self.schedule.polled_ms);
+    fn submit_forwarded_batch(&mut self, batch: ForwardedBatch) {
+        self.batcher
+            .push_forwarded_batch(batch, self.schedule.polled_ms);
         self.schedule.needs_poll = true;
     }
 
@@ -779,21 +791,21 @@ impl SequencerState {
         }
     }
 
-    fn take_forward(&mut self) -> Option<ForwardCall> {
+    fn take_forward_call(&mut self) -> Option<ForwardCall> {
         let call = self.forwarder.take_call()?;
         self.counts.forward_calls += 1;
         Some(call)
     }
 
-    fn on_forward_done(&mut self, call: u64, outcome: Outcome<ForwardReply>, now_ms: u64) {
+    fn on_forward_done(&mut self, call: u64, outcome: Outcome<ForwardCallResult>, now_ms: u64) {
         self.forwarder
             .on_done(call, outcome, &mut self.queue, &mut self.output);
         self.schedule.needs_poll = true;
-        if outcome != Outcome::Done(ForwardReply::Applied) {
+        if outcome != Outcome::Done(ForwardCallResult::Applied) {
             self.schedule.status_polled_ms = 0;
         }
         if !matches!(outcome, Outcome::Done(_)) {
-            self.schedule.send_after_ms = now_ms + FORWARD_RETRY_MS;
+            self.schedule.send_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
             self.requeue_batches_in_doubt(self.applied.position.term);
         }
     }
@@ -805,11 +817,14 @@ impl SequencerState {
         self.schedule.needs_poll = true;
         match outcome {
             Outcome::Done(executed) if executed.replies.len() == call.commands_sent() => {
-                let reason = self.degraded_reason.as_ref().unwrap_or(&Unavailable::Loading);
+                let reason = self
+                    .degraded_reason
+                    .as_ref()
+                    .unwrap_or(&Unavailable::Loading);
                 call.push_replies(executed, reason, &mut self.queue, &mut self.output);
             }
             _ => {
-                self.schedule.send_after_ms = now_ms + FORWARD_RETRY_MS;
+                self.schedule.send_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
                 let is_refused = matches!(outcome, Outcome::Refused);
                 call.retry_or_fail(is_refused, &mut self.queue, &mut self.output);
             }
@@ -853,8 +868,13 @@ impl SequencerState {
         if role == RaftRole::Standalone && degraded_reason.is_none() {
             return;
         }
-        self.timeouts
-            .expire(&mut self.queue, &mut self.output, role, degraded_reason, now_ms);
+        self.timeouts.expire(
+            &mut self.queue,
+            &mut self.output,
+            role,
+            degraded_reason,
+            now_ms,
+        );
         self.schedule.needs_poll |= self.proxy.drop_orphaned_call(&mut self.queue);
         self.deliver_reads();
     }
@@ -863,10 +883,10 @@ impl SequencerState {
     fn fail_all_batches(&mut self, reason: &Unavailable) {
         while let Some(batch) = self.queue.pop() {
             let reason = match batch.state {
-                BatchState::Waiting | BatchState::Reads { .. } => reason.clone(),
+                BatchState::Waiting | BatchState::ReadOnly { .. } => reason.clone(),
                 _ => Unavailable::Uncertain,
             };
-            self.output.push_failure(batch.local, reason);
+            self.output.push_failure(batch.origin, reason);
         }
     }
 

@@ -4,14 +4,14 @@
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_BUSY_MS,
-    SCRIPT_IN_DOUBT_GRACE_MS_MAX, SCRIPT_POLL_LEADER_MS,
+    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_IN_DOUBT_GRACE_MS_MAX,
+    SCRIPT_POLL_LEADER_MS, SCRIPT_TIMEOUT_SUSPENSION_MS,
 };
 use crate::node::raft_status::RaftRole;
 
 use super::output::Output;
 use super::proxy::must_proxy;
-use super::queue::{Batch, BatchState, Queue};
+use super::queue::{Batch, BatchQueue, BatchState};
 
 /// A longer gap between two timeout checks means that a script has blocked this core.
 const CORE_BLOCKED_GAP_MS: u64 = 1000;
@@ -37,7 +37,7 @@ impl Timeouts {
     }
 
     pub fn on_leader_busy(&mut self, now_ms: u64) {
-        self.leader_busy_until_ms = now_ms + SCRIPT_BUSY_MS;
+        self.leader_busy_until_ms = now_ms + SCRIPT_TIMEOUT_SUSPENSION_MS;
     }
 
     pub fn set_votes_withheld(&mut self, are_withheld: bool) {
@@ -46,9 +46,9 @@ impl Timeouts {
 
     /// Does not count the time since the last call towards the timeouts if a long script ran on this node (`is_busy`)
     /// or on the leader. Without a quorum, that time is exempt only if the script has blocked this core.
-    pub fn discount_script_time(
+    pub fn exclude_script_time(
         &mut self,
-        queue: &mut Queue,
+        queue: &mut BatchQueue,
         role: RaftRole,
         is_busy: bool,
         now_ms: u64,
@@ -68,7 +68,7 @@ impl Timeouts {
     /// is running a long script.
     pub fn leader_due_for_busy_check(
         &mut self,
-        queue: &Queue,
+        queue: &BatchQueue,
         role: RaftRole,
         now_ms: u64,
     ) -> Option<u64> {
@@ -84,7 +84,7 @@ impl Timeouts {
     /// Fails the batches that have timed out.
     pub fn expire(
         &self,
-        queue: &mut Queue,
+        queue: &mut BatchQueue,
         output: &mut Output,
         role: RaftRole,
         degraded: Option<&Unavailable>,
@@ -104,12 +104,12 @@ impl Timeouts {
         // A large batch needs extra time to be replicated, and so do those queued after it.
         let transfer_ms = match role {
             RaftRole::Leaderless | RaftRole::Down => 0,
-            _ => queue.largest_oversized_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
+            _ => queue.largest_oversized_batch_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
         };
         let since_ms = self.last_fragment_ms;
         let is_due = |batch: &Batch| {
             let timeout_ms = match batch.state {
-                BatchState::Waiting | BatchState::Reads { .. } => unsent_timeout_ms,
+                BatchState::Waiting | BatchState::ReadOnly { .. } => unsent_timeout_ms,
                 BatchState::Proxied { .. } => BATCH_TIMEOUT_MS,
                 _ => sent_timeout_ms,
             };
@@ -133,7 +133,7 @@ impl Timeouts {
                 true => degraded.cloned().unwrap_or_else(|| no_leader.clone()),
                 false => Unavailable::Uncertain,
             };
-            output.refuse_first(batch.local, reason);
+            output.push_failure_front(batch.origin, reason);
         });
     }
 }

@@ -98,7 +98,7 @@ fn wait_for_capacity_ends_when_a_shard_catches_up_or_the_node_stops() {
 #[should_panic(expected = "log index 3 applied after 3")]
 fn applying_a_log_index_twice_panics() {
     let (_dir, state_machine) = state_machine();
-    state_machine.skip(position_at(2), None);
+    state_machine.on_internal_entry(position_at(2), None);
     state_machine.on_fragment(position_at(3));
     state_machine.apply(position_at(3), None, Bytes::new());
 }
@@ -107,16 +107,16 @@ fn applying_a_log_index_twice_panics() {
 #[should_panic(expected = "log index 12 applied after 10")]
 fn skipping_a_log_index_panics_unless_a_checkpoint_was_installed() {
     let (_dir, state_machine) = state_machine();
-    state_machine.skip(position_at(0), None);
+    state_machine.on_internal_entry(position_at(0), None);
     install_empty_checkpoint(&state_machine, 9);
-    state_machine.skip(position_at(10), None);
-    state_machine.skip(position_at(12), None);
+    state_machine.on_internal_entry(position_at(10), None);
+    state_machine.on_internal_entry(position_at(12), None);
 }
 
 #[test]
 #[should_panic(expected = "checkpoint at log index 4 installed after 5")]
 fn installing_a_checkpoint_older_than_the_applied_index_panics() {
     let (_dir, state_machine) = state_machine();
-    state_machine.skip(position_at(5), None);
+    state_machine.on_internal_entry(position_at(5), None);
     install_empty_checkpoint(&state_machine, 4);
 }

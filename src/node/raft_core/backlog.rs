@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 
 use crate::base::limits::{
-    APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES,
+    APPLY_BACKLOG_BYTES_MAX, APPLY_BACKLOG_ENTRY_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES,
 };
 use crate::rt;
 
@@ -57,7 +57,7 @@ impl Drop for TrackedPayload {
 impl Backlog {
     /// Counts `payload` towards the backlog until the returned buffer and all its clones are dropped. Does not copy it.
     pub fn admit(&self, payload: Bytes) -> Bytes {
-        let bytes = (payload.len() + APPLY_ENTRY_OVERHEAD_BYTES).min(APPLY_ENTRY_BYTES_MAX);
+        let bytes = (payload.len() + APPLY_ENTRY_OVERHEAD_BYTES).min(APPLY_BACKLOG_ENTRY_BYTES_MAX);
         self.0.bytes.fetch_add(bytes, SeqCst);
         Bytes::from_owner(TrackedPayload {
             payload,

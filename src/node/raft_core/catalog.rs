@@ -18,7 +18,7 @@ use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
-use crate::catalog::{Catalog, Change, directory, version, version_of_setting};
+use crate::catalog::{Catalog, CatalogChange, directory, version, version_of_setting};
 use crate::command::ConfiguredUsers;
 use crate::node::raft_status::{Proposer, RaftRole};
 use crate::rt;
@@ -57,7 +57,9 @@ impl CatalogProposer {
         Ok(CatalogProposer {
             directory: config.dir().to_path_buf(),
             settings: RefCell::new(config.lines_for_all().to_vec()),
-            pending_default_user_reset: RefCell::new(config.resets_default_user().then(|| users.clone())),
+            pending_default_user_reset: RefCell::new(
+                config.resets_default_user().then(|| users.clone()),
+            ),
             users: RefCell::new(Some(users)),
             initial_groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
@@ -85,16 +87,18 @@ impl CatalogProposer {
     }
 
     /// The change that would apply the configured users, if they differ from the catalog's.
-    fn change_for_configured_users(&self, catalog: &Catalog) -> Option<Change> {
+    fn change_for_configured_users(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let users = self.users.borrow();
-        users.as_ref().and_then(|users| users.plan_sync(catalog))
+        users
+            .as_ref()
+            .and_then(|users| users.change_to_match_settings(catalog))
     }
 
     /// The change that restores the default user's permissions; `None` if no reset was requested or it has taken
     /// effect.
-    fn default_user_reset(&self, catalog: &Catalog) -> Option<Change> {
+    fn default_user_reset(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let mut pending = self.pending_default_user_reset.borrow_mut();
-        let change = pending.as_ref()?.plan_default_reset(catalog);
+        let change = pending.as_ref()?.change_to_reset_default_user(catalog);
         match change {
             Some(_) => tracing::warn!(
                 "reset-default-user: restoring all permissions of the default user, cluster-wide"
@@ -116,19 +120,22 @@ impl CatalogProposer {
         catalog: &Catalog,
         is_standalone: bool,
         supported: Option<u16>,
-    ) -> Option<Change> {
+    ) -> Option<CatalogChange> {
         let initializes = !catalog.is_initialized();
         let (mut settings, users) = match initializes || is_standalone && !catalog.is_partitioned()
         {
-            true => (self.differing_settings(catalog), self.change_for_configured_users(catalog)),
+            true => (
+                self.differing_settings(catalog),
+                self.change_for_configured_users(catalog),
+            ),
             false => (Vec::new(), None),
         };
         let version = supported.filter(|supported| *supported > catalog.version());
         settings
             .retain(|(name, _)| version_of_setting(name) <= version.unwrap_or(catalog.version()));
-        let mut change = Change {
-            is_initial: initializes,
-            ..Change::from_settings(&settings)
+        let mut change = CatalogChange {
+            only_if_uninitialized: initializes,
+            ..CatalogChange::from_settings(&settings)
         };
         change
             .rows
@@ -138,7 +145,7 @@ impl CatalogProposer {
             version.filter(|version| *version >= version::SECOND)?;
             change
                 .rows
-                .extend(Change::plan_groups(self.initial_groups).rows);
+                .extend(CatalogChange::plan_groups(self.initial_groups).rows);
         }
         match version {
             Some(version) => Some(change.with_version(version)),
@@ -174,9 +181,9 @@ impl CatalogProposer {
 pub fn catalog_of_witness(config: &Config) -> Result<Catalog, Fatal> {
     let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
     let mut catalog = Catalog::default();
-    let change = Change {
-        is_initial: true,
-        ..users.plan_sync(&catalog).unwrap_or_default()
+    let change = CatalogChange {
+        only_if_uninitialized: true,
+        ..users.change_to_match_settings(&catalog).unwrap_or_default()
     };
     let change = change.with_version(catalog.version());
     catalog.apply_change(change).map_err(Fatal::Setup)?;
@@ -225,7 +232,7 @@ impl RaftCore {
         }
         tracing::info!("cluster version is {version}");
         if version >= crate::catalog::version::SECOND {
-            self.state_machine.store.allow_packs();
+            self.state_machine.store.allow_packed_rows();
         }
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
@@ -266,12 +273,15 @@ impl RaftCore {
     }
 
     /// The catalog change to propose now, if any. Called about ten times a second.
-    pub fn next_catalog_change(&self, catalog: &Catalog) -> Option<Change> {
+    pub fn next_catalog_change(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let proposer = &self.catalog_proposer;
         let raft_status = Proposer::raft_status(&self.group);
         // Do not repeat a proposal until it may have been lost.
-        let is_in_flight = proposer.last_proposal_ms.get().is_some_and(|at| !has_poll_interval_passed(at));
-        if !raft_status.leads() {
+        let is_in_flight = proposer
+            .last_proposal_ms
+            .get()
+            .is_some_and(|at| !has_poll_interval_passed(at));
+        if !raft_status.is_active_leader() {
             proposer.common_version.take();
             let is_caught_up = catalog.is_initialized() && self.has_caught_up();
             if is_caught_up && proposer.has_pending_config() {
@@ -295,7 +305,9 @@ impl RaftCore {
         let is_partitioned =
             catalog.slots() != SlotRange::ALL || !self.state_machine.group_map.borrow().is_empty();
         let has_others = !is_standalone || is_partitioned;
-        if current < version::supported() && (!has_others || has_poll_interval_passed(proposer.versions_polled_ms.get())) {
+        if current < version::supported()
+            && (!has_others || has_poll_interval_passed(proposer.versions_polled_ms.get()))
+        {
             proposer.versions_polled_ms.set(clock::monotonic_ms());
             match &self.cluster {
                 Some(cluster) if has_others => {

@@ -37,8 +37,8 @@ pub struct NodeHealth {
     pub(super) are_votes_withheld: Cell<bool>,
     /// A leadership transfer is in progress.
     is_transferring_leadership: Rc<Cell<bool>>,
-    /// The first read index since startup, until `take_replay_end` takes it. Entries up to that index are treated as a
-    /// replay of old writes.
+    /// The first read index since startup, until `take_replay_end_index` takes it. Entries up to that index are treated
+    /// as a replay of old writes.
     replay_end_index: Rc<Cell<Option<u64>>>,
     /// The index taken from `replay_end_index`, until the entry at that index has been passed to the shards.
     first_read_index: Cell<Option<u64>>,
@@ -65,7 +65,7 @@ impl NodeHealth {
 
     /// Takes the index at which the replay of old entries ends, once it is known.
     #[inline]
-    pub fn take_replay_end(&self) -> Option<u64> {
+    pub fn take_replay_end_index(&self) -> Option<u64> {
         let index = self.replay_end_index.take()?;
         self.first_read_index.set(Some(index));
         Some(index)
@@ -74,7 +74,7 @@ impl NodeHealth {
     /// Returns true exactly once, when `delivered_index`, the last log index passed to the shards, has reached the
     /// first read index since startup.
     #[inline]
-    pub fn take_caught_up(&self, delivered_index: u64) -> bool {
+    pub fn take_caught_up_event(&self, delivered_index: u64) -> bool {
         let is_reached = self.is_caught_up_at(delivered_index);
         is_reached && self.first_read_index.take().is_some()
     }
@@ -159,7 +159,7 @@ impl RaftCore {
     pub fn check_disk(&self) {
         let is_disk_full = self.log.disk_full_reason().is_some();
         let is_degraded = is_disk_full || self.group.is_disk_stalled();
-        self.group.decline_leadership(is_degraded);
+        self.group.set_declines_leadership(is_degraded);
         match (
             self.health.is_disk_degraded.replace(is_degraded),
             is_degraded,
@@ -175,9 +175,12 @@ impl RaftCore {
         if !is_degraded || !leads || self.health.is_transferring_leadership.replace(true) {
             return;
         }
-        let (group, is_transferring_leadership) = (self.group.clone(), self.health.is_transferring_leadership.clone());
+        let (group, is_transferring_leadership) = (
+            self.group.clone(),
+            self.health.is_transferring_leadership.clone(),
+        );
         rt::spawn(async move {
-            match group.transfer(None).await {
+            match group.transfer_leadership(None).await {
                 Ok(leader) if is_disk_full => {
                     tracing::info!("disk full: leadership transferred to {}", leader.address);
                 }

@@ -12,8 +12,8 @@
 use std::cell::Cell;
 
 use crate::base::limits::{
-    CHECKPOINT_NO_SPACE_RETRY_MS, CHECKPOINT_RESERVE_BYTES, LOG_RESERVE_BYTES, LOG_STEP_BYTES_MIN,
-    LOG_STEP_FREE_DIVISOR,
+    CHECKPOINT_NO_SPACE_RETRY_MS, CHECKPOINT_RESERVE_BYTES, LOG_GROWTH_BYTES_MIN,
+    LOG_GROWTH_FREE_SPACE_DIVISOR, LOG_RESERVE_BYTES,
 };
 
 use super::RaftCore;
@@ -45,11 +45,12 @@ impl DiskUsage {
 
     /// The minimum growth of the log that justifies another checkpoint.
     fn min_growth_bytes(self) -> u64 {
-        (self.free_bytes / LOG_STEP_FREE_DIVISOR).max(LOG_STEP_BYTES_MIN)
+        (self.free_bytes / LOG_GROWTH_FREE_SPACE_DIVISOR).max(LOG_GROWTH_BYTES_MIN)
     }
 
     fn is_checkpoint_due(self) -> bool {
-        self.next_checkpoint_bytes() > self.free_bytes / 2 && self.uncovered_bytes >= self.min_growth_bytes()
+        self.next_checkpoint_bytes() > self.free_bytes / 2
+            && self.uncovered_bytes >= self.min_growth_bytes()
     }
 
     /// How much the log may grow while the next checkpoint, which may grow by the same amount, still fits.
@@ -63,12 +64,13 @@ impl RaftCore {
     /// Limits the log's growth and purges the log, according to the free disk space. Returns whether to start a
     /// checkpoint. Called about ten times a second.
     pub(super) fn manage_disk_space(&self, now_ms: u64) -> bool {
-        let Some(space) = self.log.space() else {
+        let Some(space) = self.log.disk_space() else {
             return false;
         };
         let (machine, state) = (&self.state_machine, &self.disk_space);
         let is_receiving = machine.incoming.is_in_progress();
-        if (space.is_waiting || self.log.bytes() > space.free_bytes) && !is_receiving {
+        if (space.are_appends_waiting || self.log.disk_bytes() > space.free_bytes) && !is_receiving
+        {
             self.group.reclaim_log();
         }
         if machine.is_writing_checkpoint() {
@@ -92,7 +94,9 @@ impl RaftCore {
         self.log
             .limit_growth(match has_failed && fits && is_possible {
                 true => usage.allowed_log_growth_bytes(),
-                false => usage.allowed_log_growth_bytes().max(usage.min_growth_bytes()),
+                false => usage
+                    .allowed_log_growth_bytes()
+                    .max(usage.min_growth_bytes()),
             });
         let pause_ms = match (has_failed, is_too_large) {
             (false, _) => 0,
@@ -100,7 +104,7 @@ impl RaftCore {
             (true, true) => CHECKPOINT_NO_SPACE_RETRY_MS,
         };
         let starts = is_possible
-            && (space.is_waiting || usage.is_checkpoint_due())
+            && (space.are_appends_waiting || usage.is_checkpoint_due())
             && now_ms >= state.last_checkpoint_activity_ms.get() + pause_ms;
         if starts {
             state.last_checkpoint_activity_ms.set(now_ms);
@@ -111,14 +115,14 @@ impl RaftCore {
     fn disk_usage(&self, free_bytes: u64) -> DiskUsage {
         let at_start = self.disk_space.log_at_startup.get().unwrap_or_else(|| {
             let last_index = self.log.last().map_or(0, |last| last.index);
-            (last_index, self.log.bytes())
+            (last_index, self.log.disk_bytes())
         });
         self.disk_space.log_at_startup.set(Some(at_start));
         let status = self.state_machine.status.borrow();
         // A checkpoint that is taken during the replay at startup resets the growth counter, but covers only a part of
         // the log. So count the whole replayed log as uncovered until a checkpoint covers it.
         let replayed_bytes = match status.last_index < at_start.0 {
-            true => at_start.1.min(self.log.bytes()),
+            true => at_start.1.min(self.log.disk_bytes()),
             false => 0,
         };
         let newest = self.state_machine.store.newest();
@@ -152,7 +156,9 @@ mod tests {
         for disk_bytes in [16 * MIB, 300 * MIB, 100_000 * MIB] {
             for percent in [0, 10, 25, 40] {
                 let usage = usage_when_checkpoint_is_due(disk_bytes, disk_bytes * percent / 100);
-                let allowance_bytes = usage.allowed_log_growth_bytes().max(usage.min_growth_bytes());
+                let allowance_bytes = usage
+                    .allowed_log_growth_bytes()
+                    .max(usage.min_growth_bytes());
                 let peak_bytes = usage.next_checkpoint_bytes() + allowance_bytes;
                 assert!(peak_bytes < usage.free_bytes, "{usage:?}");
             }

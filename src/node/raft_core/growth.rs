@@ -52,7 +52,10 @@ impl StateMachine {
     /// Whether to start a checkpoint, given the log's size. Returning true also delays the next attempt. Call it about
     /// ten times a second.
     pub fn should_start_checkpoint(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
-        let next_bytes = self.store.newest().map_or(0, |meta| meta.next_cost_bytes());
+        let next_bytes = self
+            .store
+            .newest()
+            .map_or(0, |meta| meta.next_checkpoint_cost_bytes());
         let mut status = self.status.borrow_mut();
         status.growth.sample(log_bytes);
         let is_idle = !self.is_writing_checkpoint() && !self.incoming.is_in_progress();
@@ -98,7 +101,7 @@ mod tests {
             leader: 7,
             index,
         };
-        state_machine.sequencer.start_at(position);
+        state_machine.sequencer.set_initial_position(position);
         let shard = async {
             let delivery = loop {
                 match state_machine.sequencer.next_outgoing() {
@@ -143,7 +146,7 @@ mod tests {
                     clock::monotonic_ms() + in_ms,
                 )
             };
-            state_machine.sequencer.start_at(Position {
+            state_machine.sequencer.set_initial_position(Position {
                 index: 1,
                 ..Position::default()
             });
@@ -157,11 +160,15 @@ mod tests {
             assert!(!checkpoint(&state_machine, 3, true).await);
             // A requested checkpoint covers the growth too.
             assert!(checkpoint(&state_machine, 4, false).await);
-            state_machine.sequencer.start_at(Position {
+            state_machine.sequencer.set_initial_position(Position {
                 index: 5,
                 ..Position::default()
             });
-            let next_bytes = state_machine.store.newest().unwrap().next_cost_bytes();
+            let next_bytes = state_machine
+                .store
+                .newest()
+                .unwrap()
+                .next_checkpoint_cost_bytes();
             let grown = LOG_BYTES_MAX.max(next_bytes);
             log_bytes += grown;
             assert!(!due(log_bytes, 4000));

@@ -26,10 +26,10 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::stream::{self, Stream, StreamExt};
 
-use crate::base::limits::CHECKPOINT_REOPEN_MS;
-use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::base::limits::CHECKPOINT_STORE_RETRY_MS;
+use crate::raft::{Applier, CheckpointChunks, CheckpointMeta};
 use crate::rt;
-use crate::storage::checkpoint::{CheckpointOrigin, Import};
+use crate::storage::checkpoint::{CheckpointPosition, Import};
 
 use super::state_machine::StateMachine;
 
@@ -147,7 +147,10 @@ impl StateMachine {
     pub async fn wait_for_local_checkpoint(&self) {
         while self.is_writing_checkpoint() {
             let (sender, receiver) = oneshot::channel();
-            self.incoming.local_checkpoint_waiters.borrow_mut().push(sender);
+            self.incoming
+                .local_checkpoint_waiters
+                .borrow_mut()
+                .push(sender);
             // The sender is dropped only with the node.
             let _ = receiver.await;
         }
@@ -155,7 +158,11 @@ impl StateMachine {
 
     /// Stores an incoming checkpoint next to the local one. Returns a token for
     /// [`StateMachine::install_received_checkpoint`].
-    pub async fn receive_chunks(&self, meta: CheckpointMeta, chunks: Chunks) -> io::Result<Chunks> {
+    pub async fn receive_chunks(
+        &self,
+        meta: CheckpointMeta,
+        chunks: CheckpointChunks,
+    ) -> io::Result<CheckpointChunks> {
         if self.incoming.staged.0.borrow().is_some() {
             return Err(busy_error());
         }
@@ -181,12 +188,12 @@ impl StateMachine {
     /// # Errors
     /// If the node is stopping.
     async fn back_off(&self) -> io::Result<()> {
-        rt::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS)).await;
+        rt::sleep(Duration::from_millis(CHECKPOINT_STORE_RETRY_MS)).await;
         self.backlog.wait_for_capacity().await
     }
 
-    fn origin_of(&self, meta: &CheckpointMeta) -> CheckpointOrigin {
-        CheckpointOrigin {
+    fn origin_of(&self, meta: &CheckpointMeta) -> CheckpointPosition {
+        CheckpointPosition {
             term: meta.position.term,
             leader: meta.position.leader,
             index: meta.position.index,
@@ -220,7 +227,7 @@ impl StateMachine {
     pub async fn install_received_checkpoint(
         &self,
         meta: CheckpointMeta,
-        mut chunks: Chunks,
+        mut chunks: CheckpointChunks,
     ) -> io::Result<()> {
         let first = chunks.next().await;
         let token = first.as_ref().and_then(|first| first.as_deref().ok());

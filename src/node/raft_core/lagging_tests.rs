@@ -18,7 +18,7 @@ use crate::node::Sequencer;
 use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::{Submission, internal_caller};
-use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
+use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on_lan};
 use crate::raft::{Applier, Group, GroupOptions, Member};
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::{Caller, Host, Shard, ShardMessage, SnapshotStep, WaiterId};
@@ -108,7 +108,7 @@ impl TestNode {
         let members = (1..=3).map(|id| Member::new(id, format!("node-{id}")));
         let options = GroupOptions::member(disk.id, members.collect());
         let (log, votes) = (disk.log.clone(), disk.votes.clone());
-        let group = start_on(lan, options, log, votes, state_machine.clone()).await;
+        let group = start_on_lan(lan, options, log, votes, state_machine.clone()).await;
         let running = TestNode {
             group,
             sequencer,
@@ -141,7 +141,7 @@ impl TestNode {
                     }
                     shard.run(&mut NullHost);
                     shard.install_snapshot_step(0, &mut NullHost);
-                    if let SnapshotStep::End(result) = shard.snapshot_step(16 * 1024) {
+                    if let SnapshotStep::Finished(result) = shard.snapshot_step(16 * 1024) {
                         state_machine.on_shard_snapshot_done(result);
                     }
                 }
@@ -256,7 +256,9 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
             .iter()
             .position(|other| other.group.is_leader())
             .unwrap();
-        nodes[leader_index].write_keys("set", 0..500, &[b"first"]).await;
+        nodes[leader_index]
+            .write_keys("set", 0..500, &[b"first"])
+            .await;
         wait_for_equal_digests(&nodes.iter().collect::<Vec<_>>()).await;
 
         // One node is down while keys are written and deleted, and those entries are purged.

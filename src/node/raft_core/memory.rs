@@ -8,8 +8,8 @@ use std::cell::Cell;
 
 use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::limits::{SPLIT_ADVICE_PERCENT, VERSION_POLL_MS};
-use crate::catalog::{Catalog, Change};
+use crate::base::limits::{SPLIT_ADVICE_MEMORY_PERCENT, VERSION_POLL_MS};
+use crate::catalog::{Catalog, CatalogChange};
 use crate::node::raft_status::RaftRole;
 use crate::rt::memory;
 
@@ -50,16 +50,16 @@ impl RaftCore {
 
     /// On the leader of a cluster that does not evict: warns when the dataset's size, `bytes`, approaches the limit,
     /// and suggests `RAFT SPLIT`.
-    pub fn advise_split(&self, catalog: &Catalog, bytes: u64) {
+    pub fn warn_if_near_maxmemory(&self, catalog: &Catalog, bytes: u64) {
         let percent = (bytes * 100)
             .checked_div(self.memory_limits.limit().0)
             .unwrap_or(0);
-        if percent < SPLIT_ADVICE_PERCENT / 2 {
+        if percent < SPLIT_ADVICE_MEMORY_PERCENT / 2 {
             self.memory_limits.has_advised_split.set(false);
         }
         let is_leader = matches!(self.sequencer.raft_status().0.role, RaftRole::Leader { .. });
         let grows = catalog.eviction().policy.is_none() && !catalog.has_unowned_keys();
-        if percent >= SPLIT_ADVICE_PERCENT
+        if percent >= SPLIT_ADVICE_MEMORY_PERCENT
             && is_leader
             && grows
             && !self.memory_limits.has_advised_split.replace(true)
@@ -105,7 +105,7 @@ impl RaftCore {
     }
 
     /// The catalog change that publishes this node's memory state, if needed. Called about ten times a second.
-    pub fn memory_change(&self, catalog: &Catalog) -> Option<Change> {
+    pub fn next_memory_catalog_change(&self, catalog: &Catalog) -> Option<CatalogChange> {
         self.update_effective_limit(Some(catalog));
         let memory = &self.memory_limits;
         let now_ms = clock::monotonic_ms();
@@ -114,24 +114,24 @@ impl RaftCore {
             return None;
         }
         let state = self.group.state();
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         let local_bytes = memory.local_bytes.get();
         let mut limits = catalog.memory_limits();
         let published = limits.find(|(node, _)| *node == state.node_id);
         if published.map_or(0, |(_, bytes)| bytes) != local_bytes {
-            change.limit_memory(state.node_id, local_bytes);
+            change.set_node_memory_limit(state.node_id, local_bytes);
         }
         self.report_script_memory(catalog, &mut change);
-        if self.sequencer.raft_status().0.leads() {
+        if self.sequencer.raft_status().0.is_active_leader() {
             let is_member = |node| state.members.iter().any(|peer| peer.member.id == node);
             for (node, _) in catalog.memory_limits() {
                 if !is_member(node) {
-                    change.limit_memory(node, 0);
+                    change.set_node_memory_limit(node, 0);
                 }
             }
             for (node, _) in catalog.script_memory_limits() {
                 if !is_member(node) {
-                    change.limit_script_memory(node, 0);
+                    change.set_node_script_memory_limit(node, 0);
                 }
             }
             let is_full = self.sequencer.is_memory_full();

@@ -17,7 +17,7 @@ use crate::base::legacy;
 use crate::base::legacy::raft::{LOG_END_KEY, VOTE_KEY};
 use crate::catalog::{directory, version};
 use crate::rt::failpoint;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 use crate::storage::log::{AppendCallback, Log, Position, Record, forward_to_log};
 
 /// Converts the stored Raft vote. If `log` holds legacy records, returns a wrapper that converts them when read.
@@ -26,7 +26,7 @@ use crate::storage::log::{AppendCallback, Log, Position, Record, forward_to_log}
 /// If the disk fails. The next start resumes the migration.
 pub(super) async fn migrate(
     log: Rc<dyn Log>,
-    meta: &Rc<Meta>,
+    meta: &Rc<MetaStore>,
     dir: &Path,
 ) -> Result<Rc<dyn Log>, Fatal> {
     let failed = |error| Fatal::io("migrating", dir, error);
@@ -60,7 +60,7 @@ pub(super) async fn migrate(
         .lower_legacy_end(legacy.last())
         .await
         .map_err(failed)?;
-    if index_after(legacy.purged()) < legacy.end.get() {
+    if index_after(legacy.last_purged()) < legacy.end.get() {
         return Ok(Rc::new(legacy));
     }
     // Write the version file only now: its absence stops the release at commit `1286908` from opening the directory,
@@ -75,14 +75,14 @@ fn index_after(position: Option<Position>) -> u64 {
     position.map_or(0, |position| position.index + 1)
 }
 
-async fn save_legacy_end(meta: &Meta, end: u64) -> io::Result<()> {
+async fn save_legacy_end(meta: &MetaStore, end: u64) -> io::Result<()> {
     meta.put(LOG_END_KEY, end.to_le_bytes().to_vec()).await
 }
 
 /// A log whose records before index `end` are converted when read.
 struct LegacyLog {
     log: Rc<dyn Log>,
-    meta: Rc<Meta>,
+    meta: Rc<MetaStore>,
     end: Cell<u64>,
 }
 
@@ -185,7 +185,7 @@ mod tests {
                 &mut drop,
             );
             let (disk, _) = opened.unwrap();
-            let meta = Rc::new(Meta::open(&dir.join("meta")).unwrap());
+            let meta = Rc::new(MetaStore::open(&dir.join("meta")).unwrap());
             let restart = async || migrate(disk.clone(), &meta, dir).await.unwrap();
             meta.put(VOTE_KEY, vec![1; 18]).await.unwrap();
             append(&*disk, 0..3).await;
@@ -194,7 +194,10 @@ mod tests {
             assert_eq!(which_records_are_legacy(&*log).await, [true; 3]);
             log.truncate_after(Some(position(1))).await.unwrap();
             append(&*log, 2..4).await;
-            assert_eq!(which_records_are_legacy(&*log).await, [true, true, false, false]);
+            assert_eq!(
+                which_records_are_legacy(&*log).await,
+                [true, true, false, false]
+            );
             assert_eq!(
                 which_records_are_legacy(&*restart().await).await,
                 [true, true, false, false]
@@ -203,7 +206,10 @@ mod tests {
             // A crash between a truncation and the update of the meta store.
             disk.truncate_after(Some(position(0))).await.unwrap();
             append(&*restart().await, 1..2).await;
-            assert_eq!(which_records_are_legacy(&*restart().await).await, [true, false]);
+            assert_eq!(
+                which_records_are_legacy(&*restart().await).await,
+                [true, false]
+            );
             disk.close().await.unwrap();
         });
     }

@@ -40,11 +40,11 @@ mod view;
 pub use catalog::catalog_of_witness;
 pub use recover::recover;
 #[cfg(feature = "sim")]
-pub use recover::recover_on;
+pub use recover::recover_with_storage;
 pub use saves::SaveKind;
+pub use start::{KEY_HASH_SEED, configured_backend, release_store, start_raft, stop_raft};
 #[cfg(feature = "sim")]
-pub use start::{PersistentState, start_raft_on};
-pub use start::{SEED, configured_backend, release_store, start_raft, stop_raft};
+pub use start::{PersistentState, start_raft_with_storage};
 pub use state_machine::StateMachine;
 
 use std::cell::{Cell, RefCell};
@@ -57,13 +57,13 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    ALL_VOTERS_TIMEOUT_MS, LOG_RECENT_BYTES_MAX, LOG_RECENT_BYTES_MIN, WITNESS_LOG_BYTES,
+    ALL_VOTERS_TIMEOUT_MS, LOG_CACHE_BYTES_MAX, LOG_CACHE_BYTES_MIN, WITNESS_LOG_BYTES,
 };
 use crate::base::metrics::PersistenceInfo;
 use crate::command::lua;
 use crate::features::pubsub::Relay;
 use crate::node::cluster::cluster_id::ClusterId;
-use crate::node::cluster::digests::Digests;
+use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::Cluster;
 use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
@@ -71,7 +71,7 @@ use crate::raft::{Group, Member, group_of};
 use crate::rt;
 use crate::storage::log::{Log, Position};
 
-use super::cluster::acks::{AckRequirement, AckTarget, Acks};
+use super::cluster::acks::{AckRequirement, AckTarget, AckWaiters};
 use super::raft_status::{Degradation, NodeStatus, Proposer, RaftRole, RaftStatus, StatusChange};
 
 use catalog::CatalogProposer;
@@ -98,12 +98,12 @@ pub struct RaftCore {
     /// `Some` whenever `cluster` is.
     pub groups: Option<Rc<Groups>>,
     pub cluster_id: Rc<ClusterId>,
-    pub digests: Rc<Digests>,
+    pub digests: Rc<DigestChecker>,
     pub catalog_proposer: CatalogProposer,
     pub memory_limits: MemoryLimits,
     script_memory: ScriptMemory,
     pub operator_warnings: OperatorWarnings,
-    pub acks: Rc<Acks>,
+    pub acks: Rc<AckWaiters>,
     /// Set once, when the node may start serving: after the log replay on a standalone node, and immediately on a
     /// cluster member.
     pub is_replay_done: Rc<Cell<bool>>,
@@ -112,7 +112,7 @@ pub struct RaftCore {
     /// The number of shards that are still applying the replayed log.
     pub shards_recovering: Cell<usize>,
     /// The value of `NodeStatus::fresh_as_of_ms` that was last broadcast to the other cores.
-    pub fresh_broadcast_ms: Cell<u64>,
+    pub last_broadcast_fresh_as_of_ms: Cell<u64>,
     /// Overrides the cluster id as the replication id in `INFO`.
     pub replication_id: Cell<Option<u64>>,
     pub step_down: StepDown,
@@ -157,7 +157,7 @@ impl RaftCore {
     /// Applies the settings that can change at runtime.
     pub fn configure(&self, config: &Config) {
         self.apply_maxmemory(config);
-        lua::set_warn_after_ms(config.slow_script_ms());
+        lua::set_slow_script_threshold_ms(config.slow_script_ms());
         let slow_ms_min = config.latency_ms_min().unwrap_or(0);
         self.timers.latency_threshold_ms.set(slow_ms_min);
         if let Some(cluster) = &self.cluster {
@@ -172,7 +172,9 @@ impl RaftCore {
     /// Proposes the waiting command batches, or sends them to the leader. Returns whether it proposed any.
     pub fn flush_proposals(&self) -> bool {
         let proposed = self.sequencer.propose(&self.group, clock::monotonic_ms());
-        for (Position { index, term, .. }, local) in self.sequencer.take_awaiting_all_voters() {
+        for (Position { index, term, .. }, local) in
+            self.sequencer.take_batches_awaiting_all_voters()
+        {
             let (acks, sequencer) = (self.acks.clone(), self.sequencer.clone());
             rt::spawn(async move {
                 let required = AckRequirement::AllVoters;
@@ -190,7 +192,7 @@ impl RaftCore {
             cluster.rpc.send_pending();
         }
         if let Some(groups) = &self.groups {
-            groups.send();
+            groups.send_pending_calls();
         }
         proposed
     }
@@ -226,8 +228,8 @@ impl RaftCore {
             limit => (limit / 16) as usize,
         };
         match is_standalone {
-            true => LOG_RECENT_BYTES_MIN,
-            false => share.clamp(LOG_RECENT_BYTES_MIN, LOG_RECENT_BYTES_MAX),
+            true => LOG_CACHE_BYTES_MIN,
+            false => share.clamp(LOG_CACHE_BYTES_MIN, LOG_CACHE_BYTES_MAX),
         }
     }
 
@@ -245,8 +247,8 @@ impl RaftCore {
     /// Brings `status` up to date, and returns how it changed.
     pub fn refresh_status(&self, status: &mut NodeStatus) -> StatusChange {
         let (raft_status, fresh_ms) = self.sequencer.raft_status();
-        let voters_missing = self.acks.are_voters_missing();
-        let is_memory_full = match raft_status.leads() {
+        let voters_missing = self.acks.has_unreachable_voter();
+        let is_memory_full = match raft_status.is_active_leader() {
             true => self.sequencer.is_memory_full(),
             false => self.memory_limits.is_full.get(),
         };
@@ -313,9 +315,11 @@ impl RaftCore {
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
         let now_ms = clock::monotonic_ms();
         let has_grown = !self.state_machine.is_splitting()
-            && self
-                .state_machine
-                .should_start_checkpoint(self.log.bytes(), log_bytes_max, now_ms);
+            && self.state_machine.should_start_checkpoint(
+                self.log.disk_bytes(),
+                log_bytes_max,
+                now_ms,
+            );
         let needs_space = self.manage_disk_space(now_ms);
         if !has_grown && !needs_space {
             return;
@@ -336,12 +340,14 @@ impl RaftCore {
                 let Some(log) = log.upgrade() else {
                     return;
                 };
-                let has_unsynced = log.last().is_some_and(|last| last.index > log.synced());
+                let has_unsynced = log
+                    .last()
+                    .is_some_and(|last| last.index > log.synced_index());
                 if has_unsynced && let Err(error) = log.sync().await {
                     tracing::error!("log fsync failed: {error}");
                     return;
                 }
-                log.report_synced();
+                log.on_sync_tick();
             }
         });
     }
@@ -356,14 +362,14 @@ impl RaftCore {
                 .index
                 .saturating_sub(status.last_index),
             checkpoint_started_ms: status.started_ms,
-            rewriting: self.state_machine.saves.is_aof_rewrite_running(),
+            is_aof_rewrite: self.state_machine.saves.is_aof_rewrite_running(),
             checkpoint_scheduled: self.state_machine.saves.is_scheduled(),
             checkpoint_last_ms: status.last_completed_ms,
             checkpoint_last_duration_ms: status.last_duration_ms,
             checkpoint_last_failed: status.last_failed,
             checkpoint_count: status.completed_count,
-            log_bytes: self.log.bytes(),
-            log_recent_bytes: self.log.recent_bytes() as u64,
+            log_bytes: self.log.disk_bytes(),
+            log_cache_bytes: self.log.cached_bytes() as u64,
             log_backend: self.log_backend,
             log_failure: self.group.failure().or_else(|| self.log.disk_full_reason()),
             is_disk_stalled: self.group.is_disk_stalled(),

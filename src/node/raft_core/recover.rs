@@ -18,7 +18,7 @@ use std::sync::Arc;
 use futures::future::{join, join_all};
 
 use crate::base::clock;
-use crate::base::config::{Config, Recovery};
+use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::{Fatal, WITHHELD_VOTE_MESSAGE};
 use crate::base::slot::SlotRange;
 use crate::catalog;
@@ -33,7 +33,7 @@ use crate::storage::backup_store::parse_slots;
 use crate::storage::checkpoint::Store;
 use crate::storage::log::Position;
 use crate::storage::log::directory::DirectoryLock;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 use super::migration::migrate;
 use super::recover_group::GroupRecovery;
@@ -48,7 +48,7 @@ use super::start::{
 /// # Errors
 /// If the node is running, a quorum responds, or another node has a longer log; nothing is changed then. Also on a disk
 /// error, after which the recovery can be repeated.
-pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
+pub fn recover(config: &Config, recovery: &RecoveryOptions) -> Result<String, Fatal> {
     let directory = config.dir();
     if !directory.join("log").exists() {
         return Err(no_data_error(config));
@@ -66,7 +66,7 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     runtime.run(async |ring| {
         let recover = async {
             let (log, may_have_lost_entries) = open_log(config, &store)?;
-            let meta = Rc::new(Meta::open(&directory.join("meta"))?);
+            let meta = Rc::new(MetaStore::open(&directory.join("meta"))?);
             let storage = PersistentState {
                 log: migrate(log, &meta, directory).await?,
                 may_have_lost_entries,
@@ -74,7 +74,7 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
                 store,
                 log_backend: "",
             };
-            recover_on(config, storage, recovery, version, restored).await
+            recover_with_storage(config, storage, recovery, version, restored).await
         };
         ring.drive(recover).await
     })
@@ -105,10 +105,10 @@ fn no_data_error(config: &Config) -> Fatal {
 ///
 /// # Errors
 /// As [`recover`].
-pub async fn recover_on(
+pub async fn recover_with_storage(
     config: &Config,
     storage: PersistentState,
-    recovery: &Recovery,
+    recovery: &RecoveryOptions,
     version: u16,
     restored: SlotRange,
 ) -> Result<String, Fatal> {
@@ -300,7 +300,7 @@ impl VoterSurvey {
     }
 
     /// The reason to reject the recovery, if it is unnecessary or would lose more data than necessary.
-    fn rejection_reason(&self, recovery: &Recovery) -> Option<String> {
+    fn rejection_reason(&self, recovery: &RecoveryOptions) -> Option<String> {
         if self.is_sole_voter {
             let reason = "This node is already a single-node cluster: start it normally.";
             return recovery.as_group.is_none().then(|| reason.into());

@@ -18,29 +18,29 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
-use crate::base::config::{Config, Recovery};
-use crate::base::limits::{RECOVERY_EPOCH_STEP, RECOVERY_OFFSETS};
+use crate::base::config::{Config, RecoveryOptions};
+use crate::base::limits::{RECOVERY_EPOCH_OFFSET_COUNT, RECOVERY_EPOCH_STEP};
 use crate::base::slot::SlotRange;
-use crate::catalog::{Change, SplitAttempt, version};
+use crate::catalog::{CatalogChange, SplitAttempt, version};
 use crate::command::group_split::RELEASE_SLOTS_ID;
 use crate::command::handover::{
-    ADOPT_CATALOG_ID, BECOME_GROUP_ID, BUMP_REVISION_ID, CEDE_SLOTS_ID, OWN_SLOTS_ID,
-    RECORD_RECOVERY_ID,
+    ADOPT_CATALOG_ID, BECOME_GROUP_ID, BUMP_REVISION_ID, CEDE_SLOTS_ID, RECORD_RECOVERY_ID,
+    TAKE_SLOT_OWNERSHIP_ID,
 };
 use crate::command::{CATALOG_CHANGE_ID, mutation};
 use crate::node::cluster::cluster_id;
 use crate::node::cluster::view::MemberView;
 use crate::node::groups::load_stored_map;
-use crate::node::groups::survey::Survey;
+use crate::node::groups::survey::ClusterSurvey;
 use crate::node::order::entry::{self, EntryWriter};
 use crate::raft::{
     EPOCH_MAX, Member, RecoveryPlan, SplitTarget, SurvivorState, Transport, epoch_of, group_of,
 };
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 
 /// The state of the group that is being recovered, and the other groups' responses to its queries.
 pub struct GroupRecovery {
-    pub survey: Survey,
+    pub survey: ClusterSurvey,
     group: u16,
     /// The epoch of the last entry in the surviving node's log.
     epoch: u32,
@@ -63,9 +63,9 @@ impl GroupRecovery {
     /// # Errors
     /// If `--as-group` does not match the directory's group.
     pub fn load(
-        meta: &Meta,
+        meta: &MetaStore,
         survivor: &SurvivorState,
-        recovery: &Recovery,
+        recovery: &RecoveryOptions,
         version: u16,
     ) -> Result<GroupRecovery, String> {
         let term = survivor.last_position.map_or(0, |end| end.term);
@@ -78,7 +78,10 @@ impl GroupRecovery {
             ));
         }
         Ok(GroupRecovery {
-            survey: Survey::new(map, cluster_id::read_stored(meta).filter(|_| !is_restored)),
+            survey: ClusterSurvey::new(
+                map,
+                cluster_id::read_stored_id(meta).filter(|_| !is_restored),
+            ),
             group,
             epoch: epoch_of(term),
             is_restored,
@@ -86,7 +89,7 @@ impl GroupRecovery {
             learners: survivor.learners(),
             shared_catalog: None,
             epoch_offset: 0,
-            assumed_down: recovery.down.iter().copied().collect(),
+            assumed_down: recovery.assumed_down_groups.iter().copied().collect(),
         })
     }
 
@@ -98,7 +101,7 @@ impl GroupRecovery {
         survivor: &SurvivorState,
     ) {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::RecoverWithoutSurvey) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::RecoverWithoutQueryingOtherGroups) {
             return;
         }
         let former = survivor
@@ -119,7 +122,8 @@ impl GroupRecovery {
     fn epoch_offset_for(&self, address: &NodeAddress) -> u32 {
         let members: BTreeSet<&NodeAddress> = self.data_nodes().map(|one| &one.address).collect();
         let hash = xxh3_64(address.to_string().as_bytes());
-        let hashed = RECOVERY_OFFSETS + (hash % u64::from(RECOVERY_OFFSETS)) as u32;
+        let hashed =
+            RECOVERY_EPOCH_OFFSET_COUNT + (hash % u64::from(RECOVERY_EPOCH_OFFSET_COUNT)) as u32;
         let rank = members.iter().position(|one| *one == address);
         rank.map_or(hashed, |rank| rank as u32)
     }
@@ -127,7 +131,7 @@ impl GroupRecovery {
     fn other_groups(&self) -> impl Iterator<Item = SplitAttempt> {
         self.survey
             .map
-            .decided_groups()
+            .groups_with_final_split()
             .filter(|one| one.group != self.group)
     }
 
@@ -154,7 +158,8 @@ impl GroupRecovery {
     /// so that this group gives up their slots once it learns of them.
     pub fn cluster_id(&self) -> Option<u64> {
         let may_have_split = self.supports_version_3()
-            && (!self.unreachable_learners().is_empty() || self.unknown_assumed_down_groups().next().is_some());
+            && (!self.unreachable_learners().is_empty()
+                || self.unknown_assumed_down_groups().next().is_some());
         self.survey
             .cluster_id
             .filter(|_| self.is_partitioned() || may_have_split)
@@ -202,7 +207,11 @@ impl GroupRecovery {
     }
 
     /// The reason to reject the recovery, if any. `restored` is the slot range whose keys the directory holds.
-    pub fn rejection_reason(&self, recovery: &Recovery, restored: SlotRange) -> Option<String> {
+    pub fn rejection_reason(
+        &self,
+        recovery: &RecoveryOptions,
+        restored: SlotRange,
+    ) -> Option<String> {
         let (survey, group, slots) = (&self.survey, self.group, self.slots());
         if let Some(leader) = survey.leader(group) {
             return Some(format!(
@@ -295,7 +304,7 @@ impl GroupRecovery {
             epoch: self.next_epoch(),
             // The recovery commands use neither the entry's timestamp nor its random seed.
             payload: (!commands.is_empty())
-                .then(|| writer.seal(written_ms.unwrap_or_else(clock::now_ms), 0)),
+                .then(|| writer.finish(written_ms.unwrap_or_else(clock::now_ms), 0)),
         }
     }
 
@@ -305,7 +314,10 @@ impl GroupRecovery {
             mutation::write_slices(&mut commands, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         };
         let digits = |number: u64| number.to_string().into_bytes();
-        let (next, revision) = (self.next_group_in_slot_order(), self.survey.map.highest_revision());
+        let (next, revision) = (
+            self.next_group_in_slot_order(),
+            self.survey.map.highest_catalog_revision(),
+        );
         let shares_catalog = self.group == 0 && self.is_partitioned();
         if !self.supports_version_3() {
             if let Some(next) = next {
@@ -314,14 +326,16 @@ impl GroupRecovery {
             if shares_catalog {
                 push(
                     CATALOG_CHANGE_ID,
-                    &[&Change::jump_revision_past(revision).to_bytes()],
+                    &[&CatalogChange::jump_revision_past(revision).to_bytes()],
                 );
             }
             return commands;
         }
         push(
             CATALOG_CHANGE_ID,
-            &[&Change::default().with_version(version::THIRD).to_bytes()],
+            &[&CatalogChange::default()
+                .with_version(version::THIRD)
+                .to_bytes()],
         );
         if self.is_restored {
             push(BECOME_GROUP_ID, &[&digits(self.group.into())]);
@@ -336,7 +350,7 @@ impl GroupRecovery {
         // group, it did take ownership. Otherwise it requests the slots from the group that it was split from, as after
         // any split.
         if self.survey.map.epoch(self.group).is_some() {
-            push(OWN_SLOTS_ID, &[&digits(self.group.into())]);
+            push(TAKE_SLOT_OWNERSHIP_ID, &[&digits(self.group.into())]);
         }
         if let Some(copy) = &self.shared_catalog {
             push(ADOPT_CATALOG_ID, &[copy]);
@@ -347,7 +361,9 @@ impl GroupRecovery {
         // The recovery generation, a number that each forced recovery raises, is derived from the epoch. The other
         // groups remember the epoch even if this group has lost its log.
         let generation = self.next_epoch() / RECOVERY_EPOCH_STEP;
-        let missing = self.unknown_assumed_down_groups().map(|group| digits(group.into()));
+        let missing = self
+            .unknown_assumed_down_groups()
+            .map(|group| digits(group.into()));
         let arguments: Vec<Vec<u8>> = once(digits(generation.into())).chain(missing).collect();
         push(
             RECORD_RECOVERY_ID,

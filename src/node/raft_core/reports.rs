@@ -6,7 +6,7 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::WITHHELD_VOTE_MESSAGE;
 use crate::base::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
-use crate::node::cluster::conditions::{Conditions, Transition};
+use crate::node::cluster::conditions::{ConditionLogLimiter, Transition};
 use crate::node::cluster::event_log::{EventLog, RaftSample};
 use crate::raft::Role;
 
@@ -20,7 +20,7 @@ pub struct OperatorWarnings {
     /// While no leader can be elected because nodes refuse to vote after a crash: the time at which to log a warning,
     /// or `u64::MAX` once it is logged.
     withheld_votes_warning_due_ms: Cell<Option<u64>>,
-    clock_skew: RefCell<Conditions<()>>,
+    clock_skew: RefCell<ConditionLogLimiter<()>>,
 }
 
 impl OperatorWarnings {
@@ -53,9 +53,18 @@ impl RaftCore {
             is_connected: &|id| transport.is_connected(id),
             now_ms,
         };
-        let mut lines = self.operator_warnings.event_log.borrow_mut().update(&sample);
+        let mut lines = self
+            .operator_warnings
+            .event_log
+            .borrow_mut()
+            .update(&sample);
         if state.members.len() > 1 {
-            lines.extend(self.operator_warnings.stall_detector.borrow_mut().poll(now_ms));
+            lines.extend(
+                self.operator_warnings
+                    .stall_detector
+                    .borrow_mut()
+                    .poll(now_ms),
+            );
         }
         for line in lines {
             match line.is_warning {

@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use crate::psync::Checkpoints;
+use crate::psync::CheckpointProvider;
 use crate::rt;
 use crate::storage::checkpoint::Store;
 
@@ -158,7 +158,7 @@ impl RaftCore {
     }
 }
 
-impl Checkpoints for RaftCore {
+impl CheckpointProvider for RaftCore {
     fn is_witness(&self) -> bool {
         self.group.is_witness()
     }

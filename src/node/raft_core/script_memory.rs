@@ -11,7 +11,7 @@ use crate::base::limits::{
     SCRIPT_MEMORY_AUTO_BYTES_MIN, SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN,
     SCRIPT_SPARE_MEMORY_DIVISOR,
 };
-use crate::catalog::{Catalog, Change, version};
+use crate::catalog::{Catalog, CatalogChange, version};
 use crate::command::lua;
 use crate::rt::memory;
 
@@ -82,7 +82,7 @@ impl ScriptMemory {
         let mapped = lua::mapped_bytes();
         // Discard the measurement if a script has mapped or unmapped memory meanwhile: that memory would be counted
         // twice, or not at all.
-        if let Ok(free) = memory::address_space_free()
+        if let Ok(free) = memory::free_address_space_bytes()
             && mapped == lua::mapped_bytes()
         {
             self.address_space.set(free.map(|free| free + mapped));
@@ -100,7 +100,7 @@ impl ScriptMemory {
 impl RaftCore {
     /// Adds this node's script memory limit to `change`, if the catalog has a different value. A change that raises the
     /// cluster version to 3 includes the limit, so that no script runs at version 3 before the limit applies.
-    pub fn report_script_memory(&self, catalog: &Catalog, change: &mut Change) {
+    pub fn report_script_memory(&self, catalog: &Catalog, change: &mut CatalogChange) {
         if change.version().unwrap_or(catalog.version()) < version::THIRD {
             return;
         }
@@ -112,14 +112,14 @@ impl RaftCore {
         let mut reported = catalog.script_memory_limits();
         let reported = reported.find(|(node, _)| *node == node_id);
         if reported.map_or(0, |(_, bytes)| bytes) != bytes {
-            change.limit_script_memory(node_id, bytes);
+            change.set_node_script_memory_limit(node_id, bytes);
         }
     }
 
     /// Whether the catalog has this node's script memory limit, or the limit cannot be published now because the disk
     /// is full.
     pub(super) fn has_reported_script_memory(&self, catalog: &Catalog) -> bool {
-        let mut change = Change::default();
+        let mut change = CatalogChange::default();
         self.report_script_memory(catalog, &mut change);
         change.rows.is_empty() || self.log.disk_full_reason().is_some()
     }
@@ -129,7 +129,12 @@ impl RaftCore {
 mod tests {
     use super::*;
 
-    fn script_limit_mib(memory: u64, maxmemory: u64, address_space: Option<u64>, shards: u64) -> u64 {
+    fn script_limit_mib(
+        memory: u64,
+        maxmemory: u64,
+        address_space: Option<u64>,
+        shards: u64,
+    ) -> u64 {
         let host = HostResources {
             memory: memory * MIB,
             maxmemory: maxmemory * MIB,

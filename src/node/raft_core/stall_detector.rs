@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use crate::node::cluster::conditions::{Conditions, Transition, format_repeats};
+use crate::node::cluster::conditions::{ConditionLogLimiter, Transition, format_repeats};
 use crate::node::cluster::event_log::{LogLine, format_duration};
 
 /// The calling thread's run time in ns, its time waiting for a CPU in ns, and its number of time slices.
@@ -37,7 +37,7 @@ pub struct StallDetector {
     schedstat: Option<File>,
     election_timeout_ms: u64,
     last_sample: Option<SchedSample>,
-    conditions: Conditions<Stall>,
+    conditions: ConditionLogLimiter<Stall>,
 }
 
 impl StallDetector {
@@ -50,7 +50,7 @@ impl StallDetector {
                 .filter(|_| !cfg!(feature = "sim")),
             election_timeout_ms: election.as_millis() as u64,
             last_sample: None,
-            conditions: Conditions::default(),
+            conditions: ConditionLogLimiter::default(),
         }
     }
 
@@ -88,7 +88,10 @@ impl StallDetector {
             )),
             _ => None,
         };
-        let halted = match self.conditions.update(Stall::ProcessPause, is_halted, now.at_ms) {
+        let halted = match self
+            .conditions
+            .update(Stall::ProcessPause, is_halted, now.at_ms)
+        {
             Some(Transition::Started { .. }) => Some(format!(
                 "this node stalled for {}: its process or machine was paused, or a disk did not respond",
                 format_duration(elapsed_ms)

@@ -22,11 +22,11 @@ use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::net::discovery::PeerDiscovery;
 use crate::node::cluster::access_reports::AccessReports;
-use crate::node::cluster::acks::Acks;
+use crate::node::cluster::acks::AckWaiters;
 use crate::node::cluster::bootstrap::BootstrapPromise;
 use crate::node::cluster::bootstrap_guard::BootstrapGuard;
 use crate::node::cluster::cluster_id::ClusterId;
-use crate::node::cluster::digests::Digests;
+use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::withheld_vote;
@@ -34,12 +34,12 @@ use crate::node::groups::fence;
 use crate::node::order::sequencer::Sequencer;
 use crate::node::peer_dispatch::PeerDispatcher;
 use crate::raft::{
-    Admission, Architecture, Group, GroupOptions, Member, PeerCertificates, Transport,
+    Architecture, Group, GroupOptions, Member, PeerAuthSettings, PeerCertificates, Transport,
     TransportOptions, VoteStore,
 };
 use crate::rt::{self, Parker};
 use crate::storage::checkpoint::Store;
-use crate::storage::log::meta::Meta;
+use crate::storage::log::meta::MetaStore;
 use crate::storage::log::{self, Log};
 
 use super::catalog::CatalogProposer;
@@ -56,7 +56,7 @@ use super::{RaftCore, degraded};
 
 /// Hash seed, which determines the scan order of the keys. It is the same on all nodes, so that `SCAN` cursors, and the
 /// key hash ranges whose checksums replicas compare, mean the same on every node.
-pub const SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
+pub const KEY_HASH_SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
 
 /// Checks that the log and the checkpoint leave no gap: the log must start at or before the checkpoint's index, and
 /// reach it. With `may_be_shorter`, the log may end before the checkpoint, as it does between the install of a received
@@ -67,7 +67,7 @@ fn check_log_and_checkpoint_contiguous(
     may_be_shorter: bool,
     directory: &Path,
 ) -> Result<(), Fatal> {
-    let purged_index = log.purged().map_or(0, |purged| purged.index);
+    let purged_index = log.last_purged().map_or(0, |purged| purged.index);
     let log_index = log.last().map_or(0, |last| last.index);
     let directory = directory.display();
     let what = if purged_index > checkpoint_index {
@@ -123,20 +123,20 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     // A witness stores no data, and installs another node's checkpoint by writing an empty local one at that log
     // position. Such a checkpoint is not marked as received.
     let is_ahead = received || config.is_witness();
-    let may_be_shorter = (recovery.boot_changed || is_ahead) && !log_is_new;
+    let may_be_shorter = (recovery.rebooted_or_write_failed || is_ahead) && !log_is_new;
     check_log_and_checkpoint_contiguous(&*log, checkpoint_index, may_be_shorter, config.dir())?;
-    Ok((log, recovery.acknowledged_may_be_lost))
+    Ok((log, recovery.acked_records_may_be_lost))
 }
 
 /// Rejects a node that has data but lacks its id or its vote. That can happen because fjall treats a corrupt journal
 /// row as a torn tail, and drops everything from there on.
 pub(super) fn check_meta_complete(
-    meta: &Meta,
+    meta: &MetaStore,
     log: &dyn Log,
     store: &Store,
     directory: &Path,
 ) -> Result<(), Fatal> {
-    let last_term = log.last().or(log.purged()).map(|last| last.term);
+    let last_term = log.last().or(log.last_purged()).map(|last| last.term);
     let last_term = last_term.max(store.newest().map(|meta| meta.origin.term));
     let missing = match last_term {
         Some(_) if meta.get(membership::NODE_ID_KEY).is_none() => "this node's id",
@@ -153,7 +153,7 @@ pub struct PersistentState {
     pub log: Rc<dyn Log>,
     /// A crash before this start may have lost acknowledged entries from the log.
     pub may_have_lost_entries: bool,
-    pub meta: Rc<Meta>,
+    pub meta: Rc<MetaStore>,
     pub store: Arc<Store>,
     pub log_backend: &'static str,
 }
@@ -168,7 +168,7 @@ pub async fn start_raft(
     // Report a bad address before opening any files.
     membership::advertised_address(config)?;
     let (log, may_have_lost_entries) = open_log(config, &store)?;
-    let meta = Rc::new(Meta::open(&config.dir().join("meta"))?);
+    let meta = Rc::new(MetaStore::open(&config.dir().join("meta"))?);
     let storage = PersistentState {
         log: migrate(log, &meta, config.dir()).await?,
         may_have_lost_entries,
@@ -179,7 +179,7 @@ pub async fn start_raft(
             LogBackend::Fjall => "fjall",
         },
     };
-    start_raft_on(config, layout, storage, parker).await
+    start_raft_with_storage(config, layout, storage, parker).await
 }
 
 impl PersistentState {
@@ -188,12 +188,12 @@ impl PersistentState {
         let (log, store) = (&*self.log, &self.store);
         check_meta_complete(&self.meta, log, store, config.dir())?;
         fence::ensure_not_fenced(&self.meta)?;
-        Ok(log.last().is_none() && log.purged().is_none() && store.newest().is_none())
+        Ok(log.last().is_none() && log.last_purged().is_none() && store.newest().is_none())
     }
 }
 
 /// Starts the Raft group on opened storage, and bootstraps or joins the cluster.
-pub async fn start_raft_on(
+pub async fn start_raft_with_storage(
     config: &Config,
     layout: Layout,
     storage: PersistentState,
@@ -211,19 +211,35 @@ pub async fn start_raft_on(
     let sequencer = Rc::new(Sequencer::new(local.id, parker.clone()));
     let timers = Rc::new(StageTimers::default());
     let (log, shared_timers) = (with_timers(log, timers.clone()), timers.clone());
-    let machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, shared_timers);
+    let machine = StateMachine::new(
+        sequencer.clone(),
+        store,
+        layout.shards,
+        KEY_HASH_SEED,
+        shared_timers,
+    );
     let state_machine = Rc::new(machine.with_log(&log, local.is_witness));
     state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
-    let transport = listen(config, local.id, address.is_some(), raft_core_serves_clients(layout)).await?;
+    let transport = listen(
+        config,
+        local.id,
+        address.is_some(),
+        raft_core_serves_clients(layout),
+    )
+    .await?;
     let votes = Rc::new(MetaVoteStore(meta.clone()));
     let (entries, network) = (log.clone(), transport.clone());
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
-    let acks = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
+    let acks = Rc::new(AckWaiters::new(
+        group.clone(),
+        log.clone(),
+        transport.clone(),
+    ));
     let discovery = start_discovery(config, &address)?;
     let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
-    let digests = Rc::new(Digests::new(layout.shards));
+    let digests = Rc::new(DigestChecker::new(layout.shards));
     let dispatcher = transport.zip(address).map(|(transport, address)| {
         let rpc = new_rpc(&sequencer, &group, transport, &address, &digests, &acks);
         let cluster = Rc::new(Cluster {
@@ -265,7 +281,7 @@ pub async fn start_raft_on(
         log_backend: storage.log_backend,
         timers,
         shards_recovering: Cell::new(layout.shards),
-        fresh_broadcast_ms: Cell::new(0),
+        last_broadcast_fresh_as_of_ms: Cell::new(0),
         disk_space: DiskSpace::default(),
         step_down: StepDown::default(),
         last_leader: RefCell::new(None),
@@ -279,7 +295,7 @@ pub async fn start_raft_on(
 /// Returns whether this node must refuse to vote because of it.
 async fn record_log_loss(
     config: &Config,
-    meta: &Meta,
+    meta: &MetaStore,
     log: &dyn Log,
     may_have_lost: bool,
 ) -> Result<bool, Fatal> {
@@ -309,8 +325,8 @@ fn new_rpc(
     group: &Group,
     transport: Transport,
     address: &NodeAddress,
-    digests: &Rc<Digests>,
-    acks: &Rc<Acks>,
+    digests: &Rc<DigestChecker>,
+    acks: &Rc<AckWaiters>,
 ) -> Rc<Rpc> {
     let parker = || sequencer.parker().clone();
     let eventual = PeerSync::new(group.clone(), transport.clone(), parker());
@@ -405,7 +421,7 @@ pub(super) async fn listen(
                 key_password: config.key_password().map(Into::into),
                 ca_certificates,
             }),
-        shared_core_heartbeat: core_is_shared.then(|| config.cluster_heartbeat()),
+        shared_core_heartbeat_interval: core_is_shared.then(|| config.cluster_heartbeat()),
         scratch_dir: config.dir().to_path_buf(),
     })
     .await?;
@@ -413,8 +429,8 @@ pub(super) async fn listen(
 }
 
 /// The settings for authenticating peers.
-pub fn peer_auth_settings(config: &Config) -> Admission {
-    Admission {
+pub fn peer_auth_settings(config: &Config) -> PeerAuthSettings {
+    PeerAuthSettings {
         secret: config.cluster_secret().as_bytes().into(),
         old_secret: config.old_cluster_secret().as_bytes().into(),
         allows_unauthenticated: config.takes_any_node(),
@@ -482,7 +498,7 @@ pub async fn release_store(state_machine: Weak<StateMachine>) {
 }
 
 /// Stores the Raft vote in the meta store, which syncs every write.
-pub(super) struct MetaVoteStore(pub Rc<Meta>);
+pub(super) struct MetaVoteStore(pub Rc<MetaStore>);
 
 /// Key of the vote in the meta store.
 const VOTE_KEY: &str = "vote";

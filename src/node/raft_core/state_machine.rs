@@ -18,11 +18,11 @@ use crate::base::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SP
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::groups::{GROUP_MAP_KEY, load_stored_map};
 use crate::node::order::sequencer::Sequencer;
-use crate::psync::Replicas;
-use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
+use crate::psync::ReplicationStreams;
+use crate::raft::{Applier, CheckpointChunks, CheckpointMeta, SplitStep, is_splitting};
 use crate::rt::{CoreInstant, net};
-use crate::storage::checkpoint::{CheckpointOrigin, Store, Writer};
-use crate::storage::log::meta::Meta;
+use crate::storage::checkpoint::{CheckpointPosition, Store, Writer};
+use crate::storage::log::meta::MetaStore;
 use crate::storage::log::{Log, Position};
 
 use super::backlog::Backlog;
@@ -43,14 +43,14 @@ pub struct StateMachine {
     /// The cluster's Raft groups. Applying a split, which moves slots to a new group, adds that group.
     pub group_map: Rc<RefCell<GroupMap>>,
     /// The meta store, in which the group map is kept across restarts.
-    meta: RefCell<Weak<Meta>>,
+    meta: RefCell<Weak<MetaStore>>,
     /// Set while the shards write their copy-on-write snapshots for the running checkpoint.
     snapshot: RefCell<Option<ShardSnapshots>>,
     /// The state of a checkpoint that is being received from another node.
     pub incoming: IncomingCheckpoint,
     pub saves: SaveRequests,
     /// The Redis replicas that replicate from this node with `PSYNC`.
-    pub replicas: Rc<Replicas>,
+    pub replicas: Rc<ReplicationStreams>,
     /// A local checkpoint is running.
     is_writing_checkpoint: Cell<bool>,
     pub shards: usize,
@@ -103,7 +103,7 @@ impl StateMachine {
             ..CheckpointStatus::default()
         };
         if let Some(meta) = &newest {
-            sequencer.start_at(position_of(&meta.origin));
+            sequencer.set_initial_position(position_of(&meta.origin));
         }
         StateMachine {
             sequencer,
@@ -116,7 +116,7 @@ impl StateMachine {
             snapshot: RefCell::new(None),
             incoming: IncomingCheckpoint::default(),
             saves: SaveRequests::default(),
-            replicas: Replicas::new(shards).into(),
+            replicas: ReplicationStreams::new(shards).into(),
             is_writing_checkpoint: Cell::new(false),
             shards,
             seed,
@@ -215,7 +215,7 @@ impl StateMachine {
     async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
         self.wait_until_checkpoint_allowed().await?;
         let position = self.sequencer.position();
-        let origin = CheckpointOrigin {
+        let origin = CheckpointPosition {
             term: position.term,
             leader: position.leader,
             index: position.index,
@@ -245,7 +245,7 @@ impl StateMachine {
     }
 
     /// Loads the group map from `meta`, and remembers `meta` as the place to save it.
-    pub fn load_group_map(&self, meta: &Rc<Meta>) {
+    pub fn load_group_map(&self, meta: &Rc<MetaStore>) {
         self.group_map.replace(load_stored_map(meta));
         self.meta.replace(Rc::downgrade(meta));
     }
@@ -279,9 +279,13 @@ impl StateMachine {
         let stopping = || io::Error::other("the node is stopping");
         let (log, started) = (log.upgrade().ok_or_else(stopping)?, CoreInstant::now());
         let timeout = Duration::from_millis(CHECKPOINT_LOG_SYNC_MS_MAX);
-        while log.synced() < index {
+        while log.synced_index() < index {
             let is_logged = log.last().is_some_and(|last| last.index >= index);
-            if is_logged && log.space().is_some_and(|space| space.is_waiting) {
+            if is_logged
+                && log
+                    .disk_space()
+                    .is_some_and(|space| space.are_appends_waiting)
+            {
                 return Ok(false);
             }
             if !is_logged || log.disk_full_reason().is_some() || started.elapsed() > timeout {
@@ -330,7 +334,7 @@ impl Drop for CheckpointGuard<'_> {
     }
 }
 
-fn position_of(origin: &CheckpointOrigin) -> Position {
+fn position_of(origin: &CheckpointPosition) -> Position {
     Position {
         term: origin.term,
         leader: origin.leader,
@@ -338,7 +342,7 @@ fn position_of(origin: &CheckpointOrigin) -> Position {
     }
 }
 
-fn meta_of(origin: &CheckpointOrigin) -> CheckpointMeta {
+fn meta_of(origin: &CheckpointPosition) -> CheckpointMeta {
     CheckpointMeta {
         position: position_of(origin),
         membership: Bytes::from(origin.membership.clone()),
@@ -358,7 +362,7 @@ impl Applier for StateMachine {
         self.sequencer.on_fragment(position);
     }
 
-    fn skip(&self, position: Position, membership: Option<Bytes>) {
+    fn on_internal_entry(&self, position: Position, membership: Option<Bytes>) {
         self.advance_applied(position.index);
         if let Some(membership) = membership {
             *self.membership.borrow_mut() = membership;
@@ -366,10 +370,10 @@ impl Applier for StateMachine {
         self.sequencer.on_empty_entry(position);
     }
 
-    fn on_split(&self, position: Position, membership: Bytes, split: Split) {
+    fn on_split(&self, position: Position, membership: Bytes, split: SplitStep) {
         self.group_map.borrow_mut().record_split(&split);
         if self.is_witness.get() {
-            return self.skip(position, Some(membership));
+            return self.on_internal_entry(position, Some(membership));
         }
         self.advance_applied(position.index);
         *self.membership.borrow_mut() = membership;
@@ -435,7 +439,7 @@ impl Applier for StateMachine {
         })
     }
 
-    fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
+    fn export_checkpoint(&self) -> Option<(CheckpointMeta, CheckpointChunks)> {
         let Some((meta, chunks)) = self.store.export() else {
             // The store is closed after a disk error. Return a stream that fails rather than `None`: openraft retries a
             // failed transfer, but stops if it finds no checkpoint.
@@ -451,15 +455,19 @@ impl Applier for StateMachine {
     fn receive(
         &self,
         meta: CheckpointMeta,
-        chunks: Chunks,
-    ) -> LocalBoxFuture<'_, io::Result<Chunks>> {
+        chunks: CheckpointChunks,
+    ) -> LocalBoxFuture<'_, io::Result<CheckpointChunks>> {
         match self.is_witness.get() {
             true => Box::pin(std::future::ready(Ok(chunks))),
             false => Box::pin(self.receive_chunks(meta, chunks)),
         }
     }
 
-    fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
+    fn install(
+        &self,
+        meta: CheckpointMeta,
+        chunks: CheckpointChunks,
+    ) -> LocalBoxFuture<'_, io::Result<()>> {
         let index = meta.position.index;
         if let Some(last) = self.applied_index.replace(Some(index)) {
             assert!(

@@ -32,8 +32,8 @@ impl RaftCore {
             rt::spawn(async move {
                 group.prepare_shutdown().await;
                 // Only this node can report the outcome of the requests that were proxied to it.
-                while sequencer.has_proxied() {
-                    while sequencer.has_proxied() {
+                while sequencer.has_proxied_calls() {
+                    while sequencer.has_proxied_calls() {
                         rt::sleep(POLL_INTERVAL).await;
                     }
                     rt::sleep(FLUSH_DELAY).await;

@@ -86,7 +86,7 @@ impl RaftCore {
             connections: connections.unwrap_or_default(),
             indexes: Indexes {
                 last: state.last_index.unwrap_or(0),
-                synced: self.log.synced(),
+                synced: self.log.synced_index(),
                 committed: state.committed_index.unwrap_or(0),
                 applied: state.applied_index.unwrap_or(0),
                 purged: state.purged_index.unwrap_or(0),
@@ -96,11 +96,11 @@ impl RaftCore {
                     .map_or(0, |meta| meta.position.index),
             },
             counters: ClusterCounters {
-                elections: state.terms_started,
+                elections: state.terms_since_start,
                 leader_changes: self.leader_changes.get(),
                 proposals_failed: counts.proposals_failed,
                 batches_forwarded: counts.forward_calls,
-                strangers_dropped: transport.unauthenticated_dropped,
+                strangers_dropped: transport.unauthenticated_connections_dropped,
                 snapshots_sent: transport.checkpoints_sent,
                 snapshots_taken: self.state_machine.installed_count(),
             },

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use crate::base::config::replace_file;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{
-    DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, acl_replies, check_rules, load_acl_file,
-    redact_rule, rule_options,
+    DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, acl_replies, load_acl_file, redact_rule,
+    rule_options, validate_setuser_rules,
 };
-use crate::data::acl::{DEFAULT, Password, hash_password_rule, is_valid_user_name, join_selectors};
+use crate::data::acl::{
+    DEFAULT_USER_NAME, Password, hash_password_rule, is_valid_user_name, join_selectors,
+};
 use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
@@ -72,8 +74,8 @@ fn reply_after_pending_requests(
     client: &mut Client,
     build_reply: impl FnOnce() -> Result<Reply<'static>, Error>,
 ) -> Flow {
-    match client.has_ordered_in_flight() || client.has_remote_in_flight() {
-        true => Flow::Wait,
+    match client.has_ordered_request_in_flight() || client.has_remote_request_in_flight() {
+        true => Flow::Retry,
         false => reply_now(client, build_reply()),
     }
 }
@@ -85,9 +87,9 @@ fn auth(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         2 if engine.knows_users() && engine.users.default_user().accepts_any_password() => {
             let text = "ERR AUTH <password> called without any password configured for the default \
                         user. Are you sure your configuration is correct?";
-            return reply_now(client, Err(Error::fixed(text)));
+            return reply_now(client, Err(Error::from_static(text)));
         }
-        2 => (DEFAULT, args.get(1)),
+        2 => (DEFAULT_USER_NAME, args.get(1)),
         3 => (args.get(1), args.get(2)),
         _ => return reply_now(client, Err(Error::SYNTAX)),
     };
@@ -107,21 +109,21 @@ pub(super) fn log_in(
     password: &[u8],
 ) -> Result<(), Flow> {
     // Wait for the connection's pending replies, so that it has only one login attempt in flight.
-    if client.has_remote_in_flight() {
-        return Err(Flow::Wait);
+    if client.has_remote_request_in_flight() {
+        return Err(Flow::Retry);
     }
     if !engine.knows_users() {
         let flow = engine.postpone_until_users_known(client);
         return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.users_unknown_error()))));
     }
     // Hash even for an unknown name, so that timing does not reveal which users exist.
-    let password = Password::of(password);
+    let password = Password::from_plaintext(password);
     let user = engine.users.get(name);
     if let Some(user) = user.filter(|user| user.accepts_password(&password)) {
         client
             .session
             .login
-            .log_in(user.clone(), engine.leader_ms());
+            .log_in(user.clone(), engine.leader_now_ms());
         return Ok(());
     }
     let denial = AclDenial {
@@ -133,7 +135,7 @@ pub(super) fn log_in(
     };
     engine.outbox.record_denial(&mut engine.metrics, denial);
     engine.metrics.record_error_reply("WRONGPASS");
-    let seq = client.reserve_remote();
+    let seq = client.reserve_remote_reply();
     engine
         .auth_throttle
         .delay_reply(request.id, seq, &client.session.address);
@@ -148,7 +150,7 @@ fn change_users(
     command: u16,
     arguments: &[impl AsRef<[u8]>],
 ) -> Flow {
-    let arguments = OwnedArgs::unnamed(arguments);
+    let arguments = OwnedArgs::with_empty_name(arguments);
     engine.write_shared_catalog(client, id, command, arguments.args());
     Flow::Continue
 }
@@ -156,7 +158,9 @@ fn change_users(
 /// Whether a write to the catalog (the replicated users and settings) must wait, either because too many writes are in
 /// flight, or until the connection's earlier writes are applied locally.
 pub(super) fn catalog_write_must_wait(engine: &Engine, client: &Client) -> bool {
-    !engine.has_capacity() || client.has_ordered_in_flight() || client.has_remote_in_flight()
+    !engine.has_capacity()
+        || client.has_ordered_request_in_flight()
+        || client.has_remote_request_in_flight()
 }
 
 /// `CONFIG SET requirepass`: replaces the default user's passwords. An empty password means `nopass`.
@@ -170,7 +174,7 @@ pub(super) fn set_password(
         "" => vec!["nopass".to_string()],
         text => vec![
             "resetpass".into(),
-            format!("#{}", Password::of(text.as_bytes())),
+            format!("#{}", Password::from_plaintext(text.as_bytes())),
         ],
     };
     let mut arguments = vec!["0".to_string(), "default".into()];
@@ -181,12 +185,12 @@ pub(super) fn set_password(
 /// `ACL SETUSER name [rule ..]`
 fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if catalog_write_must_wait(engine, client) {
-        return Flow::Wait;
+        return Flow::Retry;
     }
     let (name, words) = (request.args.get(2), request.args.iter_from(3));
     if !is_valid_user_name(name) {
         let text = "ERR Usernames can't contain spaces or null characters";
-        return reply_now(client, Err(Error::fixed(text)));
+        return reply_now(client, Err(Error::from_static(text)));
     }
     let rules = match join_selectors(&words.collect::<Vec<_>>()) {
         Ok(rules) => rules,
@@ -202,7 +206,7 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     };
     let options = rule_options(&engine.config);
     let known = engine.users.get(name).map(Arc::as_ref);
-    let rules = match check_rules(known, name, &rules, &options) {
+    let rules = match validate_setuser_rules(known, name, &rules, &options) {
         Ok(rules) => rules,
         Err(error) => return reply_now(client, Err(error)),
     };
@@ -219,17 +223,17 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 /// `ACL DELUSER name ..`
 fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if catalog_write_must_wait(engine, client) {
-        return Flow::Wait;
+        return Flow::Retry;
     }
     let names: Vec<&[u8]> = request.args.iter_from(2).collect();
-    if names.contains(&DEFAULT) {
+    if names.contains(&DEFAULT_USER_NAME) {
         let text = "ERR The 'default' user cannot be removed";
-        return reply_now(client, Err(Error::fixed(text)));
+        return reply_now(client, Err(Error::from_static(text)));
     }
     change_users(engine, client, request.id, DELETE_USERS_ID, &names)
 }
 
-const NO_ACL_FILE: Error = Error::fixed(
+const NO_ACL_FILE: Error = Error::from_static(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the \
      ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) \
      in order to store users in the Redis configuration.",
@@ -238,7 +242,7 @@ const NO_ACL_FILE: Error = Error::fixed(
 /// `ACL LOAD`: replaces the users of the whole cluster with those in this node's ACL file.
 fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if catalog_write_must_wait(engine, client) {
-        return Flow::Wait;
+        return Flow::Retry;
     }
     if engine.config.acl_file().is_none() {
         return reply_now(client, Err(NO_ACL_FILE));
@@ -265,18 +269,21 @@ fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 /// `ACL SAVE`
 fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     if catalog_write_must_wait(engine, client) {
-        return Flow::Wait;
+        return Flow::Retry;
     }
     let Some(file) = engine.config.acl_file() else {
         return reply_now(client, Err(NO_ACL_FILE));
     };
-    let lines = engine.users.iter().map(|user| acl_replies::user_line(user));
+    let lines = engine
+        .users
+        .iter()
+        .map(|user| acl_replies::acl_file_line(user));
     let text: Vec<u8> = lines
         .flat_map(|line| [line, vec![b'\n']].concat())
         .collect();
     let saved = replace_file(Path::new(file), &text).map_err(|error| {
         tracing::warn!("ACL SAVE: {file}: {error}");
-        Error::fixed(
+        Error::from_static(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more \
              information",
         )

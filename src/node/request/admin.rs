@@ -1,9 +1,9 @@
 //! Server administration commands, such as `COMMAND`, `CONFIG`, `INFO`, `SAVE` and `SHUTDOWN`.
 
 use crate::base::metrics;
-use crate::catalog::{Change, version_of_setting};
+use crate::catalog::{CatalogChange, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
-use crate::command::acl_replies::config_line;
+use crate::command::acl_replies::config_file_line;
 use crate::command::{CATALOG_CHANGE_ID, command, configure, mutation};
 use crate::features::eventual;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
@@ -30,8 +30,8 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("command|list", command_introspection),
     ("config|get", |engine, client, request| {
         // Wait for this connection's earlier `CONFIG SET`.
-        if client.has_ordered_in_flight() || client.has_remote_in_flight() {
-            return Flow::Wait;
+        if client.has_ordered_request_in_flight() || client.has_remote_request_in_flight() {
+            return Flow::Retry;
         }
         reply_now(client, Ok(configure::get(request.args, &engine.config)))
     }),
@@ -89,7 +89,7 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     let sections: Vec<String> = sections.collect();
     let query = match metrics::needs_command_stats(&sections) {
         true => CoreRequest::Report,
-        false => CoreRequest::BriefReport,
+        false => CoreRequest::ReportWithoutCommandStats,
     };
     engine.query_all_cores(client, request.id, query, Continuation::Info(sections))
 }
@@ -98,11 +98,17 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     if engine.config.file().is_none() {
         let text = "ERR The server is running without a config file";
-        return reply_now(client, Err(Error::fixed(text)));
+        return reply_now(client, Err(Error::from_static(text)));
     }
     let failed = |error| Error::new(format!("ERR Rewriting config file: {error}"));
     let mut config = engine.config.clone();
-    config.set_users(engine.users.iter().map(|user| config_line(user)).collect());
+    config.set_users(
+        engine
+            .users
+            .iter()
+            .map(|user| config_file_line(user))
+            .collect(),
+    );
     let written = config.rewrite().map_err(failed);
     reply_now(client, written.map(|()| Reply::Ok))
 }
@@ -129,7 +135,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     {
         let text = "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - a partitioned \
                     cluster has no eventual databases";
-        return reply_now(client, Err(Error::fixed(text)));
+        return reply_now(client, Err(Error::from_static(text)));
     }
     if config.clients_max() > engine.config.clients_max()
         && let Some(fitting) = config.clients_fitting(rt::descriptor_budget(), engine.layout.cores)
@@ -166,7 +172,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         return engine.query_all_cores(client, request.id, query, Continuation::ConfigSet);
     }
     if acl::catalog_write_must_wait(engine, client) {
-        return Flow::Wait;
+        return Flow::Retry;
     }
     // Apply the node-local settings without waiting for the cores' responses. They take effect by the time that the
     // cluster-wide settings are committed.
@@ -204,7 +210,7 @@ fn set_cluster_wide(
     id: u64,
     settings: &[(String, String)],
 ) -> Flow {
-    let change = OwnedArgs::unnamed([Change::from_settings(settings).to_bytes()]);
+    let change = OwnedArgs::with_empty_name([CatalogChange::from_settings(settings).to_bytes()]);
     engine.write_shared_catalog(client, id, CATALOG_CHANGE_ID, change.args());
     Flow::Continue
 }

@@ -29,14 +29,15 @@ use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 
-use super::dispatch::runs_on_eventual_database;
+use super::dispatch::runs_on_eventually_consistent_db;
 
 /// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
-const FULL_SYNC_IN_PROGRESS: Error = Error::fixed("LOADING a full sync from the source is in progress");
+const FULL_SYNC_IN_PROGRESS: Error =
+    Error::from_static("LOADING a full sync from the source is in progress");
 
-const NO_AUTH: Error = Error::fixed("NOAUTH Authentication required.");
+const NO_AUTH: Error = Error::from_static("NOAUTH Authentication required.");
 
 /// The error while this node does not know the cluster's users.
 const NO_USERS_YET: &str =
@@ -57,7 +58,7 @@ impl Engine {
     ) -> Result<&'static Spec, Flow> {
         match resolved {
             // Even immediate replies queue after pending ones, so they count towards the limit on pending replies.
-            _ if client.is_full() => Err(Flow::Wait),
+            _ if client.is_full() => Err(Flow::Retry),
             Ok(spec) if client.session.login.is_unrestricted() => {
                 match self.admission.is_unrestricted() {
                     true => Ok(spec),
@@ -88,12 +89,12 @@ impl Engine {
         client.session.last_command = spec.name;
         if self.is_command_paused(client, spec) {
             client.is_postponed = true;
-            return Err(Flow::Wait);
+            return Err(Flow::Retry);
         }
         if self.lacks_catalog(client, spec) {
             if self.is_within_startup_timeout() {
                 client.is_postponed = true;
-                return Err(Flow::Wait);
+                return Err(Flow::Retry);
             }
             if !is_operator_command(spec) {
                 return Err(self.refuse(client, self.loading_error(NO_DATA_YET)));
@@ -104,19 +105,19 @@ impl Engine {
         }
         // An eventually consistent database needs no leader, and checks memory itself.
         if self.eventual.is_eventually_consistent(client.session.db)
-            && runs_on_eventual_database(spec)
+            && runs_on_eventually_consistent_db(spec)
         {
             return Ok(spec);
         }
         // The command goes to another Raft group, which checks memory and leadership itself.
-        if self.catalog.is_partitioned() && !self.runs_here(placement(spec, args)) {
+        if self.catalog.is_partitioned() && !self.runs_in_local_group(placement(spec, args)) {
             return Ok(spec);
         }
         if let Some(error) = self.replica_mode_error(spec) {
             return Err(self.refuse(client, error));
         }
         if self.must_wait_for_memory(client, spec) {
-            return Err(Flow::Wait);
+            return Err(Flow::Retry);
         }
         // The commands that a script calls are checked against the memory limit while the script runs.
         if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
@@ -139,7 +140,7 @@ impl Engine {
     /// Whether a request that may need memory must wait, because an earlier command may be about to free some.
     fn must_wait_for_memory(&mut self, client: &Client, spec: &Spec) -> bool {
         let may_grow = match &client.session.transaction {
-            _ if client.session.is_executing() => false,
+            _ if client.session.is_exec_in_progress() => false,
             Some(_) if spec.name == "exec" => true,
             _ => {
                 spec.flags.has(Flags::DENYOOM) || (spec.group == Group::Scripting && spec.writes())
@@ -153,7 +154,7 @@ impl Engine {
         if may_free_soon {
             self.admission.oom.last_wait_ms = self.now_ms;
         }
-        may_free_soon || client.has_ordered_in_flight()
+        may_free_soon || client.has_ordered_request_in_flight()
     }
 
     /// Rejects a command with more arguments than nodes at cluster version 1 can decode, while such nodes may exist.
@@ -193,12 +194,12 @@ impl Engine {
     fn is_command_paused(&self, client: &Client, spec: &Spec) -> bool {
         let writes = || match &client.session.transaction {
             Some(transaction) => spec.name == "exec" && transaction.has_writes,
-            None => spec.writes() || spec.publishes(),
+            None => spec.writes() || spec.is_publish_command(),
         };
         let pause = self.admission.pause();
         let is_held = pause.is_some_and(|pause| pause.pauses_all || writes());
         // Pausing a replica's acknowledgements would get it disconnected.
-        is_held && !client.session.is_executing() && client.replica.is_none()
+        is_held && !client.session.is_exec_in_progress() && client.replica.is_none()
     }
 
     /// The error for a command that needs a newer cluster version.
@@ -257,8 +258,12 @@ impl Engine {
     /// HTTP request body, but a `POST` or `Host:` line always precedes that body.
     #[cold]
     fn refuse_http(&mut self, client: &Client) -> Flow {
-        if self.now_ms.saturating_sub(self.admission.http_logged_ms) > HTTP_LOG_INTERVAL_MS {
-            self.admission.http_logged_ms = self.now_ms;
+        if self
+            .now_ms
+            .saturating_sub(self.admission.last_http_warning_ms)
+            > HTTP_LOG_INTERVAL_MS
+        {
+            self.admission.last_http_warning_ms = self.now_ms;
             tracing::warn!(
                 client = client.session.address,
                 "possible cross-protocol scripting attack: closed a connection that sent POST or Host:, \
@@ -288,7 +293,7 @@ impl Engine {
             client
                 .session
                 .login
-                .start_as_default(default, self.leader_ms());
+                .start_as_default_user(default, self.leader_now_ms());
         }
         let login = &client.session.login;
         let user = login.user().filter(|_| !login.is_unrestricted())?;
@@ -325,7 +330,7 @@ impl Engine {
     /// once the users are known or the startup timeout has passed.
     pub(super) fn postpone_until_users_known(&self, client: &mut Client) -> Option<Flow> {
         client.is_postponed = !self.knows_users() && self.is_within_startup_timeout();
-        client.is_postponed.then_some(Flow::Wait)
+        client.is_postponed.then_some(Flow::Retry)
     }
 
     fn is_within_startup_timeout(&self) -> bool {
@@ -353,7 +358,7 @@ impl Engine {
         }
         let session = &client.session;
         session.login.user().is_some()
-            || (self.config.lists_eventual(session.db) && runs_on_eventual_database(spec))
+            || (self.config.lists_eventual(session.db) && runs_on_eventually_consistent_db(spec))
     }
 
     pub(super) fn users_unknown_error(&self) -> Error {
@@ -378,12 +383,16 @@ impl Engine {
 
     /// Checks the ACL rules of the queued commands again at `EXEC`, and replaces each denied command with its error.
     #[cold]
-    pub(super) fn recheck_queued(&mut self, client: &Client, transaction: &mut Transaction) {
+    pub(super) fn recheck_acl_of_queued_commands(
+        &mut self,
+        client: &Client,
+        transaction: &mut Transaction,
+    ) {
         let Some(user) = client.session.login.user().cloned() else {
             return;
         };
         let mut spans = Vec::new();
-        for queued in &mut transaction.queued {
+        for queued in &mut transaction.queued_commands {
             let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) else {
                 continue;
             };

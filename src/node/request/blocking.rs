@@ -37,11 +37,11 @@ impl Engine {
         // command's reply may never come. So wait until the earlier replies are sent.
         let must_drain = client.session.tracking.is_on() && !client.is_idle();
         if !self.has_capacity()
-            || client.has_remote_in_flight()
+            || client.has_remote_request_in_flight()
             || !client.read_window.has_capacity()
             || must_drain
         {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         let slot = match self.shard_target(spec, args) {
             ShardTarget::One(slot, _) => slot,
@@ -54,16 +54,16 @@ impl Engine {
             && spec.blocking.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
         if spec.route == Route::Read
-            || (may_read_first && client.blocking.last_blocked_with_hash(hash))
+            || (may_read_first && client.blocking.did_same_request_block(hash))
         {
             self.push_read(client, id, spec.id, slot, args);
         } else {
             self.push_write(client, id, spec.id, slot, args, durability);
         }
-        client.block(hash);
+        client.start_blocking_command(hash);
         self.outbox
             .routing
-            .record_use(SplitImpact::PerGroup, spec.name, &client.session);
+            .record_split_impact(SplitImpact::PerGroup, spec.name, &client.session);
         Flow::Continue
     }
 
@@ -79,7 +79,7 @@ impl Engine {
             let message = Message::Unblock(wait.waiter, reason);
             return self.outbox.send(core, message);
         }
-        self.with_waiters(clients, |shard, host| {
+        self.with_shard_and_host(clients, |shard, host| {
             shard.end_wait(wait.waiter, reason, host)
         });
     }
@@ -93,7 +93,7 @@ impl Engine {
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
         if is_due {
-            self.with_waiters(clients, |shard, host| shard.expire_waits(host));
+            self.with_shard_and_host(clients, |shard, host| shard.expire_waits(host));
         }
         is_due || !disconnected.is_empty()
     }
@@ -106,7 +106,7 @@ impl Engine {
     }
 
     /// Resubmits the commands of the waiters that have been woken. Returns whether there were any.
-    pub(in crate::node) fn propose_woken(&mut self, clients: &mut impl Clients) -> bool {
+    pub(in crate::node) fn resubmit_woken_waiters(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         let is_paused = self.is_paused();
         while self.has_capacity()
@@ -147,14 +147,14 @@ impl Engine {
                 | Unavailable::Busy(_)
         );
         let error = (!is_retryable).then(|| Error::new(reason.to_string()));
-        self.with_waiters(clients, |shard, host| {
+        self.with_shard_and_host(clients, |shard, host| {
             shard.on_retry_rejected(waiter, error, host)
         });
     }
 
     /// Calls `act` with this core's shard and the [`ShardHost`] through which the shard replies to clients, if the core
     /// has a shard.
-    pub(in crate::node) fn with_waiters<C: Clients>(
+    pub(in crate::node) fn with_shard_and_host<C: Clients>(
         &mut self,
         clients: &mut C,
         act: impl FnOnce(&mut Shard, &mut ShardHost<'_, C>),

@@ -26,7 +26,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
             client,
             request.id,
             CoreRequest::ListClients(only),
-            Continuation::ClientLines,
+            Continuation::ClientListLines,
         )
     }),
     (
@@ -34,7 +34,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         |engine, client, request| match parse_list_filter(request.args) {
             Ok(filter) => {
                 let query = CoreRequest::ListClients(filter);
-                engine.query_all_cores(client, request.id, query, Continuation::ClientLines)
+                engine.query_all_cores(client, request.id, query, Continuation::ClientListLines)
             }
             Err(error) => reply_now(client, Err(error)),
         },
@@ -100,7 +100,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
 ];
 
 pub(super) const INVALID_NAME: Error =
-    Error::fixed("ERR Client names cannot contain spaces, newlines or special characters.");
+    Error::from_static("ERR Client names cannot contain spaces, newlines or special characters.");
 
 impl Client {
     /// Names the connection.
@@ -131,7 +131,7 @@ fn set_info(client: &mut Client, args: Args<'_>) -> Result<(), Error> {
         )));
     }
     if args.is(2, "lib-name") {
-        client.session.library = value.to_vec();
+        client.session.library_name = value.to_vec();
     } else if args.is(2, "lib-ver") {
         client.session.library_version = value.to_vec();
     } else {
@@ -179,7 +179,7 @@ fn consistency(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
     let args = request.args;
     if args.len() == 2 {
         let level = client.session.consistency;
-        let level = level.unwrap_or(engine.default_levels.consistency);
+        let level = level.unwrap_or(engine.default_guarantees.consistency);
         return reply_now(client, Ok(Reply::bulk_owned(level.to_string())));
     }
     match parse_consistency(args.skip(2)) {
@@ -205,7 +205,7 @@ fn parse_list_filter(args: Args<'_>) -> Result<ClientFilter, Error> {
             let id = parse_int(id).filter(|id| *id > 0);
             filter
                 .ids
-                .push(id.ok_or(Error::fixed("ERR Invalid client ID"))? as u64);
+                .push(id.ok_or(Error::from_static("ERR Invalid client ID"))? as u64);
         }
     } else {
         return Err(Error::SYNTAX);
@@ -244,7 +244,7 @@ fn parse_kill_filter(args: Args<'_>, self_id: u64) -> Result<(ClientFilter, bool
         }
         if args.is(index, "id") {
             let id = parse_int(args.get(index + 1)).filter(|id| *id > 0);
-            let error = Error::fixed("ERR client-id should be greater than 0");
+            let error = Error::from_static("ERR client-id should be greater than 0");
             filter.ids.push(id.ok_or(error)? as u64);
         } else if args.is(index, "addr") {
             filter.address = Some(text(index + 1));
@@ -255,10 +255,10 @@ fn parse_kill_filter(args: Args<'_>, self_id: u64) -> Result<(ClientFilter, bool
         } else if args.is(index, "type") {
             filter.kind = Some(parse_client_type(args.get(index + 1))?);
         } else if args.is(index, "maxage") {
-            let error = Error::fixed("ERR maxage is not an integer or out of range");
+            let error = Error::from_static("ERR maxage is not an integer or out of range");
             let age_s = parse_int(args.get(index + 1)).ok_or(error)?;
             if age_s <= 0 {
-                return Err(Error::fixed("ERR maxage should be greater than 0"));
+                return Err(Error::from_static("ERR maxage should be greater than 0"));
             }
             filter.age_s_min = Some(age_s as u64);
         } else if args.is(index, "skipme") && args.is(index + 1, "no") {
@@ -279,12 +279,12 @@ fn parse_kill_filter(args: Args<'_>, self_id: u64) -> Result<(ClientFilter, bool
 pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let timeout_ms = match args.try_get(3) {
-        _ if args.len() > 4 => Err(Error::fixed(
+        _ if args.len() > 4 => Err(Error::from_static(
             "ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.",
         )),
-        Some(_) if !args.is(3, "write") && !args.is(3, "all") => {
-            Err(Error::fixed("ERR CLIENT PAUSE mode must be WRITE or ALL"))
-        }
+        Some(_) if !args.is(3, "write") && !args.is(3, "all") => Err(Error::from_static(
+            "ERR CLIENT PAUSE mode must be WRITE or ALL",
+        )),
         _ => parse_timeout_ms(args.get(2), clock::now_ms()),
     };
     match timeout_ms {

@@ -80,7 +80,7 @@ fn reply_with_slot_map(
     query: ClusterQuery,
 ) -> Flow {
     let routing = &mut engine.outbox.routing;
-    routing.record_use(SplitImpact::SlotMap, request.spec.name, &client.session);
+    routing.record_split_impact(SplitImpact::SlotMap, request.spec.name, &client.session);
     engine.query_raft_core(
         client,
         request.id,
@@ -149,14 +149,14 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     let keys_max = match keys_max.map(usize::try_from) {
         None if is_slot => None,
         Some(Ok(keys_max)) if is_slot => Some(keys_max),
-        None => return engine.refuse(client, Error::fixed("ERR Invalid slot")),
+        None => return engine.refuse(client, Error::from_static("ERR Invalid slot")),
         Some(_) => {
             let text = "ERR Invalid slot or number of keys";
-            return engine.refuse(client, Error::fixed(text));
+            return engine.refuse(client, Error::from_static(text));
         }
     };
-    if client.has_ordered_in_flight() {
-        return Flow::Wait;
+    if client.has_ordered_request_in_flight() {
+        return Flow::Retry;
     }
     let core_request = CoreRequest::SlotKeys {
         db: client.session.db,

@@ -5,11 +5,13 @@ use std::collections::HashSet;
 
 use crate::base::clock;
 use crate::base::metrics::{
-    self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, ServerInfo, Snapshot,
+    self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, MetricsSnapshot, ServerInfo,
 };
-use crate::client::{Clients, SourceLinkStatus, replica_fields, replica_role, source_fields};
+use crate::client::{
+    Clients, SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
+};
 use crate::command::session::RedirectLookup;
-use crate::command::{EXEC_ID, acl_replies, built_in, by_id, latency, memory};
+use crate::command::{EXEC_ID, acl_replies, built_in_command, by_id, latency, memory};
 use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
@@ -45,7 +47,7 @@ impl Engine {
         let Some(mut gather) = self.scatter_gather.on_response(request_id, response) else {
             return;
         };
-        if waiting::continue_wait(self, &mut gather, clients)
+        if waiting::continue_replica_wait(self, &mut gather, clients)
             || save::finish_shutdown(self, &gather)
         {
             return;
@@ -128,18 +130,18 @@ impl Engine {
             Continuation::LatencyReset => Reply::count(latency_event_names(responses).len()),
             Continuation::LatencyStages => latency::stages(&snapshot().stage_latencies),
             Continuation::LatencyHistogram(names) => latency_histogram(names, &snapshot().commands),
-            Continuation::ClientLines => {
+            Continuation::ClientListLines => {
                 let lines = payloads!(Lines in responses);
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
             }
-            Continuation::SlowEntries(count) => {
+            Continuation::SlowLogGet(count) => {
                 slowlog_get_reply(responses, self.config.slowlog_len_max().min(*count))
             }
             Continuation::AclLog(count) => {
                 let denials = payloads!(AclLog in responses).flatten();
                 acl_replies::acl_log(denials.cloned(), *count, clock::now_ms())
             }
-            Continuation::SlowCount => {
+            Continuation::SlowLogLen => {
                 let entries = payloads!(SlowLog in responses).map(Vec::len);
                 Reply::count(self.config.slowlog_len_max().min(entries.sum()))
             }
@@ -147,10 +149,10 @@ impl Engine {
                 Reply::count(total)
             }
             Continuation::ClientKill { .. } if total == 0 => {
-                Reply::Error(Error::fixed("ERR No such client"))
+                Reply::Error(Error::from_static("ERR No such client"))
             }
             Continuation::ShutdownAbort if total == 0 => {
-                Reply::Error(Error::fixed("ERR No shutdown in progress."))
+                Reply::Error(Error::from_static("ERR No shutdown in progress."))
             }
             Continuation::ClientKill { .. }
             | Continuation::ShutdownAbort
@@ -197,7 +199,7 @@ impl Engine {
         let (view, _) = report.raft.as_deref()?;
         Some(match self.catalog.source() {
             Some(source) if source.is_active() && view.is_leader() => {
-                replica_role(source, report.source_link.as_ref())
+                replica_role_reply(source, report.source_link.as_ref())
             }
             _ => ClusterQuery::Role.reply(view, &report.topology, &self.status, clock::now_ms()),
         })
@@ -215,14 +217,14 @@ impl Engine {
         };
         let now_ms = clock::now_ms();
         if is_leader && source.is_active() {
-            fields.splice(..1, replica_fields(source, report, now_ms));
+            fields.splice(..1, replica_info_fields(source, report, now_ms));
         }
-        fields.extend(source_fields(source, report, now_ms));
+        fields.extend(source_info_fields(source, report, now_ms));
     }
 
     /// Merges the cores' statistics reports into the metrics of the whole node.
-    fn merge_reports(&self, responses: &[CoreResponse]) -> Snapshot {
-        let mut snapshot = Snapshot::default();
+    fn merge_reports(&self, responses: &[CoreResponse]) -> MetricsSnapshot {
+        let mut snapshot = MetricsSnapshot::default();
         let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
         let (mut subscriptions, mut tracked) =
             (SubscriptionStats::default(), TrackingStats::default());
@@ -244,7 +246,7 @@ impl Engine {
             clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
             clients.output_bytes_max = clients.output_bytes_max.max(report.output_bytes_max);
             eventual.add(report.eventual);
-            let fields = report.eventual_fields.iter().cloned();
+            let fields = report.eventual_sync_info_fields.iter().cloned();
             snapshot.eventual.extend(fields);
             snapshot.memory.dataset_bytes += report.dataset_bytes;
             used_bytes = used_bytes.min(report.used_bytes);
@@ -262,7 +264,7 @@ impl Engine {
                     .cluster
                     .extend(self.outbox.routing.usage.info_fields());
                 snapshot.persistence = persistence.clone();
-                snapshot.memory.effective_limit = view.memory_limit;
+                snapshot.memory.lowest_voter_limit = view.memory_limit;
                 snapshot.has_quorum = view.has_quorum;
                 snapshot.round_trips.clone_from(&report.round_trips);
             }
@@ -283,7 +285,7 @@ impl Engine {
         snapshot.memory.used_bytes = used_bytes;
         snapshot.memory.startup_bytes = self.startup.used_bytes;
         let memory = &mut snapshot.memory;
-        memory.log_bytes = snapshot.persistence.log_recent_bytes;
+        memory.log_bytes = snapshot.persistence.log_cache_bytes;
         memory.limit_bytes = self.config.memory_bytes_max(memory.system_bytes);
         memory.script_limit_bytes = self.catalog.script_limits().memory_bytes;
         memory.policy = self.catalog.eviction().name();
@@ -295,7 +297,8 @@ impl Engine {
         }
         snapshot.counters = all.counters;
         // Hide internal commands, except that the internal transaction command is reported as `EXEC`.
-        all.commands.move_stats(EXEC_ID, built_in("exec").id);
+        all.commands
+            .move_stats(EXEC_ID, built_in_command("exec").id);
         let named = all.commands.iter();
         let named = named.filter_map(|(id, stats)| Some((by_id(id)?.name, stats.clone())));
         snapshot.commands = named.filter(|(name, _)| !name.starts_with("__")).collect();
@@ -335,7 +338,7 @@ impl Engine {
             cores: self.layout.cores,
             raft_core_dedicated: self.layout.dedicated,
             durability: self.keyspace_write_durability(None).to_string(),
-            consistency: self.default_levels.consistency.to_string(),
+            consistency: self.default_guarantees.consistency.to_string(),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::base::config::parse_memory;
 use crate::base::glob::Pattern;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::command::{DEBUG_OBJECT_ID, DIGEST_ID, VALUE_DIGESTS_ID, by_id};
+use crate::command::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID, DIGEST_ID, by_id};
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
@@ -43,7 +43,7 @@ const HELP: &[&str] = &[
 /// The largest `QUICKLIST-PACKED-THRESHOLD` that Redis accepts.
 const QUICKLIST_PACKED_THRESHOLD_MAX: u64 = 4 << 30;
 
-const DEBUG_NOT_ALLOWED: Error = Error::fixed(
+const DEBUG_NOT_ALLOWED: Error = Error::from_static(
     "ERR DEBUG command not allowed. See enable-debug-command, which takes effect at the next start",
 );
 
@@ -78,7 +78,7 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
             return run_internal(engine, client, request, DEBUG_OBJECT_ID, args.skip(1));
         }
         (b"digest-value", 3..) => {
-            return run_internal(engine, client, request, VALUE_DIGESTS_ID, args.skip(1));
+            return run_internal(engine, client, request, DEBUG_DIGEST_VALUE_ID, args.skip(1));
         }
         (b"set-active-expire", 3) => {
             let query = CoreRequest::SetActiveExpire(args.get(2) != b"0");
@@ -140,14 +140,16 @@ fn sleep(seconds: &[u8]) {
 }
 
 fn string_match_reply(pattern: &[u8], text: &[u8]) -> Result<Reply<'static>, Error> {
-    Ok(Reply::flag(Pattern::new(pattern, false)?.matches(text)?))
+    Ok(Reply::int_from_bool(
+        Pattern::new(pattern, false)?.matches(text)?,
+    ))
 }
 
 fn check_quicklist_packed_threshold(size: &[u8]) -> Result<Reply<'static>, Error> {
     let size = std::str::from_utf8(size).ok().and_then(parse_memory);
     match size {
         Some(0 | 2..=QUICKLIST_PACKED_THRESHOLD_MAX) => Ok(Reply::Ok),
-        _ => Err(Error::fixed(
+        _ => Err(Error::from_static(
             "ERR argument must be a memory value bigger than 1 and smaller than 4gb",
         )),
     }
@@ -177,7 +179,9 @@ fn protocol_sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Er
         b"push" if is_resp3 => raw("$40\r\nSome real reply following the push reply\r\n\
              >2\r\n$16\r\nserver-cpu-usage\r\n:42\r\n"),
         b"push" => {
-            return Err(Error::fixed("ERR RESP2 is not supported by this command"));
+            return Err(Error::from_static(
+                "ERR RESP2 is not supported by this command",
+            ));
         }
         b"bignum" if is_resp3 => raw("(1234567999999999999999999999999999999\r\n"),
         b"bignum" => Reply::bulk(b"1234567999999999999999999999999999999"),
@@ -185,7 +189,7 @@ fn protocol_sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Er
         b"true" => Reply::Bool(true),
         b"false" => Reply::Bool(false),
         _ => {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR Wrong protocol type name. Please use one of the following: \
                  string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false",
             ));
@@ -197,7 +201,7 @@ fn protocol_sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Er
 #[cfg(debug_assertions)]
 fn corrupt_key(engine: &mut Engine, client: &Client, key: &[u8]) -> Result<Reply<'static>, Error> {
     let shard = engine.shard.as_mut();
-    let shard = shard.ok_or(Error::fixed("ERR this core has no shard"))?;
+    let shard = shard.ok_or(Error::from_static("ERR this core has no shard"))?;
     let mut context = shard.context(client.session.db as usize, 0, false);
     context.write_handle().set_string(key, b"spoilt");
     Ok(Reply::Ok)

@@ -21,8 +21,14 @@ macro_rules! report_handler {
 pub(super) const NO_ALLOCATOR_STATS: &str = "Stats not supported for the current allocator";
 
 pub(super) const HANDLERS: SessionHandlers = &[
-    ("memory|stats", report_handler!(|_| Continuation::MemoryStats)),
-    ("memory|doctor", report_handler!(|_| Continuation::MemoryDoctor)),
+    (
+        "memory|stats",
+        report_handler!(|_| Continuation::MemoryStats),
+    ),
+    (
+        "memory|doctor",
+        report_handler!(|_| Continuation::MemoryDoctor),
+    ),
     // Nothing to do: the allocator releases free memory by itself, within about 10 ms.
     ("memory|purge", |_, client, _| {
         reply_now(client, Ok(Reply::Ok))
@@ -30,13 +36,22 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("memory|malloc-stats", |_, client, _| {
         reply_now(client, Ok(Reply::Verbatim(NO_ALLOCATOR_STATS.into())))
     }),
-    ("latency|doctor", report_handler!(|_| Continuation::LatencyDoctor)),
-    ("latency|stages", report_handler!(|_| Continuation::LatencyStages)),
+    (
+        "latency|doctor",
+        report_handler!(|_| Continuation::LatencyDoctor),
+    ),
+    (
+        "latency|stages",
+        report_handler!(|_| Continuation::LatencyStages),
+    ),
     (
         "latency|histogram",
         report_handler!(|args| Continuation::LatencyHistogram(subcommand_args(args))),
     ),
-    ("latency|latest", report_handler!(|_| Continuation::LatencyLatest)),
+    (
+        "latency|latest",
+        report_handler!(|_| Continuation::LatencyLatest),
+    ),
     (
         "latency|history",
         report_handler!(|args| Continuation::LatencyHistory(args.get(2).to_vec())),
@@ -55,7 +70,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
             client,
             request.id,
             CoreRequest::SlowLog,
-            Continuation::SlowCount,
+            Continuation::SlowLogLen,
         )
     }),
     ("slowlog|reset", |engine, client, request| {
@@ -81,8 +96,8 @@ fn slowlog_get(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
     };
     let Some(count) = count else {
         let text = "ERR count should be greater than or equal to -1";
-        return engine.refuse(client, Error::fixed(text));
+        return engine.refuse(client, Error::from_static(text));
     };
-    let continuation = Continuation::SlowEntries(count);
+    let continuation = Continuation::SlowLogGet(count);
     engine.query_all_cores(client, request.id, CoreRequest::SlowLog, continuation)
 }

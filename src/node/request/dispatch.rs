@@ -88,7 +88,7 @@ impl Engine {
             false => self.handle_request(client, id, resolved, args),
             true => self.handle_monitored(client, id, resolved, args),
         };
-        if client.has_subscriber_counts() && flow != Flow::Wait {
+        if client.has_subscriber_counts() && flow != Flow::Retry {
             client.subscriber_counts = None;
         }
         flow
@@ -109,7 +109,7 @@ impl Engine {
         let before = self.outbox.monitors.end_offsets();
         let flow = self.handle_request(client, id, resolved, args);
         if let Some(spec) = monitored
-            && flow != Flow::Wait
+            && flow != Flow::Retry
         {
             let after = self.outbox.monitors.end_offsets();
             monitor::feed(self, client, spec, args);
@@ -170,7 +170,7 @@ impl Engine {
     ) -> Flow {
         let spec = request.spec;
         if self.eventual.is_eventually_consistent(client.session.db)
-            && runs_on_eventual_database(spec)
+            && runs_on_eventually_consistent_db(spec)
         {
             return self.run_on_eventually_consistent_db(client, request);
         }
@@ -191,7 +191,7 @@ impl Engine {
     ) -> Flow {
         let Request { spec, args, .. } = request;
         if !matches!(spec.route, Route::Write | Route::WriteAll(_)) {
-            self.last_unblocked_ms = self.now_ms;
+            self.last_log_independent_work_ms = self.now_ms;
         }
         match spec.route {
             Route::Read | Route::Write if spec.blocks(args) => {
@@ -202,18 +202,18 @@ impl Engine {
             Route::ReadAll(_) => self.read_multi_shard(client, request),
             Route::WriteAll(_) => {
                 let flow = self.write(client, request, durability);
-                if flow != Flow::Wait && self.eventual.is_enabled() && spec.name == "flushall" {
+                if flow != Flow::Retry && self.eventual.is_enabled() && spec.name == "flushall" {
                     self.eventual().flush_all();
                 }
                 flow
             }
             Route::Session => {
                 // `EXEC` counts as quick, because it only submits the queued commands.
-                let is_quick =
-                    self.outbox.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
+                let is_quick = self.outbox.is_known_to_be_fast(spec, args)
+                    || spec.flags.has(Flags::SKIP_SLOWLOG);
                 let timing = self.metrics.start_timing(is_quick);
                 let flow = session_handler(spec)(self, client, request);
-                if flow != Flow::Wait {
+                if flow != Flow::Retry {
                     let elapsed_us = self.metrics.record_call(spec.id, timing, None);
                     self.log_session_command_if_slow(client, request, elapsed_us);
                 }
@@ -242,7 +242,7 @@ impl Engine {
         elapsed_us: Option<u64>,
     ) {
         if let Some(elapsed_us) = elapsed_us
-            && elapsed_us >= self.outbox.slow_us_min
+            && elapsed_us >= self.outbox.slow_threshold_us
         {
             let session = Some(&client.session);
             self.outbox
@@ -263,11 +263,16 @@ impl Engine {
             // Send the slow log entry as a message to this core, so that it is added only after this core has served
             // the `SLOWLOG` command itself.
             Some(elapsed_us)
-                if elapsed_us >= self.outbox.slow_us_min && spec.name.starts_with("slowlog") =>
+                if elapsed_us >= self.outbox.slow_threshold_us
+                    && spec.name.starts_with("slowlog") =>
             {
                 let client = (self.core, id);
-                self.outbox
-                    .record_slow_for(&mut self.metrics, (spec, args), elapsed_us, client);
+                self.outbox.record_slow_on_client_core(
+                    &mut self.metrics,
+                    (spec, args),
+                    elapsed_us,
+                    client,
+                );
             }
             _ => self.log_if_slow(client, spec, args, elapsed_us),
         }
@@ -332,7 +337,7 @@ impl Engine {
         continuation: Continuation,
     ) -> Flow {
         let (to, requests) = (
-            (id, client.reserve_remote()),
+            (id, client.reserve_remote_reply()),
             to_each_core(0..self.layout.cores, request),
         );
         self.scatter_gather
@@ -358,7 +363,7 @@ impl Engine {
         request: CoreRequest,
         continuation: Continuation,
     ) -> Flow {
-        let to = (id, client.reserve_remote());
+        let to = (id, client.reserve_remote_reply());
         self.scatter_gather.scatter(
             &mut self.outbox.mailbox,
             to,
@@ -371,14 +376,14 @@ impl Engine {
 
 /// Whether a command bypasses the Raft log if the selected database is eventually consistent.
 #[inline]
-pub(super) fn runs_on_eventual_database(spec: &Spec) -> bool {
+pub(super) fn runs_on_eventually_consistent_db(spec: &Spec) -> bool {
     spec.route != Route::Session && !is_db_independent(spec)
 }
 
 /// The error for a command that a subscriber, monitor or replica connection may not send.
 #[cold]
 fn connection_role_error(client: &Client, spec: &Spec) -> Option<Error> {
-    if client.session.is_executing() {
+    if client.session.is_exec_in_progress() {
         // The connection subscribed inside its transaction, and `EXEC` is dispatched again for the remaining commands.
         return None;
     }
@@ -393,10 +398,10 @@ fn connection_role_error(client: &Client, spec: &Spec) -> Option<Error> {
             );
             (!is_subscription && !is_connection_command).then(|| Error::new(text))
         }
-        Role::Monitor if spec.route != Route::Session || spec.publishes() => {
-            Some(Error::fixed("ERR Replica can't interact with the keyspace"))
-        }
-        Role::Replica if spec.name != "replconf" => Some(Error::fixed(
+        Role::Monitor if spec.route != Route::Session || spec.is_publish_command() => Some(
+            Error::from_static("ERR Replica can't interact with the keyspace"),
+        ),
+        Role::Replica if spec.name != "replconf" => Some(Error::from_static(
             "ERR a replica connection may only send REPLCONF",
         )),
         _ => None,

@@ -22,7 +22,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         subscribe(engine, client, request, SubscriptionKind::Pattern)
     }),
     ("ssubscribe", |engine, client, request| {
-        subscribe(engine, client, request, SubscriptionKind::Shard)
+        subscribe(engine, client, request, SubscriptionKind::ShardChannel)
     }),
     ("unsubscribe", |engine, client, request| {
         engine
@@ -40,7 +40,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         engine
             .outbox
             .pubsub
-            .unsubscribe(client, request, SubscriptionKind::Shard)
+            .unsubscribe(client, request, SubscriptionKind::ShardChannel)
     }),
     ("publish", PUBLISH),
     ("spublish", PUBLISH),
@@ -59,7 +59,10 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Int(session)))
     }),
     ("client|trackinginfo", |engine, client, request| {
-        let info = engine.outbox.tracking.info(client, request.id);
+        let info = engine
+            .outbox
+            .tracking
+            .tracking_info_reply(client, request.id);
         reply_now(client, Ok(info))
     }),
     ("replconf", |engine, client, request| {
@@ -72,7 +75,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
 ];
 
 const PUBLISH: SessionHandler =
-    |engine, client, request| engine.outbox.pubsub.publish_request(client, request);
+    |engine, client, request| engine.outbox.pubsub.handle_publish_command(client, request);
 
 fn subscribe(
     engine: &mut Engine,
@@ -90,7 +93,7 @@ fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
         Ok(query) => query,
         Err(error) => return engine.refuse(client, error),
     };
-    let to = (request.id, client.reserve_remote());
+    let to = (request.id, client.reserve_remote_reply());
     let peers = engine.has_other_nodes().then_some(engine.layout.raft_core);
     let requests = subscription_requests(0..engine.layout.cores, peers, query.clone());
     engine.scatter_gather.scatter(
@@ -133,7 +136,7 @@ fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, spec, args } = request;
     if !client.is_idle() {
-        return Flow::Wait;
+        return Flow::Retry;
     }
     match SyncRequest::parse(
         spec.name == "psync",
@@ -145,10 +148,11 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
             // Record `SYNC`, which `redis-cli --rdb` sends, as a command that a split would affect. `PSYNC` replicas
             // are counted separately while they are connected.
             if spec.name == "sync" {
-                engine
-                    .outbox
-                    .routing
-                    .record_use(SplitImpact::PerGroup, spec.name, &client.session);
+                engine.outbox.routing.record_split_impact(
+                    SplitImpact::PerGroup,
+                    spec.name,
+                    &client.session,
+                );
             }
             engine.query_raft_core(client, id, CoreRequest::Sync(sync), Continuation::Sync)
         }
@@ -159,9 +163,13 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 impl Engine {
     /// Runs a command on the connection's selected database, which is eventually consistent.
     #[inline(never)]
-    pub(super) fn run_on_eventually_consistent_db(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    pub(super) fn run_on_eventually_consistent_db(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+    ) -> Flow {
         let Request { spec, args, .. } = request;
-        self.last_unblocked_ms = self.now_ms;
+        self.last_log_independent_work_ms = self.now_ms;
         if let Some(error) = self.eventual.admission_error(spec, args) {
             return self.refuse(client, error);
         }
@@ -199,7 +207,7 @@ impl Engine {
     /// backup.
     pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
         match &self.raft {
-            Some(raft) => psync::back_up(raft, &self.catalog, on_done),
+            Some(raft) => psync::start_backup(raft, &self.catalog, on_done),
             None => on_done(Err("this is not the Raft core".into())),
         }
     }

@@ -15,7 +15,7 @@ use super::{
     transaction,
 };
 
-/// Executes a session command. A handler that returns [`Flow::Wait`] must have had no side effects, because it is
+/// Executes a session command. A handler that returns [`Flow::Retry`] must have had no side effects, because it is
 /// called again.
 pub type SessionHandler = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
 

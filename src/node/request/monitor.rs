@@ -24,14 +24,14 @@ pub(super) fn is_immediate_in_multi(spec: &Spec) -> bool {
 
 /// `MONITOR`
 fn monitor(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if client.session.is_executing() {
+    if client.session.is_exec_in_progress() {
         let text = "ERR MONITOR isn't allowed for DENY BLOCKING client";
-        return engine.refuse(client, Error::fixed(text));
+        return engine.refuse(client, Error::from_static(text));
     }
     match client.session.role {
         // As in Redis, a second `MONITOR` gets no reply.
         Role::Monitor => Flow::Continue,
-        _ if !client.is_idle() => Flow::Wait,
+        _ if !client.is_idle() => Flow::Retry,
         _ => {
             client.needs_cleanup = true;
             client.session.role = Role::Monitor;
@@ -73,9 +73,13 @@ pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args
 }
 
 /// Sends the queued commands of a transaction to the monitors, just before it executes.
-pub(super) fn feed_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
+pub(super) fn feed_queued_commands(
+    engine: &mut Engine,
+    client: &Client,
+    transaction: &Transaction,
+) {
     let mut spans = Vec::new();
-    for queued in &transaction.queued {
+    for queued in &transaction.queued_commands {
         let Some((spec, mut db, args)) = decode_queued_command(queued, &mut spans) else {
             continue;
         };

@@ -6,7 +6,7 @@
 
 use crate::base::clock;
 use crate::base::config::Consistency;
-use crate::client::{Client, Flow, Request, write_command};
+use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
 use crate::data::keyspace::Event;
 use crate::features::pubsub::Scripts;
@@ -31,14 +31,14 @@ impl Engine {
     #[inline(never)]
     fn read_script(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.count_subscribers(client, id, Scripts::One(spec, args)) {
-            return Flow::Wait;
+        if !self.count_subscribers(client, id, Scripts::Single(spec, args)) {
+            return Flow::Retry;
         }
         let is_new = self.cache_script(spec, args);
         let flow = self.route_read(client, request);
         if is_new {
             // A pipelined `EVALSHA_RO` must not overtake the batch that stores the script.
-            client.mark_batched();
+            client.order_reads_after_batch();
         }
         flow
     }
@@ -49,14 +49,18 @@ impl Engine {
         let ShardTarget::One(slot, shard) = self.shard_target(spec, args) else {
             return self.read_multi_shard(client, request);
         };
-        if client.has_ordered_in_flight()
+        if client.has_ordered_request_in_flight()
             || !self.can_read_locally(client)
             || self.needs_script_call_hooks(client, spec)
         {
             return self.read_in_log_order(client, request, slot);
         }
         match &self.shard {
-            Some(local) if local.id() == shard && local.is_readable() && !local.is_fenced() => {
+            Some(local)
+                if local.id() == shard
+                    && local.can_read_any_key()
+                    && !local.must_wait_for_fence() =>
+            {
                 self.read_local(client, request)
             }
             _ => self.read_remote(client, request, slot, shard),
@@ -67,20 +71,26 @@ impl Engine {
     #[inline]
     fn read_local(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        let now_ms = self.leader_ms();
+        let now_ms = self.leader_now_ms();
         let Some(local) = &mut self.shard else {
             return Flow::Continue;
         };
         let (db, protocol) = (client.session.db, client.session.protocol);
         let mut context = local.context(db as usize, now_ms, protocol == Protocol::Resp3);
-        let timing = self.metrics.start_timing(self.outbox.is_short(spec, args));
-        let notifies_misses = self.outbox.pubsub.events().contains(Event::Missed);
+        let timing = self
+            .metrics
+            .start_timing(self.outbox.is_known_to_be_fast(spec, args));
+        let notifies_misses = self
+            .outbox
+            .pubsub
+            .required_key_events()
+            .contains(Event::Missed);
         let absent = notifies_misses.then(|| KeyMisses::collect(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let error = outcome.as_ref().err().cloned();
         // Encoding a long reply counts towards the command's time.
-        let timing = timing.or_start_if(outcome.as_ref().is_ok_and(Reply::is_long));
-        client.reply_with(outcome);
+        let timing = timing.ensure_started_if(outcome.as_ref().is_ok_and(Reply::is_large_bulk));
+        client.reply_with_outcome(outcome);
         if let Some(absent) = absent {
             let missed = absent.into_missed_keys(&context);
             self.outbox.pubsub.notify_misses(db, &missed);
@@ -105,28 +115,31 @@ impl Engine {
         shard: usize,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
+        let (core, now_ms) = (self.layout.core_of(shard), self.leader_now_ms());
         let local = self.shard.as_mut().filter(|_| core == self.core);
-        if local.as_ref().is_some_and(|local| !local.is_fenced()) {
+        if local
+            .as_ref()
+            .is_some_and(|local| !local.must_wait_for_fence())
+        {
             // The shard is not fenced, so it is unreadable because a multi-shard command holds some of its keys. Queue
             // the read behind that command, in log order.
             return self.read_in_log_order(client, request, slot);
         }
         if !client.read_window.has_capacity() {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         client.read_window.start();
-        let seq = client.reserve_remote();
+        let seq = client.reserve_remote_reply();
         let caller = client.caller(self.core, id, seq);
         let command = (spec.id, slot, client.session.db);
         if let Some(local) = local {
             let mut bytes = Vec::new();
-            write_command(client, &self.catalog, &mut bytes, command, args);
-            local.fence_read(self.core, caller, bytes, now_ms);
+            encode_client_command(client, &self.catalog, &mut bytes, command, args);
+            local.defer_read_until_fence(self.core, caller, bytes, now_ms);
             return Flow::Continue;
         }
         let reads = &mut self.outbox.reads[core];
-        write_command(client, &self.catalog, &mut reads.commands, command, args);
+        encode_client_command(client, &self.catalog, &mut reads.commands, command, args);
         reads.callers.push(caller);
         Flow::Continue
     }
@@ -143,7 +156,7 @@ impl Engine {
         match client
             .session
             .consistency
-            .unwrap_or(self.default_levels.consistency)
+            .unwrap_or(self.default_guarantees.consistency)
         {
             Consistency::Stale => true,
             Consistency::Bounded(ms) => {
@@ -159,7 +172,7 @@ impl Engine {
     fn read_in_log_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
         let Request { id, spec, args } = request;
         if !self.has_capacity() || !client.read_window.has_capacity() {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         self.push_read(client, id, spec.id, slot, args);
         Flow::Continue
@@ -169,16 +182,22 @@ impl Engine {
     pub(super) fn read_multi_shard(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
         if !self.has_capacity()
-            || client.has_remote_in_flight()
+            || client.has_remote_request_in_flight()
             || !client.read_window.has_capacity()
         {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         let may_run_locally =
             self.layout.shards == 1 && !self.needs_script_call_hooks(client, spec);
-        let is_direct =
-            may_run_locally && !client.has_ordered_in_flight() && self.can_read_locally(client);
-        if is_direct && self.shard.as_ref().is_some_and(|local| local.is_readable()) {
+        let is_direct = may_run_locally
+            && !client.has_ordered_request_in_flight()
+            && self.can_read_locally(client);
+        if is_direct
+            && self
+                .shard
+                .as_ref()
+                .is_some_and(|local| local.can_read_any_key())
+        {
             return self.read_local(client, request);
         }
         self.push_read(client, id, spec.id, mutation::NO_SINGLE_SLOT, args);
@@ -194,23 +213,23 @@ impl Engine {
         slot: u16,
         args: Args<'_>,
     ) {
-        let after_batch = self.reads_after_batch(client);
+        let after_batch = self.must_read_after_batch(client);
         client.read_window.start();
         let seq = match after_batch {
-            true => client.reserve_ordered(),
+            true => client.reserve_ordered_reply(),
             false => client.reserve_immediate_read(),
         };
         let db = client.session.db;
         let caller = self.ordered_read_caller(client, id, seq);
         self.writes.push_read(caller, after_batch, |reads| {
-            write_command(client, &self.catalog, reads, (command, slot, db), args);
+            encode_client_command(client, &self.catalog, reads, (command, slot, db), args);
         });
     }
 
     /// Whether this connection's reads must be ordered after the current write batch, instead of running at the last
     /// applied log position.
-    pub(super) fn reads_after_batch(&self, client: &Client) -> bool {
-        client.has_batched_in_flight() || !self.can_read_locally(client)
+    pub(super) fn must_read_after_batch(&self, client: &Client) -> bool {
+        client.has_batched_request_in_flight() || !self.can_read_locally(client)
     }
 
     /// The recipient of the reply to a connection's request number `seq`, marked as a read that runs in log order.

@@ -15,7 +15,7 @@ use crate::command::session::{Role, Session};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
 use crate::net::resp::Error;
-use crate::node::core::engine::{DefaultLevels, Engine};
+use crate::node::core::engine::{DefaultGuarantees, Engine};
 use crate::node::core::scatter_gather::{ClientFilter, CoreReport, CoreRequest, CoreResponse};
 use crate::node::core::slot_scan::SlotScan;
 use crate::rt;
@@ -42,7 +42,9 @@ impl Engine {
     ) {
         let response = match request {
             CoreRequest::Report => CoreResponse::Report(Box::new(self.build_report(clients))),
-            CoreRequest::BriefReport => CoreResponse::Report(Box::new(self.build_brief_report(clients))),
+            CoreRequest::ReportWithoutCommandStats => {
+                CoreResponse::Report(Box::new(self.build_brief_report(clients)))
+            }
             CoreRequest::ListClients(filter) => {
                 let now_ms = self.now_ms;
                 let mut lines = Vec::new();
@@ -100,7 +102,7 @@ impl Engine {
             CoreRequest::AbortShutdown => CoreResponse::Count(save::abort_shutdowns(self, clients)),
             CoreRequest::ResetStats => {
                 self.metrics.reset();
-                self.report_usage();
+                self.publish_split_statistics();
                 self.outbox.routing.usage.reset();
                 if let Some(shard) = &self.shard {
                     shard.keyspace().databases().for_each(Database::reset_stats);
@@ -142,7 +144,9 @@ impl Engine {
                 CoreResponse::Subscriptions(self.outbox.pubsub.channel_counts(&query))
             }
             CoreRequest::Monitor(core, has_monitors) => {
-                self.outbox.monitors.set_monitored(core, has_monitors);
+                self.outbox
+                    .monitors
+                    .set_core_has_monitors(core, has_monitors);
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::Cluster => match &self.raft {
@@ -209,28 +213,28 @@ impl Engine {
         if let Err(error) = self.config.set(&pairs) {
             tracing::error!("core {}: cannot apply setting: {error}", self.core);
         }
-        self.default_levels = DefaultLevels::from_config(&self.config);
+        self.default_guarantees = DefaultGuarantees::from_config(&self.config);
         self.admission.configure(&self.config);
         if let Some(raft) = &self.raft {
             raft.configure(&self.config);
         }
         self.outbox.configure(&self.config);
         Logging::set_global_level(self.config.log_level());
-        self.report_usage();
+        self.publish_split_statistics();
     }
 
     /// Publishes to the node's totals the statistics that `RAFT SPLIT` relies on: this core's use of the commands and
     /// features that a split would affect, and the size of its data.
-    pub(in crate::node) fn report_usage(&mut self) {
-        self.outbox.routing.report_uses();
+    pub(in crate::node) fn publish_split_statistics(&mut self) {
+        self.outbox.routing.report_split_impact_counts();
         let (out, shard) = (&self.outbox, self.shard.as_ref());
         let feed = out.change_buffer.as_ref();
         let ongoing = [
             (
                 "blocked-clients",
-                shard.is_some_and(|shard| shard.wait_counts().0 > 0),
+                shard.is_some_and(|shard| shard.blocking_key_and_timeout_counts().0 > 0),
             ),
-            ("client-tracking", out.tracking.has_trackers()),
+            ("client-tracking", out.tracking.has_tracking_clients()),
             (
                 "keyspace-notifications",
                 out.pubsub.has_notification_subscribers(),
@@ -241,12 +245,19 @@ impl Engine {
             .into_iter()
             .filter_map(|(name, is)| is.then_some(name));
         let usage = &out.routing.usage;
-        usage.set_ongoing(self.core, ongoing.collect(), !self.admission.redirects());
-        if let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_lent()) {
+        usage.set_features_in_use(self.core, ongoing.collect(), !self.admission.redirects());
+        if let Some(shard) = self
+            .shard
+            .as_ref()
+            .filter(|shard| !shard.is_keyspace_lent())
+        {
             let databases = || shard.keyspace().databases();
             let keys = databases().map(|db| db.len() as u64).sum();
             let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
-            self.outbox.routing.usage.set_size(self.core, keys, bytes);
+            self.outbox
+                .routing
+                .usage
+                .set_shard_size(self.core, keys, bytes);
         }
     }
 
@@ -259,12 +270,12 @@ impl Engine {
     }
 
     fn build_report(&mut self, clients: &mut impl Clients) -> CoreReport {
-        self.publish_memory();
-        self.report_usage();
+        self.publish_memory_usage();
+        self.publish_split_statistics();
         let mut report = CoreReport {
             used_bytes: self.memory.bytes(),
             metrics: self.metrics.clone(),
-            commands_per_second: self.rate.per_second(),
+            commands_per_second: self.command_rate.per_second(),
             ..CoreReport::default()
         };
         clients.add_counters(&mut report.metrics.counters);
@@ -282,7 +293,7 @@ impl Engine {
         }
         clients.for_each(&mut |view| {
             report.client_count += 1;
-            let watched = view.session.watched.iter();
+            let watched = view.session.watched_keys.iter();
             report.watching_clients += usize::from(watched.len() > 0);
             let hashes = watched.map(|one| xxh3_64_with_seed(&one.key, one.db.into()));
             report.watched_keys.extend(hashes);
@@ -292,7 +303,8 @@ impl Engine {
             report.output_bytes_max = report.output_bytes_max.max(view.output_bytes as u64);
         });
         if let Some(shard) = &self.shard {
-            (report.blocking_keys, report.clients_with_timeout) = shard.wait_counts();
+            (report.blocking_keys, report.clients_with_timeout) =
+                shard.blocking_key_and_timeout_counts();
             for database in 0..DATABASES {
                 let keyspace = self.eventual.keyspace_of(database);
                 let db = keyspace.unwrap_or(shard.keyspace()).db(database);
@@ -312,7 +324,7 @@ impl Engine {
             }
         }
         report.eventual = self.eventual.stats();
-        report.eventual_fields = self.eventual.sync_fields();
+        report.eventual_sync_info_fields = self.eventual.sync_info_fields();
         report.subscriptions = self.outbox.pubsub.stats();
         report.tracking = self.outbox.tracking.stats();
         if let Some(raft) = &self.raft {
@@ -369,7 +381,7 @@ impl Engine {
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
                     if let Some(cluster) = cluster {
-                        cluster.rpc.fetch_presence(&mut view).await;
+                        cluster.rpc.fetch_member_reachability(&mut view).await;
                     }
                     respond(CoreResponse::Cluster(view, topology.into()));
                 });
@@ -378,8 +390,12 @@ impl Engine {
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {
                     let result = match cluster {
-                        Some(cluster) => cluster.request_change(&requested.to_string()).await,
-                        None => Err(Error::fixed(
+                        Some(cluster) => {
+                            cluster
+                                .request_membership_change(&requested.to_string())
+                                .await
+                        }
+                        None => Err(Error::from_static(
                             "ERR this node has no peer port: set peer-port",
                         )),
                     };

@@ -3,9 +3,9 @@
 //! cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
 use crate::base::config::Durability;
-use crate::base::limits::FORWARD_CLIENT_BYTES;
+use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::Placement;
-use crate::client::{Client, Flow, Request, write_command};
+use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
     CACHE_SCRIPT_ID, EXEC_ID, Group, Route, Sha, Spec, by_id, decode_queued_command,
     is_replicaof_command, mutation, placement, placement_error,
@@ -27,11 +27,11 @@ impl Engine {
     ) -> Flow {
         let Request { spec, args, .. } = request;
         let target = placement(spec, args);
-        if self.awaits_old_routes(client) {
-            return Flow::Wait;
+        if self.has_commands_routed_by_old_slots(client) {
+            return Flow::Retry;
         }
         if self.outbox.routing.slots.is_some() {
-            let is_remote = !self.runs_here(target);
+            let is_remote = !self.runs_in_local_group(target);
             if spec.group == Group::Scripting {
                 self.remember_scripts(spec, args, is_remote);
             }
@@ -40,12 +40,12 @@ impl Engine {
             }
         }
         let flow = self.route_in_local_group(client, request, durability);
-        if target.is_refused() && flow != Flow::Wait && !is_replicaof_command(spec) {
+        if target.is_unroutable() && flow != Flow::Retry && !is_replicaof_command(spec) {
             self.outbox.routing.record_cross_slot(spec.name);
-        } else if target == Placement::Anywhere && flow != Flow::Wait {
+        } else if target == Placement::Anywhere && flow != Flow::Retry {
             self.outbox
                 .routing
-                .record_if_per_group(spec, &client.session);
+                .record_if_keyspace_wide(spec, &client.session);
         }
         flow
     }
@@ -53,29 +53,29 @@ impl Engine {
     /// Whether a command goes to this group's shards directly. A change of the shared catalog (users, cluster-wide
     /// settings, scripts) never does: its reply has to wait for the other groups.
     #[inline]
-    pub(super) fn runs_here(&self, target: Placement) -> bool {
+    pub(super) fn runs_in_local_group(&self, target: Placement) -> bool {
         let slots = self.outbox.routing.slots;
-        slots.is_none_or(|slots| target != Placement::Shared && target.is_within(slots))
+        slots.is_none_or(|slots| target != Placement::FirstGroup && target.can_run_in_slots(slots))
     }
 
     /// Whether a connection has commands in flight that were routed before the group's slots changed. They may still be
     /// rerouted, and no later command may overtake them.
     #[inline]
-    pub(super) fn awaits_old_routes(&self, client: &mut Client) -> bool {
+    pub(super) fn has_commands_routed_by_old_slots(&self, client: &mut Client) -> bool {
         let slot_changes = self.outbox.routing.slot_change_count;
-        if client.forwarding.routed_slots_version != slot_changes
-            && (client.has_ordered_in_flight() || client.has_remote_in_flight())
+        if client.forwarding.slot_change_count_when_routed != slot_changes
+            && (client.has_ordered_request_in_flight() || client.has_remote_request_in_flight())
         {
             return true;
         }
-        client.forwarding.routed_slots_version = slot_changes;
+        client.forwarding.slot_change_count_when_routed = slot_changes;
         false
     }
 
     /// The error, such as `MOVED`, for a command that this group cannot run; `None` if the command should be forwarded.
     pub(super) fn routing_error(&self, target: Placement) -> Option<Error> {
         let Placement::Slot(slot) = target else {
-            return target.is_refused().then(|| placement_error(target));
+            return target.is_unroutable().then(|| placement_error(target));
         };
         // Until the target group's leader is known, the command is forwarded, because a redirected client would exceed
         // its limit on redirections.
@@ -91,13 +91,13 @@ impl Engine {
 
     /// Whether a connection has to wait before it forwards another command.
     pub(super) fn must_wait_to_forward(&self, client: &mut Client, target: Placement) -> bool {
-        if !client.has_ordered_in_flight() {
+        if !client.has_ordered_request_in_flight() {
             client.forwarding.bytes = 0;
         }
-        client.has_remote_in_flight()
+        client.has_remote_request_in_flight()
             || !client.read_window.has_capacity()
-            || client.forwarding.bytes > FORWARD_CLIENT_BYTES
-            || target == Placement::Shared && client.has_ordered_in_flight()
+            || client.forwarding.bytes > FORWARD_BYTES_PER_CLIENT_MAX
+            || target == Placement::FirstGroup && client.has_ordered_request_in_flight()
     }
 
     fn route_to_other_group(
@@ -113,9 +113,9 @@ impl Engine {
         }
         if self.must_wait_to_forward(client, target)
             || spec.group == Group::Scripting
-                && !self.count_subscribers(client, id, Scripts::One(spec, args))
+                && !self.count_subscribers(client, id, Scripts::Single(spec, args))
         {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         self.forward(client, request, target, (spec.writes(), durability));
         Flow::Continue
@@ -135,7 +135,7 @@ impl Engine {
             Some(spec) => self.forward(
                 client,
                 Request { id, spec, args },
-                Placement::Shared,
+                Placement::FirstGroup,
                 (true, durability),
             ),
             None => self.push_write(
@@ -166,7 +166,7 @@ impl Engine {
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();
-        if target == Placement::Shared || !caller.cannot_be_forwarded(spec, args) {
+        if target == Placement::FirstGroup || !caller.cannot_be_forwarded(spec, args) {
             if let (Placement::Slot(slot), true) =
                 (target, spec.group == Group::Scripting || spec.id == EXEC_ID)
             {
@@ -182,15 +182,15 @@ impl Engine {
                 slot.unwrap_or(mutation::NO_SINGLE_SLOT),
                 client.session.db,
             );
-            write_command(client, &self.catalog, &mut command, header, args);
+            encode_client_command(client, &self.catalog, &mut command, header, args);
         }
-        caller.seq = client.reserve_ordered();
+        caller.seq = client.reserve_ordered_reply();
         if !writes {
             client.read_window.start();
         }
         // The connection accepts no further request until the reply arrives.
-        if target == Placement::Shared || spec.blocks(args) {
-            client.block(0);
+        if target == Placement::FirstGroup || spec.blocks(args) {
+            client.start_blocking_command(0);
         }
         client.forwarding.bytes += command.len();
         self.outbox.routing.forwards.push(ForwardedCommand {
@@ -255,7 +255,7 @@ impl Engine {
             );
             routing.forwards.push(ForwardedCommand {
                 caller: Caller {
-                    seq: client.reserve_discarded(),
+                    seq: client.reserve_discarded_reply(),
                     is_read: false,
                     ..caller
                 },

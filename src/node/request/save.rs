@@ -10,7 +10,7 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse,
 use crate::node::raft_core::SaveKind;
 
 /// The reply to a `SHUTDOWN` that failed or was aborted.
-pub const SHUTDOWN_FAILED: Error = Error::fixed("ERR Errors trying to SHUTDOWN. Check logs.");
+pub const SHUTDOWN_FAILED: Error = Error::from_static("ERR Errors trying to SHUTDOWN. Check logs.");
 
 /// `BGSAVE [SCHEDULE]`
 pub(super) fn save_in_background(

@@ -7,7 +7,7 @@ use super::handlers::SessionHandlers;
 
 /// The reply to both `KILL` commands. Scripts cannot be killed, because a script must stop at the same instruction on
 /// every replica.
-const NOT_BUSY: Error = Error::fixed("NOTBUSY No scripts in execution right now.");
+const NOT_BUSY: Error = Error::from_static("NOTBUSY No scripts in execution right now.");
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("script|kill", |_, client, _| {
@@ -19,7 +19,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("script|debug", |_, client, request| {
         let result = match request.args.is(2, "no") {
             true => Ok(Reply::Ok),
-            false => Err(Error::fixed("ERR there is no debugger for scripts")),
+            false => Err(Error::from_static("ERR there is no debugger for scripts")),
         };
         reply_now(client, result)
     }),

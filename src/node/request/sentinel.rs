@@ -39,7 +39,10 @@ fn handle_sentinel(
     {
         return match query {
             SentinelQuery::MasterAddress => reply_now(client, Ok(Reply::NullArray)),
-            _ => engine.refuse(client, Error::fixed("ERR No such master with that name")),
+            _ => engine.refuse(
+                client,
+                Error::from_static("ERR No such master with that name"),
+            ),
         };
     }
     let core_request = match query {

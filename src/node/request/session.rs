@@ -27,8 +27,10 @@ pub(super) const HANDLERS: SessionHandlers = &[
         Flow::Close
     }),
     ("reset", |engine, client, request| {
-        if client.awaits_version() || !leave_subscriber_or_monitor_mode(engine, client, request.id) {
-            return Flow::Wait;
+        if client.awaits_watch_versions()
+            || !leave_subscriber_or_monitor_mode(engine, client, request.id)
+        {
+            return Flow::Retry;
         }
         engine.outbox.tracking.end_tracking(client, request.id);
         client.session.reset();
@@ -65,10 +67,12 @@ impl<'a> HelloArgs<'a> {
             None => current,
             Some(Some(2)) => Protocol::Resp2,
             Some(Some(3)) => Protocol::Resp3,
-            Some(Some(_)) => return Err(Error::fixed("NOPROTO unsupported protocol version")),
+            Some(Some(_)) => {
+                return Err(Error::from_static("NOPROTO unsupported protocol version"));
+            }
             Some(None) => {
                 let text = "ERR Protocol version is not an integer or out of range";
-                return Err(Error::fixed(text));
+                return Err(Error::from_static(text));
             }
         };
         let mut parsed = HelloArgs {
@@ -96,7 +100,7 @@ impl<'a> HelloArgs<'a> {
     }
 }
 
-const HELLO_NOAUTH: Error = Error::fixed(
+const HELLO_NOAUTH: Error = Error::from_static(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
      <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
      same time",
@@ -106,7 +110,7 @@ const HELLO_NOAUTH: Error = Error::fixed(
 fn hello(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if client.session.role == Role::Subscriber && !client.is_idle() {
         // In RESP2, pub/sub messages must not be interleaved with pending replies.
-        return Flow::Wait;
+        return Flow::Retry;
     }
     let parsed = match HelloArgs::parse(request.args, client.session.protocol) {
         Ok(parsed) => parsed,
@@ -147,7 +151,7 @@ fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
         text("id"),
         Reply::Int(session_id),
         text("mode"),
-        text(crate::base::metrics::mode(
+        text(crate::base::metrics::redis_mode(
             engine.admission.redirects() || engine.catalog.is_partitioned(),
         )),
         text("role"),
@@ -208,7 +212,7 @@ fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let chosen = match parse_database(number) {
         Some(db) => Ok(db),
         None if parse_int(number).is_none() => Err(Error::NOT_INTEGER),
-        None => Err(Error::fixed("ERR DB index is out of range")),
+        None => Err(Error::from_static("ERR DB index is out of range")),
     };
     let chosen = chosen.map(|db| client.session.db = db);
     reply_now(client, chosen.map(|()| Reply::Ok))

@@ -16,9 +16,9 @@
 //! `WITH` is not supported inside a transaction: one durability and one consistency level apply to all of its commands.
 
 use crate::base::config::Durability;
-use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
+use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
-use crate::client::{Client, Flow, Request, reply_now, write_command};
+use crate::client::{Client, Flow, Request, encode_client_command, reply_now};
 use crate::command::session::{ExecPhase, Transaction, WatchedKey};
 use crate::command::{
     EXEC_ID, Flags, KEY_VERSION_ID, Route, Spec, by_id, decode_queued_command, encode_watched_keys,
@@ -26,11 +26,11 @@ use crate::command::{
 };
 use crate::features::eventual::WATCH_UNSUPPORTED;
 use crate::features::pubsub::Scripts;
-use crate::net::resp::{Args, Error, OwnedArgs, Reply, reply_len, reply_line};
+use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_first_line, reply_len};
 use crate::node::core::engine::Engine;
 use crate::shard::ForwardedCommand;
 
-use super::dispatch::runs_on_eventual_database;
+use super::dispatch::runs_on_eventually_consistent_db;
 use super::handlers::{SessionHandlers, session_handler};
 use super::monitor;
 use super::session::parse_database;
@@ -44,15 +44,15 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Ok))
     }),
     ("exec", |_, client, _| {
-        reply_now(client, Err(Error::fixed("ERR EXEC without MULTI")))
+        reply_now(client, Err(Error::from_static("ERR EXEC without MULTI")))
     }),
     ("discard", |_, client, _| {
-        reply_now(client, Err(Error::fixed("ERR DISCARD without MULTI")))
+        reply_now(client, Err(Error::from_static("ERR DISCARD without MULTI")))
     }),
     ("watch", Engine::watch),
     ("unwatch", |_, client, _| {
-        if client.awaits_version() {
-            return Flow::Wait;
+        if client.awaits_watch_versions() {
+            return Flow::Retry;
         }
         client.session.unwatch();
         reply_now(client, Ok(Reply::Ok))
@@ -65,8 +65,8 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
         engine.exec(client, request.id)
     }),
     ("discard", |engine, client, request| {
-        if client.awaits_version() {
-            return Flow::Wait;
+        if client.awaits_watch_versions() {
+            return Flow::Retry;
         }
         engine.log_if_slow(client, request.spec, request.args, Some(0));
         client.session.transaction = None;
@@ -77,13 +77,13 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
     ("multi", |_, client, _| {
         reply_now(
             client,
-            Err(Error::fixed("ERR MULTI calls can not be nested")),
+            Err(Error::from_static("ERR MULTI calls can not be nested")),
         )
     }),
     ("watch", |_, client, _| {
         reply_now(
             client,
-            Err(Error::fixed("ERR WATCH inside MULTI is not allowed")),
+            Err(Error::from_static("ERR WATCH inside MULTI is not allowed")),
         )
     }),
     ("reset", run_now),
@@ -125,7 +125,7 @@ fn reject_in_multi(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> 
     engine.refuse(client, NOT_ALLOWED)
 }
 
-const NOT_ALLOWED: Error = Error::fixed("ERR Command not allowed inside a transaction");
+const NOT_ALLOWED: Error = Error::from_static("ERR Command not allowed inside a transaction");
 
 /// Runs the command immediately, as outside a transaction.
 fn run_now(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
@@ -153,18 +153,18 @@ impl Engine {
             return self.refuse(client, error);
         }
         let (id, db) = (spec.id, transaction.db);
-        let is_known = transaction.placement.is_refused() && self.outbox.routing.slots.is_none();
+        let is_known = transaction.placement.is_unroutable() && self.outbox.routing.slots.is_none();
         let target = match is_unlogged || is_known {
             true => Placement::Anywhere,
             false => placement(spec, args),
         };
-        if !self.runs_here(target)
+        if !self.runs_in_local_group(target)
             && let Some(error) = self.routing_error(target)
         {
             return self.refuse(client, error);
         }
         let mut queued = Vec::new();
-        write_command(
+        encode_client_command(
             client,
             &self.catalog,
             &mut queued,
@@ -182,32 +182,32 @@ impl Engine {
         transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
         transaction.has_session_commands |= is_unlogged;
         transaction.placement = transaction.placement.combine(target);
-        transaction.queued.push_back(queued);
+        transaction.queued_commands.push_back(queued);
         self.outbox
             .routing
-            .record_if_per_group(spec, &client.session);
+            .record_if_keyspace_wide(spec, &client.session);
         reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
 
     /// Submits the queued key commands as one write to the Raft log, or as one read if none of them writes. If there
     /// are unlogged commands, the EXEC request is retried until they have run too.
     fn exec(&mut self, client: &mut Client, id: u64) -> Flow {
-        if client.session.is_executing() {
+        if client.session.is_exec_in_progress() {
             return self.run_unlogged_commands(client, id);
         }
         // Wait for the key versions that WATCH requested.
-        let held = client.awaits_version() || client.has_remote_in_flight();
-        if held || self.awaits_old_routes(client) {
-            return Flow::Wait;
+        let held = client.awaits_watch_versions() || client.has_remote_request_in_flight();
+        if held || self.has_commands_routed_by_old_slots(client) {
+            return Flow::Retry;
         }
         let target = self.placement_of_transaction(client);
-        let is_local = self.runs_here(target);
+        let is_local = self.runs_in_local_group(target);
         let has_capacity = match is_local {
             true => self.has_capacity() || self.has_only_unlogged_commands(client),
             false => !self.must_wait_to_forward(client, target),
         };
         if !has_capacity {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         let Some(mut transaction) = client.session.transaction.take() else {
             return Flow::Continue;
@@ -220,7 +220,7 @@ impl Engine {
         // A database may have become eventually consistent since the command was queued.
         let has_eventual = || {
             transaction
-                .queued
+                .queued_commands
                 .iter()
                 .any(|one| self.is_queued_command_unlogged(one))
         };
@@ -229,23 +229,23 @@ impl Engine {
         if has_unlogged && !client.is_idle() {
             // The key commands' reply is intercepted to build EXEC's array, so no other reply may be pending.
             client.session.transaction = Some(transaction);
-            return Flow::Wait;
+            return Flow::Retry;
         }
-        if !self.count_subscribers(client, id, Scripts::Queued(&transaction)) {
+        if !self.count_subscribers(client, id, Scripts::InTransaction(&transaction)) {
             client.session.transaction = Some(transaction);
-            return Flow::Wait;
+            return Flow::Retry;
         }
         if !client.session.login.is_unrestricted() {
-            self.recheck_queued(client, &mut transaction);
+            self.recheck_acl_of_queued_commands(client, &mut transaction);
         }
         if self.outbox.monitors.is_active {
-            monitor::feed_queued(self, client, &transaction);
+            monitor::feed_queued_commands(self, client, &transaction);
         }
         let watched = client.session.unwatch();
         // Build the internal `EXEC` command. Its arguments are the watched keys, then the queued key commands.
-        let mut exec = OwnedArgs::unnamed([encode_watched_keys(&watched)]);
+        let mut exec = OwnedArgs::with_empty_name([encode_watched_keys(&watched)]);
         let logged = transaction
-            .queued
+            .queued_commands
             .iter()
             .filter(|one| !self.is_queued_command_unlogged(one));
         logged.for_each(|queued| exec.push(queued));
@@ -254,8 +254,8 @@ impl Engine {
         if has_unlogged {
             let nothing_to_send = watched.is_empty() && args.len() == 2;
             transaction.phase = match nothing_to_send {
-                true => ExecPhase::KeysReplied(b"*0\r\n".to_vec()),
-                false => ExecPhase::KeysInFlight,
+                true => ExecPhase::KeyCommandsReplied(b"*0\r\n".to_vec()),
+                false => ExecPhase::KeyCommandsInFlight,
             };
             client.session.transaction = Some(transaction);
             if nothing_to_send {
@@ -264,8 +264,8 @@ impl Engine {
         }
         self.send_transaction(client, id, args, target, writes);
         if has_unlogged && !client.is_idle() {
-            client.divert_last_to_exec();
-            return Flow::Wait;
+            client.divert_last_reply_to_exec();
+            return Flow::Retry;
         }
         // The transaction was sent, or was rejected immediately.
         client.session.transaction = None;
@@ -275,7 +275,7 @@ impl Engine {
     /// The slot or Raft group in which a connection's transaction must run, given its queued commands and watched keys.
     fn placement_of_transaction(&self, client: &Client) -> Placement {
         let queued = client.session.transaction.as_ref().map(|one| one.placement);
-        let watched = client.session.watched.iter();
+        let watched = client.session.watched_keys.iter();
         let watched = watched.map(|one| Placement::Slot(slot_of(&one.key)));
         watched.fold(queued.unwrap_or_default(), Placement::combine)
     }
@@ -284,9 +284,9 @@ impl Engine {
     fn abort_reason(&self, transaction: &Transaction, target: Placement) -> Option<Error> {
         if transaction.has_queue_error {
             let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Some(Error::fixed(text));
+            return Some(Error::from_static(text));
         }
-        if !self.runs_here(target) {
+        if !self.runs_in_local_group(target) {
             return self.routing_error(target);
         }
         (transaction.may_allocate && self.is_memory_full()).then(|| {
@@ -306,7 +306,7 @@ impl Engine {
         target: Placement,
         writes: bool,
     ) {
-        let (durability, is_local) = (client.session.durability, self.runs_here(target));
+        let (durability, is_local) = (client.session.durability, self.runs_in_local_group(target));
         if let Some(spec) = by_id(EXEC_ID).filter(|_| self.outbox.routing.slots.is_some()) {
             self.remember_scripts(spec, args, !is_local);
             if !is_local {
@@ -318,7 +318,7 @@ impl Engine {
                 );
             }
         }
-        if target.is_refused() {
+        if target.is_unroutable() {
             self.outbox.routing.record_cross_slot("exec");
         }
         match writes {
@@ -342,9 +342,9 @@ impl Engine {
         };
         let (replies, mut offset) = match std::mem::take(&mut transaction.phase) {
             ExecPhase::SessionCommands(replies, offset) => (replies, offset),
-            ExecPhase::KeysReplied(reply) => match reply_line(&reply) {
+            ExecPhase::KeyCommandsReplied(reply) => match parse_first_line(&reply) {
                 Some((b'*', count, used)) if count != b"-1" => {
-                    let count = transaction.queued.len();
+                    let count = transaction.queued_commands.len();
                     client.reply(&Reply::Raw(format!("*{count}\r\n").into_bytes().into()));
                     (reply, used)
                 }
@@ -358,10 +358,10 @@ impl Engine {
             },
             pending => {
                 transaction.phase = pending;
-                return Flow::Wait;
+                return Flow::Retry;
             }
         };
-        let written_max = client.out.len() + OUTPUT_BYTES_PAUSE;
+        let written_max = client.out.len() + OUTPUT_PAUSE_BYTES;
         let mut spans = Vec::new();
         loop {
             let is_idle = client.is_idle();
@@ -369,18 +369,18 @@ impl Engine {
                 break;
             };
             transaction.phase = ExecPhase::SessionCommands(Vec::new(), 0);
-            let Some(queued) = transaction.queued.pop_front() else {
+            let Some(queued) = transaction.queued_commands.pop_front() else {
                 if !is_idle {
                     // Replies are still pending. Keep deferring push messages, which would land inside EXEC's array.
                     transaction.phase = ExecPhase::SessionCommands(replies, offset);
-                    return Flow::Wait;
+                    return Flow::Retry;
                 }
                 client.session.transaction = None;
                 client.flush_deferred_pushes();
                 break;
             };
             let flow = match decode_queued_command(&queued, &mut spans) {
-                _ if client.is_full() || client.out.len() > written_max => Flow::Wait,
+                _ if client.is_full() || client.out.len() > written_max => Flow::Retry,
                 Some((spec, db, args)) if self.is_unlogged(spec, db) => {
                     let durability = client.session.durability;
                     self.route(client, Request { id, spec, args }, durability)
@@ -392,12 +392,12 @@ impl Engine {
                     Flow::Continue
                 }
             };
-            if flow == Flow::Wait
+            if flow == Flow::Retry
                 && let Some(transaction) = &mut client.session.transaction
             {
-                transaction.queued.push_front(queued);
+                transaction.queued_commands.push_front(queued);
                 transaction.phase = ExecPhase::SessionCommands(replies, offset);
-                return Flow::Wait;
+                return Flow::Retry;
             }
         }
         Flow::Continue
@@ -407,7 +407,8 @@ impl Engine {
     /// command, or one on an eventually consistent database.
     fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
         spec.route == Route::Session
-            || (self.eventual.is_eventually_consistent(db) && runs_on_eventual_database(spec))
+            || (self.eventual.is_eventually_consistent(db)
+                && runs_on_eventually_consistent_db(spec))
     }
 
     fn is_queued_command_unlogged(&self, queued: &[u8]) -> bool {
@@ -420,7 +421,7 @@ impl Engine {
     #[cold]
     fn has_only_unlogged_commands(&self, client: &Client) -> bool {
         let transaction = client.session.transaction.as_ref();
-        let mut queued = transaction.iter().flat_map(|one| &one.queued);
+        let mut queued = transaction.iter().flat_map(|one| &one.queued_commands);
         client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_command_unlogged(one))
     }
 
@@ -439,15 +440,18 @@ impl Engine {
         }
         let slots = args.iter_from(1).map(|key| Placement::Slot(slot_of(key)));
         let target = slots.fold(Placement::Anywhere, Placement::combine);
-        let is_local = self.runs_here(target);
+        let is_local = self.runs_in_local_group(target);
         if let Some(error) = self.routing_error(target).filter(|_| !is_local) {
             return self.refuse(client, error);
         }
         let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);
-        if !has_capacity || client.has_remote_in_flight() || self.awaits_old_routes(client) {
-            return Flow::Wait;
+        if !has_capacity
+            || client.has_remote_request_in_flight()
+            || self.has_commands_routed_by_old_slots(client)
+        {
+            return Flow::Retry;
         }
-        if target.is_refused() {
+        if target.is_unroutable() {
             self.outbox.routing.record_cross_slot("watch");
         }
         client.session.watched_bytes += bytes;
@@ -459,7 +463,7 @@ impl Engine {
                 version: 0,
                 key: key.to_vec(),
             };
-            let after = self.reads_after_batch(client);
+            let after = self.must_read_after_batch(client);
             let seq = client.reserve_watch_version(watched, index + 1 == args.len());
             client.read_window.start();
             let caller = self.ordered_read_caller(client, id, seq);
@@ -487,5 +491,5 @@ impl Engine {
 /// The error for a transaction over the size limit. Watched keys count towards that limit, because they are sent with
 /// the queued commands.
 fn too_large_error() -> Error {
-    Error::fixed("ERR the transaction is too large")
+    Error::from_static("ERR the transaction is too large")
 }

@@ -6,14 +6,14 @@
 //! connection.
 
 use crate::base::clock;
-use crate::base::limits::WAIT_ROUND_MS;
+use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::client::{Client, Clients, Flow, Request};
 use crate::command::parse_timeout_ms;
 use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
-use crate::shard::{DEMOTED, UnblockReason};
+use crate::shard::{DEMOTED_TO_REPLICA_ERROR, UnblockReason};
 
 /// Upper bound for the `replicas` argument; larger than any cluster.
 const REPLICAS_MAX: i64 = 254;
@@ -26,7 +26,7 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
     };
     match parse_timeout_ms(args.get(2), clock::now_ms()) {
         Err(error) => client.reply_error(error),
-        Ok(_) if !can_start_wait(client) => return Flow::Wait,
+        Ok(_) if !can_start_wait(client) => return Flow::Retry,
         Ok(timeout) => {
             return wait_for_acks(engine, client, id, replicas, timeout, false);
         }
@@ -47,11 +47,11 @@ pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request
         _ => "",
     };
     if !text.is_empty() {
-        return engine.refuse(client, Error::fixed(text));
+        return engine.refuse(client, Error::from_static(text));
     }
     match parse_timeout_ms(args.get(3), clock::now_ms()) {
         Err(error) => engine.refuse(client, error),
-        Ok(_) if !can_start_wait(client) => Flow::Wait,
+        Ok(_) if !can_start_wait(client) => Flow::Retry,
         Ok(timeout) => wait_for_acks(engine, client, id, replicas, timeout, true),
     }
 }
@@ -65,12 +65,12 @@ fn wait_for_acks(
     on_disk: bool,
 ) -> Flow {
     let deadline_ms = match timeout_ms {
-        _ if client.session.is_executing() => 0,
+        _ if client.session.is_exec_in_progress() => 0,
         0 => u64::MAX,
         timeout_ms => clock::monotonic_ms().saturating_add(timeout_ms),
     };
     let awaited = ReplicaWait {
-        index: { engine.writes.index_of(client.last_write_batch) }
+        index: { engine.writes.log_index_upper_bound(client.last_write_batch) }
             .max(client.unblocking_write_index),
         replicas: replicas.clamp(0, REPLICAS_MAX) as u8,
         on_disk,
@@ -96,7 +96,7 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
     let with_error = args.is(3, "error");
     if args.len() > 4 || (args.len() == 4 && !with_error && !args.is(3, "timeout")) {
         let text = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
-        return engine.refuse(client, Error::fixed(text));
+        return engine.refuse(client, Error::from_static(text));
     }
     let core_request = CoreRequest::Unblock(session as u64, with_error);
     engine.query_all_cores(client, id, core_request, Continuation::ClientUnblock)
@@ -132,7 +132,7 @@ pub(super) fn unblock_client(
     };
     let ended = engine.scatter_gather.take(waits);
     for gather in &ended {
-        let error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+        let error = Error::from_static("UNBLOCKED client unblocked via CLIENT UNBLOCK");
         let reply = match (with_error, &gather.continuation) {
             (false, Continuation::Acks(awaited)) => awaited.reply(),
             _ => Reply::Error(error),
@@ -148,13 +148,13 @@ pub(super) fn unblock_client(
 /// The timeout for the next poll of the Raft core.
 fn poll_timeout_ms(awaited: &ReplicaWait) -> u64 {
     let remaining_ms = awaited.deadline_ms.saturating_sub(clock::monotonic_ms());
-    remaining_ms.min(WAIT_ROUND_MS)
+    remaining_ms.min(WAIT_LONG_POLL_MS)
 }
 
 /// Handles the result of one poll. If too few nodes have the write, the timeout has not passed and the connection is
 /// open, it polls again, or replies with an error if `REPLICAOF` has made the cluster a replica meanwhile. Returns true
 /// in those two cases, and false if the caller is to reply.
-pub(super) fn continue_wait(
+pub(super) fn continue_replica_wait(
     engine: &mut Engine,
     gather: &mut Gather,
     clients: &mut impl Clients,
@@ -174,8 +174,10 @@ pub(super) fn continue_wait(
         && engine.catalog.has_active_source()
         && let Some(client) = clients.client(gather.client)
     {
-        client.complete(gather.seq, false, &mut |out| encode_error(&DEMOTED, out));
-        client.is_demoted = true;
+        client.complete(gather.seq, false, &mut |out| {
+            encode_error(&DEMOTED_TO_REPLICA_ERROR, out)
+        });
+        client.was_unblocked_by_replicaof = true;
         return true;
     }
     let (to, continuation) = ((gather.client, gather.seq), Continuation::Acks(awaited));
@@ -210,5 +212,5 @@ impl ReplicaWait {
 /// Whether the wait can start: all earlier replies are complete. In a transaction, as in Redis, the command does not
 /// block and returns the current count.
 fn can_start_wait(client: &Client) -> bool {
-    client.is_idle() || client.session.is_executing()
+    client.is_idle() || client.session.is_exec_in_progress()
 }

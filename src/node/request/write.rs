@@ -3,7 +3,7 @@
 
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::client::{Client, Flow, Request, write_command};
+use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
     CACHE_SCRIPT_ID, Group, Spec, durability_floor, has_uncached_script, mutation,
 };
@@ -26,17 +26,17 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || client.has_remote_in_flight() {
-            return Flow::Wait;
+        if !self.has_capacity() || client.has_remote_request_in_flight() {
+            return Flow::Retry;
         }
         let slot = match self.shard_target(spec, args) {
             ShardTarget::One(slot, _) => slot,
             ShardTarget::Many => mutation::NO_SINGLE_SLOT,
         };
         if spec.group == Group::Scripting
-            && !self.count_subscribers(client, id, Scripts::One(spec, args))
+            && !self.count_subscribers(client, id, Scripts::Single(spec, args))
         {
-            return Flow::Wait;
+            return Flow::Retry;
         }
         self.push_write(client, id, spec.id, slot, args, durability);
         Flow::Continue
@@ -61,8 +61,8 @@ impl Engine {
         };
         client.last_write_batch = self.writes.batch_number();
         let seq = match needs_all_voters {
-            true => client.reserve_held_for_all_voters(),
-            false => client.reserve_ordered(),
+            true => client.reserve_reply_held_for_all_voters(),
+            false => client.reserve_ordered_reply(),
         };
         let caller = Caller {
             is_read: false,
@@ -74,7 +74,7 @@ impl Engine {
         self.writes
             .push(caller, level >= Durability::High, |commands| {
                 let start = commands.len();
-                write_command(client, &self.catalog, commands, (command, slot, db), args);
+                encode_client_command(client, &self.catalog, commands, (command, slot, db), args);
                 if is_memory_full {
                     mutation::set_memory_full(&mut commands[start..]);
                 }
@@ -90,14 +90,14 @@ impl Engine {
     ) -> Durability {
         let floor = durability_floor(command, self.catalog.min_durability());
         requested
-            .unwrap_or(self.default_levels.durability)
+            .unwrap_or(self.default_guarantees.durability)
             .max(floor)
     }
 
     /// The durability level of an ordinary write to keys: the `requested` or default one, raised to the cluster's
     /// `min-durability`. No per-command minimum applies.
     pub(super) fn keyspace_write_durability(&self, requested: Option<Durability>) -> Durability {
-        let level = requested.unwrap_or(self.default_levels.durability);
+        let level = requested.unwrap_or(self.default_guarantees.durability);
         level.max(self.catalog.min_durability())
     }
 

@@ -35,7 +35,7 @@ fn take_unsent(replica: &Replica) -> String {
 fn stream_with_limit(limit: u64) -> ReplicationStream {
     let (stream, limit) = (ReplicationStream::default(), format!("replica {limit} 0 0"));
     let words: Vec<String> = limit.split(' ').map(String::from).collect();
-    let limits = crate::base::config::OutputLimits::default().with(&words);
+    let limits = crate::base::config::OutputLimits::default().updated_from_args(&words);
     stream.tick(BACKLOG, limits.unwrap().replica, 0);
     stream.reset();
     stream
@@ -86,7 +86,7 @@ fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
     }
     // The backlog is trimmed in whole blocks.
     for index in 8..12 {
-        let block = "x".repeat(BACKLOG_BLOCK_BYTES);
+        let block = "x".repeat(REPL_BACKLOG_BLOCK_BYTES);
         stream.append(chunk(&block, index, false));
     }
     assert!(!stream.attach(request(Some((id, 27))), 0).1);
@@ -94,9 +94,9 @@ fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
 
 #[test]
 fn a_slow_replica_is_disconnected_and_its_data_released() {
-    let stream = stream_with_limit(3 * BACKLOG_BLOCK_BYTES as u64);
+    let stream = stream_with_limit(3 * REPL_BACKLOG_BLOCK_BYTES as u64);
     let (slow, _) = stream.attach(request(None), 0);
-    let block = "x".repeat(BACKLOG_BLOCK_BYTES);
+    let block = "x".repeat(REPL_BACKLOG_BLOCK_BYTES);
     // Data before the replica's checkpoint does not count towards the replica's output buffer limit.
     for index in 1..9 {
         stream.append(chunk(&block, index, index == 8));

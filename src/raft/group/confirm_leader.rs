@@ -18,8 +18,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, ReadPolicy};
 
 use crate::base::clock::moving_average;
-use crate::base::limits::{READ_ROUND_BACKOFF_MS, READ_ROUND_MS, READ_ROUND_TRIPS};
-use crate::raft::peers::{Addresses, Peer, Peers};
+use crate::base::limits::{
+    READ_INDEX_FALLBACK_MS_MIN, READ_INDEX_FALLBACK_ROUND_TRIPS, READ_INDEX_VOTER_BACKOFF_MS,
+};
+use crate::raft::peers::{MemberAddresses, Peer, RaftTransport};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::Vote;
 
@@ -36,8 +38,8 @@ pub struct CurrentVote {
 /// Sends requests to the other voters, bypassing openraft.
 pub(super) struct VoterClient {
     /// `None` once the group has stopped, to break a possible reference cycle.
-    peers: RefCell<Option<Rc<dyn Peers>>>,
-    addresses: Addresses,
+    peers: RefCell<Option<Rc<dyn RaftTransport>>>,
+    addresses: MemberAddresses,
     /// The vote that was saved last.
     vote: Rc<Cell<Option<Vote>>>,
     stats: RefCell<BTreeMap<u64, VoterStats>>,
@@ -55,8 +57,8 @@ struct VoterStats {
 
 impl VoterClient {
     pub(super) fn new(
-        peers: Rc<dyn Peers>,
-        addresses: Addresses,
+        peers: Rc<dyn RaftTransport>,
+        addresses: MemberAddresses,
         vote: Rc<Cell<Option<Vote>>>,
     ) -> Rc<Self> {
         Rc::new(VoterClient {
@@ -106,7 +108,7 @@ impl VoterClient {
     /// failed recently are skipped; `None` if too few remain.
     fn nearest_voters(&self, mut voters: Vec<u64>, count: usize) -> Option<(Vec<u64>, Duration)> {
         let mut stats = self.stats.borrow_mut();
-        let backoff = Duration::from_millis(READ_ROUND_BACKOFF_MS);
+        let backoff = Duration::from_millis(READ_INDEX_VOTER_BACKOFF_MS);
         let is_backing_off =
             |voter: &VoterStats| voter.failed_at.is_some_and(|at| at.elapsed() < backoff);
         voters.retain(|id| !stats.get(id).is_some_and(is_backing_off));
@@ -135,7 +137,7 @@ impl Group {
     }
 
     /// Whether this node's last persisted vote is for the leader and term in `vote`.
-    pub(in crate::raft) fn follows(&self, vote: Vote) -> bool {
+    pub(in crate::raft) fn follows_leader(&self, vote: Vote) -> bool {
         let saved = self.voter_client.vote.get();
         saved.is_some_and(|saved| saved.leader_id == vote.leader_id)
     }
@@ -169,7 +171,8 @@ impl Group {
             return Some(index);
         }
         let (requests, round_trip) = self.voter_client.nearest_voters(others, missing)?;
-        let timeout = (round_trip * READ_ROUND_TRIPS).max(Duration::from_millis(READ_ROUND_MS));
+        let timeout = (round_trip * READ_INDEX_FALLBACK_ROUND_TRIPS)
+            .max(Duration::from_millis(READ_INDEX_FALLBACK_MS_MIN));
         let timeout = timeout.min(self.lease() / 4);
         let requests = requests
             .iter()
@@ -195,7 +198,7 @@ impl Group {
             .iter()
             .copied()
             .filter(|id| *id != server.id && Some(*id) != requester)
-            .filter(|id| self.vote_state.is_recent(acks.last_acked_at(*id)));
+            .filter(|id| self.vote_state.is_recent(acks.last_acked_send_time(*id)));
         let missing = (voters.len() / 2).saturating_sub(requester.iter().count());
         Some((others.collect(), missing))
     }
@@ -208,7 +211,7 @@ mod tests {
 
     #[test]
     fn lowest_latency_voters_are_queried_first_and_slower_ones_are_eventually_retried() {
-        let voters = VoterClient::new(Rc::new(NoPeers), Addresses::default(), Rc::default());
+        let voters = VoterClient::new(Rc::new(NoPeers), MemberAddresses::default(), Rc::default());
         let learn = |id, ms, failed_at| {
             let round_trip = Duration::from_millis(ms);
             let mut stats = voters.stats.borrow_mut();
@@ -220,7 +223,11 @@ mod tests {
                 },
             );
         };
-        let nearest = |count| voters.nearest_voters(vec![1, 2, 3], count).map(|(ids, _)| ids);
+        let nearest = |count| {
+            voters
+                .nearest_voters(vec![1, 2, 3], count)
+                .map(|(ids, _)| ids)
+        };
         learn(1, 30, None);
         learn(2, 10, None);
         // A voter without statistics is tried first.

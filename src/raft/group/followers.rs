@@ -7,22 +7,23 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
 use super::Group;
-use super::membership::ChangeError;
+use super::membership::MembershipChangeError;
 use crate::base::error::Unavailable;
-use crate::base::limits::CAUGHT_UP_ENTRIES_MAX;
+use crate::base::limits::PROMOTION_LAG_ENTRIES_MAX;
 use crate::raft::types::{LogId, TypeConfig};
 
 impl Group {
     /// Waits for node `id`, if it is reachable, to receive the membership entry that made it a learner. Gives up after
     /// one leader lease period.
-    pub(super) async fn wait_for_demotion_ack(&self, id: u64) -> Result<(), ChangeError> {
+    pub(super) async fn wait_for_demotion_ack(&self, id: u64) -> Result<(), MembershipChangeError> {
         let changed = self.current_membership().log_id().map(|at| at.index);
         let lease = self.lease();
         let informed = |current: &RaftMetrics<TypeConfig>| {
             let unreachable = !is_reachable(current, id, lease);
             (unreachable || matched_log_id(current, id).map(|at| at.index) >= changed).then_some(())
         };
-        self.wait_for_metrics(Instant::now() + lease, informed).await?;
+        self.wait_for_metrics(Instant::now() + lease, informed)
+            .await?;
         Ok(())
     }
 
@@ -31,11 +32,11 @@ impl Group {
         &self,
         id: u64,
         timeout: Duration,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let caught_up = |current: &RaftMetrics<TypeConfig>| {
             let last = current.last_log_index.unwrap_or(0);
             let near = matched_log_id(current, id)
-                .is_some_and(|at| at.index.saturating_add(CAUGHT_UP_ENTRIES_MAX) >= last);
+                .is_some_and(|at| at.index.saturating_add(PROMOTION_LAG_ENTRIES_MAX) >= last);
             (near || !current.state.is_leader()).then_some(())
         };
         let deadline = Instant::now() + timeout;
@@ -50,7 +51,7 @@ impl Group {
             "node {id} has not caught up: it has {has} of a log that ends at {}",
             metrics.last_log_index.unwrap_or(0)
         );
-        Err(ChangeError::Timeout(reason))
+        Err(MembershipChangeError::Timeout(reason))
     }
 
     /// Rejects a voter set without a reachable quorum, which would stall the group. Waits up to one lease period, so
@@ -58,7 +59,7 @@ impl Group {
     pub(super) async fn require_reachable_quorum(
         &self,
         voters: BTreeSet<u64>,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let lease = self.lease();
         let mut reached = 0;
         let quorum = |current: &RaftMetrics<TypeConfig>| {
@@ -68,9 +69,12 @@ impl Group {
                 .count();
             (reached > voters.len() / 2).then_some(())
         };
-        match self.wait_for_metrics(Instant::now() + lease, quorum).await? {
+        match self
+            .wait_for_metrics(Instant::now() + lease, quorum)
+            .await?
+        {
             Some(()) => Ok(()),
-            None => Err(ChangeError::Timeout(format!(
+            None => Err(MembershipChangeError::Timeout(format!(
                 "only {reached} of the resulting {} voters are reachable",
                 voters.len()
             ))),

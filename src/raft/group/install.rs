@@ -52,7 +52,7 @@ impl Group {
         }
         let checkpoint = Snapshot { meta, snapshot };
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::InstallInBackground) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::AcknowledgeCheckpointBeforeInstall) {
             let raft = self.raft.clone();
             crate::rt::spawn(
                 async move { drop(raft.install_full_snapshot(vote, checkpoint).await) },
@@ -95,7 +95,7 @@ impl Group {
     }
 
     fn is_durable(&self, committed: LogId) -> bool {
-        let synced = self.log.upgrade().map(|log| log.synced());
+        let synced = self.log.upgrade().map(|log| log.synced_index());
         synced >= Some(committed.index) || self.is_in_checkpoint(committed)
     }
 }

@@ -15,7 +15,7 @@ use openraft::metrics::RaftMetrics;
 use openraft::{AsyncRuntime, ChangeMembers};
 
 use crate::base::error::Unavailable;
-use crate::base::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
+use crate::base::limits::{LEARNER_CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, TypeConfig};
 
@@ -24,7 +24,7 @@ use super::{Group, Member};
 
 /// Why a change of membership was not made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ChangeError {
+pub enum MembershipChangeError {
     /// The change is invalid in the current state, for the given reason. Nothing was done.
     Invalid(String),
     /// A precondition, which the text describes, was not met in time. The change may be retried.
@@ -33,24 +33,24 @@ pub enum ChangeError {
     Unavailable(Unavailable),
 }
 
-impl fmt::Display for ChangeError {
+impl fmt::Display for MembershipChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ChangeError::Invalid(reason) => write!(f, "ERR {reason}"),
-            ChangeError::Timeout(reason) => write!(f, "TRYAGAIN {reason}"),
-            ChangeError::Unavailable(reason) => reason.fmt(f),
+            MembershipChangeError::Invalid(reason) => write!(f, "ERR {reason}"),
+            MembershipChangeError::Timeout(reason) => write!(f, "TRYAGAIN {reason}"),
+            MembershipChangeError::Unavailable(reason) => reason.fmt(f),
         }
     }
 }
 
-impl From<Unavailable> for ChangeError {
+impl From<Unavailable> for MembershipChangeError {
     fn from(reason: Unavailable) -> Self {
-        ChangeError::Unavailable(reason)
+        MembershipChangeError::Unavailable(reason)
     }
 }
 
-pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Invalid(reason.into()))
+pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, MembershipChangeError> {
+    Err(MembershipChangeError::Invalid(reason.into()))
 }
 
 type MembershipChanges = ChangeMembers<u64, Node>;
@@ -72,8 +72,8 @@ impl Group {
     /// without initial voters, learn of the group from this one.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if this node already belongs to a group, or is not among `voters`.
-    pub async fn initialize(&self, voters: &[Member]) -> Result<(), ChangeError> {
+    /// [`MembershipChangeError::Invalid`] if this node already belongs to a group, or is not among `voters`.
+    pub async fn initialize(&self, voters: &[Member]) -> Result<(), MembershipChangeError> {
         if let Some(reason) = witness_ratio_error(voters) {
             return invalid(reason);
         }
@@ -94,9 +94,9 @@ impl Group {
     /// Adds a learner. Does nothing if the node is already a member at that address.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if a member has the same id at another address, or another id at this
+    /// [`MembershipChangeError::Invalid`] if a member has the same id at another address, or another id at this
     /// address.
-    pub async fn add_learner(&self, member: Member) -> Result<(), ChangeError> {
+    pub async fn add_learner(&self, member: Member) -> Result<(), MembershipChangeError> {
         let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         match members.get_node(&member.id) {
@@ -115,9 +115,13 @@ impl Group {
     /// so the address never looks free to another group.
     ///
     /// # Errors
-    /// As [`demote`](Group::demote); [`ChangeError::Invalid`] if a group split is moving `old` to a new Raft
+    /// As [`demote`](Group::demote); [`MembershipChangeError::Invalid`] if a group split is moving `old` to a new Raft
     /// group, which must then do the replacement.
-    pub async fn replace_member(&self, old: u64, member: Member) -> Result<(), ChangeError> {
+    pub async fn replace_member(
+        &self,
+        old: u64,
+        member: Member,
+    ) -> Result<(), MembershipChangeError> {
         let guard = self.start_membership_change().await?;
         let members = self.current_membership();
         check_not_leaving(&members, old)?;
@@ -138,18 +142,18 @@ impl Group {
     /// Makes a learner a voter once it has nearly all of the log. Does nothing to a voter.
     ///
     /// # Errors
-    /// [`ChangeError::Timeout`] if it has not caught up within a minute, or the reachable voters would not be
-    /// a quorum; [`ChangeError::Invalid`] if it is not a member, or too many voters would be witnesses.
-    pub async fn promote(&self, id: u64) -> Result<(), ChangeError> {
-        self.promote_within(id, Duration::from_millis(CATCH_UP_MS_MAX))
+    /// [`MembershipChangeError::Timeout`] if it has not caught up within a minute, or the reachable voters would not be
+    /// a quorum; [`MembershipChangeError::Invalid`] if it is not a member, or too many voters would be witnesses.
+    pub async fn promote(&self, id: u64) -> Result<(), MembershipChangeError> {
+        self.promote_with_timeout(id, Duration::from_millis(LEARNER_CATCH_UP_MS_MAX))
             .await
     }
 
-    pub(in crate::raft) async fn promote_within(
+    pub(in crate::raft) async fn promote_with_timeout(
         &self,
         id: u64,
         timeout: Duration,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         self.require_leader()?;
         if self.current_membership().get_node(&id).is_none() {
             return invalid(format!("node {id} is not a member"));
@@ -166,18 +170,19 @@ impl Group {
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
         check_witness_ratio(&members, &voters)?;
         self.require_reachable_quorum(voters).await?;
-        self.commit_membership_change(MembershipChanges::AddVoterIds([id].into())).await
+        self.commit_membership_change(MembershipChanges::AddVoterIds([id].into()))
+            .await
     }
 
     /// Demotes a voter to a learner. Does nothing to a learner. The leader transfers leadership instead of demoting
     /// itself.
     ///
     /// # Errors
-    /// - [`ChangeError::Invalid`] if it is not a member or is the only voter, or too many remaining voters
+    /// - [`MembershipChangeError::Invalid`] if it is not a member or is the only voter, or too many remaining voters
     ///   would be witnesses.
-    /// - [`ChangeError::Timeout`] if the reachable voters would not be a quorum.
+    /// - [`MembershipChangeError::Timeout`] if the reachable voters would not be a quorum.
     /// - [`Unavailable::NotLeader`] if it was the leader: retry on the new one.
-    pub async fn demote(&self, id: u64) -> Result<(), ChangeError> {
+    pub async fn demote(&self, id: u64) -> Result<(), MembershipChangeError> {
         let guard = self.start_membership_change().await?;
         self.demote_locked(id, &guard).await
     }
@@ -190,19 +195,20 @@ impl Group {
     ///
     /// # Errors
     /// As [`demote`](Group::demote).
-    pub async fn remove(&self, id: u64) -> Result<(), ChangeError> {
+    pub async fn remove(&self, id: u64) -> Result<(), MembershipChangeError> {
         let guard = self.start_membership_change().await?;
         self.demote_locked(id, &guard).await?;
         self.wait_for_demotion_ack(id).await?;
-        self.commit_membership_change(MembershipChanges::RemoveNodes([id].into())).await
+        self.commit_membership_change(MembershipChanges::RemoveNodes([id].into()))
+            .await
     }
 
     /// Updates a member's address and zone, if they changed. If another member was recorded at the new address, it must
     /// have moved too, and the two swap addresses.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if it is not a member, or would change between witness and data node.
-    pub async fn update_member(&self, member: Member) -> Result<(), ChangeError> {
+    /// [`MembershipChangeError::Invalid`] if it is not a member, or would change between witness and data node.
+    pub async fn update_member(&self, member: Member) -> Result<(), MembershipChangeError> {
         let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         let Some(known) = members.get_node(&member.id) else {
@@ -230,11 +236,14 @@ impl Group {
             };
             changed.insert(id, moved);
         }
-        self.commit_membership_change(MembershipChanges::SetNodes(changed)).await
+        self.commit_membership_change(MembershipChanges::SetNodes(changed))
+            .await
     }
 
     /// Takes the membership change lock on the leader, and completes any leftover joint configuration.
-    pub(super) async fn start_membership_change(&self) -> Result<MembershipChangeGuard, ChangeError> {
+    pub(super) async fn start_membership_change(
+        &self,
+    ) -> Result<MembershipChangeGuard, MembershipChangeError> {
         self.require_leader()?;
         let busy = Unavailable::Busy("another membership change is in progress");
         let guard = self.vote_state.try_lock_membership_change().ok_or(busy)?;
@@ -256,12 +265,16 @@ impl Group {
     }
 
     /// Moves from a joint configuration to its new voter set.
-    pub(super) async fn leave_joint_configuration(&self) -> Result<(), ChangeError> {
+    pub(super) async fn leave_joint_configuration(&self) -> Result<(), MembershipChangeError> {
         self.commit_membership_change(MembershipChanges::AddVoterIds(BTreeSet::new()))
             .await
     }
 
-    async fn demote_locked(&self, id: u64, guard: &MembershipChangeGuard) -> Result<(), ChangeError> {
+    async fn demote_locked(
+        &self,
+        id: u64,
+        guard: &MembershipChangeGuard,
+    ) -> Result<(), MembershipChangeError> {
         let members = self.current_membership();
         if members.get_node(&id).is_none() {
             return invalid(format!("node {id} is not a member"));
@@ -280,7 +293,8 @@ impl Group {
             return Err(Unavailable::NotLeader { leader, address }.into());
         }
         self.require_reachable_quorum(rest).await?;
-        self.commit_membership_change(MembershipChanges::RemoveVoters([id].into())).await
+        self.commit_membership_change(MembershipChanges::RemoveVoters([id].into()))
+            .await
     }
 
     pub(super) fn current_membership(&self) -> Arc<StoredMembership> {
@@ -321,7 +335,7 @@ impl Group {
     async fn wait_membership_committed(
         &self,
         members: &StoredMembership,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let is_committed = |current: &RaftMetrics<TypeConfig>| {
             (current.committed_membership_config.log_id() == members.log_id()).then_some(())
         };
@@ -331,7 +345,10 @@ impl Group {
     }
 
     /// Commits a change, through a joint configuration if the voters change.
-    pub(super) async fn commit_membership_change(&self, changes: MembershipChanges) -> Result<(), ChangeError> {
+    pub(super) async fn commit_membership_change(
+        &self,
+        changes: MembershipChanges,
+    ) -> Result<(), MembershipChangeError> {
         let before = *self.current_membership().log_id();
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         let change = self.raft.change_membership(changes, true);
@@ -349,21 +366,21 @@ impl Group {
     }
 }
 
-fn map_write_error(error: &ClientWriteError<TypeConfig>) -> ChangeError {
+fn map_write_error(error: &ClientWriteError<TypeConfig>) -> MembershipChangeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => types::not_leader_error(forward).into(),
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain.into(),
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             Unavailable::Busy("another membership change is in progress").into()
         }
-        other => ChangeError::Invalid(other.to_string()),
+        other => MembershipChangeError::Invalid(other.to_string()),
     }
 }
 
 fn check_witness_ratio(
     members: &StoredMembership,
     voters: &BTreeSet<u64>,
-) -> Result<(), ChangeError> {
+) -> Result<(), MembershipChangeError> {
     let voters = voters
         .iter()
         .filter_map(|id| Some(members.get_node(id)?.to_member(*id)));
@@ -373,7 +390,7 @@ fn check_witness_ratio(
     }
 }
 
-fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeError> {
+fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), MembershipChangeError> {
     match members.get_node(&id).and_then(|node| node.split_target) {
         Some(to) => invalid(format!("node {id} is leaving for group {}", to.group)),
         None => Ok(()),
@@ -381,7 +398,10 @@ fn check_not_leaving(members: &StoredMembership, id: u64) -> Result<(), ChangeEr
 }
 
 /// Fails if another member has `member`'s address. Two members at one address would be one node that votes twice.
-fn check_address_free(members: &StoredMembership, member: &Member) -> Result<(), ChangeError> {
+fn check_address_free(
+    members: &StoredMembership,
+    member: &Member,
+) -> Result<(), MembershipChangeError> {
     match other_member_at_address(members, member) {
         Some(id) => invalid(format!("{} is the address of node {id}", member.address)),
         None => Ok(()),

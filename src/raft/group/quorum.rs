@@ -62,7 +62,7 @@ impl Group {
 
     /// The id of the Raft group that [`leader`](Group::leader) belongs to. When a group split moves this node to a new
     /// group, this id changes before that group's first entry arrives.
-    pub fn leader_group(&self) -> u16 {
+    pub fn leader_group_id(&self) -> u16 {
         let hinted = self.leader_hint().map(|leader| leader.term);
         group_of(hinted.unwrap_or_else(|| self.raft.metrics().borrow_watched().current_term))
     }

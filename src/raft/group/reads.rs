@@ -39,7 +39,7 @@ impl Group {
     /// [`Unavailable::NotLeader`] if another node leads. [`Unavailable::NoLeader`] if no leader is known, or no quorum
     /// acknowledged a request sent after this call within the maximum election timeout.
     pub async fn read_index(&self) -> Result<u64, Unavailable> {
-        self.read_index_for(None).await
+        self.read_index_for_member(None).await
     }
 
     /// As [`read_index`](Group::read_index), for another node that sent its vote with the request. In a group of three,
@@ -47,7 +47,7 @@ impl Group {
     ///
     /// # Errors
     /// As [`read_index`](Group::read_index).
-    pub async fn read_index_for(
+    pub async fn read_index_for_member(
         &self,
         requester: Option<(u64, CurrentVote)>,
     ) -> Result<u64, Unavailable> {
@@ -101,13 +101,18 @@ impl Group {
             (applied >= Some(index)).then_some(())
         };
         let timed_out = Unavailable::Busy("timed out waiting for this node to catch up");
-        self.wait_for_metrics(deadline, applied).await?.ok_or(timed_out)
+        self.wait_for_metrics(deadline, applied)
+            .await?
+            .ok_or(timed_out)
     }
 
     /// Whether a quorum is still bound by its promise not to vote for another node.
     fn holds_lease(&self) -> bool {
         let acks = &self.vote_state.acks;
-        self.is_quorum(|voter| self.vote_state.is_lease_valid(acks.last_acked_at(voter)))
+        self.is_quorum(|voter| {
+            self.vote_state
+                .is_lease_valid(acks.last_acked_send_time(voter))
+        })
     }
 
     /// Confirms leadership with a quorum. openraft sends the heartbeats, but may consider the confirmation complete too
@@ -124,7 +129,7 @@ impl Group {
         if let Some(index) = self.try_fast_read_index(requester).await {
             return Ok(index);
         }
-        let mark = self.vote_state.acks.mark();
+        let mark = self.vote_state.acks.send_watermark();
         let deadline = Instant::now() + self.lease();
         let index = self.openraft_read_index(ReadPolicy::ReadIndex).await?;
         if !self.has_quorum_acked_after_mark(mark) {

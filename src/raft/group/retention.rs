@@ -18,7 +18,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
 use crate::base::limits::{
-    CHECKPOINT_REGISTER_TIMEOUT_MS, FOLLOWER_REACHABLE_LEASES, LAGGING_CHECKPOINTS_MAX,
+    CHECKPOINT_REGISTER_TIMEOUT_MS, FOLLOWER_LAG_CHECKPOINTS_MAX, FOLLOWER_REACHABLE_LEASES,
 };
 use crate::raft::types::TypeConfig;
 use crate::rt;
@@ -28,7 +28,7 @@ use super::Group;
 /// The recent checkpoints, which limit log retention.
 #[derive(Default)]
 pub(super) struct Retention {
-    /// The log indexes of the last [`LAGGING_CHECKPOINTS_MAX`] checkpoints, oldest first.
+    /// The log indexes of the last [`FOLLOWER_LAG_CHECKPOINTS_MAX`] checkpoints, oldest first.
     checkpoint_indexes: RefCell<VecDeque<u64>>,
     /// The number of completed checkpoints.
     completed_count: Cell<u64>,
@@ -55,7 +55,7 @@ impl Retention {
         if ends.back() != Some(&index) {
             ends.push_back(index);
         }
-        let forced_purge_index = match ends.len() > LAGGING_CHECKPOINTS_MAX {
+        let forced_purge_index = match ends.len() > FOLLOWER_LAG_CHECKPOINTS_MAX {
             true => ends.pop_front().unwrap_or(0),
             false => 0,
         };
@@ -101,7 +101,10 @@ impl Group {
             return;
         };
         let end = checkpoint.position;
-        if log.purged().is_some_and(|purged| purged.index >= end.index) {
+        if log
+            .last_purged()
+            .is_some_and(|purged| purged.index >= end.index)
+        {
             return;
         }
         // Purge directly, bypassing openraft, to break a deadlock: openraft's core task waits for appends before it
@@ -143,9 +146,9 @@ impl Group {
             }
             // If this node was elected before openraft learned of a purge that bypassed it (see `reclaim_log`), it
             // would try forever to replicate the purged entries. So it gives up leadership.
-            let actual = self.log.upgrade()?.purged().map(|purged| purged.index);
+            let actual = self.log.upgrade()?.last_purged().map(|purged| purged.index);
             if known < actual && self.is_leader() && !self.pending_io.is_blocked() {
-                self.transfer(None).await.ok();
+                self.transfer_leadership(None).await.ok();
             }
         }
         Some(())
@@ -154,7 +157,11 @@ impl Group {
     /// Purges the log that `checkpoint` covers step by step, as followers catch up or become unreachable. Ends when a
     /// newer checkpoint completes.
     async fn purge_gradually(&self, checkpoint: PurgeBounds) {
-        let PurgeBounds { index, forced_purge_index, .. } = checkpoint;
+        let PurgeBounds {
+            index,
+            forced_purge_index,
+            ..
+        } = checkpoint;
         let is_newest = || self.vote_state.retention.is_newest(checkpoint);
         let mut purged = 0;
         while is_newest() && !self.is_stopping.get() {
@@ -201,7 +208,10 @@ mod tests {
     fn repeated_checkpoints_at_one_index_do_not_force_a_purge() {
         let retention = Retention::default();
         let all: Vec<PurgeBounds> = (0..9).map(|_| retention.record_checkpoint(10)).collect();
-        assert!(all.iter().all(|bounds| bounds.forced_purge_index == 0), "{all:?}");
+        assert!(
+            all.iter().all(|bounds| bounds.forced_purge_index == 0),
+            "{all:?}"
+        );
         // Only one purge task stays active, even if the indexes are equal.
         let newest = all.iter().filter(|bounds| retention.is_newest(**bounds));
         assert_eq!(newest.count(), 1);

@@ -32,11 +32,14 @@ impl Group {
         let stopped_at = self.truncate_at_split(&mut request);
         if self.pending_io.is_blocked() {
             self.record_leader_hint(vote);
-            self.reject_if_stuck()?;
+            self.reject_if_blocked_on_disk()?;
         }
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
-        let response = self.raft.append_entries(self.withhold_commit_index_if_lagging(request)).await;
+        let response = self
+            .raft
+            .append_entries(self.withhold_commit_index_if_lagging(request))
+            .await;
         let response = response.map_err(to_io_error)?;
         if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
             #[cfg(feature = "sim")]
@@ -44,7 +47,9 @@ impl Group {
             self.assert_written(vote, last);
         }
         match response {
-            AppendEntriesResponse::HigherVote(local_vote) => check_may_reveal_vote(vote, local_vote)?,
+            AppendEntriesResponse::HigherVote(local_vote) => {
+                check_may_reveal_vote(vote, local_vote)?
+            }
             _ => self.record_leader_contact(),
         }
         if stopped_at.is_some() && matches!(response, AppendEntriesResponse::Success) {
@@ -84,7 +89,7 @@ impl Group {
             return;
         }
         assert!(
-            !self.pending_io.is_writing(vote, last) || self.is_in_checkpoint(last),
+            !self.pending_io.has_pending_append(vote, last) || self.is_in_checkpoint(last),
             "entry {last} was about to be acknowledged before it was written"
         );
     }
@@ -138,11 +143,11 @@ impl Group {
     ///
     /// # Errors
     /// If this node's disk is full or stalled, the group has stopped, or this node is the target and declines.
-    pub(in crate::raft) async fn handle_transfer(
+    pub(in crate::raft) async fn handle_leadership_transfer(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> io::Result<TransferLeaderResponse<TypeConfig>> {
-        self.reject_if_stuck()?;
+        self.reject_if_blocked_on_disk()?;
         if request.to_node_id() == self.raft.node_id() {
             self.check_may_vote(self.would_accept_leadership())?;
         }
@@ -152,7 +157,7 @@ impl Group {
 
     fn check_may_vote(&self, allowed: bool) -> io::Result<()> {
         if allowed {
-            return self.reject_if_stuck();
+            return self.reject_if_blocked_on_disk();
         }
         Err(io::Error::other("this node is not voting at present"))
     }

@@ -27,7 +27,7 @@ use crate::raft::runtime::Glommio;
 use crate::raft::types::{Entry, LogId, Membership, Node, TypeConfig, Vote};
 
 use super::Group;
-use super::membership::{ChangeError, invalid};
+use super::membership::{MembershipChangeError, invalid};
 
 /// How long a node that has not forked yet delays a vote request from the new group, while it tries to fork.
 const FORK_TIMEOUT: Duration = Duration::from_millis(200);
@@ -87,14 +87,14 @@ impl Group {
     /// [`SplitTarget`]. On success or failure, [`Group::replicates_to`] is up to date when this returns.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if a node in `ids` is unknown, a voter or a witness, if `group` or `epoch` is
+    /// [`MembershipChangeError::Invalid`] if a node in `ids` is unknown, a voter or a witness, if `group` or `epoch` is
     /// not greater than the current one, or if another split is in progress.
     pub async fn split(
         &self,
         ids: &[u64],
         group: u16,
         epoch: Option<u32>,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), MembershipChangeError> {
         let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         if lineage::split_target(members.membership()).is_some() {
@@ -116,7 +116,9 @@ impl Group {
             };
             marked.insert(*id, node);
         }
-        let changed = self.commit_membership_change(ChangeMembers::SetNodes(marked)).await;
+        let changed = self
+            .commit_membership_change(ChangeMembers::SetNodes(marked))
+            .await;
         self.wait_for_membership_metrics().await;
         changed
     }
@@ -201,7 +203,9 @@ impl Group {
         );
         let fork = Entry {
             log_id: lineage::fork_entry_id(split, to),
-            payload: EntryPayload::Membership(lineage::fork_entry_membership(members.membership())?),
+            payload: EntryPayload::Membership(lineage::fork_entry_membership(
+                members.membership(),
+            )?),
         };
         Some((split, fork))
     }
@@ -217,7 +221,8 @@ impl Group {
         let voted = self.voter_client.saved_vote().map(|vote| vote.leader_id);
         let is_due = committed == Some(split) || voted == Some(fork.log_id.leader_id);
         #[cfg(feature = "sim")]
-        let is_due = is_due || crate::rt::sim::has_bug(crate::rt::sim::Bug::ForkBeforeCommit);
+        let is_due =
+            is_due || crate::rt::sim::has_bug(crate::rt::sim::Bug::StartNewGroupBeforeSplitCommits);
         if is_due {
             self.fork(split, fork);
         }
@@ -276,7 +281,8 @@ impl Group {
         request: &VoteRequest<TypeConfig>,
     ) -> io::Result<()> {
         let last = request.last_log_id;
-        let Some(last) = last.filter(|last| lineage::is_fork_leader_id(last.leader_id.node_id)) else {
+        let Some(last) = last.filter(|last| lineage::is_fork_leader_id(last.leader_id.node_id))
+        else {
             return Ok(());
         };
         let deadline = Instant::now() + FORK_TIMEOUT;

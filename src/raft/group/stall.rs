@@ -39,7 +39,7 @@ impl Group {
     ///
     /// # Errors
     /// If openraft is blocked on a full or stalled disk, so that a request to it would wait indefinitely.
-    pub(in crate::raft) fn reject_if_stuck(&self) -> io::Result<()> {
+    pub(in crate::raft) fn reject_if_blocked_on_disk(&self) -> io::Result<()> {
         match self.is_blocked_on_disk() {
             true => Err(io::Error::other("the disk is full or stalled")),
             false => Ok(()),

@@ -11,7 +11,7 @@ use openraft::{AsyncRuntime, EntryPayload, Raft};
 
 use crate::base::error::Fatal;
 use crate::raft::applier::{Applier, VoteStore};
-use crate::raft::peers::{Addresses, Network, Peers};
+use crate::raft::peers::{ClientFactory, MemberAddresses, RaftTransport};
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::state_machine::StateMachine;
@@ -38,7 +38,7 @@ impl Group {
         log: Rc<dyn Log>,
         votes: Rc<dyn VoteStore>,
         applier: Rc<dyn Applier>,
-        peers: Rc<dyn Peers>,
+        peers: Rc<dyn RaftTransport>,
     ) -> Result<Group, Fatal> {
         let proposals = Proposals::new(applier.clone());
         let is_witness = options.is_witness;
@@ -61,9 +61,9 @@ impl Group {
         let term = store.vote().map_or(0, |vote| vote.leader_id.term);
         let vote_state = VoteState::new(&options, has_voted, term);
         let config = options.to_openraft_config(vote_state.is_voting() && !is_witness)?;
-        let addresses = Addresses::default();
+        let addresses = MemberAddresses::default();
         let voter_client = VoterClient::new(peers.clone(), addresses.clone(), store.saved_vote());
-        let network = Network {
+        let network = ClientFactory {
             peers,
             addresses: addresses.clone(),
             acks: vote_state.acks.clone(),
@@ -127,7 +127,7 @@ fn corruption_error(what: &str, error: &dyn std::fmt::Display) -> Fatal {
 /// Fails if entries are missing between the checkpoint and the log. Returns whether nothing was ever logged.
 fn check_no_gap_after_checkpoint(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     let checkpoint = applier.checkpoint().map(|meta| meta.position);
-    let purged = log.purged();
+    let purged = log.last_purged();
     if purged > checkpoint {
         let what = format!(
             "the log starts after {purged:?}, but the newest checkpoint ends at {checkpoint:?}: the entries \

@@ -59,7 +59,7 @@ pub struct GroupState {
     pub role: Role,
     pub term: u64,
     /// How many terms have begun since this member started, which is the number of elections called by any node.
-    pub terms_started: u64,
+    pub terms_since_start: u64,
     /// The leader, as far as this member knows.
     pub leader: Option<u64>,
     pub last_index: Option<u64>,
@@ -139,7 +139,7 @@ impl Group {
             node_id: metrics.id,
             role,
             term,
-            terms_started: display_term(term)
+            terms_since_start: display_term(term)
                 .saturating_sub(display_term(self.vote_state.term_at_start)),
             leader: leader.filter(|id| !is_fork_leader_id(*id)),
             last_index: metrics.last_log_index,

@@ -18,7 +18,7 @@ use crate::raft::runtime::Glommio;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 
 use super::followers::{is_reachable, last_acked, matched_log_id};
-use super::membership::{ChangeError, invalid};
+use super::membership::{MembershipChangeError, invalid};
 use super::vote_state::MembershipChangeGuard;
 use super::{Group, Member};
 
@@ -34,15 +34,18 @@ impl Group {
     /// to date.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if `to` is not another voter. [`ChangeError::Timeout`] if it is
+    /// [`MembershipChangeError::Invalid`] if `to` is not another voter. [`MembershipChangeError::Timeout`] if it is
     /// unreachable or did not take over; this node then stays leader, or an election follows.
-    pub async fn transfer(&self, to: Option<u64>) -> Result<Member, ChangeError> {
+    pub async fn transfer_leadership(
+        &self,
+        to: Option<u64>,
+    ) -> Result<Member, MembershipChangeError> {
         let guard = self.start_membership_change().await?;
         let leader = self.transfer_locked(to, &guard).await?;
         match to {
             Some(to) if to != leader.id => {
                 let reason = format!("node {} became leader instead of node {to}", leader.id);
-                Err(ChangeError::Timeout(reason))
+                Err(MembershipChangeError::Timeout(reason))
             }
             _ => Ok(leader),
         }
@@ -54,7 +57,7 @@ impl Group {
         &self,
         to: Option<u64>,
         _guard: &MembershipChangeGuard,
-    ) -> Result<Member, ChangeError> {
+    ) -> Result<Member, MembershipChangeError> {
         let to = self.choose_successor(to).await?;
         self.vote_state.is_transferring.set(true);
         let result = self.transfer_to(to).await;
@@ -62,7 +65,7 @@ impl Group {
         result
     }
 
-    async fn transfer_to(&self, to: u64) -> Result<Member, ChangeError> {
+    async fn transfer_to(&self, to: u64) -> Result<Member, MembershipChangeError> {
         // openraft sends the request only once, and a successor that lacks an entry ignores it.
         let complete = |current: &RaftMetrics<TypeConfig>| {
             let has = matched_log_id(current, to).map(|at| at.index);
@@ -71,7 +74,7 @@ impl Group {
         let deadline = Instant::now() + self.vote_state.transfer_timeout;
         if self.wait_for_metrics(deadline, complete).await?.is_none() {
             let reason = format!("node {to} is lagging");
-            return Err(ChangeError::Timeout(reason));
+            return Err(MembershipChangeError::Timeout(reason));
         }
         let term = self.status().term;
         self.vote_state.last_transfer_term.set(term);
@@ -90,11 +93,11 @@ impl Group {
             // Return early if this node was re-elected, because proposals stay paused until this function returns.
             if self.is_leader() && self.status().term > term {
                 let reason = format!("node {to} lost the election, and the leader was re-elected");
-                return Err(ChangeError::Timeout(reason));
+                return Err(MembershipChangeError::Timeout(reason));
             }
         }
         let reason = format!("node {to} has not become leader yet");
-        Err(ChangeError::Timeout(reason))
+        Err(MembershipChangeError::Timeout(reason))
     }
 
     /// Steps down after a failed transfer. openraft never times out a transfer, so the leader would neither serve nor
@@ -116,7 +119,7 @@ impl Group {
 
     /// Picks the successor: `to`, or the most up-to-date voter that is reachable and would accept leadership. Retries
     /// for a while, so that a new leader can get responses from its followers.
-    async fn choose_successor(&self, to: Option<u64>) -> Result<u64, ChangeError> {
+    async fn choose_successor(&self, to: Option<u64>) -> Result<u64, MembershipChangeError> {
         let local_id = *self.raft.node_id();
         let members = self.current_membership();
         let is_witness = |id: &u64| members.get_node(id).is_some_and(|node| node.is_witness);
@@ -153,7 +156,7 @@ impl Group {
                     (None, true) => "no other voter is reachable".to_string(),
                     (None, false) => "no other voter can accept leadership at present".to_string(),
                 };
-                return Err(ChangeError::Timeout(reason));
+                return Err(MembershipChangeError::Timeout(reason));
             }
             self.sleep_until(Instant::now() + self.lease() / 16).await?;
         }
@@ -182,7 +185,7 @@ impl Group {
     }
 
     /// Sets whether this node declines leadership transfers. It still campaigns if there is no leader.
-    pub fn decline_leadership(&self, declines: bool) {
+    pub fn set_declines_leadership(&self, declines: bool) {
         self.vote_state.declines_leadership.set(declines);
     }
 
@@ -195,14 +198,14 @@ impl Group {
         let deadline = Instant::now() + Duration::from_millis(SHUTDOWN_TRANSFER_TIMEOUT_MS);
         // A sole voter, or a leader that has lost its quorum, has no successor.
         while self.is_leader() && !self.is_sole_voter() && self.has_quorum() {
-            match Glommio::with_deadline(deadline, self.transfer(None)).await {
+            match Glommio::with_deadline(deadline, self.transfer_leadership(None)).await {
                 Ok(Ok(leader)) => {
                     return tracing::info!(
                         "leadership transferred to {} for shutdown",
                         leader.address
                     );
                 }
-                Ok(Err(ChangeError::Unavailable(Unavailable::Busy(_)))) => {}
+                Ok(Err(MembershipChangeError::Unavailable(Unavailable::Busy(_)))) => {}
                 Ok(Err(reason)) => {
                     return tracing::info!("shutting down without a leadership transfer: {reason}");
                 }

@@ -53,7 +53,7 @@ pub(super) struct VoteState {
     pub is_transferring: Cell<bool>,
     /// This node is about to stop, and declines leadership.
     pub is_shutting_down: Cell<bool>,
-    /// See [`Group::decline_leadership`](super::Group::decline_leadership).
+    /// See [`Group::set_declines_leadership`](super::Group::set_declines_leadership).
     pub declines_leadership: Cell<bool>,
     /// Tracks the followers' acks of the requests that this member sends as leader.
     pub acks: AckTracker,

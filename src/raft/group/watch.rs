@@ -3,14 +3,14 @@
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::raft::peers::Addresses;
+use crate::raft::peers::MemberAddresses;
 use crate::raft::runtime::Glommio;
 
 use super::Group;
 
 impl Group {
     /// Spawns the task, which runs until openraft's core task stops.
-    pub(super) fn spawn_watcher(&self, addresses: Addresses) {
+    pub(super) fn spawn_watcher(&self, addresses: MemberAddresses) {
         let group = self.clone();
         drop(Glommio::spawn(async move {
             let mut server = group.raft.server_metrics();
@@ -19,10 +19,11 @@ impl Group {
                 // Poll as well: no metric signals an unfinished joint configuration or leadership transfer, or that
                 // openraft is blocked on the disk.
                 let interval = group.lease();
-                let changed = match group.is_in_committed_joint_configuration() || group.needs_ticks() {
-                    true => Glommio::timeout(interval, server.changed()).await,
-                    false => Ok(server.changed().await),
-                };
+                let changed =
+                    match group.is_in_committed_joint_configuration() || group.needs_ticks() {
+                        true => Glommio::timeout(interval, server.changed()).await,
+                        false => Ok(server.changed().await),
+                    };
                 if let Ok(Err(_closed)) = changed {
                     break;
                 }
@@ -34,7 +35,7 @@ impl Group {
         }));
     }
 
-    fn on_server_state_change(&self, addresses: &Addresses) {
+    fn on_server_state_change(&self, addresses: &MemberAddresses) {
         let members = self.current_membership();
         self.vote_state
             .in_sync
@@ -45,7 +46,10 @@ impl Group {
         // Disable timer ticks while openraft is blocked on the disk, or they would pile up in its queue.
         let ticks = self.needs_ticks() && !self.is_blocked_on_disk();
         self.raft.runtime_config().tick(ticks);
-        if self.is_in_committed_joint_configuration() && self.is_leader() && !self.vote_state.is_changing_membership() {
+        if self.is_in_committed_joint_configuration()
+            && self.is_leader()
+            && !self.vote_state.is_changing_membership()
+        {
             self.complete_abandoned_membership_change();
         }
         self.step_down_after_failed_transfer();

@@ -21,7 +21,7 @@ pub(super) const SECRET_HINT: &str = "set the same cluster-secret on every node"
 
 /// The peer authentication settings that can change at run time. The TLS certificates are not among them.
 #[derive(Clone, Default)]
-pub struct Admission {
+pub struct PeerAuthSettings {
     /// The secret shared by all nodes of the cluster. May be empty.
     pub secret: Rc<[u8]>,
     /// A second accepted secret, for rotation. Ignored if empty or equal to `secret`.
@@ -32,12 +32,12 @@ pub struct Admission {
 
 /// The current peer authentication policy.
 pub(super) struct PeerAuth {
-    admission: RefCell<Admission>,
+    admission: RefCell<PeerAuthSettings>,
     has_certificates: bool,
 }
 
 impl PeerAuth {
-    pub(super) fn new(admission: Admission, has_certificates: bool) -> PeerAuth {
+    pub(super) fn new(admission: PeerAuthSettings, has_certificates: bool) -> PeerAuth {
         PeerAuth {
             admission: RefCell::new(admission),
             has_certificates,
@@ -45,7 +45,7 @@ impl PeerAuth {
     }
 
     /// Replaces the settings. Established connections stay open.
-    pub(super) fn update(&self, admission: Admission) {
+    pub(super) fn update(&self, admission: PeerAuthSettings) {
         *self.admission.borrow_mut() = admission;
     }
 
@@ -65,7 +65,7 @@ impl PeerAuth {
     }
 
     /// The secrets that the peer on `stream` may authenticate with; empty if it must be rejected.
-    pub(super) fn secrets_for(&self, stream: &Stream) -> Vec<Rc<[u8]>> {
+    pub(super) fn accepted_secrets(&self, stream: &Stream) -> Vec<Rc<[u8]>> {
         match self.allows_remote() || stream.is_local() {
             true => self.secrets(),
             false => Vec::new(),
@@ -90,7 +90,7 @@ pub(super) struct HandshakePermit {
 
 impl HandshakeLimiter {
     /// Records the remote IP address of `stream` as that of a member.
-    pub(super) fn record_member(&self, stream: &Stream) {
+    pub(super) fn record_member_address(&self, stream: &Stream) {
         let mut addresses = self.member_addresses.borrow_mut();
         if let Some(peer) = stream.peer()
             && addresses.len() < PEER_ADDRESSES_MAX

@@ -27,12 +27,12 @@ use super::counters::Counters;
 use super::inbound::{ResponseFuture, encode_response, reject};
 use crate::base::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
 use crate::raft::Group;
-use crate::raft::applier::Chunks;
+use crate::raft::applier::CheckpointChunks;
 use crate::raft::lineage::check_may_reveal_vote;
 use crate::raft::types::{LogId, TypeConfig, Vote};
-use crate::raft::wire::{self, Meta};
+use crate::raft::wire::{self, WireCheckpointMeta};
 use crate::rt;
-use crate::rt::scratch::Scratch;
+use crate::rt::scratch::ScratchFile;
 
 /// The size of a chunk's header in the temporary file.
 const HEADER_BYTES: usize = 8;
@@ -45,13 +45,13 @@ pub(super) struct CheckpointReceiver {
 }
 
 struct IncomingCheckpoint {
-    meta: Meta,
+    meta: WireCheckpointMeta,
     /// The leader's vote from the latest announcement (the request that starts or resumes a transfer).
     vote: Vote,
     /// The connection that announced the checkpoint last. Only it may send chunks.
     connection_id: u64,
     /// The temporary file that holds the received chunks.
-    scratch: Scratch,
+    scratch: ScratchFile,
     scratch_bytes: u64,
     chunk_count: u64,
     checksum: Hasher,
@@ -76,7 +76,7 @@ impl CheckpointReceiver {
         group: Group,
         connection: u64,
         vote: Vote,
-        meta: Meta,
+        meta: WireCheckpointMeta,
     ) -> ResponseFuture {
         async move {
             let announced = self.start_or_resume(&group, connection, vote, meta).await?;
@@ -92,7 +92,7 @@ impl CheckpointReceiver {
         group: &Group,
         connection_id: u64,
         vote: Vote,
-        meta: Meta,
+        meta: WireCheckpointMeta,
     ) -> Result<AnnounceResponse, String> {
         let (local_vote, committed) = vote_and_last_committed(group).await?;
         check_may_reveal_vote(vote, local_vote).map_err(|error| error.to_string())?;
@@ -113,7 +113,7 @@ impl CheckpointReceiver {
         let incoming = match &mut *current {
             Some(incoming) if incoming.meta == meta => incoming,
             _ => {
-                let scratch = Scratch::create(&self.scratch_dir).map_err(|error| {
+                let scratch = ScratchFile::create(&self.scratch_dir).map_err(|error| {
                     let folder = self.scratch_dir.display();
                     format!("no disk space for a checkpoint in {folder}: {error}")
                 })?;
@@ -175,7 +175,7 @@ impl CheckpointReceiver {
     }
 
     /// Installs the checkpoint, if the sender's chunk count and checksum match what was received.
-    pub(super) fn install(
+    pub(super) fn handle_install(
         self: Rc<Self>,
         group: Group,
         connection: u64,
@@ -207,7 +207,7 @@ impl CheckpointReceiver {
                 .current
                 .borrow_mut()
                 .take_if(|now| now.meta == meta);
-            encode_response(response, wire::put_install_response)
+            encode_response(response, wire::put_checkpoint_response)
         };
         let installing = installing.boxed_local().shared();
         incoming.pending_install = Some(installing.clone());
@@ -218,7 +218,7 @@ impl CheckpointReceiver {
     }
 
     /// Discards a transfer that has been idle for too long.
-    pub(super) fn sweep(&self, now: Instant) {
+    pub(super) fn discard_if_idle(&self, now: Instant) {
         let timeout = Duration::from_millis(PEER_CHECKPOINT_RESUME_MS);
         self.current.borrow_mut().take_if(|incoming| {
             incoming.pending_install.is_none() && now.duration_since(incoming.last_active) > timeout
@@ -232,7 +232,7 @@ impl CheckpointReceiver {
     /// Makes further writes of the current transfer fail as on a full disk.
     #[cfg(test)]
     pub(super) fn simulate_full_disk(&self) {
-        let full = Scratch::full();
+        let full = ScratchFile::on_full_disk();
         let mut current = self.current.borrow_mut();
         current.as_mut().expect("a transfer is in progress").scratch = full;
     }
@@ -264,7 +264,7 @@ impl IncomingCheckpoint {
     }
 
     /// Reads the stored chunks back, one at a time.
-    fn read_chunks(&self) -> Chunks {
+    fn read_chunks(&self) -> CheckpointChunks {
         let rest = (self.scratch.clone(), 0, self.chunk_count);
         let chunks = stream::try_unfold(rest, async |(scratch, offset, chunks)| {
             if chunks == 0 {
@@ -278,7 +278,7 @@ impl IncomingCheckpoint {
     }
 }
 
-async fn read_chunk(scratch: &Scratch, offset: u64) -> io::Result<Bytes> {
+async fn read_chunk(scratch: &ScratchFile, offset: u64) -> io::Result<Bytes> {
     let corrupt_error = || {
         let text = "a received checkpoint was corrupted on disk";
         io::Error::new(io::ErrorKind::InvalidData, text)
@@ -300,8 +300,8 @@ async fn read_chunk(scratch: &Scratch, offset: u64) -> io::Result<Bytes> {
 async fn install(
     group: &Group,
     vote: Vote,
-    meta: Meta,
-    snapshot: Chunks,
+    meta: WireCheckpointMeta,
+    snapshot: CheckpointChunks,
 ) -> Result<SnapshotResponse<TypeConfig>, String> {
     // More may have been committed meanwhile, and a checkpoint that conflicts with committed entries would stop
     // openraft.
@@ -326,7 +326,9 @@ async fn install(
 
 /// This member's vote, and the last committed entry in its log.
 async fn vote_and_last_committed(group: &Group) -> Result<(Vote, Option<LogId>), String> {
-    group.reject_if_stuck().map_err(|error| error.to_string())?;
+    group
+        .reject_if_blocked_on_disk()
+        .map_err(|error| error.to_string())?;
     let (sender, receiver) = oneshot::channel();
     let requested = group.raft.external_request(move |state| {
         // The receiver may have been dropped with its connection.

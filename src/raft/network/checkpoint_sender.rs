@@ -24,11 +24,11 @@ use futures::StreamExt;
 use openraft::raft::SnapshotResponse;
 
 use super::connection_class::{ConnectionClass, RequestKind};
-use super::link::{ResponseReceiver, Target, await_response};
+use super::link::{LinkTarget, ResponseReceiver, await_response};
 use super::requests::read_response;
 use super::transport::Transport;
 use crate::base::limits::PEER_CHECKPOINT_WINDOW_BYTES;
-use crate::raft::applier::Chunks;
+use crate::raft::applier::CheckpointChunks;
 use crate::raft::codec::FieldReader;
 use crate::raft::peers::{Checkpoint, Peer};
 use crate::raft::types::{TypeConfig, Vote};
@@ -57,7 +57,7 @@ impl AnnounceResponse {
             }
             AnnounceResponse::Done(response) => {
                 out.put_u8(1);
-                wire::put_install_response(out, response);
+                wire::put_checkpoint_response(out, response);
             }
         }
     }
@@ -66,7 +66,7 @@ impl AnnounceResponse {
         let mut fields = FieldReader::new(bytes, "checkpoint announcement reply");
         match fields.u8()? {
             0 => ChunkProgress::decode(fields.rest()).map(AnnounceResponse::ResumeFrom),
-            1 => wire::decode_install_response(fields.rest()).map(AnnounceResponse::Done),
+            1 => wire::decode_checkpoint_response(fields.rest()).map(AnnounceResponse::Done),
             _ => Err(fields.invalid_data_error()),
         }
     }
@@ -101,9 +101,10 @@ pub(super) async fn send(
 ) -> io::Result<SnapshotResponse<TypeConfig>> {
     let sender = CheckpointSender {
         transport,
-        target: transport.target(to, ConnectionClass::Bulk)?,
+        target: transport.target(to, ConnectionClass::CheckpointTransfer)?,
     };
-    let announce = |out: &mut Vec<u8>| wire::put_checkpoint(out, &vote, &checkpoint.meta);
+    let announce =
+        |out: &mut Vec<u8>| wire::put_checkpoint_announcement(out, &vote, &checkpoint.meta);
     let announced = sender.request(RequestKind::StartCheckpoint, announce);
     let received = match read_response(announced, AnnounceResponse::decode).await? {
         AnnounceResponse::ResumeFrom(received) => received,
@@ -111,7 +112,7 @@ pub(super) async fn send(
     };
     let sent = sender.send_chunks(checkpoint.snapshot, received).await?;
     let installed = sender.request(RequestKind::InstallCheckpoint, |out| sent.encode(out));
-    let response = read_response(installed, wire::decode_install_response).await?;
+    let response = read_response(installed, wire::decode_checkpoint_response).await?;
     if response.vote == vote {
         let counters = &transport.0.local.counters;
         counters.update(|counters| counters.checkpoints_sent += 1);
@@ -121,7 +122,7 @@ pub(super) async fn send(
 
 struct CheckpointSender<'t> {
     transport: &'t Transport,
-    target: Target,
+    target: LinkTarget,
 }
 
 impl CheckpointSender<'_> {
@@ -136,7 +137,7 @@ impl CheckpointSender<'_> {
     /// Sends the chunks that the receiver lacks, with a bounded window of unacknowledged bytes.
     async fn send_chunks(
         &self,
-        mut chunks: Chunks,
+        mut chunks: CheckpointChunks,
         received: ChunkProgress,
     ) -> io::Result<ChunkProgress> {
         let counters = &self.transport.0.local.counters;

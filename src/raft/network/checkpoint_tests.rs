@@ -22,7 +22,7 @@ fn checkpoint(index: u64, chunks: Vec<std::io::Result<Bytes>>) -> Checkpoint {
     };
     let last_membership = StoredMembership::new(Some(position(1)), membership.unwrap());
     Snapshot {
-        meta: wire::Meta {
+        meta: wire::WireCheckpointMeta {
             last_log_id: Some(position(index)),
             last_membership,
         },
@@ -100,7 +100,11 @@ fn full_disk_discards_the_partial_checkpoint() {
         let received = || follower.transport.counters().checkpoint_bytes_received;
         wait_until(|| received() == 3000).await;
 
-        follower.transport.0.checkpoint_receiver.simulate_full_disk();
+        follower
+            .transport
+            .0
+            .checkpoint_receiver
+            .simulate_full_disk();
         let error = install(chunks(5, 1000)).await.unwrap_err().to_string();
         assert!(error.contains("cannot store a chunk"), "{error}");
         // The next attempt starts over, with free space.

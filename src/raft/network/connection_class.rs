@@ -16,11 +16,11 @@ pub(super) enum ConnectionClass {
     /// Log replication (AppendEntries).
     Entries,
     /// Checkpoints.
-    Bulk,
+    CheckpointTransfer,
     /// RPCs between nodes that are not part of Raft.
-    Node,
+    NodeRpc,
     /// Replication of eventually consistent databases, which may be bulky but is not latency-sensitive.
-    Eventual,
+    EventualDatabases,
 }
 
 /// The kind of a request. The discriminant is the `kind` byte of its frame. A response is matched to its request by the
@@ -33,7 +33,7 @@ pub(super) enum RequestKind {
     PreVote = 4,
     TransferLeader = 5,
     /// A non-Raft RPC; see [`PeerCall`](super::PeerCall).
-    Call = 6,
+    NodeRpc = 6,
     /// Starts or resumes a checkpoint transfer.
     StartCheckpoint = 7,
     CheckpointChunk = 8,
@@ -42,7 +42,7 @@ pub(super) enum RequestKind {
     /// Asks whether the receiver still accepts the sender as leader, for ReadIndex.
     ConfirmLeader = 10,
     /// Asks whether the receiver would accept a leadership transfer.
-    PreTransfer = 30,
+    WouldAcceptLeadership = 30,
 }
 
 /// The frame kind of a successful response.
@@ -55,9 +55,9 @@ impl ConnectionClass {
         match self {
             ConnectionClass::Votes => 1,
             ConnectionClass::Entries => 2,
-            ConnectionClass::Bulk => 3,
-            ConnectionClass::Node => 4,
-            ConnectionClass::Eventual => 5,
+            ConnectionClass::CheckpointTransfer => 3,
+            ConnectionClass::NodeRpc => 4,
+            ConnectionClass::EventualDatabases => 5,
         }
     }
 
@@ -65,9 +65,9 @@ impl ConnectionClass {
         let all = [
             ConnectionClass::Votes,
             ConnectionClass::Entries,
-            ConnectionClass::Bulk,
-            ConnectionClass::Node,
-            ConnectionClass::Eventual,
+            ConnectionClass::CheckpointTransfer,
+            ConnectionClass::NodeRpc,
+            ConnectionClass::EventualDatabases,
         ];
         all.into_iter().find(|class| class.to_byte() == number)
     }
@@ -80,32 +80,34 @@ impl ConnectionClass {
         let kinds: &[RequestKind] = match self {
             ConnectionClass::Votes => &[
                 RequestKind::ConfirmLeader,
-                RequestKind::PreTransfer,
+                RequestKind::WouldAcceptLeadership,
                 RequestKind::Heartbeat,
                 RequestKind::Vote,
                 RequestKind::PreVote,
                 RequestKind::TransferLeader,
             ],
             ConnectionClass::Entries => &[RequestKind::Append],
-            ConnectionClass::Bulk => &[
+            ConnectionClass::CheckpointTransfer => &[
                 RequestKind::StartCheckpoint,
                 RequestKind::CheckpointChunk,
                 RequestKind::InstallCheckpoint,
             ],
-            ConnectionClass::Node | ConnectionClass::Eventual => &[RequestKind::Call],
+            ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => {
+                &[RequestKind::NodeRpc]
+            }
         };
         let kind = kinds.iter().find(|kind| **kind as u8 == number);
-        kind.copied().ok_or(FrameError::Kind(number))
+        kind.copied().ok_or(FrameError::UnexpectedKind(number))
     }
 
     /// The maximum payload size of a frame on this class of connection.
     pub(super) fn frame_bytes_max(self) -> usize {
         match self {
             ConnectionClass::Votes => PEER_VOTE_BYTES_MAX,
-            ConnectionClass::Bulk => PEER_CHUNK_BYTES_MAX,
-            ConnectionClass::Entries | ConnectionClass::Node | ConnectionClass::Eventual => {
-                PEER_FRAME_BYTES_MAX
-            }
+            ConnectionClass::CheckpointTransfer => PEER_CHUNK_BYTES_MAX,
+            ConnectionClass::Entries
+            | ConnectionClass::NodeRpc
+            | ConnectionClass::EventualDatabases => PEER_FRAME_BYTES_MAX,
         }
     }
 
@@ -113,16 +115,18 @@ impl ConnectionClass {
     pub(super) fn request_buffer_bytes(self) -> usize {
         match self {
             ConnectionClass::Votes => 4 * 1024,
-            ConnectionClass::Node | ConnectionClass::Eventual => 64 * 1024,
-            ConnectionClass::Entries | ConnectionClass::Bulk => 256 * 1024,
+            ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => 64 * 1024,
+            ConnectionClass::Entries | ConnectionClass::CheckpointTransfer => 256 * 1024,
         }
     }
 
     /// The maximum size of the receive buffer on the side that reads responses.
     pub(super) fn response_buffer_bytes(self) -> usize {
         match self {
-            ConnectionClass::Votes | ConnectionClass::Entries | ConnectionClass::Bulk => 4 * 1024,
-            ConnectionClass::Node | ConnectionClass::Eventual => 64 * 1024,
+            ConnectionClass::Votes
+            | ConnectionClass::Entries
+            | ConnectionClass::CheckpointTransfer => 4 * 1024,
+            ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => 64 * 1024,
         }
     }
 
@@ -130,10 +134,10 @@ impl ConnectionClass {
     pub(super) fn response_timeout(self) -> Duration {
         Duration::from_millis(match self {
             ConnectionClass::Votes => PEER_VOTE_TIMEOUT_MS,
-            ConnectionClass::Entries | ConnectionClass::Bulk | ConnectionClass::Node => {
-                PEER_CALL_TIMEOUT_MS
-            }
-            ConnectionClass::Eventual => PEER_EVENTUAL_TIMEOUT_MS,
+            ConnectionClass::Entries
+            | ConnectionClass::CheckpointTransfer
+            | ConnectionClass::NodeRpc => PEER_CALL_TIMEOUT_MS,
+            ConnectionClass::EventualDatabases => PEER_EVENTUAL_TIMEOUT_MS,
         })
     }
 }

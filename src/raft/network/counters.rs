@@ -7,9 +7,9 @@ use std::cell::Cell;
 pub struct TransportCounters {
     /// Connections dropped before authentication: for a protocol error, a wrong secret, a timeout, or too many pending
     /// handshakes.
-    pub unauthenticated_dropped: u64,
-    /// The subset of `unauthenticated_dropped` that had a wrong secret.
-    pub wrong_secrets: u64,
+    pub unauthenticated_connections_dropped: u64,
+    /// The subset of `unauthenticated_connections_dropped` that had a wrong secret.
+    pub wrong_secret_connections: u64,
     /// Authenticated connections dropped for a protocol error.
     pub protocol_errors: u64,
     /// Connections to peers that were re-established.

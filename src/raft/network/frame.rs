@@ -42,26 +42,28 @@ pub(super) struct Frame {
 /// A violation of the peer protocol. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FrameError {
-    Length(u32),
-    Checksum,
-    Version(u8),
+    InvalidLength(u32),
+    ChecksumMismatch,
+    UnsupportedVersion(u8),
     /// A frame of a kind that is not expected here.
-    Kind(u8),
+    UnexpectedKind(u8),
     /// A frame of this kind with a malformed payload.
-    Payload(u8),
+    MalformedPayload(u8),
 }
 
 impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FrameError::Length(length) => write!(f, "invalid frame length of {length} bytes"),
-            FrameError::Checksum => f.write_str("checksum mismatch"),
-            FrameError::Version(version) => write!(
+            FrameError::InvalidLength(length) => {
+                write!(f, "invalid frame length of {length} bytes")
+            }
+            FrameError::ChecksumMismatch => f.write_str("checksum mismatch"),
+            FrameError::UnsupportedVersion(version) => write!(
                 f,
                 "protocol version {version}, not {VERSION}: run builds of one release on all nodes"
             ),
-            FrameError::Kind(kind) => write!(f, "an unexpected frame of kind {kind}"),
-            FrameError::Payload(kind) => write!(f, "a malformed frame of kind {kind}"),
+            FrameError::UnexpectedKind(kind) => write!(f, "an unexpected frame of kind {kind}"),
+            FrameError::MalformedPayload(kind) => write!(f, "a malformed frame of kind {kind}"),
         }
     }
 }
@@ -167,18 +169,18 @@ impl Deframer {
             Ok(counted) if (HEADER_BYTES_IN_LENGTH..=bytes_max).contains(&counted) => {
                 Ok(Some(VERSION_OFFSET + counted))
             }
-            _ => Err(FrameError::Length(length)),
+            _ => Err(FrameError::InvalidLength(length)),
         }
     }
 }
 
 /// Parses a complete frame, whose length was checked.
 fn parse(bytes: Bytes) -> Result<Frame, FrameError> {
-    let short = FrameError::Length(bytes.len() as u32);
+    let short = FrameError::InvalidLength(bytes.len() as u32);
     let checksum = bytes.get(CHECKSUM_OFFSET..VERSION_OFFSET).ok_or(short)?;
     let counted = bytes.get(VERSION_OFFSET..).ok_or(short)?;
     if checksum != crc32fast::hash(counted).to_le_bytes() {
-        return Err(FrameError::Checksum);
+        return Err(FrameError::ChecksumMismatch);
     }
     let id = bytes
         .get(ID_OFFSET..)
@@ -190,7 +192,7 @@ fn parse(bytes: Bytes) -> Result<Frame, FrameError> {
         u64::from_le_bytes(*id),
     );
     if version != VERSION {
-        return Err(FrameError::Version(version));
+        return Err(FrameError::UnsupportedVersion(version));
     }
     Ok(Frame {
         kind,
@@ -269,14 +271,14 @@ mod tests {
         }
         let mut deframer = Deframer::new(1000);
         let http = deframer.feed(b"GET / HTTP/1.1\r\n", |_| {});
-        assert!(matches!(http, Err(FrameError::Length(_))));
+        assert!(matches!(http, Err(FrameError::InvalidLength(_))));
         let (_, mut bytes) = sample_frames();
         bytes[VERSION_OFFSET] = VERSION + 1;
         let checksum = crc32fast::hash(&bytes[VERSION_OFFSET..HEADER_BYTES]);
         bytes[CHECKSUM_OFFSET..VERSION_OFFSET].copy_from_slice(&checksum.to_le_bytes());
         assert_eq!(
             Deframer::new(2000).feed(&bytes, |_| {}),
-            Err(FrameError::Version(VERSION + 1))
+            Err(FrameError::UnsupportedVersion(VERSION + 1))
         );
     }
 }

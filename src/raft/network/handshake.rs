@@ -28,7 +28,7 @@
 //! one. Earlier releases send 0 in that field and ignore it.
 //!
 //! An empty secret authenticates nothing. A node with neither a secret nor certificates therefore rejects every hello
-//! from another machine ([`Admission`](super::admission::Admission)).
+//! from another machine ([`PeerAuthSettings`](super::admission::PeerAuthSettings)).
 
 use std::io;
 use std::rc::Rc;
@@ -93,7 +93,10 @@ pub(super) enum HandshakeError {
     /// The peer is on another machine, and there is neither a secret nor certificates to authenticate it.
     NoCredentials,
     /// The peer's highest supported version is below the cluster's.
-    PeerVersionTooOld { supported_version: u16, cluster_version: u16 },
+    PeerVersionTooOld {
+        supported_version: u16,
+        cluster_version: u16,
+    },
     /// The nodes have different CPU architectures, so a replicated Lua script could compute different results on them.
     ArchitectureMismatch {
         connecting: Architecture,
@@ -116,7 +119,10 @@ impl std::fmt::Display for HandshakeError {
             HandshakeError::NoCredentials => {
                 write!(f, "remote peer cannot be authenticated: {SECRET_HINT}")
             }
-            HandshakeError::PeerVersionTooOld { supported_version, cluster_version } => write!(
+            HandshakeError::PeerVersionTooOld {
+                supported_version,
+                cluster_version,
+            } => write!(
                 f,
                 "the peer supports only up to version {supported_version}, but the cluster is at {cluster_version}: \
                  start it with this node's build, or a later one"
@@ -202,14 +208,17 @@ pub(super) async fn accept(
 ) -> Result<Hello, HandshakeError> {
     let hello = expect_payload(reader, HELLO).await?;
     let (fields, noise_init) = split_noise_message(HELLO, &hello, HELLO_BYTES)?;
-    let (hello_fields, supported) =
-        decode_hello(fields).ok_or(HandshakeError::Protocol(FrameError::Payload(HELLO)))?;
+    let (hello_fields, supported) = decode_hello(fields).ok_or(HandshakeError::Protocol(
+        FrameError::MalformedPayload(HELLO),
+    ))?;
     if secrets.is_empty() {
         let text = format!("node {node} has no cluster-secret: {SECRET_HINT}");
         return reject(channel, &text, HandshakeError::NoCredentials).await;
     }
     let mismatch = format!("cluster-secret mismatch: {SECRET_HINT}");
-    let Some((secrets, noise_keys)) = select_candidate_secrets(channel, secrets, fields, noise_init) else {
+    let Some((secrets, noise_keys)) =
+        select_candidate_secrets(channel, secrets, fields, noise_init)
+    else {
         return reject(channel, &mismatch, HandshakeError::WrongSecret).await;
     };
     let mut challenge = Vec::with_capacity(CHALLENGE_BYTES + NOISE_MESSAGE_BYTES);
@@ -284,7 +293,7 @@ fn enable_encryption(
     cipher: Cipher,
 ) -> Result<(), HandshakeError> {
     if !reader.is_empty() {
-        return Err(HandshakeError::Protocol(FrameError::Kind(HELLO)));
+        return Err(HandshakeError::Protocol(FrameError::UnexpectedKind(HELLO)));
     }
     channel.enable_encryption(cipher);
     Ok(())
@@ -305,7 +314,10 @@ impl Compatibility {
     fn check_peer_version(self, supported: u16) -> Result<(), HandshakeError> {
         let cluster = self.cluster_version;
         match supported < cluster {
-            true => Err(HandshakeError::PeerVersionTooOld { supported_version: supported, cluster_version: cluster }),
+            true => Err(HandshakeError::PeerVersionTooOld {
+                supported_version: supported,
+                cluster_version: cluster,
+            }),
             false => Ok(()),
         }
     }
@@ -395,7 +407,9 @@ async fn expect_frame(reader: &mut Reader, kind: u8) -> Result<Frame, HandshakeE
     }
     match frame.kind == kind {
         true => Ok(frame),
-        false => Err(HandshakeError::Protocol(FrameError::Kind(frame.kind))),
+        false => Err(HandshakeError::Protocol(FrameError::UnexpectedKind(
+            frame.kind,
+        ))),
     }
 }
 
@@ -409,6 +423,6 @@ fn split_noise_message(
         Some((fields, noise_init)) if [0, NOISE_MESSAGE_BYTES].contains(&noise_init.len()) => {
             Ok((fields, noise_init))
         }
-        _ => Err(HandshakeError::Protocol(FrameError::Payload(kind))),
+        _ => Err(HandshakeError::Protocol(FrameError::MalformedPayload(kind))),
     }
 }

@@ -111,20 +111,20 @@ async fn authenticate(
     };
     let mut reader = Reader::new(channel.clone(), counters.clone());
     let deadline = Duration::from_millis(PEER_HANDSHAKE_TIMEOUT_MS);
-    let secrets = shared.local.auth.secrets_for(stream);
+    let secrets = shared.local.auth.accepted_secrets(stream);
     let (node, versions) = (shared.local.node_id, shared.local.compatibility.get());
     let received = handshake::accept(&channel, &mut reader, &secrets, node, versions);
     let reason = match net::with_timeout(deadline, received).await {
         Some(Ok(hello)) => {
             // On failure the kernel's longer default timeout applies, which is acceptable.
             let _ = stream.set_timeout(Duration::from_millis(PEER_TCP_TIMEOUT_MS));
-            shared.local.handshake_limiter.record_member(stream);
+            shared.local.handshake_limiter.record_member_address(stream);
             reader.raise_limits(hello.class, hello.class.request_buffer_bytes());
             return Some((hello, channel, reader));
         }
         Some(Err(refused)) => {
             if matches!(refused, HandshakeError::WrongSecret) {
-                counters.update(|counters| counters.wrong_secrets += 1);
+                counters.update(|counters| counters.wrong_secret_connections += 1);
             }
             refused.to_string()
         }
@@ -137,8 +137,8 @@ async fn authenticate(
 fn close_unauthenticated_connection(shared: &TransportState, stream: &Stream, reason: &str) {
     let mut rejected = 0;
     let count = |counters: &mut TransportCounters| {
-        counters.unauthenticated_dropped += 1;
-        rejected = counters.unauthenticated_dropped;
+        counters.unauthenticated_connections_dropped += 1;
+        rejected = counters.unauthenticated_connections_dropped;
     };
     shared.local.counters.update(count);
     // Log only at powers of two, so that a port scanner cannot flood the log.
@@ -232,12 +232,15 @@ impl PeerSession {
             self.respond(frame.id, response);
             return Ok(None);
         }
-        self.in_flight_requests.set(self.in_flight_requests.get() + 1);
+        self.in_flight_requests
+            .set(self.in_flight_requests.get() + 1);
         self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
         let session = self.clone();
         let finish = async move {
             let response = pending.await;
-            session.in_flight_requests.set(session.in_flight_requests.get() - 1);
+            session
+                .in_flight_requests
+                .set(session.in_flight_requests.get() - 1);
             session
                 .in_flight_bytes
                 .set(session.in_flight_bytes.get() - bytes);
@@ -257,33 +260,37 @@ impl PeerSession {
     }
 
     fn dispatch(&self, kind: RequestKind, payload: Bytes) -> Result<ResponseFuture, FrameError> {
-        let malformed = |_error| FrameError::Payload(kind as u8);
+        let malformed = |_error| FrameError::MalformedPayload(kind as u8);
         let Some(handlers) = self.shared.handlers.borrow().clone() else {
-            return Ok(match (kind, &*self.shared.call_handler_without_group.borrow()) {
-                (RequestKind::Call, Some(handler)) => handler.call(self.peer_id, payload),
-                _ => reject("this node is starting or stopping"),
-            });
+            return Ok(
+                match (kind, &*self.shared.call_handler_without_group.borrow()) {
+                    (RequestKind::NodeRpc, Some(handler)) => handler.call(self.peer_id, payload),
+                    _ => reject("this node is starting or stopping"),
+                },
+            );
         };
         Ok(match kind {
             RequestKind::Append => {
-                let request = wire::decode_append(&payload).map_err(malformed)?;
+                let request = wire::decode_append_request(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
                 handle_append(handlers, request).boxed_local()
             }
             RequestKind::Heartbeat => {
-                let request = wire::decode_append(&payload).map_err(malformed)?;
+                let request = wire::decode_append_request(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
                 if !request.entries.is_empty() {
-                    return Err(FrameError::Payload(kind as u8));
+                    return Err(FrameError::MalformedPayload(kind as u8));
                 }
                 handle_heartbeat(handlers, request).boxed_local()
             }
             RequestKind::ConfirmLeader => {
                 let vote = wire::decode_leader_query(&payload).map_err(malformed)?;
                 self.check_sender(vote)?;
-                bool_response(handlers.group.follows(vote))
+                bool_response(handlers.group.follows_leader(vote))
             }
-            RequestKind::PreTransfer => bool_response(handlers.group.would_accept_leadership()),
+            RequestKind::WouldAcceptLeadership => {
+                bool_response(handlers.group.would_accept_leadership())
+            }
             RequestKind::Vote | RequestKind::PreVote => {
                 let request = wire::decode_vote_request(&payload).map_err(malformed)?;
                 self.check_sender(request.vote)?;
@@ -298,23 +305,24 @@ impl PeerSession {
                 .boxed_local()
             }
             RequestKind::TransferLeader => {
-                let request = wire::decode_transfer(&payload).map_err(malformed)?;
+                let request = wire::decode_transfer_request(&payload).map_err(malformed)?;
                 self.check_sender(*request.from_leader())?;
                 async move {
-                    let response = handlers.group.handle_transfer(request).await;
+                    let response = handlers.group.handle_leadership_transfer(request).await;
                     encode_response(response, wire::put_transfer_response)
                 }
                 .boxed_local()
             }
-            RequestKind::Call => {
-                if self.class == ConnectionClass::Node {
+            RequestKind::NodeRpc => {
+                if self.class == ConnectionClass::NodeRpc {
                     let mut last_calls = self.shared.last_call_received_at.borrow_mut();
                     last_calls.insert(self.peer_id, Instant::now());
                 }
                 handlers.call_handler.call(self.peer_id, payload)
             }
             RequestKind::StartCheckpoint => {
-                let (vote, meta) = wire::decode_checkpoint(&payload).map_err(malformed)?;
+                let (vote, meta) =
+                    wire::decode_checkpoint_announcement(&payload).map_err(malformed)?;
                 self.check_sender(vote)?;
                 let receiver = self.shared.checkpoint_receiver.clone();
                 receiver.handle_announce(handlers.group, self.connection_id, vote, meta)
@@ -325,7 +333,7 @@ impl PeerSession {
                 .store_chunk(self.connection_id, payload),
             RequestKind::InstallCheckpoint => {
                 let receiver = self.shared.checkpoint_receiver.clone();
-                receiver.install(handlers.group, self.connection_id, payload)
+                receiver.handle_install(handlers.group, self.connection_id, payload)
             }
         })
     }
@@ -335,7 +343,7 @@ impl PeerSession {
         if vote.leader_id.node_id == self.peer_id && self.peer_id != self.shared.local.node_id {
             Ok(())
         } else {
-            Err(FrameError::Payload(0))
+            Err(FrameError::MalformedPayload(0))
         }
     }
 

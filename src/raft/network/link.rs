@@ -52,7 +52,7 @@ pub(super) struct LocalNode {
 
 /// A link's destination. If `id` is 0, the link accepts whichever node listens at the address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Target {
+pub(super) struct LinkTarget {
     pub id: u64,
     pub address: NodeAddress,
     pub class: ConnectionClass,
@@ -60,7 +60,7 @@ pub(super) struct Target {
 
 pub(super) struct Link {
     local: Rc<LocalNode>,
-    target: Target,
+    target: LinkTarget,
     state: RefCell<LinkState>,
     /// The queue of encoded requests that wait to be written to the socket.
     outbox: Outbox,
@@ -104,7 +104,7 @@ struct PendingRequest {
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<Bytes, CallError>>;
 
 impl Link {
-    pub(super) fn new(local: Rc<LocalNode>, target: Target) -> Rc<Self> {
+    pub(super) fn new(local: Rc<LocalNode>, target: LinkTarget) -> Rc<Self> {
         Rc::new(Link {
             local,
             target,
@@ -235,7 +235,9 @@ impl Link {
     /// The address to try next. Alternates between the target's address and its alternative address, if there is one.
     fn next_address(&self) -> NodeAddress {
         let known = (self.target.id, self.target.address.clone());
-        let try_moved = self.try_alternate_address.replace(!self.try_alternate_address.get());
+        let try_moved = self
+            .try_alternate_address
+            .replace(!self.try_alternate_address.get());
         let moved = self.local.alternate_addresses.borrow();
         let found = moved.get(&known).filter(|_| try_moved).cloned();
         found.unwrap_or(known.1)
@@ -259,7 +261,9 @@ impl Link {
         };
         let versions = self.local.compatibility.get();
         handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
-        self.local.handshake_limiter.record_member(channel.stream());
+        self.local
+            .handshake_limiter
+            .record_member_address(channel.stream());
         reader.raise_limits(self.target.class, self.target.class.response_buffer_bytes());
         Ok((channel, reader))
     }
@@ -311,7 +315,7 @@ impl Link {
                 let text = String::from_utf8_lossy(&frame.payload).into_owned();
                 Err(CallError::Refused(text))
             }
-            kind => return Err(FrameError::Kind(kind)),
+            kind => return Err(FrameError::UnexpectedKind(kind)),
         };
         // A response without a pending request is ignored.
         if let Some(pending) = self.pending_requests.borrow_mut().remove(&frame.id) {

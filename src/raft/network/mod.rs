@@ -1,8 +1,8 @@
-//! The TCP transport between nodes, for openraft's requests ([`Peers`](super::peers::Peers)) and for *calls*, which are
-//! the RPCs between nodes that are not part of Raft.
+//! The TCP transport between nodes, for openraft's requests ([`RaftTransport`](super::peers::RaftTransport)) and for
+//! *calls*, which are the RPCs between nodes that are not part of Raft.
 //!
 //! ```text
-//! sending:    Peers -> Link (one connection to one node) -> Outbox (send queue) -> socket
+//! sending:    RaftTransport -> Link (one connection to one node) -> Outbox (send queue) -> socket
 //! receiving:  socket -> Reader -> PeerSession -> Group, PeerHandler or CheckpointReceiver
 //! ```
 //!
@@ -62,7 +62,7 @@ use std::fmt;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
-pub use admission::Admission;
+pub use admission::PeerAuthSettings;
 pub use architecture::Architecture;
 pub use channel::PeerCertificates;
 pub use connections::PeerConnection;

@@ -247,7 +247,10 @@ mod tests {
                     opened.extend_from_slice(&buffer[..count]);
                 }
             }
-            assert!(opened == plaintext, "wrong plaintext when fed {step} bytes at a time");
+            assert!(
+                opened == plaintext,
+                "wrong plaintext when fed {step} bytes at a time"
+            );
             // Swap the roles, so that both directions are tested.
             std::mem::swap(&mut sender, &mut receiver);
         }

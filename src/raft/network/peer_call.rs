@@ -33,25 +33,25 @@ macro_rules! peer_calls {
 peer_calls! {
     // node/cluster/rpc.rs
     /// Forwards a follower's batches of writes to the leader, which proposes them.
-    Forward = 1,
+    ForwardWrites = 1,
     /// Asks the leader for a read index.
     ReadIndex = 2,
     /// Fetches the checksums of a node's keys and values, which are compared to detect replicas that have diverged.
-    Digests = 6,
+    KeyspaceDigests = 6,
     /// Asks the leader up to which index each member has replicated the log.
-    Acks = 7,
+    ReplicationProgress = 7,
     /// Makes a node fsync its log up to a given index.
-    SyncUpTo = 8,
+    SyncLog = 8,
     /// Asks whether a node is busy with a long-running script.
-    Busy = 16,
+    IsBusyWithScript = 16,
     /// Runs client requests on the leader, on behalf of a node that cannot apply the log.
-    Proxy = 24,
+    RunOnLeader = 24,
 
     // node/cluster/membership_rpc.rs
     /// Asks for a node's identity.
     Hello = 3,
     /// Asks the leader to add the caller as a member.
-    Admit = 4,
+    AdmitMember = 4,
     /// Runs a `RAFT` subcommand on the leader.
     ChangeMembership = 5,
     /// Asks for the position of a node's last log entry.
@@ -61,7 +61,7 @@ peer_calls! {
 
     // node/cluster/presence.rs
     /// Asks the leader which members it can reach.
-    Presence = 12,
+    ReachableMembers = 12,
 
     // node/cluster/access_reports.rs
     /// Reports a follower's key accesses to the leader, which uses them to choose the keys to evict.
@@ -73,38 +73,38 @@ peer_calls! {
 
     // node/cluster/bootstrap.rs
     /// Asks a node to promise that it will bootstrap a new cluster only with the caller. This is not a Raft vote.
-    Promise = 42,
+    BootstrapPromise = 42,
 
     // features/pubsub/relay.rs
     /// Delivers pub/sub messages.
-    Published = 10,
+    PubSubMessages = 10,
     /// Asks for a node's subscriber counts.
     ChannelCounts = 11,
     /// Announces that pub/sub messages were dropped.
-    Gap = 14,
+    PubSubMessagesDropped = 14,
     /// Waits until the receiver has delivered the messages that scripts published up to a log index, so that later
     /// pub/sub messages cannot overtake them.
-    AfterScript = 15,
+    WaitForScriptMessages = 15,
 
     // features/eventual/sync/
     /// Synchronizes the eventually consistent databases.
-    Eventual = 72,
+    EventualConsistencySync = 72,
 
     // node/groups/mod.rs
     /// Asks what a node knows about the cluster's Raft groups.
     GroupReports = 80,
     /// Runs client commands that a node of another group has forwarded.
-    GroupRun = 81,
+    RunForwardedCommands = 81,
     /// Waits until replicas have acknowledged a write that another group forwarded, for `WAIT`.
-    GroupAcks = 82,
+    WaitForForwardedWriteAcks = 82,
     /// Asks for the differences that bring the caller's copy of the shared catalog up to date.
     CatalogDifference = 83,
     /// Makes a group update its copy of the shared catalog to a given revision.
-    MirrorCatalog = 84,
+    UpdateSharedCatalog = 84,
     /// Asks for the risks that block `RAFT SPLIT` unless `FORCE` is given.
     SplitObjections = 85,
     /// Asks for a node's slot range, which it reports only once it has deleted all keys outside that range.
-    CleanSlots = 86,
+    SlotsIfNoUnownedKeys = 86,
     /// Asks the group that is being split to hand over the new group's slots. The response says whether the split is
     /// committed or aborted.
     DecideSplit = 87,
@@ -121,34 +121,34 @@ mod tests {
     #[test]
     fn opcodes_keep_their_released_values() {
         let released = [
-            (1, PeerCall::Forward),
+            (1, PeerCall::ForwardWrites),
             (2, PeerCall::ReadIndex),
             (3, PeerCall::Hello),
-            (4, PeerCall::Admit),
+            (4, PeerCall::AdmitMember),
             (5, PeerCall::ChangeMembership),
-            (6, PeerCall::Digests),
-            (7, PeerCall::Acks),
-            (8, PeerCall::SyncUpTo),
+            (6, PeerCall::KeyspaceDigests),
+            (7, PeerCall::ReplicationProgress),
+            (8, PeerCall::SyncLog),
             (9, PeerCall::LogEnd),
-            (10, PeerCall::Published),
+            (10, PeerCall::PubSubMessages),
             (11, PeerCall::ChannelCounts),
-            (12, PeerCall::Presence),
+            (12, PeerCall::ReachableMembers),
             (13, PeerCall::AccessReport),
-            (14, PeerCall::Gap),
-            (15, PeerCall::AfterScript),
-            (16, PeerCall::Busy),
+            (14, PeerCall::PubSubMessagesDropped),
+            (15, PeerCall::WaitForScriptMessages),
+            (16, PeerCall::IsBusyWithScript),
             (17, PeerCall::AdmitLearner),
             (23, PeerCall::IsMember),
-            (24, PeerCall::Proxy),
-            (42, PeerCall::Promise),
-            (72, PeerCall::Eventual),
+            (24, PeerCall::RunOnLeader),
+            (42, PeerCall::BootstrapPromise),
+            (72, PeerCall::EventualConsistencySync),
             (80, PeerCall::GroupReports),
-            (81, PeerCall::GroupRun),
-            (82, PeerCall::GroupAcks),
+            (81, PeerCall::RunForwardedCommands),
+            (82, PeerCall::WaitForForwardedWriteAcks),
             (83, PeerCall::CatalogDifference),
-            (84, PeerCall::MirrorCatalog),
+            (84, PeerCall::UpdateSharedCatalog),
             (85, PeerCall::SplitObjections),
-            (86, PeerCall::CleanSlots),
+            (86, PeerCall::SlotsIfNoUnownedKeys),
             (87, PeerCall::DecideSplit),
             (88, PeerCall::SharedCatalog),
             (89, PeerCall::GroupReserved),

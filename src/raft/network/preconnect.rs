@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::connection_class::ConnectionClass;
-use super::link::Target;
+use super::link::LinkTarget;
 use super::transport::TransportState;
 use crate::base::address::NodeAddress;
 use crate::base::limits::PEER_PRECONNECT_MS;
@@ -18,7 +18,7 @@ use crate::rt::{self, CoreInstant};
 const FAILOVER_CONNECTION_CLASSES: [ConnectionClass; 3] = [
     ConnectionClass::Votes,
     ConnectionClass::Entries,
-    ConnectionClass::Node,
+    ConnectionClass::NodeRpc,
 ];
 
 /// Keeps connections to the other voters open until the transport stops.
@@ -30,12 +30,12 @@ pub(super) async fn keep_connected(shared: Rc<TransportState>) {
             };
             for class in FAILOVER_CONNECTION_CLASSES {
                 // Non-Raft RPCs address a peer without its node id, so their connection is keyed with id 0.
-                let id = if class == ConnectionClass::Node {
+                let id = if class == ConnectionClass::NodeRpc {
                     0
                 } else {
                     id
                 };
-                let target = Target {
+                let target = LinkTarget {
                     id,
                     address: address.clone(),
                     class,

@@ -37,7 +37,7 @@ use crate::rt::{self, CoreInstant, net};
 use super::channel::Duplex;
 use super::connection_class::{RESPONSE, RequestKind};
 use super::frame::{Deframer, put_frame};
-use super::link::{Link, Target};
+use super::link::{Link, LinkTarget};
 use super::transport::TransportState;
 
 /// The core's handle to the heartbeat thread.
@@ -48,7 +48,7 @@ pub(super) struct HeartbeatRepeater {
     keepalive: Arc<Mutex<Keepalive>>,
     /// Passes new connections to the thread. `None` while the thread is not running.
     connection_sender: RefCell<Option<Sender<HeartbeatConnection>>>,
-    connect_attempts: RefCell<BTreeMap<Target, ConnectAttempt>>,
+    connect_attempts: RefCell<BTreeMap<LinkTarget, ConnectAttempt>>,
 }
 
 /// The last time that the core was seen running.
@@ -89,7 +89,12 @@ impl HeartbeatRepeater {
     }
 
     /// Opens a connection to `target` for the thread, unless it has one.
-    fn ensure_connection(&self, shared: &Rc<TransportState>, target: &Target, period: Duration) {
+    fn ensure_connection(
+        &self,
+        shared: &Rc<TransportState>,
+        target: &LinkTarget,
+        period: Duration,
+    ) {
         let mut connections = self.connect_attempts.borrow_mut();
         let connect_timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
         let is_current = |last: &ConnectAttempt| {
@@ -279,7 +284,7 @@ impl HeartbeatConnection {
             RequestKind::Heartbeat as u8,
             self.heartbeats_sent,
             |out| {
-                wire::put_append(out, &request);
+                wire::put_append_request(out, &request);
             },
         );
         self.stream.write_all(&frame)
@@ -316,7 +321,7 @@ mod tests {
             .unwrap();
         assert!((count as u64) < bytes_max, "the heartbeats never stop");
         let check = |frame: super::super::frame::Frame| {
-            let request = wire::decode_append(&frame.payload).unwrap();
+            let request = wire::decode_append_request(&frame.payload).unwrap();
             assert_eq!(
                 (frame.kind, request.vote),
                 (RequestKind::Heartbeat as u8, vote)

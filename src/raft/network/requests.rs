@@ -10,11 +10,11 @@ use openraft::raft::{
 };
 
 use super::connection_class::{ConnectionClass, RequestKind};
-use super::link::{Target, await_response};
+use super::link::{LinkTarget, await_response};
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
 use crate::base::limits::PEER_EAGER_COMMIT_WINDOW_MS;
-use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
+use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
 use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
 
@@ -29,10 +29,14 @@ impl Transport {
     ///
     /// # Errors
     /// If the peer's address is invalid.
-    pub(super) fn target(&self, to: &Peer, class: ConnectionClass) -> Result<Target, CallError> {
+    pub(super) fn target(
+        &self,
+        to: &Peer,
+        class: ConnectionClass,
+    ) -> Result<LinkTarget, CallError> {
         let address = to.address.parse().map_err(CallError::NotSent)?;
         let id = to.id;
-        Ok(Target { id, address, class })
+        Ok(LinkTarget { id, address, class })
     }
 
     fn send_rpc<T: 'static>(
@@ -52,14 +56,14 @@ impl Transport {
     }
 }
 
-impl Peers for Transport {
+impl RaftTransport for Transport {
     fn append(
         &self,
         to: &Peer,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
-        let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
+        let write = |out: &mut Vec<u8>| wire::put_append_request(out, &request);
         self.send_rpc(
             to,
             ConnectionClass::Entries,
@@ -75,7 +79,7 @@ impl Peers for Transport {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
-        let write = |out: &mut Vec<u8>| wire::put_append(out, &request);
+        let write = |out: &mut Vec<u8>| wire::put_append_request(out, &request);
         self.send_rpc(
             to,
             ConnectionClass::Votes,
@@ -100,7 +104,7 @@ impl Peers for Transport {
         self.send_rpc(
             to,
             ConnectionClass::Votes,
-            RequestKind::PreTransfer,
+            RequestKind::WouldAcceptLeadership,
             |_| {},
             wire::decode_bool,
         )
@@ -161,7 +165,7 @@ impl Peers for Transport {
         to: &Peer,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
-        let write = |out: &mut Vec<u8>| wire::put_transfer(out, &request);
+        let write = |out: &mut Vec<u8>| wire::put_transfer_request(out, &request);
         self.send_rpc(
             to,
             ConnectionClass::Votes,

@@ -20,7 +20,7 @@ use super::handshake::Hello;
 use super::*;
 use crate::base::address::NodeAddress;
 use crate::catalog::version;
-use crate::raft::peers::{Checkpoint, Peer, Peers};
+use crate::raft::peers::{Checkpoint, Peer, RaftTransport};
 use crate::raft::tests::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::types::{LeaderId, LogId, Membership, StoredMembership, Vote};
 use crate::raft::{Group, GroupOptions, wire};
@@ -71,14 +71,14 @@ pub(super) fn options(node_id: u64, secret: &[u8], scratch: &Path) -> TransportO
         is_dual_stack: false,
         peer_port: 0,
         is_standalone: false,
-        admission: Admission {
+        admission: PeerAuthSettings {
             secret: secret.into(),
             old_secret: Rc::default(),
             allows_unauthenticated: false,
         },
         architecture: Architecture::local(),
         certificates: None,
-        shared_core_heartbeat: None,
+        shared_core_heartbeat_interval: None,
         scratch_dir: scratch.to_path_buf(),
     }
 }
@@ -210,7 +210,10 @@ fn calls_arrive_in_order_and_responses_match_requests() {
         assert_eq!(back, Ok("2: back".into()));
         let counters = node1.transport.counters();
         assert_eq!(
-            (counters.unauthenticated_dropped, counters.protocol_errors),
+            (
+                counters.unauthenticated_connections_dropped,
+                counters.protocol_errors
+            ),
             (0, 0)
         );
         stop([node1, node2]).await;
@@ -236,7 +239,10 @@ fn calls_fail_while_a_peer_is_down_and_reconnect_after_restart() {
         let node2 = Node::start(2, port, b"").await;
         let started = Instant::now();
         loop {
-            assert!(started.elapsed() < Duration::from_secs(60), "the transport did not reconnect");
+            assert!(
+                started.elapsed() < Duration::from_secs(60),
+                "the transport did not reconnect"
+            );
             match node1.transport.call(&address, "c".into()).await {
                 Ok(response) => break assert_eq!(response, "1: c"),
                 Err(CallError::NotSent(_)) => rt::sleep(Duration::from_millis(2)).await,
@@ -258,8 +264,14 @@ fn unauthenticated_connections_are_dropped_and_counted() {
             panic!("{refused:?}");
         };
         assert!(reason.contains("secret"), "{reason}");
-        assert_eq!(node2.transport.counters().wrong_secrets, 1);
-        assert_eq!(node2.transport.counters().unauthenticated_dropped, 1);
+        assert_eq!(node2.transport.counters().wrong_secret_connections, 1);
+        assert_eq!(
+            node2
+                .transport
+                .counters()
+                .unauthenticated_connections_dropped,
+            1
+        );
         assert!(node2.echo.requests.borrow().is_empty());
 
         // The handshake also fails with an HTTP client, with junk bytes, and with a listener that echoes its input.
@@ -273,8 +285,15 @@ fn unauthenticated_connections_are_dropped_and_counted() {
             let ended = socket.receive(vec![0; 100]).await.0;
             assert!(matches!(ended, Ok(0) | Err(_)));
         }
-        wait_until(|| node2.transport.counters().unauthenticated_dropped == 4).await;
-        assert_eq!(node2.transport.counters().wrong_secrets, 1);
+        wait_until(|| {
+            node2
+                .transport
+                .counters()
+                .unauthenticated_connections_dropped
+                == 4
+        })
+        .await;
+        assert_eq!(node2.transport.counters().wrong_secret_connections, 1);
 
         let mirror = net::Listener::bind(at(0)).unwrap();
         let address = NodeAddress {
@@ -360,8 +379,8 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
             let class = [
                 ConnectionClass::Votes,
                 ConnectionClass::Entries,
-                ConnectionClass::Bulk,
-                ConnectionClass::Node,
+                ConnectionClass::CheckpointTransfer,
+                ConnectionClass::NodeRpc,
             ][round as usize % 4];
             let socket = Socket::connect(at.parse().unwrap()).await.unwrap();
             let channel = Channel::inbound(socket.clone(), None).unwrap();
@@ -396,7 +415,13 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
             let _ = net::with_timeout(Duration::from_millis(50), reader.next()).await;
         }
         assert!(node2.transport.counters().protocol_errors > 100);
-        assert_eq!(node2.transport.counters().unauthenticated_dropped, 0);
+        assert_eq!(
+            node2
+                .transport
+                .counters()
+                .unauthenticated_connections_dropped,
+            0
+        );
         let call = node1.transport.call(&node2.address(), "still there".into());
         assert_eq!(call.await, Ok("1: still there".into()));
         assert_eq!(node2.group.failure(), None);

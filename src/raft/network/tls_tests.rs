@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::connection_class::ConnectionClass;
-use super::link::{Link, Target};
+use super::link::{Link, LinkTarget};
 use super::repeater::HeartbeatConnection;
 use super::tests::{Node, options, stop, wait_until};
 use super::*;
@@ -83,7 +83,13 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
         {
             assert!(response.unwrap() == [from.as_bytes(), &large].concat());
         }
-        assert_eq!(node1.transport.counters().unauthenticated_dropped, 0);
+        assert_eq!(
+            node1
+                .transport
+                .counters()
+                .unauthenticated_connections_dropped,
+            0
+        );
 
         // Plaintext, another CA's certificate, and a listener's certificate for another host are all rejected.
         let plaintext = start_node(3, None).await;
@@ -93,7 +99,14 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
             let call = untrusted.transport.call(&node2.address(), "a".into()).await;
             assert!(matches!(call, Err(CallError::NotSent(_))), "{call:?}");
         }
-        wait_until(|| node2.transport.counters().unauthenticated_dropped == 2).await;
+        wait_until(|| {
+            node2
+                .transport
+                .counters()
+                .unauthenticated_connections_dropped
+                == 2
+        })
+        .await;
         for untrusted in [&plaintext, &other, &wrong_host] {
             let call = node1.transport.call(&untrusted.address(), "a".into()).await;
             assert!(matches!(call, Err(CallError::NotSent(_))), "{call:?}");
@@ -119,7 +132,7 @@ fn detached_connection_works_with_and_without_tls() {
             let node1 = start_node(1, certificates()).await;
             let node2 = start_node(2, certificates()).await;
             wait_until(|| node2.group.is_leader()).await;
-            let target = Target {
+            let target = LinkTarget {
                 id: 2,
                 address: node2.address(),
                 class: ConnectionClass::Votes,

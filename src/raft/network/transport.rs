@@ -18,19 +18,19 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::base::error::Fatal;
-use crate::base::limits::{PEER_EAGER_COMMIT_WINDOW_MS, PEER_SWEEP_MS};
+use crate::base::limits::{PEER_EAGER_COMMIT_WINDOW_MS, PEER_TIMEOUT_CHECK_MS};
 use crate::base::metrics::Histogram;
 use crate::catalog::version;
 use crate::raft::Group;
 use crate::raft::applier::{Applier, VoteStore};
 use crate::raft::group::GroupOptions;
-use crate::raft::peers::{NoPeers, Peers};
+use crate::raft::peers::{NoPeers, RaftTransport};
 use crate::raft::types::Vote;
 use crate::rt::CoreInstant;
 use crate::rt::net::{self, Listener, Stream};
 use crate::storage::log::Log;
 
-use super::admission::{Admission, HandshakeLimiter, PeerAuth, SECRET_HINT};
+use super::admission::{HandshakeLimiter, PeerAuth, PeerAuthSettings, SECRET_HINT};
 use super::architecture::Architecture;
 use super::channel::{PeerCertificates, PeerTlsConfig};
 use super::checkpoint_receiver::CheckpointReceiver;
@@ -38,7 +38,7 @@ use super::connection::Outbox;
 use super::connection_class::{ConnectionClass, RequestKind};
 use super::counters::{Counters, TransportCounters};
 use super::handshake::Compatibility;
-use super::link::{Link, LocalNode, ResponseReceiver, Target, await_response};
+use super::link::{Link, LinkTarget, LocalNode, ResponseReceiver, await_response};
 use super::repeater::{self, HeartbeatRepeater};
 use super::{CallError, PeerHandler};
 
@@ -57,13 +57,13 @@ pub struct TransportOptions {
     /// allowed or this node sends a request.
     pub is_standalone: bool,
     /// The settings for authenticating peers, such as the cluster's secret.
-    pub admission: Admission,
+    pub admission: PeerAuthSettings,
     pub architecture: Architecture,
     /// Enables mutual TLS. The cluster's secret is still checked.
     pub certificates: Option<PeerCertificates>,
     /// The heartbeat interval, if Raft shares its CPU core with other work. A separate thread then sends the heartbeats
     /// while that core is busy. `None` if Raft has its own core.
-    pub shared_core_heartbeat: Option<Duration>,
+    pub shared_core_heartbeat_interval: Option<Duration>,
     /// The folder for the unnamed temporary file of an incoming checkpoint.
     pub scratch_dir: PathBuf,
 }
@@ -80,7 +80,7 @@ pub(super) struct TransportState {
     listen_address: SocketAddr,
     /// The wildcard address of the other IP version. Cleared once binding it has been attempted.
     dual_stack_address: Cell<Option<SocketAddr>>,
-    pub links: RefCell<HashMap<Target, Rc<Link>>>,
+    pub links: RefCell<HashMap<LinkTarget, Rc<Link>>>,
     pub handlers: RefCell<Option<RequestHandlers>>,
     /// Handles calls on a node without a running Raft group.
     pub call_handler_without_group: RefCell<Option<Rc<dyn PeerHandler>>>,
@@ -199,7 +199,7 @@ impl Transport {
         }
         crate::rt::spawn(close_stale_connections_loop(transport.0.clone()));
         crate::rt::spawn(super::preconnect::keep_connected(transport.0.clone()));
-        if let Some(heartbeat) = options.shared_core_heartbeat {
+        if let Some(heartbeat) = options.shared_core_heartbeat_interval {
             crate::rt::spawn(repeater::keepalive_loop(transport.0.clone(), heartbeat));
         }
         Ok(transport)
@@ -211,7 +211,7 @@ impl Transport {
     }
 
     /// Changes the authentication settings for new connections.
-    pub fn set_admission(&self, admission: Admission) {
+    pub fn set_admission(&self, admission: PeerAuthSettings) {
         self.0.local.auth.update(admission);
         if self.0.local.auth.allows_remote() {
             self.0.listen_externally();
@@ -240,7 +240,7 @@ impl Transport {
     }
 
     /// Starts passing other nodes' calls to `handler`, on a node that runs no group.
-    pub fn serve_calls(&self, handler: Rc<dyn PeerHandler>) {
+    pub fn serve_calls_without_group(&self, handler: Rc<dyn PeerHandler>) {
         self.0.call_handler_without_group.replace(Some(handler));
     }
 
@@ -256,31 +256,31 @@ impl Transport {
         to: &NodeAddress,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_with(to, |out| out.extend_from_slice(&request))
+        self.call_with_encoder(to, |out| out.extend_from_slice(&request))
     }
 
     /// As [`Transport::call`], but `encode` appends the request directly to the send buffer, before this returns.
     ///
     /// # Errors
     /// As [`Transport::call`].
-    pub fn call_with(
+    pub fn call_with_encoder(
         &self,
         to: &NodeAddress,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_with_class(ConnectionClass::Node, to, encode)
+        self.call_with_class(ConnectionClass::NodeRpc, to, encode)
     }
 
     /// As [`Transport::call`], but on the separate connection for replicating eventually consistent databases.
     ///
     /// # Errors
     /// As [`Transport::call`].
-    pub fn call_on_eventual_connection(
+    pub fn call_on_eventual_consistency_connection(
         &self,
         to: &NodeAddress,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_with_class(ConnectionClass::Eventual, to, |out| {
+        self.call_with_class(ConnectionClass::EventualDatabases, to, |out| {
             out.extend_from_slice(&request)
         })
     }
@@ -291,12 +291,12 @@ impl Transport {
         to: &NodeAddress,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        let target = Target {
+        let target = LinkTarget {
             id: 0,
             address: to.clone(),
             class,
         };
-        let requested = self.request(target, RequestKind::Call, encode);
+        let requested = self.request(target, RequestKind::NodeRpc, encode);
         Box::pin(await_response(requested))
     }
 
@@ -365,7 +365,7 @@ impl Transport {
 
     pub(super) fn request(
         &self,
-        target: Target,
+        target: LinkTarget,
         kind: RequestKind,
         write_payload: impl FnOnce(&mut Vec<u8>),
     ) -> Result<ResponseReceiver, CallError> {
@@ -382,7 +382,7 @@ impl TransportState {
     }
 
     /// The link to `target`, created if needed.
-    pub(super) fn link(self: &Rc<Self>, target: Target) -> Rc<Link> {
+    pub(super) fn link(self: &Rc<Self>, target: LinkTarget) -> Rc<Link> {
         if let Some(link) = self.links.borrow().get(&target) {
             return link.clone();
         }
@@ -401,10 +401,10 @@ impl TransportState {
     }
 
     /// The destinations for the heartbeat thread's connections: one for each member that this node has a link to.
-    pub(super) fn heartbeat_targets(&self) -> BTreeSet<Target> {
+    pub(super) fn heartbeat_targets(&self) -> BTreeSet<LinkTarget> {
         let links = self.links.borrow();
         let members = links.keys().filter(|target| target.id != 0);
-        let followers = members.map(|target| Target {
+        let followers = members.map(|target| LinkTarget {
             class: ConnectionClass::Votes,
             ..target.clone()
         });
@@ -420,7 +420,7 @@ impl TransportState {
         else {
             return;
         };
-        match Listener::share(address) {
+        match Listener::bind_shared(address) {
             Ok(listener) => {
                 self.listeners.borrow_mut().push(listener.clone());
                 crate::rt::spawn(super::inbound::accept_loop(self.clone(), listener));
@@ -440,7 +440,7 @@ impl TransportState {
         }
         // The wildcard address overlaps with the loopback address, which is already bound, so the port must be shared.
         let listener = match address.ip().is_unspecified() {
-            true => Listener::share(address),
+            true => Listener::bind_shared(address),
             false => Listener::bind(address),
         };
         match listener {
@@ -477,13 +477,13 @@ impl Drop for TaskGuard {
 /// Periodically closes dead and idle connections, until the transport stops.
 async fn close_stale_connections_loop(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
-        crate::rt::sleep(Duration::from_millis(PEER_SWEEP_MS)).await;
+        crate::rt::sleep(Duration::from_millis(PEER_TIMEOUT_CHECK_MS)).await;
         let now = CoreInstant::now();
         let mut links = shared.links.borrow_mut();
         links.retain(|_, link| !link.close_if_dead_or_idle(now));
         drop(links);
         let now = now.real;
-        shared.checkpoint_receiver.sweep(now);
+        shared.checkpoint_receiver.discard_if_idle(now);
         let window = Duration::from_millis(PEER_EAGER_COMMIT_WINDOW_MS);
         let mut last_calls = shared.last_call_received_at.borrow_mut();
         last_calls.retain(|_, at| now.saturating_duration_since(*at) < window);
@@ -504,7 +504,7 @@ impl Group {
         applier: Rc<dyn Applier>,
         transport: Option<Transport>,
     ) -> Result<Group, Fatal> {
-        let peers: Rc<dyn Peers> = match transport {
+        let peers: Rc<dyn RaftTransport> = match transport {
             Some(transport) => Rc::new(transport),
             None => Rc::new(NoPeers),
         };

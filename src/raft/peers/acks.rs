@@ -39,7 +39,7 @@ pub(super) struct SentAppend {
     sent_at: Instant,
 }
 
-/// A point in the sequence of sent appends; see [`AckTracker::mark`].
+/// A point in the sequence of sent appends; see [`AckTracker::send_watermark`].
 #[derive(Clone, Copy)]
 pub(in crate::raft) struct SendWatermark(u64);
 
@@ -76,12 +76,12 @@ impl AckTracker {
     }
 
     /// The send time of the last append that `node` accepted.
-    pub(in crate::raft) fn last_acked_at(&self, node: u64) -> Option<Instant> {
+    pub(in crate::raft) fn last_acked_send_time(&self, node: u64) -> Option<Instant> {
         Some(self.last_accepted(node)?.sent_at)
     }
 
     /// Marks the boundary between the appends sent so far and later ones.
-    pub(in crate::raft) fn mark(&self) -> SendWatermark {
+    pub(in crate::raft) fn send_watermark(&self) -> SendWatermark {
         SendWatermark(self.0.sent_count.get())
     }
 

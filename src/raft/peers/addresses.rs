@@ -9,9 +9,9 @@ use std::rc::Rc;
 /// openraft reuses its network client for a node for as long as that node is a member. The address is therefore looked
 /// up for each request, in case it has changed.
 #[derive(Clone, Default)]
-pub(in crate::raft) struct Addresses(Rc<RefCell<HashMap<u64, String>>>);
+pub(in crate::raft) struct MemberAddresses(Rc<RefCell<HashMap<u64, String>>>);
 
-impl Addresses {
+impl MemberAddresses {
     /// Replaces all addresses with those of `members`.
     pub(in crate::raft) fn replace<'a>(&self, members: impl Iterator<Item = (u64, &'a str)>) {
         let members = members.map(|(id, address)| (id, address.to_string()));

@@ -28,7 +28,7 @@ impl ManuallyAnsweredPeer {
     }
 }
 
-impl Peers for ManuallyAnsweredPeer {
+impl RaftTransport for ManuallyAnsweredPeer {
     fn append(&self, _: &Peer, _: AppendEntriesRequest<TypeConfig>) -> RpcFuture<Response> {
         let (sender, receiver) = oneshot::channel();
         self.response_senders.borrow_mut().push(Some(sender));
@@ -51,9 +51,9 @@ impl Peers for ManuallyAnsweredPeer {
 
 async fn mock_peer_and_client() -> (Rc<ManuallyAnsweredPeer>, Client) {
     let peers = Rc::new(ManuallyAnsweredPeer::default());
-    let mut network = Network {
+    let mut network = ClientFactory {
         peers: peers.clone(),
-        addresses: Addresses::default(),
+        addresses: MemberAddresses::default(),
         acks: AckTracker::default(),
         in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
     };
@@ -138,7 +138,7 @@ fn a_rejected_append_ends_the_stream_and_does_not_count_as_an_ack() {
             peers.respond(1, Response::Success);
             let responses: Vec<_> = responses.map(Result::ok).collect().await;
             assert_eq!(responses, [expected.map(Err)]);
-            assert_eq!(client.context.acks.last_acked_at(2), None);
+            assert_eq!(client.context.acks.last_acked_send_time(2), None);
         }
     });
 }
@@ -148,9 +148,9 @@ fn an_ack_confirms_leadership_only_as_of_the_time_its_append_was_sent() {
     Glommio::run(async {
         let (peers, mut client) = mock_peer_and_client().await;
         let acks = client.context.acks.clone();
-        let before = acks.mark();
+        let before = acks.send_watermark();
         let mut responses = send_two_appends(&mut client).await;
-        let after = acks.mark();
+        let after = acks.send_watermark();
         peers.respond(0, Response::Success);
         responses.next().await.unwrap().unwrap().unwrap();
         assert!(acks.has_acked_after(2, before) && !acks.has_acked_after(2, after));

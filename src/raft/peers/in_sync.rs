@@ -36,7 +36,7 @@ use crate::raft::types::{Node, TypeConfig};
 use crate::rt::CoreInstant;
 use crate::storage::log::Log;
 
-use super::Peers;
+use super::RaftTransport;
 
 /// A condition that replication waits for before it proceeds with a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl InSyncVoters {
         &self,
         condition: EntryCondition,
         index: u64,
-        peers: Rc<dyn Peers>,
+        peers: Rc<dyn RaftTransport>,
     ) -> LocalBoxFuture<'static, ()> {
         let shared = self.0.clone();
         Box::pin(async move {
@@ -164,17 +164,17 @@ impl InSyncState {
     /// truncated.
     async fn wait_until_durable(&self, index: u64, is_committed: bool) {
         #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::WitnessAheadOfData) {
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::WitnessAheadOfDataNodes) {
             return;
         }
         let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
         // No client waits for the witness once the entry is committed, so delay the fsync to let it cover many entries.
-        if is_committed && log().is_some_and(|log| log.synced() < index) {
+        if is_committed && log().is_some_and(|log| log.synced_index() < index) {
             Glommio::sleep(self.heartbeat_interval).await;
         }
         while let Some(log) = log().filter(|log| log.last().is_some_and(|last| last.index >= index))
         {
-            if log.synced() >= index {
+            if log.synced_index() >= index {
                 return;
             }
             // Recheck after a timeout: appends that need an fsync take priority over this explicit `sync`, and may
@@ -191,7 +191,7 @@ impl InSyncState {
         metrics: &RaftMetrics<TypeConfig>,
         condition: EntryCondition,
         (index, since): (u64, CoreInstant),
-        peers: &dyn Peers,
+        peers: &dyn RaftTransport,
     ) -> bool {
         if !metrics.state.is_leader() {
             return false;
@@ -282,7 +282,11 @@ impl LagTracker {
         waited: Duration,
         now: CoreInstant,
     ) {
-        if self.entry_first_seen_times.back().is_none_or(|(_, last)| *last < index) {
+        if self
+            .entry_first_seen_times
+            .back()
+            .is_none_or(|(_, last)| *last < index)
+        {
             self.entry_first_seen_times.push_back((now, index));
         }
         let lag_max = Duration::from_millis(VOTER_IN_SYNC_LAG_MS);
@@ -291,7 +295,10 @@ impl LagTracker {
         while is_old(self.entry_first_seen_times.get(1)) {
             self.entry_first_seen_times.pop_front();
         }
-        let old = self.entry_first_seen_times.front().filter(|first| is_old(Some(first)));
+        let old = self
+            .entry_first_seen_times
+            .front()
+            .filter(|first| is_old(Some(first)));
         let timed_out = waited > Duration::from_millis(VOTER_OUT_OF_SYNC_MS);
         for voter in configs.iter().flatten().filter(|voter| !voter.is_witness) {
             if !voter.has_entry(index) && (voter.is_unresponsive || timed_out) {

@@ -1,7 +1,7 @@
-//! openraft's network traits, implemented over any [`Peers`] transport.
+//! openraft's network traits, implemented over any [`RaftTransport`] transport.
 //!
 //! ```text
-//! openraft -> Network/Client -> Pipeline (appends in flight) -> Peers
+//! openraft -> ClientFactory/Client -> Pipeline (appends in flight) -> RaftTransport
 //!                                         |- in_sync: delays appends and acks until enough voters have an entry
 //! ```
 //!
@@ -31,23 +31,23 @@ use openraft::raft::{
 };
 use openraft::storage::Snapshot;
 
-use super::applier::Chunks;
+use super::applier::CheckpointChunks;
 use super::types::{LeaderId, Node, TypeConfig, Vote};
 use pipeline::Pipeline;
 
 pub(super) use acks::{AckTracker, SendWatermark};
-pub(super) use addresses::Addresses;
+pub(super) use addresses::MemberAddresses;
 pub(super) use in_sync::InSyncVoters;
 
 /// A checkpoint's metadata and content, as sent to a peer.
-pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
+pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, CheckpointChunks>;
 
 /// Resolves to a peer's response, or to the error that prevented one.
 pub(super) type RpcFuture<T> = LocalBoxFuture<'static, io::Result<T>>;
 
 /// Carries requests to other nodes. Requests to one node arrive in order. By default, each RPC fails with a
 /// `NotConnected` error.
-pub(super) trait Peers {
+pub(super) trait RaftTransport {
     fn append(
         &self,
         to: &Peer,
@@ -142,17 +142,17 @@ impl Peer {
 /// The transport of a Raft group that has no other members. Every RPC fails.
 pub(super) struct NoPeers;
 
-impl Peers for NoPeers {}
+impl RaftTransport for NoPeers {}
 
 /// Creates openraft's per-peer clients.
-pub(super) struct Network {
-    pub peers: Rc<dyn Peers>,
-    pub addresses: Addresses,
+pub(super) struct ClientFactory {
+    pub peers: Rc<dyn RaftTransport>,
+    pub addresses: MemberAddresses,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
+impl RaftNetworkFactory<TypeConfig> for ClientFactory {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &Node) -> Client {
@@ -179,7 +179,7 @@ type AppendResponses<'s> =
 /// The transport and the shared replication state, as needed to send to one peer.
 #[derive(Clone)]
 pub(super) struct PeerContext {
-    pub peers: Rc<dyn Peers>,
+    pub peers: Rc<dyn RaftTransport>,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
     /// Whether the peer is a witness, which gets entries and checkpoints without their data.
@@ -189,7 +189,7 @@ pub(super) struct PeerContext {
 /// openraft's network client for one peer.
 pub(super) struct Client {
     context: PeerContext,
-    addresses: Addresses,
+    addresses: MemberAddresses,
     /// The peer's id and address when this client was created.
     initial_peer: Peer,
 }
@@ -218,7 +218,7 @@ fn unreachable_error(error: io::Error) -> RPCError<TypeConfig> {
 }
 
 impl RaftNetworkV2<TypeConfig> for Client {
-    type SnapshotData = Chunks;
+    type SnapshotData = CheckpointChunks;
 
     /// Not called: openraft sends entries and heartbeats through `stream_append`.
     async fn append_entries(

@@ -100,7 +100,11 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     fn is_delayable_commit_notice(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let is_notice =
             request.entries.is_empty() && self.last_sent_id == Some(request.prev_log_id);
-        is_notice && !self.peer_context.peers.may_be_waiting_for_commit(self.target.id)
+        is_notice
+            && !self
+                .peer_context
+                .peers
+                .may_be_waiting_for_commit(self.target.id)
     }
 
     fn send_or_defer(&mut self, mut request: AppendEntriesRequest<TypeConfig>) {
@@ -115,7 +119,10 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         {
             let index = last.log_id.index;
             request.entries.iter_mut().for_each(types::strip_payload);
-            self.deferred_append = Some((request, self.wait_for_condition(EntryCondition::MaySendToWitness, index)));
+            self.deferred_append = Some((
+                request,
+                self.wait_for_condition(EntryCondition::MaySendToWitness, index),
+            ));
             return;
         }
         if !self.is_delayable_commit_notice(&request) {
@@ -130,7 +137,11 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         }
     }
 
-    fn wait_for_condition(&self, condition: EntryCondition, index: u64) -> LocalBoxFuture<'static, ()> {
+    fn wait_for_condition(
+        &self,
+        condition: EntryCondition,
+        index: u64,
+    ) -> LocalBoxFuture<'static, ()> {
         let (in_sync, peers) = (&self.peer_context.in_sync, self.peer_context.peers.clone());
         in_sync.wait_for_condition(condition, index, peers)
     }
@@ -247,7 +258,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
                 Ok(Ok(last)) => {
                     this.peer_context.acks.record_ack(this.target.id, sent);
                     this.peer_context.in_sync.record_response(this.target.id);
-                    let counts = this.is_heartbeat || !this.peer_context.in_sync.spans_multiple_zones();
+                    let counts =
+                        this.is_heartbeat || !this.peer_context.in_sync.spans_multiple_zones();
                     if counts && this.withheld_acks.is_empty() {
                         return Poll::Ready(Some(Ok(Ok(last))));
                     }

@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 use crate::raft::types::{Entry, LeaderId, Vote};
 use crate::storage::log::Position;
 
-use super::super::{AckTracker, InSyncVoters, Peers};
+use super::super::{AckTracker, InSyncVoters, RaftTransport};
 use super::*;
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -23,7 +23,7 @@ struct RecordingPeer {
     may_be_waiting_for_commit: Cell<bool>,
 }
 
-impl Peers for RecordingPeer {
+impl RaftTransport for RecordingPeer {
     fn append(&self, _to: &Peer, request: Request) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.map(|id| id.index);

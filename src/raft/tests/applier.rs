@@ -9,7 +9,7 @@ use futures::future::{FutureExt, LocalBoxFuture, ready};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use crate::base::error::Unavailable;
-use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::raft::{Applier, CheckpointChunks, CheckpointMeta};
 use crate::storage::log::Position;
 
 /// A method call that the applier received. A *tag* is the id that the proposer gave a proposal.
@@ -98,7 +98,7 @@ impl Applier for TestApplier {
         self.is_inside_fragmented_proposal.set(true);
     }
 
-    fn skip(&self, position: Position, membership: Option<Bytes>) {
+    fn on_internal_entry(&self, position: Position, membership: Option<Bytes>) {
         self.advance_last_applied(position);
         if let Some(membership) = membership {
             *self.membership.borrow_mut() = membership;
@@ -116,7 +116,10 @@ impl Applier for TestApplier {
     }
 
     fn build_checkpoint(&self, at: Position) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>> {
-        let last = self.last_applied.get().filter(|_| !self.is_inside_fragmented_proposal.get());
+        let last = self
+            .last_applied
+            .get()
+            .filter(|_| !self.is_inside_fragmented_proposal.get());
         let position = last.unwrap_or(at);
         assert!(position >= at);
         let membership = self.membership.borrow().clone();
@@ -128,12 +131,16 @@ impl Applier for TestApplier {
         ready(Ok(meta)).boxed_local()
     }
 
-    fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
+    fn export_checkpoint(&self) -> Option<(CheckpointMeta, CheckpointChunks)> {
         let (meta, state) = self.checkpoint.borrow().clone()?;
         Some((meta, stream::iter(state).map(Ok).boxed_local()))
     }
 
-    fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
+    fn install(
+        &self,
+        meta: CheckpointMeta,
+        chunks: CheckpointChunks,
+    ) -> LocalBoxFuture<'_, io::Result<()>> {
         async move {
             let state = chunks.try_collect().await?;
             self.restore(meta, state);

@@ -14,7 +14,7 @@ use super::{Lan, MemoryLog, MemoryVotes};
 use crate::base::error::Unavailable;
 use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
 use crate::raft::runtime::Glommio;
-use crate::raft::{Applier, CheckpointMeta, Chunks, Group, GroupOptions};
+use crate::raft::{Applier, CheckpointChunks, CheckpointMeta, Group, GroupOptions};
 use crate::rt;
 use crate::storage::log::Position;
 
@@ -31,7 +31,7 @@ impl Applier for StallingApplier {
         self.applied_count.update(|count| count + 1);
     }
 
-    fn skip(&self, _: Position, _: Option<Bytes>) {}
+    fn on_internal_entry(&self, _: Position, _: Option<Bytes>) {}
 
     fn has_capacity(&self) -> bool {
         !self.is_stalled.get()
@@ -51,11 +51,15 @@ impl Applier for StallingApplier {
         unreachable!("no checkpoints")
     }
 
-    fn export(&self) -> Option<(CheckpointMeta, Chunks)> {
+    fn export_checkpoint(&self) -> Option<(CheckpointMeta, CheckpointChunks)> {
         None
     }
 
-    fn install(&self, _: CheckpointMeta, _: Chunks) -> LocalBoxFuture<'_, io::Result<()>> {
+    fn install(
+        &self,
+        _: CheckpointMeta,
+        _: CheckpointChunks,
+    ) -> LocalBoxFuture<'_, io::Result<()>> {
         unreachable!("no checkpoints")
     }
 
@@ -99,7 +103,10 @@ fn a_follower_with_a_stalled_applier_still_acknowledges_entries_and_votes() {
             }
         }
         let queued = follower.state().committed_index.unwrap();
-        assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "the stalled follower's commit index reached {queued}");
+        assert!(
+            queued < APPLY_LAG_ENTRIES_MAX + 100,
+            "the stalled follower's commit index reached {queued}"
+        );
         // With no new entries, heartbeats must advance the follower's commit index.
         stalled.is_stalled.set(false);
         wait_until(|| (stalled.applied_count.get() == PROPOSAL_COUNT).then_some(())).await;
@@ -107,7 +114,7 @@ fn a_follower_with_a_stalled_applier_still_acknowledges_entries_and_votes() {
         leader.propose(PROPOSAL_COUNT, Bytes::new(), true).unwrap();
         wait_until(|| (applier.applied_count.get() > PROPOSAL_COUNT).then_some(())).await;
         for (from, to) in [(leader, follower), (follower, leader)] {
-            from.transfer(None).await.unwrap();
+            from.transfer_leadership(None).await.unwrap();
             wait_until(|| leads(to).then_some(())).await;
         }
         assert_eq!(stalled.applied_count.get(), PROPOSAL_COUNT);

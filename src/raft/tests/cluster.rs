@@ -118,7 +118,11 @@ fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
         propose(deposed, 0..5).await;
         // Add a second membership entry. From it, a restarted node can tell that the first membership entry was
         // committed.
-        deposed.group.add_learner(member(4)).await.expect("the learner is added");
+        deposed
+            .group
+            .add_learner(member(4))
+            .await
+            .expect("the learner is added");
         propose(deposed, 5..10).await;
 
         cluster.lan.isolate(old_leader);

@@ -15,7 +15,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
+use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
@@ -48,7 +48,7 @@ pub struct Lan {
     withheld_responses: RefCell<Vec<oneshot::Sender<()>>>,
     /// The state of the PRNG that decides which messages are lost.
     rng_state: Cell<u64>,
-    /// The message kind and node id passed to [`Lan::isolate_before`].
+    /// The message kind and node id passed to [`Lan::isolate_on_next_message`].
     pending_isolation: Cell<Option<(&'static str, u64)>>,
 }
 
@@ -124,7 +124,7 @@ impl Lan {
     }
 
     /// Isolates `id` as soon as a message of `kind` is sent to it.
-    pub fn isolate_before(&self, kind: &'static str, id: u64) {
+    pub fn isolate_on_next_message(&self, kind: &'static str, id: u64) {
         self.pending_isolation.set(Some((kind, id)));
     }
 
@@ -180,7 +180,10 @@ impl Lan {
             self.isolate(to);
         }
         let (ended, end) = oneshot::channel();
-        let before = self.last_delivery_by_flow.borrow_mut().insert((from, to, kind), end);
+        let before = self
+            .last_delivery_by_flow
+            .borrow_mut()
+            .insert((from, to, kind), end);
         let link = self.faults_of_link(from, to);
         if !link.delay.is_zero() {
             Glommio::sleep(link.delay).await;
@@ -199,7 +202,7 @@ impl Lan {
 }
 
 /// Starts a Raft node on `lan`, which the other nodes reach at the address `node-<id>`.
-pub async fn start_on(
+pub async fn start_on_lan(
     lan: &Rc<Lan>,
     options: GroupOptions,
     log: Rc<dyn Log>,
@@ -255,7 +258,7 @@ impl LanEndpoint {
     }
 }
 
-impl Peers for LanEndpoint {
+impl RaftTransport for LanEndpoint {
     fn append(
         &self,
         to: &Peer,
@@ -268,7 +271,7 @@ impl Peers for LanEndpoint {
 
     fn confirm_leader(&self, to: &Peer, vote: Vote) -> RpcFuture<bool> {
         self.send_rpc("confirm-leader", to, move |node| async move {
-            Ok::<_, io::Error>(node.follows(vote))
+            Ok::<_, io::Error>(node.follows_leader(vote))
         })
     }
 
@@ -317,7 +320,7 @@ impl Peers for LanEndpoint {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> RpcFuture<TransferLeaderResponse<TypeConfig>> {
         self.send_rpc("transfer", to, |node| async move {
-            node.handle_transfer(request).await
+            node.handle_leadership_transfer(request).await
         })
     }
 }

@@ -9,7 +9,7 @@ use futures::future::{FutureExt, LocalBoxFuture};
 
 use super::{Event, MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::{
-    Admission, Architecture, Group, GroupOptions, Member, PeerHandler, Transport,
+    Architecture, Group, GroupOptions, Member, PeerAuthSettings, PeerHandler, Transport,
     TransportCounters, TransportOptions,
 };
 use crate::rt;
@@ -76,10 +76,10 @@ impl Cluster {
             is_dual_stack: false,
             peer_port: peer_port.parse().expect("a port"),
             is_standalone: false,
-            admission: Admission::default(),
+            admission: PeerAuthSettings::default(),
             architecture: Architecture::local(),
             certificates: None,
-            shared_core_heartbeat: None,
+            shared_core_heartbeat_interval: None,
             scratch_dir: self.folder.path().join(id.to_string()),
         });
         let transport = transport.await.expect("the port is free");
@@ -136,7 +136,10 @@ impl Cluster {
 
     async fn wait_for_leader(&self) -> u64 {
         wait_until(|| {
-            let running = self.nodes.iter().filter(|node| node.group_and_transport.is_some());
+            let running = self
+                .nodes
+                .iter()
+                .filter(|node| node.group_and_transport.is_some());
             running.map(|node| node.id).find(|id| {
                 let status = self.group(*id).status();
                 // A new leader rejects writes until a quorum has acknowledged it.
@@ -224,7 +227,10 @@ fn a_group_elects_a_leader_commits_and_fails_over_on_tcp() {
         for id in 1..=3 {
             let counters = cluster.counters(id);
             assert_eq!(
-                (counters.unauthenticated_dropped, counters.protocol_errors),
+                (
+                    counters.unauthenticated_connections_dropped,
+                    counters.protocol_errors
+                ),
                 (0, 0)
             );
         }
@@ -337,7 +343,8 @@ impl Proxy {
                 .set(self.forwarded_bytes.get() + count as u64);
             if forwarded > self.break_at_bytes.get() {
                 self.break_at_bytes.set(u64::MAX);
-                self.broken_connections.set(self.broken_connections.get() + 1);
+                self.broken_connections
+                    .set(self.broken_connections.get() + 1);
                 break;
             }
             bytes.truncate(count);

@@ -13,14 +13,18 @@ use super::storage_contract::id;
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::types::PayloadPart::{self, First, Last, Middle, Unsplit};
+use crate::raft::types::PayloadPart::{self, First, Last, Middle, Whole};
 use crate::raft::types::{Entry, Proposal};
 
 fn open_state_machine(applier: &Rc<TestApplier>) -> StateMachine {
     StateMachine::open(applier.clone(), Proposals::new(applier.clone())).unwrap()
 }
 
-async fn apply_parts(machine: &mut StateMachine, start: u64, parts: &[(PayloadPart, &'static str)]) {
+async fn apply_parts(
+    machine: &mut StateMachine,
+    start: u64,
+    parts: &[(PayloadPart, &'static str)],
+) {
     let entries = parts.iter().zip(start..).map(|(&(kind, text), index)| {
         let (payload, sync) = (Bytes::from(text), true);
         let payload = EntryPayload::Normal(Proposal {
@@ -53,7 +57,7 @@ fn an_incomplete_multi_part_proposal_is_discarded() {
         let applier = TestApplier::new();
         let parts = [
             (First, "x"),
-            (Unsplit, "a"),
+            (Whole, "a"),
             (First, "y"),
             (First, "b"),
             (Last, "c"),
@@ -68,13 +72,18 @@ fn a_snapshot_forced_in_the_middle_of_a_proposal_ends_before_its_first_part() {
     Glommio::run(async {
         let applier = TestApplier::new();
         let mut machine = open_state_machine(&applier);
-        apply_parts(&mut machine, 0, &[(Unsplit, "a"), (First, "b")]).await;
+        apply_parts(&mut machine, 0, &[(Whole, "a"), (First, "b")]).await;
         let mut builder = machine.try_create_snapshot_builder(true).await.unwrap();
         let snapshot = builder.build_snapshot().await.unwrap();
         assert_eq!(snapshot.meta.last_log_id, Some(id(1, 0)));
 
         let restarted = applier.restart();
-        apply_parts(&mut open_state_machine(&restarted), 1, &[(First, "b"), (Last, "c")]).await;
+        apply_parts(
+            &mut open_state_machine(&restarted),
+            1,
+            &[(First, "b"), (Last, "c")],
+        )
+        .await;
         assert_eq!(restarted.state(), ["a", "bc"]);
     });
 }

@@ -10,7 +10,7 @@ use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
-use crate::raft::{ChangeError, Member, Role};
+use crate::raft::{Member, MembershipChangeError, Role};
 
 fn voters(node: &Node) -> Vec<u64> {
     let members = node.group.state().members;
@@ -32,10 +32,18 @@ fn a_group_grows_from_one_node_to_three_and_shrinks_back_to_one() {
         cluster.start_unjoined(3).await;
         let first = cluster.node(1);
         for id in [2, 3] {
-            first.group.add_learner(member(id)).await.expect("the learner is added");
+            first
+                .group
+                .add_learner(member(id))
+                .await
+                .expect("the learner is added");
             assert_eq!(member_ids(first).len() as u64, id);
             assert!(!voters(first).contains(&id));
-            first.group.promote(id).await.expect("the learner is promoted");
+            first
+                .group
+                .promote(id)
+                .await
+                .expect("the learner is promoted");
             first
                 .group
                 .promote(id)
@@ -56,7 +64,11 @@ fn a_group_grows_from_one_node_to_three_and_shrinks_back_to_one() {
 
         let leader = cluster.wait_for_leader(|id| id == next.id).await;
         for other in cluster.others(leader.id) {
-            leader.group.remove(other.id).await.expect("the member is removed");
+            leader
+                .group
+                .remove(other.id)
+                .await
+                .expect("the member is removed");
         }
         assert_eq!(
             (voters(leader), member_ids(leader)),
@@ -65,7 +77,10 @@ fn a_group_grows_from_one_node_to_three_and_shrinks_back_to_one() {
         assert!(leader.group.has_quorum());
         propose(leader, 35..40).await;
         let last = leader.group.remove(leader.id).await;
-        assert!(matches!(last, Err(ChangeError::Invalid(_))), "{last:?}");
+        assert!(
+            matches!(last, Err(MembershipChangeError::Invalid(_))),
+            "{last:?}"
+        );
         cluster.stop().await;
     });
 }
@@ -79,11 +94,18 @@ fn heartbeats_are_sent_only_while_there_are_other_members() {
         let first = cluster.node(1);
         Glommio::sleep(LEASE).await;
         assert_eq!(cluster.lan.request_count("append"), 0);
-        first.group.add_learner(member(2)).await.expect("the learner is added");
+        first
+            .group
+            .add_learner(member(2))
+            .await
+            .expect("the learner is added");
         let added = cluster.lan.request_count("append");
         Glommio::sleep(LEASE).await;
         let heartbeats = cluster.lan.request_count("append") - added;
-        assert!((3..=12).contains(&heartbeats), "{heartbeats} heartbeats in {LEASE:?}");
+        assert!(
+            (3..=12).contains(&heartbeats),
+            "{heartbeats} heartbeats in {LEASE:?}"
+        );
         first.group.remove(2).await.expect("the member is removed");
         Glommio::sleep(LEASE / 2).await;
         let removed = cluster.lan.request_count("append");
@@ -104,13 +126,16 @@ fn initialize_on_one_node_bootstraps_the_others() {
         assert!(cluster.nodes.iter().all(|node| !node.group.is_leader()));
         let initial: Vec<Member> = (1..=3).map(member).collect();
         let without_self = cluster.node(1).group.initialize(&initial[1..]).await;
-        assert!(matches!(without_self, Err(ChangeError::Invalid(_))));
+        assert!(matches!(
+            without_self,
+            Err(MembershipChangeError::Invalid(_))
+        ));
         let initialized = cluster.node(2).group.initialize(&initial).await;
         initialized.expect("the node is not initialized yet");
         propose(cluster.wait_for_leader(|_| true).await, 0..5).await;
         cluster.wait_converged(&payloads(0..5)).await;
         let again = cluster.node(1).group.initialize(&initial).await;
-        assert!(matches!(again, Err(ChangeError::Invalid(_))));
+        assert!(matches!(again, Err(MembershipChangeError::Invalid(_))));
         cluster.stop().await;
     });
 }
@@ -131,12 +156,12 @@ fn invalid_membership_changes_are_rejected_without_effect() {
             group.add_learner(Member::new(9, member(me).address)).await,
             group.add_learner(Member::new(me, "elsewhere")).await,
             group.update_member(member(9)).await,
-            group.transfer(Some(9)).await.map(|_| ()),
-            group.transfer(Some(me)).await.map(|_| ()),
+            group.transfer_leadership(Some(9)).await.map(|_| ()),
+            group.transfer_leadership(Some(me)).await.map(|_| ()),
         ];
         for refusal in refusals {
             assert!(
-                matches!(refusal, Err(ChangeError::Invalid(_))),
+                matches!(refusal, Err(MembershipChangeError::Invalid(_))),
                 "{refusal:?}"
             );
         }
@@ -165,13 +190,13 @@ fn a_concurrent_membership_change_fails_as_busy() {
         propose(leader, 0..1).await;
         let both = join(
             leader.group.add_learner(member(4)),
-            leader.group.transfer(None),
+            leader.group.transfer_leadership(None),
         );
         let (first, second) = both.await;
         first.expect("the first change succeeds");
         assert!(matches!(
             second,
-            Err(ChangeError::Unavailable(Unavailable::Busy(_)))
+            Err(MembershipChangeError::Unavailable(Unavailable::Busy(_)))
         ));
         cluster.stop().await;
     });
@@ -185,10 +210,14 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..200).await;
         cluster.lan.isolate(4);
-        leader.group.add_learner(member(4)).await.expect("the learner is added");
+        leader
+            .group
+            .add_learner(member(4))
+            .await
+            .expect("the learner is added");
         let started = Instant::now();
-        let early = leader.group.promote_within(4, LEASE).await;
-        let Err(ChangeError::Timeout(reason)) = early else {
+        let early = leader.group.promote_with_timeout(4, LEASE).await;
+        let Err(MembershipChangeError::Timeout(reason)) = early else {
             panic!("{early:?}");
         };
         assert!(
@@ -219,7 +248,8 @@ fn removing_the_leader_transfers_leadership_first() {
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
         let result = old.group.remove(old.id).await;
-        let Err(ChangeError::Unavailable(Unavailable::NotLeader { leader, address })) = result
+        let Err(MembershipChangeError::Unavailable(Unavailable::NotLeader { leader, address })) =
+            result
         else {
             panic!("{result:?}");
         };
@@ -233,7 +263,10 @@ fn removing_the_leader_transfers_leadership_first() {
             ..LinkFaults::default()
         };
         cluster.lan.set_faults(new.id, old.id, slow);
-        new.group.remove(old.id).await.expect("the member is removed");
+        new.group
+            .remove(old.id)
+            .await
+            .expect("the member is removed");
         assert!(!member_ids(new).contains(&old.id));
         propose(new, 10..20).await;
         // The old leader has learned of its demotion, and does not campaign.
@@ -254,7 +287,11 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         propose(leader, 0..10).await;
         let removed = cluster.others(leader.id)[0];
         cluster.lan.isolate(removed.id);
-        leader.group.remove(removed.id).await.expect("the member is removed");
+        leader
+            .group
+            .remove(removed.id)
+            .await
+            .expect("the member is removed");
         propose(leader, 10..20).await;
         let term = leader.group.state().term;
         Glommio::sleep(LEASE * 3).await;
@@ -269,7 +306,7 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         // The removed node does not win the election during a leadership transfer either.
         leader
             .group
-            .transfer(None)
+            .transfer_leadership(None)
             .await
             .expect("the transfer succeeds");
         let next = cluster
@@ -299,7 +336,7 @@ fn a_leadership_transfer_picks_the_most_caught_up_voter_and_loses_no_write() {
         propose(old, 0..50).await;
         let known = near.group.leadership();
         let (new, seen) = join(
-            old.group.transfer(None),
+            old.group.transfer_leadership(None),
             near.group.wait_leadership_change(known),
         )
         .await;
@@ -327,19 +364,19 @@ fn a_leadership_transfer_picks_the_most_caught_up_voter_and_loses_no_write() {
         };
         let transferring = async {
             Glommio::sleep(delay * 4).await;
-            near.group.transfer(Some(old.id)).await
+            near.group.transfer_leadership(Some(old.id)).await
         };
         let (_, new) = join(pushing, transferring).await;
         assert_eq!(new.expect("the transfer succeeds").id, old.id);
         assert!(refused < 300);
         let finished = || {
             (100..400)
-                .filter(|tag| near.final_event(*tag).is_some())
+                .filter(|tag| near.proposal_outcome(*tag).is_some())
                 .count() as u64
         };
         wait_until(|| (finished() == 300 - refused).then_some(())).await;
         let uncertain = |tag: &u64| {
-            let event = near.final_event(*tag);
+            let event = near.proposal_outcome(*tag);
             matches!(event, Some(super::Event::Failed(_, Unavailable::Uncertain)))
         };
         assert_eq!((100..400).filter(uncertain).count(), 0);
@@ -363,7 +400,7 @@ fn a_leadership_transfer_waits_until_a_successor_may_vote() {
                 .iter()
                 .for_each(|other| other.group.set_may_vote(true));
         };
-        let (new, ()) = join(old.group.transfer(None), allow_votes).await;
+        let (new, ()) = join(old.group.transfer_leadership(None), allow_votes).await;
         assert_ne!(new.expect("the transfer succeeds").id, old.id);
         cluster.stop().await;
     });
@@ -377,9 +414,9 @@ fn a_leadership_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader(
         let isolated = cluster.others(leader.id)[0];
         cluster.lan.isolate(isolated.id);
         Glommio::sleep(LEASE * 2).await;
-        let refused = leader.group.transfer(Some(isolated.id)).await;
+        let refused = leader.group.transfer_leadership(Some(isolated.id)).await;
         assert!(
-            matches!(refused, Err(ChangeError::Timeout(_))),
+            matches!(refused, Err(MembershipChangeError::Timeout(_))),
             "{refused:?}"
         );
         propose(leader, 0..5).await;
@@ -387,10 +424,14 @@ fn a_leadership_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader(
         let other = cluster.others(leader.id)[1];
         let refused = leader.group.demote(other.id).await;
         assert!(
-            matches!(refused, Err(ChangeError::Timeout(_))),
+            matches!(refused, Err(MembershipChangeError::Timeout(_))),
             "{refused:?}"
         );
-        leader.group.demote(isolated.id).await.expect("the voter is demoted");
+        leader
+            .group
+            .demote(isolated.id)
+            .await
+            .expect("the voter is demoted");
         propose(leader, 5..10).await;
         cluster.stop().await;
     });
@@ -429,7 +470,10 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
         cluster.start_unjoined(4).await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
-        old.group.add_learner(member(4)).await.expect("the learner is added");
+        old.group
+            .add_learner(member(4))
+            .await
+            .expect("the learner is added");
         let delay = LEASE / 10;
         for other in cluster.others(old.id) {
             cluster.lan.set_faults(
@@ -473,7 +517,7 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
             next
         };
         let (changed, next) = join(change, completed).await;
-        let unknown = Err(ChangeError::Unavailable(Unavailable::Uncertain));
+        let unknown = Err(MembershipChangeError::Unavailable(Unavailable::Uncertain));
         assert!(changed.is_ok() || changed == unknown, "{changed:?}");
         propose(next, 5..10).await;
         cluster.wait_converged(&payloads(0..10)).await;
@@ -494,7 +538,7 @@ fn a_retried_membership_change_does_not_succeed_while_its_entry_is_uncommitted()
         select(pin!(old.group.add_learner(member(4))), pin!(appended)).await;
         let group = &old.group;
         let (added, replaced) = (group.add_learner(member(4)), group.update_member(member(4)));
-        let uncertain = Err(ChangeError::Unavailable(Unavailable::Uncertain));
+        let uncertain = Err(MembershipChangeError::Unavailable(Unavailable::Uncertain));
         assert_eq!(added.await, uncertain);
         assert!(replaced.await.is_err() && group.demote(4).await.is_err());
 
@@ -503,7 +547,10 @@ fn a_retried_membership_change_does_not_succeed_while_its_entry_is_uncommitted()
         cluster.lan.heal(old.id);
         propose(next, 5..10).await;
         for _ in 0..2 {
-            next.group.add_learner(member(4)).await.expect("the learner is added");
+            next.group
+                .add_learner(member(4))
+                .await
+                .expect("the learner is added");
         }
         cluster.wait_converged(&payloads(0..10)).await;
         cluster.stop().await;
@@ -517,7 +564,10 @@ fn replace_member_is_atomic_and_rejected_for_a_member_moving_to_a_new_group() {
         let leader = cluster.wait_for_leader(|_| true).await;
         let group = &leader.group;
         let replacement = |id, old| Member { id, ..member(old) };
-        group.add_learner(member(4)).await.expect("the learner is added");
+        group
+            .add_learner(member(4))
+            .await
+            .expect("the learner is added");
         assert!(group.replace_member(4, replacement(5, 9)).await.is_err());
         let before = group.last_index();
         group
@@ -531,8 +581,11 @@ fn replace_member_is_atomic_and_rejected_for_a_member_moving_to_a_new_group() {
             "replacing a member takes one log entry"
         );
 
-        group.split(&[5], 8192, None).await.expect("the group split starts");
-        let leaving = ChangeError::Invalid("node 5 is leaving for group 8192".into());
+        group
+            .split(&[5], 8192, None)
+            .await
+            .expect("the group split starts");
+        let leaving = MembershipChangeError::Invalid("node 5 is leaving for group 8192".into());
         assert_eq!(
             group.replace_member(5, replacement(6, 4)).await,
             Err(leaving)

@@ -41,7 +41,8 @@ impl MemoryLog {
 
     /// Simulates a disk stall: appends and syncs do not complete until [`resume`](Self::resume).
     pub fn stall(&self) {
-        self.synced_index_during_stall.set(Some(self.synced()));
+        self.synced_index_during_stall
+            .set(Some(self.synced_index()));
         *self.stalled_completions.borrow_mut() = Some(Vec::new());
     }
 
@@ -54,7 +55,7 @@ impl MemoryLog {
     }
 
     /// Simulates a machine crash that loses all entries after `index`, as if they had not been synced.
-    pub fn lose_after(&self, index: u64) {
+    pub fn lose_entries_after(&self, index: u64) {
         self.records
             .borrow_mut()
             .retain(|record| record.position.index <= index);
@@ -152,11 +153,11 @@ impl Log for MemoryLog {
             .or(self.purged.get())
     }
 
-    fn purged(&self) -> Option<Position> {
+    fn last_purged(&self) -> Option<Position> {
         self.purged.get()
     }
 
-    fn synced(&self) -> u64 {
+    fn synced_index(&self) -> u64 {
         let last = self.last().map_or(0, |last| last.index);
         self.synced_index_during_stall.get().unwrap_or(last)
     }
@@ -174,7 +175,7 @@ impl Log for MemoryLog {
         Ok(())
     }
 
-    fn bytes(&self) -> u64 {
+    fn disk_bytes(&self) -> u64 {
         let records = self.records.borrow();
         records
             .iter()
@@ -182,7 +183,7 @@ impl Log for MemoryLog {
             .sum()
     }
 
-    fn recent_bytes(&self) -> usize {
+    fn cached_bytes(&self) -> usize {
         let records = self.records.borrow();
         records.iter().map(|record| record.payload.len()).sum()
     }

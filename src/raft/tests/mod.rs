@@ -23,5 +23,5 @@ mod voting;
 mod witness;
 
 pub use applier::{Event, TestApplier};
-pub use lan::{Lan, start_on};
+pub use lan::{Lan, start_on_lan};
 pub use memory::{MemoryLog, MemoryVotes};

@@ -112,12 +112,12 @@ impl Nemesis {
         let kind = self.random_below(5);
         drop(Glommio::spawn(async move {
             let changed = match kind {
-                0 => group.transfer(None).await.map(|_| ()),
+                0 => group.transfer_leadership(None).await.map(|_| ()),
                 1 => group.demote(id).await,
                 2 => group.add_learner(member(id)).await,
                 _ => {
                     group.add_learner(member(id)).await.ok();
-                    group.promote_within(id, LEASE * 2).await
+                    group.promote_with_timeout(id, LEASE * 2).await
                 }
             };
             // Any result is acceptable; only safety is checked.
@@ -136,7 +136,7 @@ impl Nemesis {
             let mut synced = records.iter().rev().filter(|record| record.sync);
             let synced = synced.next().map_or(0, |record| record.position.index);
             let kept = last.position.index.saturating_sub(lost).max(synced);
-            node.log.lose_after(kept);
+            node.log.lose_entries_after(kept);
             self.recovering_node = Some(id);
         }
         let may_vote = self.recovering_node != Some(id);
@@ -241,7 +241,7 @@ impl Nemesis {
             if outcome.is_ok() {
                 break Bytes::from(format!("entry {tag}"));
             }
-            if leader.final_event(tag).is_none() {
+            if leader.proposal_outcome(tag).is_none() {
                 self.rejected_tags.push(tag);
             }
             assert!(

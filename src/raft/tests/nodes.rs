@@ -29,7 +29,7 @@ pub struct Node {
 
 impl Node {
     /// The outcome of the proposal `tag`: applied or failed. `None` if it has no outcome yet.
-    pub fn final_event(&self, tag: u64) -> Option<Event> {
+    pub fn proposal_outcome(&self, tag: u64) -> Option<Event> {
         self.applier.events().into_iter().find(|event| match event {
             Event::Applied(_, of, _) => *of == Some(tag),
             Event::Failed(of, _) => *of == tag,
@@ -41,7 +41,7 @@ impl Node {
     pub async fn propose_and_wait(&self, tag: u64) -> Result<u64, Unavailable> {
         let payload = Bytes::from(format!("entry {tag}"));
         self.group.propose(tag, payload, true)?;
-        match wait_until(|| self.final_event(tag)).await {
+        match wait_until(|| self.proposal_outcome(tag)).await {
             Event::Applied(index, ..) => Ok(index),
             Event::Failed(_, reason) => Err(reason),
             Event::Skipped(_) => unreachable!("a proposal is never skipped"),

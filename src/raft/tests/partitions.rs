@@ -33,7 +33,7 @@ fn a_deposed_leaders_proposal_stays_pending_then_fails_as_uncertain_once_truncat
             .expect("the old leader still accepts proposals");
         let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 10..20).await;
-        assert_eq!(old.final_event(900), None);
+        assert_eq!(old.proposal_outcome(900), None);
         // After its lease expires, the old leader rejects proposals immediately.
         wait_until(|| (!old.group.has_quorum()).then_some(())).await;
         assert_eq!(old.propose_and_wait(901).await, Err(Unavailable::NoLeader));
@@ -41,7 +41,7 @@ fn a_deposed_leaders_proposal_stays_pending_then_fails_as_uncertain_once_truncat
         cluster.lan.heal(old.id);
         cluster.wait_converged(&payloads(0..20)).await;
         let unknown = Event::Failed(900, Unavailable::Uncertain);
-        assert_eq!(wait_until(|| old.final_event(900)).await, unknown);
+        assert_eq!(wait_until(|| old.proposal_outcome(900)).await, unknown);
         let not_leader = Unavailable::NotLeader {
             leader: new.id,
             address: member(new.id).address,
@@ -69,14 +69,18 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
         let replicated = || others.iter().any(|node| node.log.records().len() > length);
         wait_until(|| replicated().then_some(())).await;
         cluster.lan.isolate(old.id);
-        assert_eq!(old.final_event(900), None);
+        assert_eq!(old.proposal_outcome(900), None);
         let new = cluster.wait_for_leader(|id| id != old.id).await;
         propose(new, 11..20).await;
-        assert_eq!(old.final_event(900), None, "the outcome is still unknown");
+        assert_eq!(
+            old.proposal_outcome(900),
+            None,
+            "the outcome is still unknown"
+        );
 
         cluster.lan.heal(old.id);
         cluster.wait_converged(&payloads(0..20)).await;
-        let event = wait_until(|| old.final_event(900)).await;
+        let event = wait_until(|| old.proposal_outcome(900)).await;
         assert!(matches!(event, Event::Applied(..)), "{event:?}");
         cluster.stop().await;
     });

@@ -160,14 +160,16 @@ fn a_read_queries_only_as_many_voters_as_needed() {
             .group
             .current_vote()
             .expect("the follower has a vote");
-        let index = leader.group.read_index_for(Some((follower.id, vote)));
+        let index = leader
+            .group
+            .read_index_for_member(Some((follower.id, vote)));
         assert_eq!((index.await.ok(), queries()), (applied, 5));
 
         let term = vote.term - 1;
         let outdated = CurrentVote { term, ..vote };
         for vote in [(follower.id, outdated), (leader.id, vote), (99, vote)] {
             let before = queries();
-            let index = leader.group.read_index_for(Some(vote));
+            let index = leader.group.read_index_for_member(Some(vote));
             assert_eq!((index.await.ok(), queries()), (applied, before + 1));
         }
         cluster.stop().await;
@@ -193,7 +195,7 @@ fn a_voter_confirms_only_the_leader_that_it_last_voted_for() {
                 committed,
             };
             let others = cluster.others(old.id);
-            let followers = others.iter().filter(|node| node.group.follows(vote));
+            let followers = others.iter().filter(|node| node.group.follows_leader(vote));
             followers.count()
         };
         let old_vote = old.group.current_vote().expect("the node is the leader");

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use openraft::AsyncRuntime;
 
-use super::lan::{Lan, start_on};
+use super::lan::{Lan, start_on_lan};
 use super::nodes::{Node, member, propose, wait_until};
 use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::GroupOptions;
@@ -25,7 +25,7 @@ async fn start_node(
         ..GroupOptions::member(id, (1..=voters).map(member).collect())
     };
     let (log, votes, applier) = (log.clone(), votes.clone(), TestApplier::new());
-    let group = start_on(lan, options, log.clone(), votes.clone(), applier.clone()).await;
+    let group = start_on_lan(lan, options, log.clone(), votes.clone(), applier.clone()).await;
     Node {
         id,
         log,
@@ -62,7 +62,11 @@ fn a_stopped_group_is_freed_after_a_log_purge() {
         let (log, votes) = new_storage();
         let node = start_node(&lan, (1, 1), (&log, &votes)).await;
         propose(&node, 0..10).await;
-        let meta = node.group.checkpoint().await.expect("the checkpoint succeeds");
+        let meta = node
+            .group
+            .checkpoint()
+            .await
+            .expect("the checkpoint succeeds");
         let checkpoint_end = Some(meta.position.index);
         wait_until(|| (node.group.state().purged_index == checkpoint_end).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
@@ -82,7 +86,11 @@ fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
         wait_until(|| (follower.applier.state().len() == 10).then_some(())).await;
         follower.log.stall();
         propose(&leader, 10..20).await;
-        let meta = leader.group.checkpoint().await.expect("the checkpoint succeeds");
+        let meta = leader
+            .group
+            .checkpoint()
+            .await
+            .expect("the checkpoint succeeds");
         let purged = || leader.group.state().purged_index;
         wait_until(|| purged().is_some().then_some(())).await;
         assert!(purged() < Some(meta.position.index), "{:?}", purged());

@@ -38,7 +38,10 @@ impl NodeStorage {
 
     async fn start(&self, applier: &Rc<TestApplier>) -> Group {
         let group = self.try_start(applier).await.expect("the group starts");
-        group.wait_leader_and_recovered().await.expect("the node becomes leader");
+        group
+            .wait_leader_and_recovered()
+            .await
+            .expect("the node becomes leader");
         group
     }
 }
@@ -61,7 +64,9 @@ async fn wait_for_proposals(group: &Group) {
     if let Ok(blank) = group.raft.write_blank().await {
         let index = Some(blank.log_id.index);
         let wait = group.raft.wait(None);
-        let applied = wait.applied_index_at_least(index, "blank entry applied").await;
+        let applied = wait
+            .applied_index_at_least(index, "blank entry applied")
+            .await;
         applied.expect("the group runs");
     }
 }

@@ -61,7 +61,7 @@ async fn switch_leader(group: &Group) {
     drop(Glommio::spawn(async move {
         member.handle_append(heartbeat(2, 2)).await
     }));
-    wait_until(|| group.reject_if_stuck().err()).await;
+    wait_until(|| group.reject_if_blocked_on_disk().err()).await;
     group.handle_append(heartbeat(2, 2)).await.unwrap_err();
 }
 
@@ -75,10 +75,15 @@ fn a_term_change_does_not_make_a_member_acknowledge_an_unpersisted_append() {
             assert!(poll!(&mut response).is_pending());
             // Clients are routed to the new leader, but the member does not yet confirm that leader for ReadIndex.
             assert_eq!(group.status().leader, Some(2));
-            assert!(!group.follows(Vote::new_committed(2, 2)));
+            assert!(!group.follows_leader(Vote::new_committed(2, 2)));
             log.resume();
             assert!(response.await);
-            wait_until(|| group.follows(Vote::new_committed(2, 2)).then_some(())).await;
+            wait_until(|| {
+                group
+                    .follows_leader(Vote::new_committed(2, 2))
+                    .then_some(())
+            })
+            .await;
             group.stop().await;
         });
         futures::future::join_all(cases).await;

@@ -29,7 +29,7 @@ pub(in crate::raft) fn entry(term: u64, index: u64) -> Entry {
     let proposal = Proposal {
         payload: Bytes::from(vec![7; 1000]),
         sync: true,
-        part: PayloadPart::Unsplit,
+        part: PayloadPart::Whole,
     };
     Entry {
         log_id: id(term, index),
@@ -63,8 +63,8 @@ fn on_both_log_backends(test: impl AsyncFn(Fixture)) {
             };
             let options = Options {
                 segment_bytes: 1 << 20,
-                recent_bytes_max: 4000,
-                faults: Some(Arc::new(fault)),
+                cached_bytes_max: 4000,
+                fault_hook: Some(Arc::new(fault)),
                 ..Options::default()
             };
             let (log, _) = log::open(directory.path(), backend, options, &mut |_| {}).unwrap();
@@ -72,7 +72,7 @@ fn on_both_log_backends(test: impl AsyncFn(Fixture)) {
             let mut store = open_log_store(log.clone(), votes.clone()).await;
             let entries = (0..20).map(|index| entry(1, index));
             store.blocking_append(entries).await.unwrap();
-            assert!((1..=4000).contains(&log.recent_bytes()));
+            assert!((1..=4000).contains(&log.cached_bytes()));
             test(Fixture {
                 store,
                 log,
@@ -92,9 +92,9 @@ fn saving_a_vote_waits_until_earlier_appends_are_synced() {
             .append([entry(1, 20)], IOFlushed::noop())
             .await
             .unwrap();
-        assert_eq!(fixture.log.synced(), 19);
+        assert_eq!(fixture.log.synced_index(), 19);
         fixture.store.save_vote(&Vote::new(2, 2)).await.unwrap();
-        assert_eq!(fixture.log.synced(), 20);
+        assert_eq!(fixture.log.synced_index(), 20);
     });
 }
 
@@ -122,7 +122,7 @@ fn an_entry_is_readable_before_it_is_durable() {
             .await
             .unwrap();
         assert_eq!(reader.try_get_log_entries(20..).await.unwrap().len(), 1);
-        assert_eq!(fixture.log.synced(), 19);
+        assert_eq!(fixture.log.synced_index(), 19);
         fixture.log.sync().await.unwrap();
     });
 }
@@ -238,7 +238,7 @@ fn an_append_never_completes_before_its_sync() {
         log.stall();
         let entries = [entry(1, 0), entry(1, 1)];
         store.append(entries, IOFlushed::noop()).await.unwrap();
-        log.lose_after(0);
+        log.lose_entries_after(0);
         log.resume();
     });
 }

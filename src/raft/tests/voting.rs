@@ -47,7 +47,11 @@ fn an_abstaining_voter_declines_a_leadership_transfer() {
         let abstainer = cluster.others(leader.id)[0];
         abstainer.group.set_may_vote(false);
         // The target declines, so another node must be leader.
-        leader.group.transfer(Some(abstainer.id)).await.ok();
+        leader
+            .group
+            .transfer_leadership(Some(abstainer.id))
+            .await
+            .ok();
         let new = cluster.wait_for_leader(|_| true).await;
         assert_ne!(new.id, abstainer.id);
         propose(new, 10..20).await;
@@ -65,7 +69,7 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
         cluster.wait_converged(&payloads(0..50)).await;
         let crashed = cluster.others(leader)[0].id;
         cluster.node(crashed).group.stop().await;
-        cluster.node(crashed).log.lose_after(20);
+        cluster.node(crashed).log.lose_entries_after(20);
         cluster
             .restart_with(crashed, |options| options.may_vote = false)
             .await;
@@ -92,7 +96,7 @@ fn a_node_that_lost_committed_entries_does_not_help_elect_a_lagging_node() {
         let kept = cluster.node(lagging).log.records().len() as u64;
         cluster.node(crashed).group.stop().await;
         cluster.lan.isolate(leader);
-        cluster.node(crashed).log.lose_after(kept - 1);
+        cluster.node(crashed).log.lose_entries_after(kept - 1);
         cluster
             .restart_with(crashed, |options| options.may_vote = false)
             .await;
@@ -139,7 +143,7 @@ fn the_node_with_the_longest_log_is_elected_after_all_nodes_lose_power() {
         cluster.wait_converged(&payloads(0..30)).await;
         cluster.stop().await;
         for (id, left) in [(1, 12), (2, 20), (3, 16)] {
-            cluster.node(id).log.lose_after(left);
+            cluster.node(id).log.lose_entries_after(left);
         }
         for id in 1..=3 {
             cluster

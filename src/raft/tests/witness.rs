@@ -9,7 +9,7 @@ use super::Event;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, wait_until};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{KIND_ID_ONLY, LogId, Vote};
-use crate::raft::{ChangeError, Member};
+use crate::raft::{Member, MembershipChangeError};
 
 const WITNESS: u64 = 3;
 
@@ -100,12 +100,12 @@ fn a_leadership_transfer_fails_when_the_old_leader_is_re_elected() {
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
-        cluster.lan.isolate_before("transfer", follower.id);
+        cluster.lan.isolate_on_next_message("transfer", follower.id);
         let has_started = || cluster.lan.request_count("transfer") > 0;
         let transfer = async {
             // On a busy machine, the transfer may fail before it starts.
             loop {
-                let outcome = leader.group.transfer(Some(follower.id)).await;
+                let outcome = leader.group.transfer_leadership(Some(follower.id)).await;
                 if has_started() {
                     return outcome;
                 }
@@ -138,11 +138,14 @@ fn a_leader_is_re_elected_if_its_transfer_target_becomes_unreachable() {
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
-        cluster.lan.isolate_before("transfer", follower.id);
+        cluster.lan.isolate_on_next_message("transfer", follower.id);
         // On a busy machine, the transfer may fail before it starts.
         while cluster.lan.request_count("transfer") == 0 {
-            let result = leader.group.transfer(Some(follower.id)).await;
-            assert!(matches!(result, Err(ChangeError::Timeout(_))), "{result:?}");
+            let result = leader.group.transfer_leadership(Some(follower.id)).await;
+            assert!(
+                matches!(result, Err(MembershipChangeError::Timeout(_))),
+                "{result:?}"
+            );
         }
         let term = leader.group.status().term;
         let leads_again = || leader.group.is_leader() && leader.group.status().term > term;
@@ -162,9 +165,9 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
         let (group, other) = (&leader.group, follower.id);
-        let refused = group.transfer(Some(WITNESS)).await;
+        let refused = group.transfer_leadership(Some(WITNESS)).await;
         assert!(
-            matches!(refused, Err(ChangeError::Invalid(_))),
+            matches!(refused, Err(MembershipChangeError::Invalid(_))),
             "{refused:?}"
         );
         // With a second witness, removing a data voter would leave more witnesses than data voters.
@@ -172,20 +175,23 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
             is_witness: true,
             ..member(4)
         };
-        group.add_learner(second.clone()).await.expect("the learner is added");
+        group
+            .add_learner(second.clone())
+            .await
+            .expect("the learner is added");
         let with_data = Member {
             is_witness: false,
             ..second
         };
         let refused = group.update_member(with_data).await;
         assert!(
-            matches!(refused, Err(ChangeError::Invalid(_))),
+            matches!(refused, Err(MembershipChangeError::Invalid(_))),
             "{refused:?}"
         );
         group.promote(4).await.expect("two of four are witnesses");
         let refused = group.remove(other).await;
         assert!(
-            matches!(refused, Err(ChangeError::Invalid(_))),
+            matches!(refused, Err(MembershipChangeError::Invalid(_))),
             "{refused:?}"
         );
         group
@@ -193,7 +199,7 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
             .await
             .expect("the second witness is removed");
         let next = group
-            .transfer(None)
+            .transfer_leadership(None)
             .await
             .expect("the other data node takes over");
         assert_eq!(next.id, other);

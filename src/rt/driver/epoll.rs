@@ -188,7 +188,8 @@ impl Epoll {
     /// Sets the descriptor's pending receive or accept. Cancels any previous one, which a dropped future may have left.
     fn set_read_op(&mut self, fd: RawFd, action: Action, tag: u64) {
         if let Some((_, displaced)) = self.fd_state(fd).read_op.replace((action, tag)) {
-            self.events.push(Event::new_final(displaced, -libc::ECANCELED));
+            self.events
+                .push(Event::new_final(displaced, -libc::ECANCELED));
         }
     }
 

@@ -48,7 +48,8 @@ impl BusyPoller {
     /// Records that `count` I/O events have arrived.
     #[inline]
     pub fn record_events(&self, count: u32) {
-        self.event_count.set(self.event_count.get().saturating_add(count));
+        self.event_count
+            .set(self.event_count.get().saturating_add(count));
     }
 
     /// Whether an idle core should busy-poll before it sleeps.

@@ -14,7 +14,7 @@
 //!   a kernel would close them, or go silent as after a machine crash.
 //!
 //! Not simulated by this module: the log's disk (the tests implement `storage::log::Log`), and the clock that `std`
-//! reads (the tests override `clock_gettime` to call [`clock_ns`]).
+//! reads (the tests override `clock_gettime` to call [`wall_clock_ns`]).
 
 pub mod net;
 pub mod park;
@@ -55,7 +55,7 @@ pub enum Bug {
     /// A follower acknowledges entries before it has appended them to its log.
     AcknowledgeBeforeAppend,
     /// Linearizable reads skip Raft's ReadIndex step.
-    ReadWithoutIndex,
+    SkipReadIndex,
     /// A leader that confirms its leadership for a read (ReadIndex) trusts openraft's quorum confirmation, which may
     /// count stale responses.
     TrustStaleResponses,
@@ -66,7 +66,7 @@ pub enum Bug {
     /// A vote is saved without waiting for earlier appends.
     VoteOvertakesAppends,
     /// Entries that the leader reads back from disk are replicated without asking followers to fsync them.
-    ColdEntriesUnsynced,
+    NoFsyncForEntriesReadFromDisk,
     /// A leader counts itself towards the quorum before its append has completed.
     LeaderCountsPendingAppend,
     /// A vote counts as saved as soon as its write has started, before it is durable.
@@ -75,21 +75,21 @@ pub enum Bug {
     VoteForShorterLog,
     /// When a Raft group is split, the nodes that move to the new group start it before the log entry that records the
     /// split is committed.
-    ForkBeforeCommit,
+    StartNewGroupBeforeSplitCommits,
     /// The new Raft group of a split serves its hash slots even if the parent group has not committed the split.
     ServeSlotsBeforeSplitCommits,
     /// A forced recovery of one Raft group does not first ask the other groups for their state.
-    RecoverWithoutSurvey,
+    RecoverWithoutQueryingOtherGroups,
     /// After a split entry, the leader still logs write batches forwarded by nodes that are leaving for the new group.
     AcceptBatchesFromLeavingNode,
     /// A received checkpoint is acknowledged as soon as its installation has started, before it is durable.
-    InstallInBackground,
+    AcknowledgeCheckpointBeforeInstall,
     /// A leader serves lease reads until it learns of another leader, even after its lease has expired.
     LeaseNeverExpires,
     /// A checkpoint is published before the log is durable up to the checkpoint's index.
     CheckpointAheadOfLog,
     /// A witness (a voter that stores no data) is sent entries that no data node has synced.
-    WitnessAheadOfData,
+    WitnessAheadOfDataNodes,
 }
 
 /// All state of one simulation.
@@ -236,7 +236,10 @@ pub fn spawn(future: impl Future<Output = ()> + 'static) {
     if process == Process::default() || !world.tasks.borrow().is_running(process) {
         return spawn_in(process, future);
     }
-    let task = world.tasks.borrow_mut().add_for_immediate_poll(process, Box::pin(future));
+    let task = world
+        .tasks
+        .borrow_mut()
+        .add_for_immediate_poll(process, Box::pin(future));
     world.poll(task);
 }
 
@@ -290,7 +293,7 @@ pub fn now_ns() -> Option<u64> {
 }
 
 /// The wall clock of the running task's machine, in Unix ns. `None` outside a simulation.
-pub fn clock_ns() -> Option<u64> {
+pub fn wall_clock_ns() -> Option<u64> {
     let now_ns = now_ns()?;
     let world = try_world()?;
     let offset = world.clock_offsets.try_borrow().ok();
@@ -300,13 +303,13 @@ pub fn clock_ns() -> Option<u64> {
 }
 
 /// Skews a machine's wall clock by `offset_ms` from the true time.
-pub fn set_clock(machine: u64, offset_ms: i64) {
+pub fn set_clock_offset(machine: u64, offset_ms: i64) {
     let mut clocks = world().clock_offsets.borrow_mut();
     clocks.insert(machine, offset_ms * 1_000_000);
 }
 
 /// The number of task polls so far.
-pub fn steps() -> u64 {
+pub fn poll_count() -> u64 {
     world().poll_count.get()
 }
 

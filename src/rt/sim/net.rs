@@ -185,7 +185,7 @@ fn check_descriptors() -> io::Result<()> {
 }
 
 /// Resets every connection between two machines.
-pub fn reset_between(one: u64, other: u64) {
+pub fn reset_connections_between(one: u64, other: u64) {
     let between = |pipe: &Pipe| {
         let (from, to) = (pipe.from.machine, pipe.to.machine);
         (from, to) == (one, other) || (from, to) == (other, one)
@@ -196,7 +196,7 @@ pub fn reset_between(one: u64, other: u64) {
 }
 
 /// Resets the half-open connections of a crashed machine that has restarted.
-pub fn machine_restarted(machine: u64) {
+pub fn reset_half_open_connections(machine: u64) {
     for pipe in matching_pipes(|pipe| pipe.half_open.get() && pipe.to.machine == machine) {
         pipe.abort();
     }
@@ -400,7 +400,8 @@ impl Stream {
                     pipe.packets.borrow_mut().push_back(packet);
                 }
             }
-            pipe.bytes_in_flight.set(pipe.bytes_in_flight.get() + bytes.len());
+            pipe.bytes_in_flight
+                .set(pipe.bytes_in_flight.get() + bytes.len());
             if let Some(reader) = pipe.reader_waker.take() {
                 reader.wake();
             }
@@ -483,7 +484,7 @@ impl Listener {
 
     /// # Errors
     /// `AddrInUse` if the address already has a listener.
-    pub fn share(address: SocketAddr) -> io::Result<Listener> {
+    pub fn bind_shared(address: SocketAddr) -> io::Result<Listener> {
         Listener::bind(address)
     }
 

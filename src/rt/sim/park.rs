@@ -107,7 +107,11 @@ impl Parker {
 
     pub fn arm(&self) {
         self.0.notified.set(false);
-        self.0.doorbell.0.was_signalled.store(false, Ordering::Relaxed);
+        self.0
+            .doorbell
+            .0
+            .was_signalled
+            .store(false, Ordering::Relaxed);
     }
 
     pub fn disarm(&self) {}

@@ -8,20 +8,23 @@ use std::time::Duration;
 
 /// A temporary file. Clones share it.
 #[derive(Clone)]
-pub struct Scratch(Rc<RefCell<Vec<u8>>>);
+pub struct ScratchFile(Rc<RefCell<Vec<u8>>>);
 
-impl Scratch {
+impl ScratchFile {
     /// # Errors
     /// Never fails; the signature matches the real implementation.
-    pub fn create(_folder: &Path) -> io::Result<Scratch> {
-        Ok(Scratch(Rc::default()))
+    pub fn create(_folder: &Path) -> io::Result<ScratchFile> {
+        Ok(ScratchFile(Rc::default()))
     }
 
     /// # Errors
     /// If the disk is full.
     pub async fn write(&self, bytes: Vec<u8>, offset: u64) -> (io::Result<()>, Vec<u8>) {
         super::Sleep::new(Duration::from_micros(20 + super::below(500))).await;
-        if let Err(full) = super::storage::Device::Checkpoints.writable().await {
+        if let Err(full) = super::storage::Device::Checkpoints
+            .wait_until_writable()
+            .await
+        {
             return (Err(full), bytes);
         }
         let mut file = self.0.borrow_mut();

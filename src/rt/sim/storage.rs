@@ -28,8 +28,11 @@ impl Device {
     pub const ALL: [Device; 3] = [Device::Log, Device::Votes, Device::Checkpoints];
 
     /// Sets the health of this device on `machine`.
-    pub fn set(self, machine: u64, health: Health) {
-        world().device_health.borrow_mut().insert((machine, self), health);
+    pub fn set_health(self, machine: u64, health: Health) {
+        world()
+            .device_health
+            .borrow_mut()
+            .insert((machine, self), health);
     }
 
     /// The device's health on the running task's machine.
@@ -40,7 +43,7 @@ impl Device {
     }
 
     /// Waits until the device is neither stalled nor full.
-    pub async fn healthy(self) {
+    pub async fn wait_until_healthy(self) {
         while self.health() != Health::Healthy {
             poll_delay().await;
         }
@@ -50,7 +53,7 @@ impl Device {
     ///
     /// # Errors
     /// Fails if the device is full.
-    pub async fn writable(self) -> io::Result<()> {
+    pub async fn wait_until_writable(self) -> io::Result<()> {
         loop {
             match self.health() {
                 Health::Healthy => return Ok(()),

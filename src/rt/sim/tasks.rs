@@ -116,7 +116,10 @@ impl Tasks {
     }
 
     pub fn resume(&mut self, process: Process) {
-        let woken = self.suspended_processes.remove(&process).unwrap_or_default();
+        let woken = self
+            .suspended_processes
+            .remove(&process)
+            .unwrap_or_default();
         READY_TASK_IDS.with(|ready| ready.borrow_mut().extend(woken));
     }
 

@@ -19,7 +19,7 @@ use crate::base::metrics::BackupInfo;
 use crate::base::slot::SlotRange;
 use crate::base::sync::{Mutex, unpoisoned};
 use crate::psync::{GROUPS_FORMING_ERROR, Pipe, PipeReader};
-use crate::raft::NOTHING_APPLIED;
+use crate::raft::NOTHING_APPLIED_ERROR;
 use crate::storage::backup_store::{self, CopyStats, Location, StoredBackup};
 
 /// The delay before a failed backup is retried.
@@ -139,7 +139,9 @@ impl BackupScheduler {
                 // The node is stopping, so this is not a failure.
                 Err(_) if state.is_stopped => return,
                 // The cluster is still forming.
-                Err(error) if error.contains(NOTHING_APPLIED) || error == GROUPS_FORMING_ERROR => {
+                Err(error)
+                    if error.contains(NOTHING_APPLIED_ERROR) || error == GROUPS_FORMING_ERROR =>
+                {
                     Duration::from_secs(1)
                 }
                 Err(error) => {
@@ -178,7 +180,11 @@ impl BackupScheduler {
     }
 
     /// Makes a backup if one is due. Returns the time until the next check.
-    fn back_up_if_due(&self, job: &BackupJob, takeover: &mut TakeoverTimer) -> Result<Duration, String> {
+    fn back_up_if_due(
+        &self,
+        job: &BackupJob,
+        takeover: &mut TakeoverTimer,
+    ) -> Result<Duration, String> {
         let BackupJob { plan, slots, .. } = job;
         let root = Location::parse(&plan.destination)?;
         let location = root.for_group(*slots);
@@ -223,11 +229,12 @@ impl BackupScheduler {
         now_s: u64,
         end_s: u64,
     ) -> Option<&'s StoredBackup> {
-        let (future, past): (Vec<_>, Vec<_>) =
-            stored.iter().partition(|backup| backup.is_future(now_s));
+        let (future, past): (Vec<_>, Vec<_>) = stored
+            .iter()
+            .partition(|backup| backup.is_future_dated(now_s));
         let info = &mut self.state.lock().info;
-        let reported = std::mem::replace(&mut info.future_files, future.len() as u64);
-        if let Some(latest) = future.last().filter(|_| info.future_files > reported) {
+        let reported = std::mem::replace(&mut info.future_dated_files, future.len() as u64);
+        if let Some(latest) = future.last().filter(|_| info.future_dated_files > reported) {
             tracing::warn!(
                 "backup {} is dated in the future, so the schedule and backup-keep ignore it: check the \
                  clocks, then rename or delete it",
@@ -274,7 +281,7 @@ mod tests {
             started_s: start_s,
             bytes: 1,
         });
-        for (now_s, end_s, newest_s, future_files) in [
+        for (now_s, end_s, newest_s, future_dated_files) in [
             (9000, 9060, 9000, 0),
             // The backup at 1100 is ahead of the clock by less than the allowed skew, so it is not reported as
             // future-dated. Nor does it count for the period that ends at 1060.
@@ -287,7 +294,7 @@ mod tests {
                 (newest.started_s, info.last_ms),
                 (newest_s, newest_s * 1000)
             );
-            assert_eq!(info.future_files, future_files);
+            assert_eq!(info.future_dated_files, future_dated_files);
         }
     }
 }

@@ -96,9 +96,9 @@ impl Clients for Frontends {
     }
 
     #[inline]
-    fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
+    fn client_for_push(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
         match id & CALL_ID_BIT {
-            0 => self.connections.push_target(id, bytes),
+            0 => self.connections.client_for_push(id, bytes),
             // In-process calls receive no push messages.
             _ => None,
         }

@@ -15,5 +15,5 @@ mod replicaof_thread;
 mod start;
 
 pub use lifecycle::Ending;
-pub(crate) use start::{Handle, start};
+pub(crate) use start::{NodeHandle, start};
 pub use start::{Parts, Running};

@@ -136,7 +136,7 @@ impl NodeState {
 
     /// Whether the Raft group with id `group` has split off from this node's group, and this node has stayed in the
     /// original group.
-    pub fn has_split_off(&self, group: u64) -> bool {
+    pub fn is_split_off_group(&self, group: u64) -> bool {
         let (slots, is_changing) = *self.slots.lock();
         !is_changing && slots != SlotRange::ALL && group >= u64::from(slots.end)
     }

@@ -8,7 +8,7 @@ use crate::rt::{cgroup, cpus};
 /// The core layout of the server binary, and the CPU to pin each core to. Cores are pinned only if `core-list` is set
 /// or the node uses all allowed CPUs; otherwise several nodes on one machine would pin to the same CPUs.
 pub fn of_server(config: &Config) -> (Layout, Vec<usize>) {
-    layout_for_machine(config, &cpus::allowed(), cgroup::cpu_quota())
+    layout_for_machine(config, &cpus::allowed_cpus(), cgroup::cpu_quota())
 }
 
 /// Like [`of_server`], for an embedded node. Cores are pinned only if `core-list` is set, because the application's
@@ -23,7 +23,11 @@ pub fn of_embedded(config: &Config) -> (Layout, Vec<usize>) {
     (layout_for_core_count(config, cores), cpus)
 }
 
-fn layout_for_machine(config: &Config, allowed: &[usize], quota: Option<f64>) -> (Layout, Vec<usize>) {
+fn layout_for_machine(
+    config: &Config,
+    allowed: &[usize],
+    quota: Option<f64>,
+) -> (Layout, Vec<usize>) {
     let listed = config.core_list();
     // Rounded down: when one core exceeds the cgroup's CPU quota, the kernel throttles all of them.
     let usable = quota.map_or(CORES_MAX, |cpus| cpus as usize);

@@ -13,7 +13,7 @@ use crate::command::SOURCE_BATCH_ID;
 use crate::features::replicaof::{BatchResult, Cluster, run_replication};
 use crate::net::resp_client::Endpoint;
 use crate::net::tls::{self, ClientIdentity};
-use crate::server::inprocess::{Call, CallQueue, Origin, Reply, Request};
+use crate::server::inprocess::{Call, CallOrigin, CallQueue, Reply, Request};
 
 /// State shared between the replication thread and the Raft core (the event-loop thread that runs Raft).
 #[derive(Default)]
@@ -142,14 +142,18 @@ impl Cluster for ReplicaofThread {
         Ok(endpoint)
     }
 
-    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<BatchResult, String> {
+    fn commit_source_batch(
+        &self,
+        arguments: &[Vec<u8>],
+        is_durable: bool,
+    ) -> Result<BatchResult, String> {
         let request =
             Request::internal(SOURCE_BATCH_ID, arguments).map_err(|error| error.to_string())?;
         let level = match is_durable {
             true => Durability::High,
             false => Durability::Low,
         };
-        let call = Call::new(Origin::Standalone(self.queue.clone()), request).with(level);
+        let call = Call::new(CallOrigin::Standalone(self.queue.clone()), request).with(level);
         let reply = call.wait().map_err(|error| error.to_string())?;
         let [Reply::Int(failed), first, rest @ ..] = reply.items() else {
             return Err("unexpected reply to a replicated batch".into());

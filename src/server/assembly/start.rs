@@ -41,7 +41,7 @@ pub struct Running {
 }
 
 /// Other threads' handle to a running node. Dropping it requests a stop.
-pub(crate) struct Handle {
+pub(crate) struct NodeHandle {
     /// Each core's queue of calls: commands that other threads of this process send without a socket.
     pub queues: Vec<Arc<CallQueue>>,
     /// Each core's queue of new connections, through which `Node::connect` passes it a socket.
@@ -56,14 +56,14 @@ pub(crate) struct Handle {
     events: Sender<node::Event>,
 }
 
-impl Handle {
+impl NodeHandle {
     pub fn stop(&self) {
         // The send fails only if the node has already stopped.
         let _ = self.events.send(node::Event::StopRequested);
     }
 }
 
-impl Drop for Handle {
+impl Drop for NodeHandle {
     fn drop(&mut self) {
         self.stop();
     }
@@ -74,7 +74,7 @@ impl Drop for Handle {
 /// # Errors
 /// The data directory cannot be used, or the process is out of file descriptors or threads. Any later failure stops the
 /// node and is returned by [`Running::wait`].
-pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
+pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
     let Parts {
         mut config,
         layout,
@@ -83,7 +83,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         service,
     } = parts;
     fit_maxclients_to_fd_limit(&mut config, layout)?;
-    command::skip_scripts_of(config.skip_scripts_of_entry());
+    command::skip_scripts_in_entry(config.skip_scripts_of_entry());
     let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let lifecycle = Arc::new(Lifecycle::default());
     let node_state = Arc::new(NodeState::default());
@@ -132,7 +132,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
     spawned.map_err(|error| Fatal::Setup(format!("cannot spawn the REPLICAOF thread: {error}")))?;
     let spawned = node_state.backups.spawn();
     spawned.map_err(|error| Fatal::Setup(format!("cannot spawn the backup thread: {error}")))?;
-    let handle = Handle {
+    let handle = NodeHandle {
         queues: queues.clone(),
         handoffs,
         layout,

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use crate::base::config::{Consistency, Durability};
 use crate::base::sync::{Mutex, block_on};
-use crate::command::by_original_name;
+use crate::command::resolve_by_original_name;
 
 use super::call_queue::CallQueue;
 use super::error::Error;
@@ -31,21 +31,21 @@ use super::{Reply, parse};
 /// Other calls are unaffected.
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Call {
-    pub(crate) stage: Stage,
+    pub(crate) stage: CallStage,
 }
 
 /// How far a call's future has progressed.
-pub(crate) enum Stage {
+pub(crate) enum CallStage {
     /// Not polled yet, and so not enqueued.
-    New(Origin, Request),
+    New(CallOrigin, Request),
     /// Rejected without being enqueued. The first poll returns this error.
     Refused(Error),
-    Sent(Origin, Arc<PendingCall>),
+    Sent(CallOrigin, Arc<PendingCall>),
     Done,
 }
 
 /// Whether a call belongs to a session, and which core's queue it goes to.
-pub(crate) enum Origin {
+pub(crate) enum CallOrigin {
     /// A call outside any session.
     Standalone(Arc<CallQueue>),
     Session(Arc<SessionKey>),
@@ -63,38 +63,38 @@ impl Drop for SessionKey {
     }
 }
 
-impl Origin {
+impl CallOrigin {
     pub fn queue(&self) -> &Arc<CallQueue> {
         match self {
-            Origin::Standalone(queue) => queue,
-            Origin::Session(key) => &key.queue,
+            CallOrigin::Standalone(queue) => queue,
+            CallOrigin::Session(key) => &key.queue,
         }
     }
 
     pub fn session(&self) -> Option<u64> {
         match self {
-            Origin::Standalone(_) => None,
-            Origin::Session(key) => Some(key.id),
+            CallOrigin::Standalone(_) => None,
+            CallOrigin::Session(key) => Some(key.id),
         }
     }
 }
 
 impl Call {
-    pub(crate) fn new(origin: Origin, request: Request) -> Call {
+    pub(crate) fn new(origin: CallOrigin, request: Request) -> Call {
         Call {
-            stage: Stage::New(origin, request),
+            stage: CallStage::New(origin, request),
         }
     }
 
     pub(crate) fn refused(error: Error) -> Call {
         Call {
-            stage: Stage::Refused(error),
+            stage: CallStage::Refused(error),
         }
     }
 
     /// Overrides the session's or node's consistency level for this call.
     pub fn at(mut self, consistency: Consistency) -> Call {
-        if let Stage::New(_, request) = &mut self.stage {
+        if let CallStage::New(_, request) = &mut self.stage {
             request.consistency = Some(consistency);
         }
         self
@@ -102,7 +102,7 @@ impl Call {
 
     /// Overrides the session's or node's durability level for this call.
     pub fn with(mut self, durability: Durability) -> Call {
-        if let Stage::New(_, request) = &mut self.stage {
+        if let CallStage::New(_, request) = &mut self.stage {
             request.durability = Some(durability);
         }
         self
@@ -110,8 +110,8 @@ impl Call {
 
     /// Runs the command even if `rename-command` has renamed or disabled it. The arguments are not checked.
     pub(crate) fn ignoring_renames(mut self) -> Call {
-        if let Stage::New(_, request) = &mut self.stage {
-            request.resolved_spec = by_original_name(request.args());
+        if let CallStage::New(_, request) = &mut self.stage {
+            request.resolved_spec = resolve_by_original_name(request.args());
         }
         self
     }
@@ -126,14 +126,14 @@ impl Call {
 
     fn send(
         &mut self,
-        origin: Origin,
+        origin: CallOrigin,
         request: Request,
         waker: &Waker,
     ) -> Poll<Result<Reply, Error>> {
         let pending = Arc::new(PendingCall::new(request, waker.clone()));
         match origin.queue().push(origin.session(), pending.clone()) {
             Ok(()) => {
-                self.stage = Stage::Sent(origin, pending);
+                self.stage = CallStage::Sent(origin, pending);
                 Poll::Pending
             }
             Err(error) => Poll::Ready(Err(error)),
@@ -147,24 +147,24 @@ impl Future for Call {
     /// # Panics
     /// When it is polled again after it resolved.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match std::mem::replace(&mut self.stage, Stage::Done) {
-            Stage::New(origin, request) => self.send(origin, request, context.waker()),
-            Stage::Refused(error) => Poll::Ready(Err(error)),
-            Stage::Sent(origin, pending) => match pending.poll(context.waker()) {
+        match std::mem::replace(&mut self.stage, CallStage::Done) {
+            CallStage::New(origin, request) => self.send(origin, request, context.waker()),
+            CallStage::Refused(error) => Poll::Ready(Err(error)),
+            CallStage::Sent(origin, pending) => match pending.poll(context.waker()) {
                 Some(result) => Poll::Ready(result.and_then(parse_reply)),
                 None => {
-                    self.stage = Stage::Sent(origin, pending);
+                    self.stage = CallStage::Sent(origin, pending);
                     Poll::Pending
                 }
             },
-            Stage::Done => unreachable!("a call was polled after it resolved"),
+            CallStage::Done => unreachable!("a call was polled after it resolved"),
         }
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if let Stage::Sent(origin, pending) = &self.stage
+        if let CallStage::Sent(origin, pending) = &self.stage
             && pending.abandon()
         {
             origin.queue().record_abandoned(origin.session());
@@ -175,10 +175,10 @@ impl Drop for Call {
 impl fmt::Debug for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let stage = match &self.stage {
-            Stage::New(..) => "new",
-            Stage::Refused(_) => "refused",
-            Stage::Sent(..) => "sent",
-            Stage::Done => "done",
+            CallStage::New(..) => "new",
+            CallStage::Refused(_) => "refused",
+            CallStage::Sent(..) => "sent",
+            CallStage::Done => "done",
         };
         f.debug_struct("Call").field("stage", &stage).finish()
     }
@@ -243,7 +243,8 @@ impl PendingCall {
     /// Resolves the future. Does nothing if it already has a result or was dropped.
     pub fn complete(&self, result: Result<Vec<u8>, Error>) {
         let mut state = self.0.lock();
-        if let PendingCallState::Queued(_, waker) | PendingCallState::Dequeued(waker) = &mut *state {
+        if let PendingCallState::Queued(_, waker) | PendingCallState::Dequeued(waker) = &mut *state
+        {
             let waker = std::mem::replace(waker, Waker::noop().clone());
             let before = std::mem::replace(&mut *state, PendingCallState::Completed(result));
             // A waker can run arbitrary code, so release the lock first.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
 use crate::base::limits::{
-    CALLS_IN_FLIGHT_MAX, CALLS_PER_ITERATION_MAX, SESSION_CALLS_DEQUEUED_MAX, SESSIONS_MAX,
+    INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX,
+    SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::base::metrics::Counters;
 use crate::client::{Client, ClientView, Clients, Flow, WaitHandle};
@@ -215,7 +216,7 @@ impl CallSlots {
         if request.durability.is_some() {
             slot.client.session.durability = durability;
         }
-        if flow == Flow::Wait {
+        if flow == Flow::Retry {
             return Some(dequeued);
         }
         slot.in_flight.push_back(dequeued.call);
@@ -250,7 +251,10 @@ impl CallSlots {
     fn dispatch_session_calls(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         for id in std::mem::take(&mut self.waiting_sessions) {
-            while let Some(dequeued) = self.get(id).and_then(|slot| slot.undispatched_calls.pop_front()) {
+            while let Some(dequeued) = self
+                .get(id)
+                .and_then(|slot| slot.undispatched_calls.pop_front())
+            {
                 if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
                     if let Some(slot) = self.get(id) {
                         slot.undispatched_calls.push_front(dequeued);
@@ -295,7 +299,11 @@ impl CallSlots {
                 self.standalone_in_flight -= 1;
                 self.release(id);
             }
-            Some(_) if slot.has_session_ended && slot.is_drained() && slot.undispatched_calls.is_empty() => {
+            Some(_)
+                if slot.has_session_ended
+                    && slot.is_drained()
+                    && slot.undispatched_calls.is_empty() =>
+            {
                 self.release(id);
             }
             _ => {}
@@ -358,12 +366,14 @@ fn slot_index_of(id: u64) -> usize {
 impl CallSink for CallSlots {
     fn capacity(&self, session: Option<u64>) -> usize {
         match session {
-            None => CALLS_IN_FLIGHT_MAX
+            None => INPROCESS_CALLS_IN_FLIGHT_MAX
                 .saturating_sub(self.standalone_in_flight + self.standalone_calls.len())
-                .min(CALLS_PER_ITERATION_MAX),
+                .min(INPROCESS_CALLS_PER_ITERATION_MAX),
             Some(session_id) => {
                 let id = self.sessions.get(&session_id);
-                let waiting = id.map_or(0, |id| self.slots[slot_index_of(*id)].undispatched_calls.len());
+                let waiting = id.map_or(0, |id| {
+                    self.slots[slot_index_of(*id)].undispatched_calls.len()
+                });
                 SESSION_CALLS_DEQUEUED_MAX.saturating_sub(waiting)
             }
         }
@@ -375,7 +385,7 @@ impl CallSink for CallSlots {
         };
         let id = match self.sessions.get(&session_id) {
             Some(id) => *id,
-            None if self.sessions.len() >= SESSIONS_MAX => {
+            None if self.sessions.len() >= INPROCESS_SESSIONS_MAX => {
                 let text = "BUSY too many sessions";
                 return dequeued.call.complete(Err(Error::Unavailable(text.into())));
             }

@@ -9,7 +9,7 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::sync::block_on;
 
 use super::Reply;
-use super::call::{Call, PendingCall, Stage};
+use super::call::{Call, CallStage, PendingCall};
 use super::error::Error;
 
 /// A batch of calls, from [`Node::execute_all`](crate::api::embed::Node::execute_all) or
@@ -60,24 +60,24 @@ impl Calls {
 
     /// Enqueues the calls, in one batch per event-loop thread.
     fn send(&mut self) {
-        let is_new = |call: &&mut Call| matches!(call.stage, Stage::New(..));
+        let is_new = |call: &&mut Call| matches!(call.stage, CallStage::New(..));
         let mut remaining: Vec<&mut Call> = self.calls.iter_mut().filter(is_new).collect();
-        while let Some(Stage::New(first, _)) = remaining.first().map(|call| &call.stage) {
+        while let Some(CallStage::New(first, _)) = remaining.first().map(|call| &call.stage) {
             let (queue, session) = (first.queue().clone(), first.session());
             let is_same = |call: &&mut Call| match &call.stage {
-                Stage::New(origin, _) => Arc::ptr_eq(origin.queue(), &queue),
+                CallStage::New(origin, _) => Arc::ptr_eq(origin.queue(), &queue),
                 _ => false,
             };
             let (batch, others): (Vec<_>, Vec<_>) = remaining.into_iter().partition(is_same);
             remaining = others;
             let mut pending = Vec::with_capacity(batch.len());
             for call in batch {
-                call.stage = match std::mem::replace(&mut call.stage, Stage::Done) {
-                    Stage::New(origin, request) => {
+                call.stage = match std::mem::replace(&mut call.stage, CallStage::Done) {
+                    CallStage::New(origin, request) => {
                         // Only the call that is being polled gets a real waker.
                         let shared = Arc::new(PendingCall::new(request, Waker::noop().clone()));
                         pending.push(shared.clone());
-                        Stage::Sent(origin, shared)
+                        CallStage::Sent(origin, shared)
                     }
                     other => other,
                 };

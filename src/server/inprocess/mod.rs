@@ -31,8 +31,8 @@ mod request;
 
 pub use call::Call;
 #[cfg(test)]
-pub(crate) use call::Stage;
-pub(crate) use call::{Origin, SessionKey};
+pub(crate) use call::CallStage;
+pub(crate) use call::{CallOrigin, SessionKey};
 pub(crate) use call_queue::CallQueue;
 pub(crate) use call_slots::{CALL_ID_BIT, CallSlots};
 pub use calls::Calls;

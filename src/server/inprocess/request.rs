@@ -94,7 +94,10 @@ impl Request {
             let text = "ERR what is to be written together is too large";
             return Err(Error::Command(text.into()));
         }
-        Ok(Request::from_args(OwnedArgs::unnamed(args), by_id(id)))
+        Ok(Request::from_args(
+            OwnedArgs::with_empty_name(args),
+            by_id(id),
+        ))
     }
 
     fn from_args(args: OwnedArgs, resolved_spec: Option<&'static Spec>) -> Request {
@@ -148,7 +151,10 @@ fn check_allowed(spec: Option<&Spec>, in_session: bool) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    fn validate_command_line(words: &str, in_session: bool) -> Result<Option<&'static str>, String> {
+    fn validate_command_line(
+        words: &str,
+        in_session: bool,
+    ) -> Result<Option<&'static str>, String> {
         let request = Request::new(words.split(' ')).unwrap();
         let found = request.validate(in_session);
         let name = found.map(|spec| spec.map(|spec| spec.name));
@@ -177,10 +183,16 @@ mod tests {
         assert_eq!(validate_command_line("get a", false), Ok(Some("get")));
         assert_eq!(validate_command_line("nonsense", false), Ok(None));
         assert_eq!(validate_command_line("MULTI", true), Ok(Some("multi")));
-        assert!(validate_command_line("multi", false).unwrap_err().contains("Node::session"));
+        assert!(
+            validate_command_line("multi", false)
+                .unwrap_err()
+                .contains("Node::session")
+        );
         for words in ["QUIT", "client reply off", "with durability low shutdown"] {
             assert!(
-                validate_command_line(words, true).unwrap_err().starts_with("ERR "),
+                validate_command_line(words, true)
+                    .unwrap_err()
+                    .starts_with("ERR "),
                 "{words}"
             );
         }

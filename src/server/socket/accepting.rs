@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use crate::base::limits::{
-    ACCEPTS_PER_ITERATION_MAX, DESCRIPTORS_FOR_PROBES, REJECTED_LINGERING_MAX,
+    ACCEPTS_PER_ITERATION_MAX, DESCRIPTORS_FOR_HEALTH_PROBES, LINGERING_REJECTED_CONNECTIONS_MAX,
 };
 use crate::client::Client;
 use crate::command::session::Session;
@@ -81,11 +81,14 @@ impl Connections {
 
     /// Starts serving an accepted socket, or passes it to the TLS handshake thread or another core (event-loop thread).
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
-        let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.reserved_descriptors);
-        if !self.descriptor_budget.leaves_reserve(socket.as_raw_fd(), spare) {
+        let spare = DESCRIPTORS_FOR_HEALTH_PROBES.min(self.limits.reserved_descriptors);
+        if !self
+            .descriptor_budget
+            .is_below_reserve(socket.as_raw_fd(), spare)
+        {
             self.counters.connections_rejected += 1;
             if self.listeners[token as usize].kind.handshakes().is_none() {
-                Socket::from_accepted(socket, 0).send_last(MAXCLIENTS_REPLY);
+                Socket::from_accepted(socket, 0).send_final_message(MAXCLIENTS_REPLY);
             }
             return;
         }
@@ -135,7 +138,13 @@ impl Connections {
         if let Some(connection) = self.get(id) {
             let (initial_data, peer_closed) = connection.transport.take_initial_data();
             if !initial_data.is_empty() {
-                connection.receive(&initial_data, id, engine, &mut scratch, has_deferred_connections);
+                connection.receive(
+                    &initial_data,
+                    id,
+                    engine,
+                    &mut scratch,
+                    has_deferred_connections,
+                );
             }
             if peer_closed {
                 connection.on_eof();
@@ -157,7 +166,7 @@ impl Connections {
         let reserved = self.limits.reserved_descriptors;
         let may_linger = self
             .descriptor_budget
-            .leaves_reserve(socket.as_raw_fd(), reserved);
+            .is_below_reserve(socket.as_raw_fd(), reserved);
         let socket = Socket::from_accepted(socket, self.limits.keepalive_s);
         let rejection = if self.limits.protected_mode
             && self.is_default_user_nopass != Some(false)
@@ -178,9 +187,10 @@ impl Connections {
         };
         if let Some(text) = rejection {
             self.counters.connections_rejected += 1;
-            if self.rejected_or_lingering_count == REJECTED_LINGERING_MAX || !may_linger {
+            if self.rejected_or_lingering_count == LINGERING_REJECTED_CONNECTIONS_MAX || !may_linger
+            {
                 if session.is_none() {
-                    socket.send_last(text);
+                    socket.send_final_message(text);
                 }
                 return None;
             }
@@ -207,7 +217,10 @@ impl Connections {
         };
         let mut connection = Box::new(Connection::new(Transport::new(socket, session), client));
         if let Some(text) = rejection {
-            (connection.is_rejected_or_lingering, connection.counts_as_client) = (true, false);
+            (
+                connection.is_rejected_or_lingering,
+                connection.counts_as_client,
+            ) = (true, false);
             connection.client.out.extend_from_slice(text);
             connection.close_after_replies();
             // Most clients send a request right away. Closing with that input unread would reset the connection and

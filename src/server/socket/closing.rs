@@ -1,6 +1,6 @@
 //! Closes connections: gracefully once their replies are sent, or immediately when they exceed a limit.
 
-use crate::base::limits::{LINGER_IDLE_MS, LINGER_MS, REJECTED_LINGERING_MAX};
+use crate::base::limits::{LINGER_IDLE_MS, LINGER_MS, LINGERING_REJECTED_CONNECTIONS_MAX};
 
 use super::connection::Phase;
 use super::connections::{Connections, id_of};
@@ -18,11 +18,12 @@ impl Connections {
                 self.cancelled_waits.extend(wait);
                 self.closed.extend(needs_cleanup.then_some(id));
             }
-            let below_limit = self.rejected_or_lingering_count < REJECTED_LINGERING_MAX;
+            let below_limit = self.rejected_or_lingering_count < LINGERING_REJECTED_CONNECTIONS_MAX;
             let Some(connection) = self.get(id) else {
                 continue;
             };
-            let may_linger = !connection.is_killed && (connection.is_rejected_or_lingering || below_limit);
+            let may_linger =
+                !connection.is_killed && (connection.is_rejected_or_lingering || below_limit);
             match connection.phase {
                 Phase::Open => continue,
                 // The connection is checked again when its pending replies arrive or its send completes.
@@ -39,7 +40,8 @@ impl Connections {
                     // The client sees the connection as closed, so it no longer counts towards `maxclients`.
                     let was_client = std::mem::take(&mut connection.counts_as_client);
                     let client = connection.client.session.id;
-                    let was_counted = std::mem::replace(&mut connection.is_rejected_or_lingering, true);
+                    let was_counted =
+                        std::mem::replace(&mut connection.is_rejected_or_lingering, true);
                     self.rejected_or_lingering_count += usize::from(!was_counted);
                     if was_client {
                         self.shared.remove_client();
@@ -122,8 +124,10 @@ impl Connections {
             .enumerate()
             .filter_map(|(index, entry)| {
                 let connection = entry.connection.as_deref()?;
-                (connection.phase != Phase::Broken)
-                    .then_some((connection.accounted_memory_bytes, id_of(index, entry.generation)))
+                (connection.phase != Phase::Broken).then_some((
+                    connection.accounted_memory_bytes,
+                    id_of(index, entry.generation),
+                ))
             });
         if let Some((bytes, id)) = connections.max()
             && let Some(connection) = self.get(id)

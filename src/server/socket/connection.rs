@@ -1,7 +1,7 @@
 //! One client connection: its input, replies and closing states.
 
 use crate::base::clock;
-use crate::base::limits::{INPUT_BYTES_PAUSE, LINGER_IDLE_MS, OUTPUT_BYTES_PAUSE};
+use crate::base::limits::{INPUT_PAUSE_BYTES, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES};
 use crate::client::{Client, Flow};
 use crate::command::session::Role;
 use crate::node::Engine;
@@ -69,7 +69,7 @@ pub struct Connection {
 impl Connection {
     pub fn new(transport: Transport, mut client: Client) -> Self {
         // Zero-copy sends gain nothing with TLS, because encryption copies the data.
-        client.supports_splices = transport.session.is_none();
+        client.supports_zero_copy = transport.session.is_none();
         Connection {
             transport,
             client,
@@ -152,18 +152,18 @@ impl Connection {
         engine: &mut Engine,
         scratch: &mut DecodeScratch,
     ) -> usize {
-        if self.client.is_demoted {
+        if self.client.was_unblocked_by_replicaof {
             (self.phase, self.may_be_sending) = (Phase::Draining, true);
             return bytes.len();
         }
-        let output_max = OUTPUT_BYTES_PAUSE.saturating_sub(self.transport.unsent_bytes());
+        let output_max = OUTPUT_PAUSE_BYTES.saturating_sub(self.transport.unsent_bytes());
         let client = &mut self.client;
         let (used, flow) = self
             .requests
             .dispatch(bytes, client, id, engine, scratch, output_max);
         match flow {
             Flow::Continue => {}
-            Flow::Wait => self.is_waiting = true,
+            Flow::Retry => self.is_waiting = true,
             // The client may have pipelined more requests.
             Flow::Close => (self.phase, self.may_be_sending) = (Phase::Draining, true),
         }
@@ -245,7 +245,7 @@ impl Connection {
         self.is_waiting = false;
         self.drop_input();
         self.client.out = Vec::new();
-        self.client.splices.clear();
+        self.client.zero_copy_values.clear();
         (self.client.snapshot, self.client.replica) = (None, None);
     }
 
@@ -267,9 +267,12 @@ impl Connection {
     #[inline]
     pub fn send(&mut self, ring: &Ring, id: u64) -> bool {
         self.phase != Phase::Broken
-            && self
-                .transport
-                .send(ring, id, &mut self.client.out, &mut self.client.splices)
+            && self.transport.send(
+                ring,
+                id,
+                &mut self.client.out,
+                &mut self.client.zero_copy_values,
+            )
     }
 
     /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients.
@@ -284,12 +287,12 @@ impl Connection {
     /// Whether to stop receiving because too much input is waiting to be dispatched. False if the input waits only
     /// because the client has not read its replies: such a client may not read until it has sent all its requests.
     pub fn should_pause_input(&self) -> bool {
-        self.is_waiting && self.input.len() > INPUT_BYTES_PAUSE && !self.is_output_full()
+        self.is_waiting && self.input.len() > INPUT_PAUSE_BYTES && !self.is_output_full()
     }
 
     /// Whether requests wait because the client does not read its replies.
     fn is_output_full(&self) -> bool {
-        self.output_bytes() > OUTPUT_BYTES_PAUSE
+        self.output_bytes() > OUTPUT_PAUSE_BYTES
     }
 
     /// Bytes of buffered requests.

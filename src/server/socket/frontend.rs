@@ -76,14 +76,14 @@ impl Clients for Connections {
         std::mem::take(&mut self.cancelled_waits)
     }
 
-    fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
+    fn client_for_push(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
         let output_limits = self.limits.output;
         let connection = self.get(id)?;
         if connection.phase != Phase::Open {
             return None;
         }
         let limit = output_limits.for_session(&connection.client.session);
-        if limit.is_exceeded(connection.output_bytes() + bytes) {
+        if limit.exceeds_hard_limit(connection.output_bytes() + bytes) {
             self.abort_for_output_limit(id);
             return None;
         }
@@ -123,7 +123,7 @@ impl Connections {
         let idle_ms = connection.idle_ms(now_ms);
         let unread_bytes = connection.output_bytes();
         let limit = output_limits.for_session(&connection.client.session);
-        if limit.is_exceeded(unread_bytes) {
+        if limit.exceeds_hard_limit(unread_bytes) {
             return self.abort_for_output_limit(id);
         }
         if limit.soft_bytes == 0 || unread_bytes as u64 <= limit.soft_bytes {
@@ -203,7 +203,7 @@ impl Frontend for Connections {
                 continue;
             };
             connection.dirty = false;
-            if connection.client.is_demoted {
+            if connection.client.was_unblocked_by_replicaof {
                 connection.close_after_replies();
             }
             let is_unblocked =
@@ -221,7 +221,7 @@ impl Frontend for Connections {
             }
             if !connection.send(ring, id) {
                 let limit = output_limits.for_session(&connection.client.session);
-                if limit.is_exceeded(connection.output_bytes()) {
+                if limit.exceeds_hard_limit(connection.output_bytes()) {
                     // Close now: far more output could pile up before the next tick.
                     self.abort_for_output_limit(id);
                 } else if connection.phase != Phase::Open {
@@ -291,7 +291,8 @@ impl Frontend for Connections {
         }
         for id in self.connection_ids() {
             let should_close = |connection: &mut Connection| {
-                connection.phase == Phase::Open && (!is_graceful || connection.can_close_for_shutdown())
+                connection.phase == Phase::Open
+                    && (!is_graceful || connection.can_close_for_shutdown())
             };
             if self.get(id).is_some_and(should_close) {
                 self.kill(id);

@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::net::tls::Handshakes;
+use crate::net::tls::HandshakeThreadHandle;
 use crate::rt::socket;
 
 use super::handoff::HandoffQueue;
@@ -21,12 +21,12 @@ pub(super) enum ListenerKind {
     /// The core that accepts them serves them.
     Plain,
     /// Like `Plain`, after a handshake on the TLS thread.
-    Tls(Handshakes),
+    Tls(HandshakeThreadHandle),
     Unix(UnixAcceptor),
 }
 
 impl ListenerKind {
-    pub fn handshakes(&self) -> Option<&Handshakes> {
+    pub fn handshakes(&self) -> Option<&HandshakeThreadHandle> {
         match self {
             ListenerKind::Tls(handshakes) => Some(handshakes),
             ListenerKind::Plain | ListenerKind::Unix(_) => None,
@@ -70,7 +70,7 @@ impl Listener {
         }
     }
 
-    pub(super) fn tls(socket: impl Into<OwnedFd>, handshakes: Handshakes) -> Listener {
+    pub(super) fn tls(socket: impl Into<OwnedFd>, handshakes: HandshakeThreadHandle) -> Listener {
         Listener {
             socket: socket.into(),
             kind: ListenerKind::Tls(handshakes),

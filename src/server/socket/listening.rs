@@ -6,7 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use crate::base::config::Config;
 use crate::base::error::{Fatal, os_error_hint};
-use crate::net::tls::{Handshakes, Settings};
+use crate::net::tls::{HandshakeThreadHandle, Settings};
 use crate::rt::socket;
 
 use super::handoff::HandoffQueue;
@@ -16,7 +16,7 @@ use super::listener::Listener;
 pub struct Listening {
     addresses: Vec<SocketAddr>,
     tls_addresses: Vec<SocketAddr>,
-    handshakes: Option<Handshakes>,
+    handshakes: Option<HandshakeThreadHandle>,
     /// The path of a Unix socket, and its permissions.
     unix_socket: Option<(String, Option<u32>)>,
     /// The gid to assign to the Unix socket file (`unixsocketgroup`).
@@ -36,11 +36,13 @@ impl Listening {
         };
         let handshakes = match config.tls_port() {
             0 => None,
-            _ => Some(Handshakes::new(Settings::from_config(config)).map_err(Fatal::Setup)?),
+            _ => Some(
+                HandshakeThreadHandle::new(Settings::from_config(config)).map_err(Fatal::Setup)?,
+            ),
         };
         let unix_socket = config.unix_socket();
         let group = unix_socket.and(config.unix_socket_group()).map(|name| {
-            socket::group_id(name)
+            socket::unix_group_id(name)
                 .map_err(|error| Fatal::Setup(format!("unixsocketgroup {name}: {error}")))
         });
         Ok(Listening {
@@ -87,7 +89,7 @@ impl Listening {
     }
 
     /// The handle of the TLS handshake thread, if `tls-port` is set.
-    pub fn handshakes(&self) -> Option<&Handshakes> {
+    pub fn handshakes(&self) -> Option<&HandshakeThreadHandle> {
         self.handshakes.as_ref()
     }
 }

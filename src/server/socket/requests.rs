@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::base::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
 use crate::client::{Client, Flow};
-use crate::data::keyspace::PREFETCH_BATCH;
+use crate::data::keyspace::PREFETCH_BATCH_LEN;
 use crate::net::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
 use crate::node::{Engine, ResolvedCommand};
 
@@ -104,19 +104,19 @@ impl RequestReader {
                     &bytes[offset + consumed..]
                 };
                 let args = Args::new(buffer, spans);
-                let flow = if client.out.len() + client.splices.bytes() > output_max
-                    || engine.is_iteration_over()
+                let flow = if client.out.len() + client.zero_copy_values.bytes() > output_max
+                    || engine.is_iteration_budget_spent()
                 {
-                    Flow::Wait
+                    Flow::Retry
                 } else {
                     engine.dispatch(client, id, &request.resolved, args)
                 };
                 match flow {
                     Flow::Continue => {}
-                    Flow::Wait => {
+                    Flow::Retry => {
                         // Decoding restarts at this request.
                         self.decoder = None;
-                        return (offset + consumed, Flow::Wait);
+                        return (offset + consumed, Flow::Retry);
                     }
                     Flow::Close => return (bytes.len(), Flow::Close),
                 }
@@ -154,7 +154,7 @@ impl RequestReader {
         let mut offset = 0;
         // Bytes of empty requests (`\r\n`), which are added to the length of the next request.
         let mut skipped = 0;
-        while scratch.pending.len() < PREFETCH_BATCH && offset < bytes.len() {
+        while scratch.pending.len() < PREFETCH_BATCH_LEN && offset < bytes.len() {
             let decoder = partial.as_deref_mut().unwrap_or(&mut scratch.decoder);
             let rest = &bytes[offset..];
             let decoded = decoder.decode(rest).inspect_err(|_| {

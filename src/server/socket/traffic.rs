@@ -52,7 +52,13 @@ impl Connections {
                     let session = connection.transport.session.take();
                     match (buffer, session) {
                         (Some(buffer), None) => ring.with_bytes(buffer, length, |bytes| {
-                            connection.receive(bytes, id, engine, &mut scratch, has_deferred_connections);
+                            connection.receive(
+                                bytes,
+                                id,
+                                engine,
+                                &mut scratch,
+                                has_deferred_connections,
+                            );
                         }),
                         (Some(buffer), Some(mut session)) => {
                             let decrypted = ring.with_bytes_mut(buffer, length, |bytes| {

@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
 use crate::base::limits::TLS_ENCRYPT_BYTES_MAX;
-use crate::client::Splices;
+use crate::client::ZeroCopyValues;
 use crate::net::tls::Session;
 use crate::rt::ring::{Ring, VectoredSend};
 use crate::rt::socket::Socket;
@@ -27,7 +27,7 @@ pub struct Transport {
     /// The bytes of the current send.
     send_buffer: Vec<u8>,
     /// Large values that the current send takes directly from the keyspace, without copying them to `send_buffer`.
-    splices: Splices,
+    zero_copy_values: ZeroCopyValues,
     vectored: Option<Box<VectoredSend>>,
     sent_bytes: usize,
     send_in_flight: bool,
@@ -42,7 +42,7 @@ impl Transport {
             plaintext: Vec::new(),
             encrypted_bytes: 0,
             send_buffer: Vec::new(),
-            splices: Splices::default(),
+            zero_copy_values: ZeroCopyValues::default(),
             vectored: None,
             sent_bytes: 0,
             send_in_flight: false,
@@ -62,7 +62,13 @@ impl Transport {
 
     /// Swaps `out` into the send buffer and starts a send. Returns false if `out` is empty or a send is in flight.
     #[inline]
-    pub fn send(&mut self, ring: &Ring, id: u64, out: &mut Vec<u8>, splices: &mut Splices) -> bool {
+    pub fn send(
+        &mut self,
+        ring: &Ring,
+        id: u64,
+        out: &mut Vec<u8>,
+        zero_copy_values: &mut ZeroCopyValues,
+    ) -> bool {
         if self.send_in_flight || out.is_empty() {
             return false;
         }
@@ -76,8 +82,8 @@ impl Transport {
         self.send_buffer.clear();
         self.send_buffer.shrink_to(BUFFER_BYTES_RETAINED);
         std::mem::swap(&mut self.send_buffer, out);
-        if !splices.is_empty() {
-            std::mem::swap(&mut self.splices, splices);
+        if !zero_copy_values.is_empty() {
+            std::mem::swap(&mut self.zero_copy_values, zero_copy_values);
         }
         self.sent_bytes = 0;
         self.send_remaining_bytes(ring, id);
@@ -107,11 +113,13 @@ impl Transport {
 
     fn send_remaining_bytes(&mut self, ring: &Ring, id: u64) {
         self.send_in_flight = true;
-        if !self.splices.is_empty() {
-            let slices = self.splices.slices(&self.send_buffer, self.sent_bytes);
+        if !self.zero_copy_values.is_empty() {
+            let slices = self
+                .zero_copy_values
+                .slices(&self.send_buffer, self.sent_bytes);
             let vectored = self.vectored.get_or_insert_default();
-            // SAFETY: as for `send_buffer` below, `splices` and `vectored` stay alive and unchanged until the send
-            // completes.
+            // SAFETY: as for `send_buffer` below, `zero_copy_values` and `vectored` stay alive and unchanged until the
+            // send completes.
             return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, vectored, id) };
         }
         // SAFETY: `send_buffer` is not touched while a send is in flight, and the boxed connection is not dropped
@@ -138,15 +146,16 @@ impl Transport {
     ) -> io::Result<bool> {
         self.send_in_flight = false;
         self.sent_bytes += result?;
-        if !self.splices.is_empty()
-            && self.sent_bytes == self.send_buffer.len() + self.splices.bytes()
+        if !self.zero_copy_values.is_empty()
+            && self.sent_bytes == self.send_buffer.len() + self.zero_copy_values.bytes()
         {
             // Release the references to the zero-copy values now: if their keys were deleted meanwhile, this frees
             // their memory.
-            self.splices.clear();
+            self.zero_copy_values.clear();
             self.sent_bytes = self.send_buffer.len();
         }
-        if self.sent_bytes < self.send_buffer.len() + self.splices.bytes() && may_continue {
+        if self.sent_bytes < self.send_buffer.len() + self.zero_copy_values.bytes() && may_continue
+        {
             self.send_remaining_bytes(ring, id);
         } else if may_continue {
             self.encrypt_and_send(ring, id);
@@ -155,7 +164,8 @@ impl Transport {
     }
 
     pub fn unsent_bytes(&self) -> usize {
-        self.send_buffer.len() + self.splices.bytes() - self.sent_bytes + self.plaintext.len()
+        self.send_buffer.len() + self.zero_copy_values.bytes() - self.sent_bytes
+            + self.plaintext.len()
             - self.encrypted_bytes
     }
 
@@ -165,7 +175,10 @@ impl Transport {
             .session
             .as_ref()
             .map_or(0, |session| session.buffer_bytes());
-        self.send_buffer.capacity() + self.splices.bytes() + self.plaintext.capacity() + session
+        self.send_buffer.capacity()
+            + self.zero_copy_values.bytes()
+            + self.plaintext.capacity()
+            + session
     }
 
     pub fn is_sending(&self) -> bool {
@@ -177,7 +190,7 @@ impl Transport {
         if !self.send_in_flight {
             (self.send_buffer, self.sent_bytes) = (Vec::new(), 0);
             (self.plaintext, self.encrypted_bytes) = (Vec::new(), 0);
-            (self.splices, self.vectored) = Default::default();
+            (self.zero_copy_values, self.vectored) = Default::default();
         }
     }
 
@@ -192,7 +205,7 @@ impl Transport {
     /// Sends TLS `close_notify`; does nothing without TLS.
     pub fn send_close_notify(&mut self) {
         if let Some(session) = &mut self.session {
-            self.socket.send_last(&session.close_notify());
+            self.socket.send_final_message(&session.close_notify());
         }
     }
 
@@ -208,7 +221,10 @@ impl Drop for Transport {
     fn drop(&mut self) {
         if self.send_in_flight {
             std::mem::forget(std::mem::take(&mut self.send_buffer));
-            std::mem::forget((std::mem::take(&mut self.splices), self.vectored.take()));
+            std::mem::forget((
+                std::mem::take(&mut self.zero_copy_values),
+                self.vectored.take(),
+            ));
         }
     }
 }

@@ -41,7 +41,7 @@ impl Connections {
             let Some(connection) = self.get(id) else {
                 continue;
             };
-            if engine.is_iteration_over() {
+            if engine.is_iteration_budget_spent() {
                 self.waiting.push(id);
                 continue;
             }
@@ -66,7 +66,8 @@ impl Connections {
             self.mark_dirty(id);
         }
         self.waiting.append(&mut progressed);
-        self.has_deferred_connections = engine.is_iteration_over() && !self.waiting.is_empty();
+        self.has_deferred_connections =
+            engine.is_iteration_budget_spent() && !self.waiting.is_empty();
         self.scratch = scratch;
         any | self.has_deferred_connections
     }

@@ -1,6 +1,6 @@
 //! Compares the replies of a single shard with those of several shards.
 
-use super::{ReplyCheck, Replies, Scenario};
+use super::{Replies, ReplyCheck, Scenario};
 
 pub(super) fn replies_match(check: &ReplyCheck, expected: &[u8], actual: &[u8]) -> bool {
     match check {

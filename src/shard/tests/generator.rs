@@ -8,8 +8,10 @@ use std::sync::Arc;
 use crate::base::key_version::Version;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
-use crate::command::golden::grammar::{COLLECTIONS, STRINGS, generate, with_args};
-use crate::command::group_split::{ALLOW_DROP_ID, RELEASE_SLOTS_ID};
+use crate::command::golden::grammar::{
+    COLLECTION_TEMPLATES, STRING_TEMPLATES, generate, with_args,
+};
+use crate::command::group_split::{ALLOW_KEY_DROP_ID, RELEASE_SLOTS_ID};
 use crate::command::session::WatchedKey;
 use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
 use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation};
@@ -19,7 +21,7 @@ use crate::net::resp::{Args, Protocol};
 use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
 
 use super::{
-    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, ReplyCheck, NOW_MS, Replies, SEQUENCE_DB, Scenario, TestHost,
+    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, NOW_MS, Replies, ReplyCheck, SEQUENCE_DB, Scenario, TestHost,
     atomic_key,
 };
 
@@ -223,7 +225,8 @@ impl Generator {
 
     fn random_command(&mut self) -> Vec<String> {
         loop {
-            let commands = [STRINGS, COLLECTIONS, EXTRA_COMMANDS][self.rng.below(3)];
+            let commands =
+                [STRING_TEMPLATES, COLLECTION_TEMPLATES, EXTRA_COMMANDS][self.rng.below(3)];
             let words = generate(&mut self.rng, commands);
             let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
             let flushes = spec.name == "swapdb" && !self.may_flush;
@@ -259,7 +262,9 @@ impl Generator {
     fn add_sequence_command(&mut self) {
         if self.rng.below(3) == 0 {
             let number = self.push(SEQUENCE_DB, &words("DBSIZE"));
-            self.scenario.checks.insert(number, ReplyCheck::SequenceKeyCount);
+            self.scenario
+                .checks
+                .insert(number, ReplyCheck::SequenceKeyCount);
             return;
         }
         let name = format!("row{}", self.scenario.sequence.len());
@@ -364,7 +369,7 @@ impl Generator {
         let number = self.next_command_number();
         let name = words[0].to_lowercase();
         let internal = || {
-            (RELEASE_SLOTS_ID..=ALLOW_DROP_ID)
+            (RELEASE_SLOTS_ID..=ALLOW_KEY_DROP_ID)
                 .filter_map(by_id)
                 .find(|spec| spec.name == name)
         };
@@ -379,7 +384,7 @@ impl Generator {
         with_args(words, |args| {
             let slot = match omits_slot {
                 true => mutation::NO_SINGLE_SLOT,
-                false => slot_in_log(spec, args),
+                false => slot_for_log_header(spec, args),
             };
             mutation::write(out, spec.id, slot, db, args);
         });
@@ -412,7 +417,7 @@ fn reply_check_for(spec: &Spec) -> ReplyCheck {
 }
 
 /// The hash slot that a node with several shards stores in a command's log header, computed as the `node` module does.
-pub(super) fn slot_in_log(spec: &Spec, args: Args<'_>) -> u16 {
+pub(super) fn slot_for_log_header(spec: &Spec, args: Args<'_>) -> u16 {
     if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
         return mutation::NO_SINGLE_SLOT;
     }

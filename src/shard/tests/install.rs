@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::sync::block_on;
 use crate::shard::Delivery;
-use crate::storage::checkpoint::{CheckpointOrigin, SnapshotReader, Store};
+use crate::storage::checkpoint::{CheckpointPosition, SnapshotReader, Store};
 
 use super::generator::Generator;
 use super::node::Node;
@@ -17,7 +17,7 @@ pub(super) fn snapshot_reader(
     chunks: Vec<Vec<u8>>,
     shards: usize,
 ) -> SnapshotReader {
-    let writer = store.start(CheckpointOrigin::default()).unwrap();
+    let writer = store.start(CheckpointPosition::default()).unwrap();
     let sink = writer.sink();
     block_on(async {
         for chunk in chunks {
@@ -90,10 +90,10 @@ fn corrupt_checkpoint_stops_every_shard() {
     let mut node = Node::new(1, 4);
     for shard in 0..4 {
         node.deliver(shard, scenario.deliveries[0].clone());
-        assert_eq!(node.shards[shard].fault(), Some("row 7 is damaged"));
+        assert_eq!(node.shards[shard].fatal_error(), Some("row 7 is damaged"));
         assert_eq!(node.shards[shard].applied_index(), 0);
         assert!(
-            !node.shards[shard].is_readable(),
+            !node.shards[shard].can_read_any_key(),
             "the shard must serve no reads"
         );
     }

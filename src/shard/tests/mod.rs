@@ -97,7 +97,11 @@ impl Host for TestHost<'_> {
         let mut bytes = Vec::new();
         write(&mut bytes);
         let before = self.replies.0.insert(caller.client, (self.time, bytes));
-        assert!(before.is_none(), "command {} got two replies", caller.client);
+        assert!(
+            before.is_none(),
+            "command {} got two replies",
+            caller.client
+        );
     }
 
     fn on_blocked(&mut self, _: usize, _: &Caller, _: WaiterId, _: bool) -> bool {

@@ -14,7 +14,7 @@ use crate::shard::{
 };
 
 use super::{
-    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, ReplyCheck, FIRST_DIRECT_READ, NOW_MS, Replies, SEQUENCE_DB,
+    ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, FIRST_DIRECT_READ, NOW_MS, Replies, ReplyCheck, SEQUENCE_DB,
     Scenario, TestHost, atomic_key,
 };
 
@@ -126,7 +126,7 @@ impl Node {
             for shard in &snapshotting {
                 if self.rng.below(4) == 0 {
                     self.with_shard(*shard, |shard, host| {
-                        if let SnapshotStep::End(result) = shard.snapshot_step(300) {
+                        if let SnapshotStep::Finished(result) = shard.snapshot_step(300) {
                             result.unwrap();
                         }
                         // Deliveries may have been waiting for the snapshot to write out the old values of changed
@@ -190,9 +190,12 @@ impl Node {
                 layout: Layout::new(self.shards.len(), false),
                 keeps_change_order: number % 4 == 3,
             };
-            self.shards_by_delivery.push(self.router.publish(&delivery, routing));
+            self.shards_by_delivery
+                .push(self.router.publish(&delivery, routing));
         }
-        if self.shards_by_delivery[number].contains(shard) || number + 1 == scenario.deliveries.len() {
+        if self.shards_by_delivery[number].contains(shard)
+            || number + 1 == scenario.deliveries.len()
+        {
             self.with_shard(shard, |shard, host| {
                 shard.deliver(delivery);
                 shard.run(host);
@@ -289,11 +292,11 @@ impl Node {
     /// Checks that all work has finished.
     pub(super) fn check_all_work_finished(&self, scenario: &Scenario) {
         for shard in &self.shards {
-            assert_eq!(shard.fault(), None);
+            assert_eq!(shard.fatal_error(), None);
             assert_eq!(shard.backlog(), 0, "shard {} is stuck", shard.id());
-            assert!(shard.is_readable() && shard.held_reads.is_empty());
+            assert!(shard.can_read_any_key() && shard.held_reads.is_empty());
             assert!(shard.loans.is_empty() && shard.partial_replies.is_empty());
-            assert!(!shard.is_fenced() && shard.pending_results.is_empty());
+            assert!(!shard.must_wait_for_fence() && shard.pending_results.is_empty());
             assert_eq!(
                 shard.applied_index(),
                 scenario.deliveries.last().unwrap().index

@@ -7,7 +7,7 @@ use crate::base::sync::block_on;
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Digest;
 use crate::shard::Delivery;
-use crate::storage::checkpoint::{CheckpointOrigin, Store, Writer};
+use crate::storage::checkpoint::{CheckpointPosition, Store, Writer};
 
 use super::generator::Generator;
 use super::node::Node;
@@ -51,14 +51,14 @@ fn run_seed(seed: u64, shards: usize) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     if !seed.is_multiple_of(4) {
-        store.allow_packs();
+        store.allow_packed_rows();
     }
     let mut generator = Generator::new(seed, shards);
     generator.generate(8);
     let expected = generator.reference.keyspace().digest();
     generator.generate(12);
     let (mut scenario, reference, digest) = generator.finish();
-    let writer = store.start(CheckpointOrigin::default()).unwrap();
+    let writer = store.start(CheckpointPosition::default()).unwrap();
     let snapshot = snapshot_delivery(&writer, &scenario.deliveries[7]);
     scenario.deliveries.insert(8, snapshot);
 
@@ -77,7 +77,7 @@ fn run_incremental_checkpoints(seed: u64, shards: usize) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     if !seed.is_multiple_of(4) {
-        store.allow_packs();
+        store.allow_packed_rows();
     }
     let mut generator = Generator::new(seed, shards);
     let mut expected = Vec::new();
@@ -92,9 +92,9 @@ fn run_incremental_checkpoints(seed: u64, shards: usize) {
         scenario.deliveries.extend(remaining.by_ref().take(4));
         let index = scenario.deliveries.last().unwrap().index;
         block_on(store.wait_idle());
-        let origin = CheckpointOrigin {
+        let origin = CheckpointPosition {
             index,
-            ..CheckpointOrigin::default()
+            ..CheckpointPosition::default()
         };
         let writer = store.start(origin).unwrap();
         let snapshot = snapshot_delivery(&writer, scenario.deliveries.last().unwrap());

@@ -4,7 +4,7 @@
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
 use crate::shard::{Shard, SnapshotStep};
-use crate::storage::checkpoint::{CheckpointOrigin, Store};
+use crate::storage::checkpoint::{CheckpointPosition, Store};
 
 use super::generator::{Generator, words};
 use super::install::{install_delivery, snapshot_reader};
@@ -66,7 +66,7 @@ fn unowned_keys_are_deleted_only_after_allowdrop_is_applied() {
     let (scenario, ..) = build_log_through_allow_drop(0, 2).finish();
     let mut node = Node::new(0, 2);
     run_deliveries(&mut node, &scenario, ALLOW_DROP_INDEX - 1);
-    assert!(!node.shards.iter_mut().any(Shard::poll_drop));
+    assert!(!node.shards.iter_mut().any(Shard::poll_unowned_key_drop));
     run_deliveries(&mut node, &scenario, ALLOW_DROP_INDEX);
     assert_eq!(
         (key_count(&node), node.shards[1].slots_if_no_unowned_keys()),
@@ -77,7 +77,9 @@ fn unowned_keys_are_deleted_only_after_allowdrop_is_applied() {
         .iter()
         .any(|one| one.slots_if_no_unowned_keys().is_none())
     {
-        node.shards.iter_mut().for_each(|one| _ = one.poll_drop());
+        node.shards
+            .iter_mut()
+            .for_each(|one| _ = one.poll_unowned_key_drop());
     }
     assert_eq!(key_count(&node), owned_key_count());
 }
@@ -128,9 +130,9 @@ fn a_checkpoint_keeps_unowned_keys_that_are_deleted_after_it_starts() {
             run_deliveries(&mut node, &scenario, count);
             let (last, expected) = (&scenario.deliveries[count - 1], node.digest());
             block_on(store.wait_idle());
-            let origin = CheckpointOrigin {
+            let origin = CheckpointPosition {
                 index: last.index,
-                ..CheckpointOrigin::default()
+                ..CheckpointPosition::default()
             };
             let writer = store.start(origin).unwrap();
             (0..shards).for_each(|shard| node.deliver(shard, snapshot_delivery(&writer, last)));
@@ -138,7 +140,7 @@ fn a_checkpoint_keeps_unowned_keys_that_are_deleted_after_it_starts() {
             assert_ne!(node.digest(), expected);
             for shard in &mut node.shards {
                 while shard.is_writing_snapshot() {
-                    if let SnapshotStep::End(result) = shard.snapshot_step(4096) {
+                    if let SnapshotStep::Finished(result) = shard.snapshot_step(4096) {
                         result.unwrap();
                     }
                 }

@@ -15,7 +15,7 @@ use crate::shard::{
     WaiterId,
 };
 
-use super::generator::{slot_in_log, words};
+use super::generator::{slot_for_log_header, words};
 use super::{NOW_MS, run_seeds};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}d", "e", "f"];
@@ -80,7 +80,10 @@ impl Host for TestHost<'_> {
     }
 
     fn on_blocked(&mut self, _: usize, caller: &Caller, waiter: WaiterId, _: bool) -> bool {
-        let before = self.outputs.blocked_clients.insert(caller.client, (self.shard, waiter));
+        let before = self
+            .outputs
+            .blocked_clients
+            .insert(caller.client, (self.shard, waiter));
         assert!(before.is_none());
         true
     }
@@ -174,7 +177,7 @@ impl Node {
             false => &mut batch.commands,
         };
         with_args(&words, |args| {
-            mutation::write(out, spec.id, slot_in_log(spec, args), 0, args);
+            mutation::write(out, spec.id, slot_for_log_header(spec, args), 0, args);
         });
         batch.local.callers.push(Caller {
             client: number,
@@ -192,7 +195,7 @@ impl Node {
     fn propose_retries(&mut self, is_paused: bool) {
         for shard in 0..self.shards.len() {
             while let Some(retry) = self.shards[shard].next_retry(is_paused) {
-                let error = Error::fixed("UNCERTAIN");
+                let error = Error::from_static("UNCERTAIN");
                 match self.rng.below(8) {
                     0 => self.with_shard(shard, |one, host| {
                         one.on_retry_rejected(retry.waiter, None, host)
@@ -382,15 +385,18 @@ impl Node {
             self.pushed_count
         );
         for shard in &self.shards {
-            assert_eq!(shard.fault(), None);
-            assert!(shard.is_readable() && shard.backlog() == 0);
-            assert!(shard.waiting.holds.is_empty(), "a delayed reply was never sent");
+            assert_eq!(shard.fatal_error(), None);
+            assert!(shard.can_read_any_key() && shard.backlog() == 0);
+            assert!(
+                shard.waiting.holds.is_empty(),
+                "a delayed reply was never sent"
+            );
         }
         if self.outputs.blocked_clients.is_empty() {
             assert!(
                 self.shards
                     .iter()
-                    .all(|shard| shard.wait_counts() == (0, 0))
+                    .all(|shard| shard.blocking_key_and_timeout_counts() == (0, 0))
             );
         }
     }

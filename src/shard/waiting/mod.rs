@@ -44,7 +44,9 @@ use super::delivery::{CommandId, WaiterId};
 
 pub use holds::{HeldReply, Holds, OnRelease};
 pub use queues::{WaitQueues, WakeAction};
-pub use waiters::{DEMOTED, UnblockReason, Waiter, WaiterRetry, WaiterStage, Waiters};
+pub use waiters::{
+    DEMOTED_TO_REPLICA_ERROR, UnblockReason, Waiter, WaiterRetry, WaiterStage, Waiters,
+};
 
 /// A database and a key.
 pub type Key = (u8, Vec<u8>);
@@ -64,7 +66,7 @@ pub struct WaitState {
     /// The shards that lent keys to the current command, and whether each has waiters.
     pub lenders: Vec<(usize, bool)>,
     /// The current command's effect on the wait queues, to be sent to the `lenders` with their keys.
-    pub update: Option<Arc<WaitUpdate>>,
+    pub update_for_lenders: Option<Arc<WaitUpdate>>,
 }
 
 /// Changed keys that may unblock a waiter.
@@ -84,7 +86,7 @@ pub struct HoldId {
 
 /// Describes a waiter that is to be added to, or removed from, the wait queues of its keys.
 #[derive(Debug, Clone)]
-pub struct WaiterPosition {
+pub struct WaitQueueEntry {
     pub waiter: WaiterId,
     /// The shard that manages the waiter.
     pub home: usize,
@@ -101,7 +103,7 @@ pub struct WaiterPosition {
 /// A command's effect on the wait queues. Also sent to the shards that lent it keys.
 #[derive(Debug, Default)]
 pub struct WaitUpdate {
-    pub position: Option<WaiterPosition>,
+    pub queue_entry: Option<WaitQueueEntry>,
     /// The keys that the command changed.
     pub ready_keys: Vec<ReadyKeys>,
     /// The hold to release once all waiters woken by this update are served.
@@ -113,7 +115,7 @@ pub struct WaitUpdate {
 pub enum WaitMessage {
     Update(Arc<WaitUpdate>),
     /// Removes a waiter from the queues.
-    Dequeue(WaiterPosition),
+    Dequeue(WaitQueueEntry),
     /// Wakes a waiter. Sent to its home shard.
     Wake(WaiterId, WakeAction, Option<HoldId>),
     /// Decrements this command's hold: the waiters that the sending shard woke on behalf of the command have been
@@ -146,7 +148,7 @@ impl WaitState {
     /// Takes the wait queue update for the lenders, after the command has run.
     pub fn take_update(&mut self) -> Option<Arc<WaitUpdate>> {
         self.lenders.clear();
-        self.update.take()
+        self.update_for_lenders.take()
     }
 
     /// Queues the wait queue update that arrived with keys returned by another shard. `handle_wait_messages` applies

@@ -9,7 +9,7 @@ use crate::data::value::ValueRef;
 use crate::net::resp::Error;
 use crate::shard::delivery::WaiterId;
 
-use super::{Key, WaiterPosition};
+use super::{Key, WaitQueueEntry};
 
 /// The wait queues of a shard's keys. Empty queues are removed.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl WaitQueue {
         value: Option<ValueRef<'_>>,
         wakeups: &mut Vec<(WaiterId, usize, WakeAction)>,
     ) {
-        let reader = self.blocking_spec.group_reader.as_ref();
+        let reader = self.blocking_spec.consumer_group_wakeups.as_ref();
         let Some(reader) = reader.filter(|_| !self.claiming_waiters.is_empty()) else {
             return;
         };
@@ -106,17 +106,23 @@ impl WaitQueues {
     }
 
     /// Queues a waiter. After a retry that found nothing, it gets its old place in the queue back.
-    pub fn enqueue(&mut self, key: &Key, position: &WaiterPosition, blocking_spec: &'static BlockingSpec) {
-        let (family, waiter) = (position.spec.group, position.waiter);
+    pub fn enqueue(
+        &mut self,
+        key: &Key,
+        queue_entry: &WaitQueueEntry,
+        blocking_spec: &'static BlockingSpec,
+    ) {
+        let (family, waiter) = (queue_entry.spec.group, queue_entry.waiter);
         let queues = self.by_key.entry(key.clone()).or_default();
         let is_match =
-            |queue: &WaitQueue| queue.family == family && queue.name == position.queue_name;
+            |queue: &WaitQueue| queue.family == family && queue.name == queue_entry.queue_name;
         let found = queues.iter().position(is_match);
         let index = found.unwrap_or_else(|| {
-            self.consumer_group_queue_count += usize::from(blocking_spec.group_reader.is_some());
+            self.consumer_group_queue_count +=
+                usize::from(blocking_spec.consumer_group_wakeups.is_some());
             queues.push(WaitQueue {
                 family,
-                name: position.queue_name.clone(),
+                name: queue_entry.queue_name.clone(),
                 blocking_spec,
                 waiting: BTreeMap::new(),
                 woken: BTreeMap::new(),
@@ -125,10 +131,10 @@ impl WaitQueues {
             queues.len() - 1
         });
         queues[index].woken.remove(&waiter);
-        queues[index].waiting.insert(waiter, position.home);
-        if let Some(min_idle_ms) = position.min_idle_ms {
+        queues[index].waiting.insert(waiter, queue_entry.home);
+        if let Some(min_idle_ms) = queue_entry.min_idle_ms {
             let claimant = ClaimingWaiter {
-                home: position.home,
+                home: queue_entry.home,
                 min_idle_ms,
                 timer_covers_since_ms: u64::MAX,
             };
@@ -147,7 +153,8 @@ impl WaitQueues {
             queue.waiting.remove(&waiter);
             queue.claiming_waiters.remove(&waiter);
             let is_empty = queue.waiting.is_empty() && queue.woken.is_empty();
-            self.consumer_group_queue_count -= usize::from(is_empty && queue.blocking_spec.group_reader.is_some());
+            self.consumer_group_queue_count -=
+                usize::from(is_empty && queue.blocking_spec.consumer_group_wakeups.is_some());
             !is_empty
         });
         if queues.is_empty() {
@@ -160,11 +167,15 @@ impl WaitQueues {
     ///
     /// Waiters that are woken together share a home shard, which proposes their retries in order. Further waiters are
     /// woken when these leave the queue.
-    pub fn wake(&mut self, key: &Key, value: Option<ValueRef<'_>>) -> Vec<(WaiterId, usize, WakeAction)> {
+    pub fn wake(
+        &mut self,
+        key: &Key,
+        value: Option<ValueRef<'_>>,
+    ) -> Vec<(WaiterId, usize, WakeAction)> {
         let mut wakeups = Vec::new();
         for queue in self.by_key.get_mut(key).into_iter().flatten() {
-            let served = (queue.blocking_spec.max_unblocked)(value, &queue.name);
-            let reader = queue.blocking_spec.group_reader.as_ref();
+            let served = (queue.blocking_spec.max_waiters_to_unblock)(value, &queue.name);
+            let reader = queue.blocking_spec.consumer_group_wakeups.as_ref();
             let error = reader.and_then(|reader| (reader.error)(value, &key.1, &queue.name));
             let wake = error.map_or(WakeAction::Now, WakeAction::Fail);
             while queue.woken.len() < served

@@ -10,7 +10,7 @@ use crate::command::{Route, Spec};
 use crate::net::resp::{Error, Reply};
 use crate::shard::delivery::{Caller, WaiterId};
 
-use super::{HoldId, Key, WaiterPosition};
+use super::{HoldId, Key, WaitQueueEntry};
 
 /// A blocked client.
 pub struct Waiter {
@@ -22,7 +22,7 @@ pub struct Waiter {
     pub command: Arc<[u8]>,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
-    /// See [`WaiterPosition::min_idle_ms`].
+    /// See [`WaitQueueEntry::min_idle_ms`].
     pub min_idle_ms: Option<u64>,
     /// The cluster was not a replica of another server (`REPLICAOF`) when the client blocked. If it becomes one, the
     /// client is unblocked with an error.
@@ -71,10 +71,11 @@ pub enum UnblockReason {
 }
 
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
-const CLIENT_UNBLOCK_ERROR: Error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+const CLIENT_UNBLOCK_ERROR: Error =
+    Error::from_static("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
 /// The reply to a blocked client when the cluster becomes a replica of another server.
-pub const DEMOTED: Error = Error::fixed(
+pub const DEMOTED_TO_REPLICA_ERROR: Error = Error::from_static(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
 );
 
@@ -93,8 +94,8 @@ impl UnblockReason {
 impl Waiter {
     /// Builds the entry that adds this waiter to the wait queues of its keys if `is_queued`, or else removes it from
     /// them.
-    pub fn position(&self, waiter: WaiterId, home: usize, is_queued: bool) -> WaiterPosition {
-        WaiterPosition {
+    pub fn queue_entry(&self, waiter: WaiterId, home: usize, is_queued: bool) -> WaitQueueEntry {
+        WaitQueueEntry {
             waiter,
             home,
             spec: self.spec,

@@ -218,7 +218,9 @@ impl Upload {
 
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(UPLOAD_PART_BYTES - self.part.content_length());
+        let count = bytes
+            .len()
+            .min(UPLOAD_PART_BYTES - self.part.content_length());
         self.part.extend_from_slice(&bytes[..count]);
         if self.part.content_length() == UPLOAD_PART_BYTES {
             self.upload_part()?;

@@ -8,7 +8,7 @@ use crate::data::rdb::{FileReader, Item, RdbError};
 use super::file::BackupWriter;
 
 /// The prefix of [`copy`] errors caused by writing the destination rather than by reading from the server.
-pub const WRITE_FAILED: &str = "write failed";
+pub const WRITE_ERROR_PREFIX: &str = "write failed";
 
 /// The amount of data copied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -91,12 +91,12 @@ pub fn copy(
     let bytes = reader.position();
     let (_, mut tee) = reader.into_rest();
     if let Some(error) = tee.write_error {
-        return Err(format!("{WRITE_FAILED}: {error}"));
+        return Err(format!("{WRITE_ERROR_PREFIX}: {error}"));
     }
     end.map_err(invalid)?;
     let last = (bytes - tee.written_bytes) as usize;
     let finished = tee.write_last_read(last).and_then(|()| tee.target.finish());
-    finished.map_err(|error| format!("{WRITE_FAILED}: {error}"))?;
+    finished.map_err(|error| format!("{WRITE_ERROR_PREFIX}: {error}"))?;
     Ok(CopyStats { keys, bytes })
 }
 
@@ -106,11 +106,11 @@ mod tests {
 
     use super::super::Location;
     use crate::data::rdb::{FileWriter, RdbFormat};
-    use crate::data::value::{Text, ValueKind};
+    use crate::data::value::{Text, ValueVariant};
 
     fn sample_rdb() -> Vec<u8> {
         let mut writer = FileWriter::new(RdbFormat::Redis5, false, &[]);
-        let value = Text::from_value(b"value").into_value();
+        let value = Text::from_bytes_detect_int(b"value").into_value();
         writer.write_entry(0, b"key", 0, value.view());
         writer.finish()
     }

@@ -295,8 +295,11 @@ mod tests {
             ("200-299", 20),
             ("100-199", 9999),
         ];
-        let [whole, _, middle, future] = files.map(|(slots, at_s)| create_empty_backup(&location, slots, at_s));
-        let newest = location.plan_restore(Some(slot_range("100-399")), 30).unwrap();
+        let [whole, _, middle, future] =
+            files.map(|(slots, at_s)| create_empty_backup(&location, slots, at_s));
+        let newest = location
+            .plan_restore(Some(slot_range("100-399")), 30)
+            .unwrap();
         let parts = [
             (&whole, "100-199"),
             (&middle, "200-299"),

@@ -22,7 +22,7 @@ type NameValue = (Vec<u8>, Vec<u8>);
 
 /// Users with their rules, and settings with their values.
 #[derive(Default)]
-pub struct Metadata {
+pub struct BackupMetadata {
     pub users: Vec<NameValue>,
     pub settings: Vec<NameValue>,
 }
@@ -33,14 +33,14 @@ fn split_name_value(line: &[u8]) -> NameValue {
     (next(), next())
 }
 
-impl Metadata {
+impl BackupMetadata {
     /// Extracts the metadata from a file's auxiliary fields.
-    pub fn from_fields(fields: &[NameValue]) -> Metadata {
+    pub fn from_fields(fields: &[NameValue]) -> BackupMetadata {
         let all = |wanted: &[u8]| {
             let found = fields.iter().filter(|(name, _)| name == wanted);
             found.map(|(_, value)| split_name_value(value)).collect()
         };
-        Metadata {
+        BackupMetadata {
             users: all(USER_FIELD),
             settings: all(SETTING_FIELD),
         }
@@ -62,7 +62,7 @@ impl Metadata {
     }
 
     /// Wraps `target` so that the auxiliary fields are added to the RDB file written to it.
-    pub fn annotate(&self, target: Box<dyn BackupWriter>) -> Box<dyn BackupWriter> {
+    pub fn wrap_writer(&self, target: Box<dyn BackupWriter>) -> Box<dyn BackupWriter> {
         Box::new(AuxFieldInserter::new(target, &self.to_aux_fields()))
     }
 }

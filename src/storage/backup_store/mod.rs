@@ -42,12 +42,12 @@ use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 use bucket::Bucket;
 use file::{FILE_LOCKED_ERROR, LocalFile, PARTIAL_SUFFIX};
 
-pub use copy::{CopyStats, WRITE_FAILED, copy};
+pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
 pub use file::{BackupWriter, FileAccess};
 pub use groups::{
     MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, missing_slots, parse_slots, subtract_slots,
 };
-pub use metadata::Metadata;
+pub use metadata::BackupMetadata;
 pub use output::Output;
 
 /// The URL scheme of a bucket.
@@ -72,7 +72,7 @@ pub struct StoredBackup {
 
 impl StoredBackup {
     /// Whether the backup is dated after `now_s` by more than the allowed clock skew.
-    pub fn is_future(&self, now_s: u64) -> bool {
+    pub fn is_future_dated(&self, now_s: u64) -> bool {
         self.started_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
     }
 }
@@ -84,7 +84,7 @@ pub enum Location {
 }
 
 /// Whether `path` is an S3 URL.
-pub fn is_remote(path: &Path) -> bool {
+pub fn is_s3_url(path: &Path) -> bool {
     path.to_str()
         .is_some_and(|path| path.starts_with(S3_SCHEME))
 }
@@ -376,7 +376,10 @@ mod tests {
         finished.finish().unwrap();
         let (second, mut running) = location.start_backup().unwrap();
         assert_eq!(
-            location.create(&second, FileAccess::OwnerOnly).err().unwrap(),
+            location
+                .create(&second, FileAccess::OwnerOnly)
+                .err()
+                .unwrap(),
             FILE_LOCKED_ERROR
         );
         let (third, mut last) = location.start_backup().unwrap();

@@ -12,9 +12,9 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_LAYERS_MAX;
 use crate::base::sync::Mutex;
-use crate::storage::lsm::{self, reopen_error, to_fatal, to_io_error};
+use crate::storage::lsm::{self, fatal_to_io_error, to_fatal, to_io_error};
 
-use super::meta::{CheckpointMeta, CheckpointOrigin, Layer, keyspace_name};
+use super::meta::{CheckpointMeta, CheckpointPosition, Layer, keyspace_name};
 use super::migration::migrate;
 use super::run_writer::LayerSummary;
 
@@ -112,7 +112,7 @@ impl CheckpointDb {
 
     /// Creates an empty keyspace for a new layer's rows. Blocks.
     pub fn create_layer_keyspace(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
-        let database = self.database().map_err(reopen_error)?;
+        let database = self.database().map_err(fatal_to_io_error)?;
         advance_seqno(&database)?;
         let keyspace = database
             .keyspace(&keyspace_name(generation), layer_keyspace_options)
@@ -121,18 +121,19 @@ impl CheckpointDb {
     }
 
     /// Records a complete layer in the manifest as the newest checkpoint. An incremental layer extends the previous
-    /// checkpoint, which must be at log index `previous_index`. Blocks.
+    /// checkpoint, which must be at log index `previous_checkpoint_index`. Blocks.
     pub fn publish(
         &self,
         (database, keyspace): (&Database, &Keyspace),
-        (origin, is_ahead_of_log): (CheckpointOrigin, bool),
-        previous_index: Option<u64>,
+        (origin, is_ahead_of_log): (CheckpointPosition, bool),
+        previous_checkpoint_index: Option<u64>,
         summary: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
         let (mut layers, mut keyspaces) = (Vec::new(), Vec::new());
         if !summary.layer.inherited_ranges.is_empty() {
             let previous = self.pin_newest();
-            let previous = previous.filter(|(meta, _)| Some(meta.origin.index) == previous_index);
+            let previous =
+                previous.filter(|(meta, _)| Some(meta.origin.index) == previous_checkpoint_index);
             let Some((meta, pinned)) = previous else {
                 let reason = "the base of this incremental checkpoint has changed: this is a bug";
                 return Err(io::Error::other(reason));
@@ -167,11 +168,11 @@ impl CheckpointDb {
     /// Blocks.
     pub fn republish(
         &self,
-        origin: CheckpointOrigin,
+        origin: CheckpointPosition,
         summary: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
         self.close();
-        let database = self.database().map_err(reopen_error)?;
+        let database = self.database().map_err(fatal_to_io_error)?;
         let name = summary.layer.keyspace_name();
         if !database.keyspace_exists(&name) {
             return Err(io::Error::other(format!("{name} is missing")));
@@ -198,7 +199,7 @@ impl CheckpointDb {
 
     /// Removes every layer keyspace that the manifest does not reference. Blocks.
     pub fn remove_unreferenced_layers(&self) -> io::Result<()> {
-        let database = self.database().map_err(reopen_error)?;
+        let database = self.database().map_err(fatal_to_io_error)?;
         let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
         let live: Vec<String> = layers.iter().map(Layer::keyspace_name).collect();
         for name in database.list_keyspace_names() {
@@ -250,7 +251,7 @@ fn open_database(dir: &Path) -> Result<Database, Fatal> {
             .worker_threads(WORKER_THREADS)
             .cache_size(CACHE_BYTES)
             .max_journaling_size(JOURNAL_BYTES)
-            .max_cached_files(Some(crate::rt::descriptor_budget().cached_files()))
+            .max_cached_files(Some(crate::rt::descriptor_budget().cached_sst_files_max()))
     })
 }
 

@@ -73,13 +73,13 @@ impl Store {
 }
 
 /// A pinned checkpoint, to be read on a thread that may block.
-pub struct CheckpointScan(PinnedCheckpoint);
+pub struct CheckpointReader(PinnedCheckpoint);
 
 impl Store {
     /// Pins the newest checkpoint for reading, without blocking. Returns `None` in the same cases as [`Store::export`].
-    pub fn scan(&self) -> Option<CheckpointScan> {
+    pub fn newest_checkpoint_reader(&self) -> Option<CheckpointReader> {
         let (meta, keyspaces) = self.checkpoint_db().pin_newest()?;
-        Some(CheckpointScan(PinnedCheckpoint {
+        Some(CheckpointReader(PinnedCheckpoint {
             checkpoint_db: self.checkpoint_db().clone(),
             meta,
             keyspaces,
@@ -87,7 +87,7 @@ impl Store {
     }
 }
 
-impl CheckpointScan {
+impl CheckpointReader {
     /// The checkpoint's log index.
     pub fn index(&self) -> u64 {
         self.0.meta.origin.index

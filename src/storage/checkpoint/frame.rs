@@ -186,7 +186,7 @@ mod tests {
     fn chunk(length: usize) -> Vec<u8> {
         let mut chunk = Vec::new();
         start_chunk(&mut chunk);
-        let value = Value::String(Text::from_value(&vec![length as u8; length]));
+        let value = Value::String(Text::from_bytes_detect_int(&vec![length as u8; length]));
         put_entry(&mut chunk, 0, b"key", 0, 1, value.view());
         chunk
     }

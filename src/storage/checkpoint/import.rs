@@ -9,7 +9,7 @@ use futures::stream::{Stream, StreamExt};
 use crate::data::value::{DeserializeError, Digest};
 
 use super::frame::{DecodedFrame, FrameDecoder};
-use super::meta::{CheckpointMeta, CheckpointOrigin};
+use super::meta::{CheckpointMeta, CheckpointPosition};
 use super::queue::PutError;
 use super::store::Store;
 use super::writer::{ChunkSink, Writer};
@@ -32,7 +32,7 @@ impl Store {
     ///
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
-    pub fn import(&self, origin: CheckpointOrigin) -> io::Result<Import> {
+    pub fn import(&self, origin: CheckpointPosition) -> io::Result<Import> {
         let writer = self.start_local_or_import(origin, true)?;
         Ok(Import {
             sink: writer.sink(),

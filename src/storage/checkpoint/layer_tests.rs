@@ -7,8 +7,9 @@ use crate::rt::test_rng::TestRng;
 
 use super::row::{META_SLOT, REMOVED_SLOT};
 use super::tests::{
-    Model, PreviousCheckpoint, check_crash_points, expect_corruption_error, find_row, generate_model,
-    layer_keyspace_names, load, start_checkpoint, tamper_with_rows, write_checkpoint, write_model,
+    Model, PreviousCheckpoint, check_crash_points, expect_corruption_error, find_row,
+    generate_model, layer_keyspace_names, load, start_checkpoint, tamper_with_rows,
+    write_checkpoint, write_model,
 };
 use super::*;
 
@@ -44,10 +45,13 @@ fn write_next_checkpoint(
     shards: usize,
 ) -> CheckpointMeta {
     let writer = start_checkpoint(store, index);
-    let before = writer.sink().previous_index().map(|_| PreviousCheckpoint {
-        model: before,
-        databases,
-    });
+    let before = writer
+        .sink()
+        .previous_checkpoint_index()
+        .map(|_| PreviousCheckpoint {
+            model: before,
+            databases,
+        });
     write_model(&writer, current, before, shards);
     block_on(writer.finish()).unwrap()
 }
@@ -122,7 +126,13 @@ fn layer_size_is_proportional_to_the_changes() {
         let before = current.clone();
         let value = current[&(1, b"key:1".to_vec())].clone();
         current.insert((0, format!("key:{number}").into_bytes()), value);
-        let meta = write_next_checkpoint(&store, 2 + number, (&before, &current), ALL_DATABASES_MASK, 1);
+        let meta = write_next_checkpoint(
+            &store,
+            2 + number,
+            (&before, &current),
+            ALL_DATABASES_MASK,
+            1,
+        );
         let layer = meta.layers.last().unwrap();
         if number < CHECKPOINT_LAYERS_MAX as u64 {
             assert!(
@@ -153,7 +163,7 @@ fn a_crash_never_mixes_two_checkpoints() {
             model: &before,
             databases: ALL_DATABASES_MASK,
         };
-        assert!(writer.sink().previous_index().is_some());
+        assert!(writer.sink().previous_checkpoint_index().is_some());
         write_model(&writer, &current, Some(previous).filter(|_| !is_full), 2);
         check_crash_points((dir.path(), &store), writer, (&before, &current));
         let layers = store.newest().unwrap().layers.len() as u64;

@@ -233,7 +233,9 @@ impl Loader<'_> {
         match record {
             Record::Entry(_) => {
                 let entries = self.loaded_entries.fetch_add(1, Ordering::Relaxed) + 1;
-                if entries.is_multiple_of(PROGRESS_INTERVAL_ENTRIES) || entries == self.meta.entry_count {
+                if entries.is_multiple_of(PROGRESS_INTERVAL_ENTRIES)
+                    || entries == self.meta.entry_count
+                {
                     (self.progress)(entries, self.meta.entry_count);
                 }
                 true

@@ -17,8 +17,8 @@ use crate::storage::lsm::to_io_error;
 
 use super::meta::Layer;
 use super::row::{
-    LayerChecksum, META_SLOT, REMOVAL_ROW_PREFIX_BYTES, REMOVED_SLOT, SLOT_DB_PREFIX_BYTES, entry_name,
-    is_pack, verify_row,
+    LayerChecksum, META_SLOT, REMOVAL_ROW_PREFIX_BYTES, REMOVED_SLOT, SLOT_DB_PREFIX_BYTES,
+    entry_name, is_pack, verify_row,
 };
 
 /// For each slot and database, the oldest layer whose rows are still live. Each layer lists the slots and databases
@@ -262,7 +262,7 @@ impl RowCursor {
 }
 
 fn is_out_of_file_descriptors(error: &fjall::Error) -> bool {
-    find_os_error(error).is_some_and(|error| disk::lacks_descriptors(&error))
+    find_os_error(error).is_some_and(|error| disk::is_out_of_descriptors(&error))
 }
 
 impl Ord for RowCursor {

@@ -26,7 +26,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::limits::{CHECKPOINT_LAYERS_DIVISOR, CHECKPOINT_LAYERS_MAX};
+use crate::base::limits::{CHECKPOINT_LAYER_BYTES_DIVISOR, CHECKPOINT_LAYERS_MAX};
 use crate::data::value::chunk::{CHUNK_VERSION, InheritedRange};
 use crate::data::value::{ByteReader, DeserializeError};
 
@@ -39,7 +39,7 @@ const KEY_SCANS_PER_KEY_WRITE: u64 = 8;
 
 /// A checkpoint's log position, with the membership and hash seed at that position.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct CheckpointOrigin {
+pub struct CheckpointPosition {
     pub term: u64,
     pub leader: u64,
     /// The index of the last log entry that the checkpoint includes.
@@ -53,7 +53,7 @@ pub struct CheckpointOrigin {
 /// The metadata of a complete checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointMeta {
-    pub origin: CheckpointOrigin,
+    pub origin: CheckpointPosition,
     /// The checkpoint's sequence number, which is higher than that of every earlier complete checkpoint in this
     /// directory.
     pub generation: u64,
@@ -95,12 +95,12 @@ impl CheckpointMeta {
         let base_bytes = self.layers.first().map_or(0, |base| base.bytes);
         let layer_bytes = self.total_bytes() - base_bytes;
         self.layers.len() <= CHECKPOINT_LAYERS_MAX
-            && layer_bytes <= base_bytes / CHECKPOINT_LAYERS_DIVISOR
+            && layer_bytes <= base_bytes / CHECKPOINT_LAYER_BYTES_DIVISOR
     }
 
     /// Estimates the cost of the next checkpoint if no more keys change, expressed as the bytes that could be written
     /// in the same time. An incremental checkpoint only scans the keys, while a full one writes them all.
-    pub fn next_cost_bytes(&self) -> u64 {
+    pub fn next_checkpoint_cost_bytes(&self) -> u64 {
         match self.allows_incremental() {
             true => self.total_bytes() / KEY_SCANS_PER_KEY_WRITE,
             false => self.total_bytes(),
@@ -157,7 +157,7 @@ impl CheckpointMeta {
             return Err(DeserializeError("written by another version of quorate"));
         }
         let generation = reader.u64()?;
-        let mut origin = CheckpointOrigin {
+        let mut origin = CheckpointPosition {
             term: reader.u64()?,
             leader: reader.u64()?,
             index: reader.u64()?,
@@ -241,7 +241,7 @@ mod tests {
             slot_end: 99,
         };
         CheckpointMeta {
-            origin: CheckpointOrigin {
+            origin: CheckpointPosition {
                 term: 3,
                 leader: 1,
                 index: 77,
@@ -282,10 +282,13 @@ mod tests {
         let mut meta = sample_meta();
         let layer = meta.layers[1].clone();
         assert!(meta.allows_incremental());
-        assert_eq!(meta.next_cost_bytes(), 4196 / KEY_SCANS_PER_KEY_WRITE);
-        meta.layers[1].bytes = 4096 / CHECKPOINT_LAYERS_DIVISOR + 1;
+        assert_eq!(
+            meta.next_checkpoint_cost_bytes(),
+            4196 / KEY_SCANS_PER_KEY_WRITE
+        );
+        meta.layers[1].bytes = 4096 / CHECKPOINT_LAYER_BYTES_DIVISOR + 1;
         assert!(!meta.allows_incremental(), "too many bytes");
-        assert_eq!(meta.next_cost_bytes(), meta.total_bytes());
+        assert_eq!(meta.next_checkpoint_cost_bytes(), meta.total_bytes());
         meta.layers[1].bytes = 0;
         meta.layers.resize(CHECKPOINT_LAYERS_MAX, layer.clone());
         assert!(meta.allows_incremental());

@@ -19,7 +19,7 @@ use crate::storage::lsm::to_fatal;
 use super::database::{
     MANIFEST_KEYSPACE, NEWEST_CHECKPOINT_KEY, advance_seqno, flush, layer_keyspace_options,
 };
-use super::meta::{CheckpointMeta, CheckpointOrigin, keyspace_name};
+use super::meta::{CheckpointMeta, CheckpointPosition, keyspace_name};
 use super::run_writer::{LayerSummary, SortedRunWriter};
 
 /// Migrates the checkpoint if the manifest is a legacy one. The legacy keyspace is deleted later, as unreferenced.
@@ -63,7 +63,7 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     )?;
     failpoint("image-written");
     let meta = CheckpointMeta {
-        origin: CheckpointOrigin {
+        origin: CheckpointPosition {
             term: old.term,
             leader: old.leader,
             index: old.index,

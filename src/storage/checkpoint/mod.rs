@@ -69,13 +69,13 @@ mod store;
 mod writer;
 
 #[cfg(not(feature = "sim"))]
-pub use export::{CheckpointScan, Export};
+pub use export::{CheckpointReader, Export};
 #[cfg(not(feature = "sim"))]
 pub use import::Import;
-pub use meta::{CheckpointMeta, CheckpointOrigin};
+pub use meta::{CheckpointMeta, CheckpointPosition};
 pub use queue::PutError;
 #[cfg(feature = "sim")]
-pub use simulated::{CheckpointDb, CheckpointScan, ChunkSink, Export, Import, Store, Writer};
+pub use simulated::{CheckpointDb, CheckpointReader, ChunkSink, Export, Import, Store, Writer};
 pub use snapshot_reader::{SnapshotPoll, SnapshotReader};
 #[cfg(not(feature = "sim"))]
 pub use store::Store;

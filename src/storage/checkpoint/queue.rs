@@ -69,21 +69,21 @@ struct QueueState {
 #[derive(Default)]
 pub(super) struct Queue {
     /// The log index of the previous checkpoint, if this one may be incremental, holding only the changes since then.
-    previous_index: Option<u64>,
+    previous_checkpoint_index: Option<u64>,
     state: Mutex<QueueState>,
     not_empty: Condvar,
 }
 
 impl Queue {
-    pub fn new(previous_index: Option<u64>) -> Queue {
+    pub fn new(previous_checkpoint_index: Option<u64>) -> Queue {
         Queue {
-            previous_index,
+            previous_checkpoint_index,
             ..Queue::default()
         }
     }
 
-    pub fn previous_index(&self) -> Option<u64> {
-        self.previous_index
+    pub fn previous_checkpoint_index(&self) -> Option<u64> {
+        self.previous_checkpoint_index
     }
 
     pub fn mark_ahead_of_log(&self) {
@@ -261,7 +261,11 @@ mod tests {
         };
         assert_eq!(taken, CHECKPOINT_QUEUE_BYTES / 100_000);
         assert!(queue.queued_bytes() <= CHECKPOINT_QUEUE_BYTES);
-        assert_eq!(chunk.len(), 100_000, "the rejected chunk must be returned intact");
+        assert_eq!(
+            chunk.len(),
+            100_000,
+            "the rejected chunk must be returned intact"
+        );
         // Freed capacity wakes a waiting producer.
         let waiting = {
             let queue = queue.clone();

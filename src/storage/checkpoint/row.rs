@@ -132,7 +132,8 @@ pub(super) fn hashed_name(key: &[u8]) -> Option<Vec<u8>> {
 
 /// Extracts the entry's name from a row key; `None` if the row is not of the entry type.
 pub(super) fn entry_name(key: &[u8]) -> Option<&[u8]> {
-    key.get(SLOT_DB_PREFIX_BYTES..)?.strip_prefix(&[ROW_TYPE_ENTRY])
+    key.get(SLOT_DB_PREFIX_BYTES..)?
+        .strip_prefix(&[ROW_TYPE_ENTRY])
 }
 
 pub(super) fn is_pack(key: &[u8]) -> bool {

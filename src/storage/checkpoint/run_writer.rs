@@ -13,7 +13,7 @@ use fjall::Keyspace;
 use crate::base::disk;
 use crate::base::limits::{
     CHECKPOINT_PACKED_RECORD_BYTES_MAX, CHECKPOINT_PACKED_ROW_BYTES, CHECKPOINT_RESERVE_BYTES,
-    CHECKPOINT_SORT_BYTES_MAX, CHECKPOINT_SORT_BYTES_MIN, CHECKPOINT_SORT_DIVISOR,
+    CHECKPOINT_SORT_BYTES_MAX, CHECKPOINT_SORT_BYTES_MIN, CHECKPOINT_SORT_MEMORY_DIVISOR,
 };
 use crate::data::value::chunk::{
     ChunkReader, ENTRY_KEY_OFFSET, REMOVED_KEY_OFFSET, Record, read_record,
@@ -94,7 +94,7 @@ const _: () = assert!(size_of::<PendingRow>() <= 56);
 impl<'d> SortedRunWriter<'d> {
     /// Starts an empty layer for the checkpoint with the sequence number `generation`.
     pub fn new(keyspace: &'d Keyspace, generation: u64, use_packed_rows: bool) -> Self {
-        let run_bytes = (memory::used_bytes() / CHECKPOINT_SORT_DIVISOR) as usize;
+        let run_bytes = (memory::used_bytes() / CHECKPOINT_SORT_MEMORY_DIVISOR) as usize;
         SortedRunWriter {
             keyspace,
             layer: Layer {
@@ -124,7 +124,8 @@ impl<'d> SortedRunWriter<'d> {
             record_span.len = bytes.len() as u32;
             match record {
                 Record::Entry(entry)
-                    if self.use_packed_rows && bytes.len() <= CHECKPOINT_PACKED_RECORD_BYTES_MAX =>
+                    if self.use_packed_rows
+                        && bytes.len() <= CHECKPOINT_PACKED_RECORD_BYTES_MAX =>
                 {
                     self.digest += entry.digest();
                     let name = record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut long_names);
@@ -141,19 +142,22 @@ impl<'d> SortedRunWriter<'d> {
                             RowPrefix::for_multipart(entry.db, entry.key, self.last_record_number);
                         self.run
                             .add(prefix, name, RowContent::Reference(self.last_record_number));
-                        self.run
-                            .add(parts, ChunkSpan::default(), RowContent::Multipart(record_span));
+                        self.run.add(
+                            parts,
+                            ChunkSpan::default(),
+                            RowContent::Multipart(record_span),
+                        );
                     } else {
                         self.run.add(prefix, name, RowContent::Record(record_span));
                     }
                 }
-                Record::Removed { db, key } => {
+                Record::RemovedKey { db, key } => {
                     let name = record_span.name_span(REMOVED_KEY_OFFSET, key, &mut long_names);
                     let prefix = RowPrefix::for_removal(self.layer.removal_run_count, db, key);
                     self.run.add(prefix, name, RowContent::Removal);
                     self.run.has_removals = true;
                 }
-                Record::Inherited(range) => self.layer.inherited_ranges.push(range),
+                Record::InheritedRange(range) => self.layer.inherited_ranges.push(range),
                 Record::Database { db, entries, .. } => {
                     self.expected_entries += entries;
                     self.add_metadata_record(db, record_span);

@@ -24,7 +24,7 @@ use crate::data::value::Digest;
 use crate::data::value::chunk::{ChunkReader, InheritedRange, Record, start_chunk};
 use crate::rt::sim::{self, storage::Device};
 
-use super::meta::{CheckpointMeta, CheckpointOrigin, Layer};
+use super::meta::{CheckpointMeta, CheckpointPosition, Layer};
 use super::queue::PutError;
 use super::snapshot_reader::SnapshotReader;
 
@@ -46,9 +46,9 @@ struct BusyState {
 
 /// A checkpoint being written.
 struct PendingCheckpoint {
-    origin: CheckpointOrigin,
+    origin: CheckpointPosition,
     is_import: bool,
-    previous_index: Option<u64>,
+    previous_checkpoint_index: Option<u64>,
     chunks: Mutex<Vec<Bytes>>,
     is_ahead_of_log: AtomicBool,
     is_closed: AtomicBool,
@@ -116,10 +116,10 @@ impl MergedCheckpoint {
                     let before = self.entries.insert(key, bytes.to_vec());
                     assert!(before.is_none(), "an entry was serialized twice");
                 }
-                Record::Removed { db, key } => {
+                Record::RemovedKey { db, key } => {
                     self.removed_keys.insert((*db, key.to_vec()));
                 }
-                Record::Inherited(range) => inherited.push(*range),
+                Record::InheritedRange(range) => inherited.push(*range),
                 other => {
                     if let Record::Database { entries, .. } = other {
                         self.expected_entries += entries;
@@ -133,7 +133,11 @@ impl MergedCheckpoint {
 
     /// Adds the previous checkpoint's entries that lie in the `inherited` slots and databases, and were neither
     /// overwritten nor removed.
-    fn add_inherited_entries(&mut self, chunks: &[Bytes], inherited: &[InheritedRange]) -> io::Result<()> {
+    fn add_inherited_entries(
+        &mut self,
+        chunks: &[Bytes],
+        inherited: &[InheritedRange],
+    ) -> io::Result<()> {
         for chunk in chunks {
             for_each_record(chunk, |record, bytes| {
                 let Record::Entry(entry) = record else {
@@ -260,15 +264,19 @@ impl Store {
     }
 
     /// Does nothing: the simulated store has no on-disk rows into which it could pack entries.
-    pub fn allow_packs(&self) {}
+    pub fn allow_packed_rows(&self) {}
 
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written.
-    pub fn start(&self, origin: CheckpointOrigin) -> io::Result<Writer> {
+    pub fn start(&self, origin: CheckpointPosition) -> io::Result<Writer> {
         self.start_local_or_import(origin, false)
     }
 
-    fn start_local_or_import(&self, origin: CheckpointOrigin, is_import: bool) -> io::Result<Writer> {
+    fn start_local_or_import(
+        &self,
+        origin: CheckpointPosition,
+        is_import: bool,
+    ) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -278,7 +286,7 @@ impl Store {
         Ok(Writer(Arc::new(PendingCheckpoint {
             origin,
             is_import,
-            previous_index: newest.map(|newest| newest.origin.index),
+            previous_checkpoint_index: newest.map(|newest| newest.origin.index),
             chunks: Mutex::default(),
             is_ahead_of_log: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -317,7 +325,7 @@ impl Store {
 
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written.
-    pub fn import(&self, origin: CheckpointOrigin) -> io::Result<Import> {
+    pub fn import(&self, origin: CheckpointPosition) -> io::Result<Import> {
         let writer = self.start_local_or_import(origin, true)?;
         Ok(Import { writer })
     }
@@ -336,23 +344,23 @@ impl Store {
 }
 
 /// A checkpoint's content.
-pub struct CheckpointScan {
+pub struct CheckpointReader {
     index: u64,
     chunks: Vec<Vec<u8>>,
 }
 
 impl Store {
     /// The newest checkpoint's content.
-    pub fn scan(&self) -> Option<CheckpointScan> {
+    pub fn newest_checkpoint_reader(&self) -> Option<CheckpointReader> {
         let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
-        Some(CheckpointScan {
+        Some(CheckpointReader {
             index: meta.origin.index,
             chunks: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
         })
     }
 }
 
-impl CheckpointScan {
+impl CheckpointReader {
     /// The checkpoint's log index.
     pub fn index(&self) -> u64 {
         self.index
@@ -394,7 +402,7 @@ impl Import {
         let announced = frames.next().await.ok_or_else(eof_error)??;
         while let Some(frame) = frames.next().await {
             disk_delay(300).await;
-            Device::Checkpoints.writable().await?;
+            Device::Checkpoints.wait_until_writable().await?;
             self.writer.0.chunks.lock().push(frame?);
         }
         let digest = digest_of(&self.writer.0.chunks.lock())?;
@@ -432,8 +440,8 @@ impl Writer {
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         disk_delay(20_000).await;
         match self.0.is_import {
-            true => Device::Checkpoints.healthy().await,
-            false => Device::Checkpoints.writable().await?,
+            true => Device::Checkpoints.wait_until_healthy().await,
+            false => Device::Checkpoints.wait_until_writable().await?,
         }
         self.0.is_closed.store(true, Ordering::Relaxed);
         let chunks = std::mem::take(&mut *self.0.chunks.lock());
@@ -448,8 +456,8 @@ impl Writer {
 
 impl ChunkSink {
     /// The previous checkpoint's log index, if this one may be incremental.
-    pub fn previous_index(&self) -> Option<u64> {
-        self.0.upgrade()?.previous_index
+    pub fn previous_checkpoint_index(&self) -> Option<u64> {
+        self.0.upgrade()?.previous_checkpoint_index
     }
 
     /// # Errors

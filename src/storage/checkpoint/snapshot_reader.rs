@@ -79,8 +79,14 @@ impl super::Store {
                 let producer = &producer;
                 move |chunk| producer.put(shard, chunk)
             };
-            let result =
-                super::load::read_checkpoint(&checkpoint_db, &meta, &keyspaces, shards, sink, |_, _| {});
+            let result = super::load::read_checkpoint(
+                &checkpoint_db,
+                &meta,
+                &keyspaces,
+                shards,
+                sink,
+                |_, _| {},
+            );
             let mut state = producer.state.lock();
             match result {
                 Ok(()) => state.is_verified = true,

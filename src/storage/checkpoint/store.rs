@@ -14,13 +14,13 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use crate::base::disk;
 use crate::base::error::Fatal;
-use crate::base::limits::CHECKPOINT_REOPEN_MS;
+use crate::base::limits::CHECKPOINT_STORE_RETRY_MS;
 use crate::base::sync::Mutex;
 use crate::data::value::Digest;
 use crate::rt::cross_thread;
 
 use super::database::CheckpointDb;
-use super::meta::{CheckpointMeta, CheckpointOrigin};
+use super::meta::{CheckpointMeta, CheckpointPosition};
 use super::queue::{Queue, WorkItem};
 use super::run_writer::SortedRunWriter;
 use super::writer::Writer;
@@ -38,7 +38,7 @@ pub struct Store {
 
 /// A request to the checkpoint thread to write one checkpoint.
 struct WriteJob {
-    origin: CheckpointOrigin,
+    origin: CheckpointPosition,
     is_import: bool,
     use_packed_rows: bool,
     queue: Arc<Queue>,
@@ -89,7 +89,7 @@ impl Store {
 
     /// Lets future full checkpoints pack several small keys into one storage row (`row.rs`). Releases that support only
     /// cluster version 1 cannot read such rows.
-    pub fn allow_packs(&self) {
+    pub fn allow_packed_rows(&self) {
         self.use_packed_rows.store(true, Ordering::Relaxed);
     }
 
@@ -97,14 +97,14 @@ impl Store {
     ///
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
-    pub fn start(&self, origin: CheckpointOrigin) -> io::Result<Writer> {
+    pub fn start(&self, origin: CheckpointPosition) -> io::Result<Writer> {
         self.start_local_or_import(origin, false)
     }
 
     /// Like [`Store::start`]. `is_import` is true if the content comes from another node.
     pub(super) fn start_local_or_import(
         &self,
-        origin: CheckpointOrigin,
+        origin: CheckpointPosition,
         is_import: bool,
     ) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
@@ -119,7 +119,8 @@ impl Store {
         let job = WriteJob {
             origin,
             is_import,
-            use_packed_rows: queue.previous_index().is_none() && self.use_packed_rows.load(Ordering::Relaxed),
+            use_packed_rows: queue.previous_checkpoint_index().is_none()
+                && self.use_packed_rows.load(Ordering::Relaxed),
             queue: queue.clone(),
         };
         // The channel is empty: the thread clears `busy` only when it is about to wait for the next job.
@@ -181,7 +182,12 @@ impl Drop for Store {
 }
 
 /// The checkpoint thread: runs one job at a time until the store is dropped.
-fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<WriteJob>, busy: &BusyState) {
+fn run_jobs(
+    checkpoint_db: &CheckpointDb,
+    generation: u64,
+    jobs: &Receiver<WriteJob>,
+    busy: &BusyState,
+) {
     for generation in generation + 1.. {
         let Some(job) = next_job(checkpoint_db, jobs) else {
             return;
@@ -213,7 +219,7 @@ fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Write
 /// Waits for a job, and meanwhile reopens the database if an error has closed it: followers may need its checkpoint.
 fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<WriteJob>) -> Option<WriteJob> {
     while checkpoint_db.is_closed() {
-        match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_REOPEN_MS)) {
+        match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_STORE_RETRY_MS)) {
             Ok(job) => return Some(job),
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => checkpoint_db
@@ -238,7 +244,11 @@ impl Drop for JobGuard<'_> {
 }
 
 /// Writes one checkpoint and publishes it in the manifest.
-fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &WriteJob, generation: u64) -> io::Result<()> {
+fn write_checkpoint(
+    checkpoint_db: &CheckpointDb,
+    job: &WriteJob,
+    generation: u64,
+) -> io::Result<()> {
     let (database, keyspace) = checkpoint_db.create_layer_keyspace(generation)?;
     let mut run_writer = SortedRunWriter::new(&keyspace, generation, job.use_packed_rows);
     let outcome = loop {
@@ -263,7 +273,7 @@ fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &WriteJob, generation: u6
         let mut result = checkpoint_db.publish(
             (&database, &keyspace),
             origin,
-            job.queue.previous_index(),
+            job.queue.previous_checkpoint_index(),
             summary.clone(),
         );
         drop((database, keyspace));
@@ -272,7 +282,7 @@ fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &WriteJob, generation: u6
         if let (Err(error), true) = (&result, job.is_import) {
             tracing::error!(%error, "cannot publish the received checkpoint; retrying");
             while result.is_err() && !job.queue.is_aborted() {
-                std::thread::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS));
+                std::thread::sleep(Duration::from_millis(CHECKPOINT_STORE_RETRY_MS));
                 result = checkpoint_db.republish(job.origin.clone(), summary.clone());
             }
         }

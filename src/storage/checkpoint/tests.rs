@@ -12,8 +12,8 @@ use crate::base::error::Fatal;
 use crate::base::slot::{shard_of, slot_of, slots_of};
 use crate::base::sync::block_on;
 use crate::data::value::chunk::{
-    ChunkReader, InheritedRange, Record, put_database, put_entry, put_inherited, put_removed,
-    put_tombstones, start_chunk,
+    ChunkReader, InheritedRange, Record, put_database, put_entry, put_inherited_range,
+    put_removed_key, put_tombstones, start_chunk,
 };
 use crate::data::value::{Text, Value};
 
@@ -22,8 +22,8 @@ use super::*;
 /// Maps a database and key to the serialized value, the expiry time and the key version.
 pub(super) type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
-pub(super) fn origin(index: u64) -> CheckpointOrigin {
-    CheckpointOrigin {
+pub(super) fn origin(index: u64) -> CheckpointPosition {
+    CheckpointPosition {
         term: 2,
         leader: 1,
         index,
@@ -34,7 +34,7 @@ pub(super) fn origin(index: u64) -> CheckpointOrigin {
 
 fn encode_value(value: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::new();
-    Value::String(Text::from_value(value)).serialize(&mut encoded);
+    Value::String(Text::from_bytes_detect_int(value)).serialize(&mut encoded);
     encoded
 }
 
@@ -141,7 +141,7 @@ fn put_inherited_ranges_and_removals(
             slot_first: slots.start,
             slot_end: slots.end,
         };
-        put_inherited(chunk, range);
+        put_inherited_range(chunk, range);
     }
     for (number, ((db, key), before)) in previous.model.iter().enumerate() {
         let now = model.get(&(*db, key.clone()));
@@ -150,7 +150,7 @@ fn put_inherited_ranges_and_removals(
             && previous.is_inherited(*db)
             && (now.is_none() || recreated)
         {
-            put_removed(chunk, *db, key);
+            put_removed_key(chunk, *db, key);
         }
     }
 }
@@ -207,8 +207,8 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
                             tombstones.lock().unwrap().extend(owned);
                         }
                         Record::Database {
-                            cleared_version, ..
-                        } => assert_eq!(cleared_version, 7),
+                            last_flush_version, ..
+                        } => assert_eq!(last_flush_version, 7),
                         _ => panic!("unexpected record type"),
                     }
                 }
@@ -410,7 +410,11 @@ fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
 }
 
 /// Modifies the stored rows of a checkpoint directly in the fjall keyspace `keyspace_name`.
-pub(super) fn tamper_with_rows(dir: &Path, keyspace_name: &str, change: impl FnOnce(&fjall::Keyspace)) {
+pub(super) fn tamper_with_rows(
+    dir: &Path,
+    keyspace_name: &str,
+    change: impl FnOnce(&fjall::Keyspace),
+) {
     let database = Database::builder(dir).open().unwrap();
     let rows = database
         .keyspace(keyspace_name, KeyspaceCreateOptions::default)
@@ -526,7 +530,10 @@ fn a_bit_flip_on_disk_never_loads_as_wrong_data() {
             Ok(loaded) => assert!(loaded.unwrap().1 == content),
         }
     }
-    assert!(rejected > 8, "only {rejected} of 12 corrupt copies were rejected");
+    assert!(
+        rejected > 8,
+        "only {rejected} of 12 corrupt copies were rejected"
+    );
 }
 
 #[test]

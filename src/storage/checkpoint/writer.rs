@@ -86,9 +86,9 @@ impl Drop for Writer {
 
 impl ChunkSink {
     /// The previous checkpoint's log index if this one may be incremental (see
-    /// [`chunk::put_inherited`](crate::data::value::chunk::put_inherited)), or `None` if it must be full.
-    pub fn previous_index(&self) -> Option<u64> {
-        self.queue.previous_index()
+    /// [`chunk::put_inherited_range`](crate::data::value::chunk::put_inherited_range)), or `None` if it must be full.
+    pub fn previous_checkpoint_index(&self) -> Option<u64> {
+        self.queue.previous_checkpoint_index()
     }
 
     /// Queues a chunk if it fits.

@@ -20,8 +20,8 @@ pub(crate) struct LogCache {
     first_index: u64,
     /// The cached records: a contiguous suffix of the log.
     recent_records: VecDeque<Record>,
-    recent_bytes: usize,
-    recent_bytes_max: usize,
+    cached_bytes: usize,
+    cached_bytes_max: usize,
 }
 
 fn memory_cost(record: &Record) -> usize {
@@ -34,7 +34,7 @@ impl LogCache {
         purged: Option<Position>,
         last: Option<Position>,
         start: Option<u64>,
-        recent_bytes_max: usize,
+        cached_bytes_max: usize,
     ) -> Self {
         let last = last.max_by_index(purged);
         LogCache {
@@ -42,8 +42,8 @@ impl LogCache {
             last,
             first_index: start.unwrap_or(last.map_or(0, |last| last.index + 1)),
             recent_records: VecDeque::new(),
-            recent_bytes: 0,
-            recent_bytes_max,
+            cached_bytes: 0,
+            cached_bytes_max,
         }
     }
 
@@ -67,19 +67,19 @@ impl LogCache {
                 None => self.first_index = record.position.index,
             }
             self.last = Some(record.position);
-            self.recent_bytes += memory_cost(record);
+            self.cached_bytes += memory_cost(record);
             self.recent_records.push_back(record.clone());
         }
     }
 
     /// The size of the cached records.
-    pub(crate) fn recent_bytes(&self) -> usize {
-        self.recent_bytes
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.cached_bytes
     }
 
     /// Sets the size limit for the next [`LogCache::evict`].
     pub(crate) fn set_limit(&mut self, bytes_max: usize) {
-        self.recent_bytes_max = bytes_max;
+        self.cached_bytes_max = bytes_max;
     }
 
     /// Removes the records after `last`, which is clamped to the log's bounds.
@@ -94,7 +94,7 @@ impl LogCache {
             if record.position.index < keep {
                 break;
             }
-            self.recent_bytes -= memory_cost(record);
+            self.cached_bytes -= memory_cost(record);
             self.recent_records.pop_back();
         }
         self.first_index = self.first_index.min(keep);
@@ -103,7 +103,10 @@ impl LogCache {
 
     /// Removes the records up to and including `through`.
     pub(crate) fn purge(&mut self, through: Position) {
-        if self.last_purged.is_some_and(|old| old.index >= through.index) {
+        if self
+            .last_purged
+            .is_some_and(|old| old.index >= through.index)
+        {
             return;
         }
         self.last_purged = Some(through);
@@ -115,7 +118,7 @@ impl LogCache {
     /// Evicts the oldest records while over the size limit, but only up to `written`, the last index readable from
     /// disk.
     pub(crate) fn evict(&mut self, written: u64) {
-        while self.recent_bytes > self.recent_bytes_max {
+        while self.cached_bytes > self.cached_bytes_max {
             match self.recent_records.front() {
                 Some(record) if record.position.index <= written => {
                     self.evict_before(record.position.index + 1);
@@ -130,7 +133,7 @@ impl LogCache {
             if record.position.index >= index {
                 break;
             }
-            self.recent_bytes -= memory_cost(record);
+            self.cached_bytes -= memory_cost(record);
             self.recent_records.pop_front();
         }
     }

@@ -23,8 +23,8 @@ pub enum DiskAccess {
 pub type FaultHook = Arc<dyn Fn(DiskAccess) -> io::Result<()> + Send + Sync>;
 
 /// Runs the fault hook, if there is one.
-pub(crate) fn run_hook(faults: &Option<FaultHook>, access: DiskAccess) -> io::Result<()> {
-    faults.as_ref().map_or(Ok(()), |decide| decide(access))
+pub(crate) fn run_hook(fault_hook: &Option<FaultHook>, access: DiskAccess) -> io::Result<()> {
+    fault_hook.as_ref().map_or(Ok(()), |decide| decide(access))
 }
 
 /// The first failure of a poisoned log, which every later write returns.

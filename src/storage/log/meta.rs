@@ -43,13 +43,13 @@ struct PutRequest {
 }
 
 /// Handle to the store; usable from any executor. Dropping it joins the writer thread.
-pub struct Meta {
+pub struct MetaStore {
     rows: Arc<Mutex<Rows>>,
     requests: Option<Sender<PutRequest>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Meta {
+impl MetaStore {
     /// Opens or creates the store in `directory`. Blocks.
     ///
     /// # Errors
@@ -90,7 +90,7 @@ impl Meta {
                 .map_err(|error| Fatal::io("opening the reserve of", directory, error))?,
         };
         let rows = Arc::new(Mutex::new(rows));
-        let (requests, inbox) = bounded(limits::META_REQUESTS_MAX);
+        let (requests, inbox) = bounded(limits::META_STORE_REQUESTS_MAX);
         let thread = std::thread::Builder::new()
             .name("log-meta".to_owned())
             .spawn({
@@ -98,7 +98,7 @@ impl Meta {
                 move || writer_loop(writer, &rows, &inbox)
             })
             .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
-        Ok(Meta {
+        Ok(MetaStore {
             rows,
             requests: Some(requests),
             thread: Some(thread),
@@ -138,7 +138,7 @@ impl Meta {
     }
 }
 
-impl Drop for Meta {
+impl Drop for MetaStore {
     fn drop(&mut self) {
         self.requests = None;
         if let Some(thread) = self.thread.take() {
@@ -207,7 +207,8 @@ impl Writer {
     }
 
     fn reopen(&self) -> io::Result<(Database, Keyspace)> {
-        let (database, keyspace) = open_database(&self.directory).map_err(lsm::reopen_error)?;
+        let (database, keyspace) =
+            open_database(&self.directory).map_err(lsm::fatal_to_io_error)?;
         let row = keyspace.get(WRITE_COUNT_KEY).map_err(lsm::to_io_error)?;
         match row.map_or(0, |row| decode_write_count(&row)) >= self.write_count {
             true => Ok((database, keyspace)),
@@ -239,7 +240,9 @@ impl Writer {
                 (true, _) => {}
             }
             match inbox.recv_timeout(Duration::from_millis(limits::LOG_FREE_SPACE_POLL_MS)) {
-                Ok(request) if requests.len() < limits::META_REQUESTS_MAX => requests.push(request),
+                Ok(request) if requests.len() < limits::META_STORE_REQUESTS_MAX => {
+                    requests.push(request)
+                }
                 Ok(request) => drop(request.reply.send(Err(io::ErrorKind::WouldBlock.into()))),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
@@ -254,7 +257,7 @@ fn writer_loop(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<PutReque
     let _ = writer.reserve.refill();
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
-        requests.extend(inbox.try_iter().take(limits::META_REQUESTS_MAX));
+        requests.extend(inbox.try_iter().take(limits::META_STORE_REQUESTS_MAX));
         if poison.is_none() {
             let Some(result) = writer.write_or_wait(inbox, &mut requests) else {
                 return;
@@ -289,7 +292,7 @@ mod tests {
         run_test(async {
             let scratch = ScratchDir::new("meta");
             let directory = scratch.join("meta");
-            let meta = Meta::open(&directory).expect("open");
+            let meta = MetaStore::open(&directory).expect("open");
             assert_eq!(meta.get("vote"), None);
             let first = meta.put("vote", b"1".to_vec());
             meta.put("vote", b"2".to_vec()).await.expect("put");
@@ -297,7 +300,7 @@ mod tests {
             meta.put("node", Vec::new()).await.expect("put");
             assert_eq!(meta.get("vote").as_deref(), Some(&b"2"[..]));
             drop(meta);
-            let meta = Meta::open(&directory).expect("open again");
+            let meta = MetaStore::open(&directory).expect("open again");
             assert_eq!(meta.get("vote").as_deref(), Some(&b"2"[..]));
             assert_eq!(meta.get("node").as_deref(), Some(&b""[..]));
         });
@@ -307,8 +310,8 @@ mod tests {
     fn a_second_open_is_refused() {
         let scratch = ScratchDir::new("meta-twice");
         let directory = scratch.join("meta");
-        let meta = Meta::open(&directory).expect("open");
-        assert!(matches!(Meta::open(&directory), Err(Fatal::Setup(_))));
+        let meta = MetaStore::open(&directory).expect("open");
+        assert!(matches!(MetaStore::open(&directory), Err(Fatal::Setup(_))));
         drop(meta);
     }
 
@@ -320,7 +323,7 @@ mod tests {
             let scratch = ScratchDir::new("meta-lost");
             let directory = scratch.join("meta");
             let put = async |value: &str| {
-                let meta = Meta::open(&directory).expect("open");
+                let meta = MetaStore::open(&directory).expect("open");
                 meta.put("vote", value.into()).await.expect("put");
             };
             put("older").await;
@@ -339,7 +342,7 @@ mod tests {
                 let mut bytes = intact.clone();
                 bytes[offset] ^= 1;
                 std::fs::write(&journal, &bytes).expect("write the corrupted journal");
-                match Meta::open(&directory) {
+                match MetaStore::open(&directory) {
                     // The flip may hit an unused byte.
                     Ok(meta) => assert_eq!(
                         meta.get("vote").as_deref(),
@@ -355,7 +358,7 @@ mod tests {
                 std::fs::write(&journal, &intact).expect("restore the journal");
             }
             assert!(counted > 0, "the write counter never detected a loss");
-            let meta = Meta::open(&directory).expect("open");
+            let meta = MetaStore::open(&directory).expect("open");
             assert_eq!(meta.get("vote").as_deref(), Some(&b"newer"[..]));
         });
     }

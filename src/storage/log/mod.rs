@@ -77,7 +77,7 @@ pub struct DiskSpace {
     /// `u64::MAX` if the file system reports no size.
     pub free_bytes: u64,
     /// Whether appends are waiting for disk space, or for [`Log::limit_growth`] to allow more growth.
-    pub is_waiting: bool,
+    pub are_appends_waiting: bool,
 }
 
 /// Called once, on the executor that appended, when the appended records have reached their requested durability, or
@@ -119,10 +119,10 @@ pub trait Log {
     fn last(&self) -> Option<Position>;
 
     /// The last purged position.
-    fn purged(&self) -> Option<Position>;
+    fn last_purged(&self) -> Option<Position>;
 
     /// The index up to which all records are synced to disk.
-    fn synced(&self) -> u64;
+    fn synced_index(&self) -> u64;
 
     /// Makes everything appended so far durable. Called once a second for durability `medium`.
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
@@ -130,7 +130,7 @@ pub trait Log {
     /// A timer tick, which must be called once a second. If all records are synced on several consecutive ticks, with
     /// no unsynced append in between, the log notes that on disk. Recovery after a machine crash then does not report a
     /// possible loss of acknowledged records.
-    fn report_synced(&self) {}
+    fn on_sync_tick(&self) {}
 
     /// The reason why the disk counts as full, or `None` if it does not. While it is full, appends wait; they complete
     /// once space is available.
@@ -140,7 +140,7 @@ pub trait Log {
 
     /// The free space on the log's disk, and whether appends wait for more. `None` for a log that is not backed by a
     /// disk.
-    fn space(&self) -> Option<DiskSpace> {
+    fn disk_space(&self) -> Option<DiskSpace> {
         None
     }
 
@@ -153,18 +153,18 @@ pub trait Log {
         self.sync()
     }
 
-    /// Confirms that the caller has durably recorded [`Recovery::acknowledged_may_be_lost`], so that the next open need
-    /// not report it again. Blocks until this is on disk.
+    /// Confirms that the caller has durably recorded [`Recovery::acked_records_may_be_lost`], so that the next open
+    /// need not report it again. Blocks until this is on disk.
     ///
     /// # Errors
     /// On an I/O error. The next open then reports the loss again.
     fn acknowledge_loss(&self) -> io::Result<()>;
 
     /// The log's size on disk, excluding segment files that are kept for reuse.
-    fn bytes(&self) -> u64;
+    fn disk_bytes(&self) -> u64;
 
     /// The size of the records cached in memory.
-    fn recent_bytes(&self) -> usize;
+    fn cached_bytes(&self) -> usize;
 
     /// Sets the cache limit, from the next append on. Records that are not yet written stay in memory even above the
     /// limit.
@@ -182,28 +182,28 @@ macro_rules! forward_to_log {
             self.log.last()
         }
 
-        fn purged(&self) -> Option<Position> {
-            self.log.purged()
+        fn last_purged(&self) -> Option<Position> {
+            self.log.last_purged()
         }
 
-        fn synced(&self) -> u64 {
-            self.log.synced()
+        fn synced_index(&self) -> u64 {
+            self.log.synced_index()
         }
 
         fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
             self.log.sync()
         }
 
-        fn report_synced(&self) {
-            self.log.report_synced();
+        fn on_sync_tick(&self) {
+            self.log.on_sync_tick();
         }
 
         fn disk_full_reason(&self) -> Option<String> {
             self.log.disk_full_reason()
         }
 
-        fn space(&self) -> Option<$crate::storage::log::DiskSpace> {
-            self.log.space()
+        fn disk_space(&self) -> Option<$crate::storage::log::DiskSpace> {
+            self.log.disk_space()
         }
 
         fn limit_growth(&self, bytes: u64) {
@@ -218,12 +218,12 @@ macro_rules! forward_to_log {
             self.log.acknowledge_loss()
         }
 
-        fn bytes(&self) -> u64 {
-            self.log.bytes()
+        fn disk_bytes(&self) -> u64 {
+            self.log.disk_bytes()
         }
 
-        fn recent_bytes(&self) -> usize {
-            self.log.recent_bytes()
+        fn cached_bytes(&self) -> usize {
+            self.log.cached_bytes()
         }
 
         fn set_cache_limit(&self, bytes_max: usize) {
@@ -248,9 +248,9 @@ pub struct Options {
     /// Bytes of one segment file, a multiple of 4096.
     pub segment_bytes: u64,
     /// Bytes of recent payloads kept in memory.
-    pub recent_bytes_max: usize,
+    pub cached_bytes_max: usize,
     /// Fault injection: called before every disk access, which fails with any error that it returns.
-    pub faults: Option<fault::FaultHook>,
+    pub fault_hook: Option<fault::FaultHook>,
     /// Overrides the kernel's boot id.
     pub boot_id: Option<String>,
 }
@@ -259,8 +259,8 @@ impl Default for Options {
     fn default() -> Self {
         Options {
             segment_bytes: limits::SEGMENT_BYTES,
-            recent_bytes_max: limits::LOG_RECENT_BYTES_MAX,
-            faults: None,
+            cached_bytes_max: limits::LOG_CACHE_BYTES_MAX,
+            fault_hook: None,
             boot_id: None,
         }
     }
@@ -294,12 +294,12 @@ pub struct Recovery {
     /// Whether the last shutdown was clean.
     pub was_clean_shutdown: bool,
     /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
-    pub boot_changed: bool,
+    pub rebooted_or_write_failed: bool,
     pub truncated_tail: Option<TruncatedTail>,
     /// Records acknowledged at durability `low` or `medium` may be lost: the machine crashed while the log held
     /// unsynced ones. The node must not vote until it has caught up. Every open reports this until
     /// [`Log::acknowledge_loss`] is called.
-    pub acknowledged_may_be_lost: bool,
+    pub acked_records_may_be_lost: bool,
 }
 
 /// Opens the log in `directory`, creating it if needed. Must be called on the executor that will own the log. Blocks

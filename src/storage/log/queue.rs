@@ -49,7 +49,10 @@ pub(super) fn lowest_priority(operations: &[QueuedOperation]) -> Priority {
 /// The records that the purge covers are removed from those appends, so the resulting log is the same. The appends
 /// still complete in order, after the purge is durable. It is safe to acknowledge the removed records without writing
 /// them, because a checkpoint already contains their effects.
-pub(super) fn requeue(queue: &mut VecDeque<QueuedOperation>, waiting: Vec<QueuedOperation>) -> bool {
+pub(super) fn requeue(
+    queue: &mut VecDeque<QueuedOperation>,
+    waiting: Vec<QueuedOperation>,
+) -> bool {
     for queued in waiting.into_iter().rev() {
         queue.push_front(queued);
     }
@@ -94,6 +97,7 @@ pub(super) fn dequeue_for_next_write(
 
 /// The number of truncations among `operations`.
 pub(super) fn count_truncations(operations: &[QueuedOperation]) -> usize {
-    let is_truncation = |queued: &&QueuedOperation| matches!(queued.operation, Operation::Truncate(_));
+    let is_truncation =
+        |queued: &&QueuedOperation| matches!(queued.operation, Operation::Truncate(_));
     operations.iter().filter(is_truncation).count()
 }

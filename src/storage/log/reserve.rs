@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use crate::base::disk;
-use crate::base::limits::{META_RESERVE_BYTES, META_WRITE_BYTES};
+use crate::base::limits::{META_STORE_RESERVE_BYTES, META_STORE_WRITE_BYTES};
 use crate::rt::file::BLOCK_BYTES;
 
 /// A file of preallocated blocks. It stays open, so that using it needs no new descriptor.
@@ -32,7 +32,7 @@ impl SpaceReserve {
     pub(super) fn release_for_write(&self) -> bool {
         let refilled = self.refill();
         let released = self.0.metadata().and_then(|metadata| {
-            let rest = metadata.len().checked_sub(META_WRITE_BYTES);
+            let rest = metadata.len().checked_sub(META_STORE_WRITE_BYTES);
             self.0.set_len(rest.ok_or(io::ErrorKind::StorageFull)?)
         });
         // After any other error, such as on a file system without fallocate, let the write be attempted.
@@ -45,7 +45,7 @@ impl SpaceReserve {
     /// The error from fallocate(2). Blocks that were allocated before the error are kept.
     pub(super) fn refill(&self) -> io::Result<()> {
         let file = &self.0;
-        for offset in (file.metadata()?.len()..META_RESERVE_BYTES).step_by(BLOCK_BYTES) {
+        for offset in (file.metadata()?.len()..META_STORE_RESERVE_BYTES).step_by(BLOCK_BYTES) {
             let (offset, bytes) = (offset as libc::off_t, BLOCK_BYTES as libc::off_t);
             // SAFETY: the call takes no pointers, and `file` keeps the descriptor open.
             if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, bytes) } != 0 {

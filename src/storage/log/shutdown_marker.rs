@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::base::error::Fatal;
-use crate::base::limits::{MARKER_QUIET_S_MAX, MARKER_QUIET_S_MIN};
+use crate::base::limits::{SHUTDOWN_MARKER_QUIET_S_MAX, SHUTDOWN_MARKER_QUIET_S_MIN};
 use crate::rt;
 
 use super::directory;
@@ -46,7 +46,7 @@ struct MarkerContent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreviousShutdown {
     /// Whether the page cache may have lost data: the machine has rebooted, or (set by the caller) a write has failed.
-    pub(crate) boot_changed: bool,
+    pub(crate) rebooted_or_write_failed: bool,
     pub(crate) had_unsynced_acks: bool,
     /// The log's next frame number (segment log) or next log index (fjall log), if it was closed cleanly.
     pub(crate) clean_shutdown_end: Option<u64>,
@@ -73,17 +73,17 @@ struct QuietPeriod {
 
 impl QuietPeriod {
     const INITIAL: QuietPeriod = QuietPeriod {
-        elapsed_s: MARKER_QUIET_S_MAX,
-        required_s: MARKER_QUIET_S_MIN,
+        elapsed_s: SHUTDOWN_MARKER_QUIET_S_MAX,
+        required_s: SHUTDOWN_MARKER_QUIET_S_MIN,
     };
 
     #[inline]
     fn restart(&mut self) {
         let elapsed_s = std::mem::take(&mut self.elapsed_s);
-        if elapsed_s >= MARKER_QUIET_S_MAX {
-            self.required_s = MARKER_QUIET_S_MIN;
+        if elapsed_s >= SHUTDOWN_MARKER_QUIET_S_MAX {
+            self.required_s = SHUTDOWN_MARKER_QUIET_S_MIN;
         } else if elapsed_s >= self.required_s {
-            self.required_s = (2 * self.required_s).min(MARKER_QUIET_S_MAX);
+            self.required_s = (2 * self.required_s).min(SHUTDOWN_MARKER_QUIET_S_MAX);
         }
     }
 
@@ -109,9 +109,10 @@ impl ShutdownMarker {
         let previous = match fs::read_to_string(&path) {
             Ok(text) => match parse(&text) {
                 Some(last) => PreviousShutdown {
-                    boot_changed: last.boot_id != boot,
+                    rebooted_or_write_failed: last.boot_id != boot,
                     had_unsynced_acks: last.has_unsynced_acks,
-                    clean_shutdown_end: (last.clean_shutdown_end > 0).then_some(last.clean_shutdown_end),
+                    clean_shutdown_end: (last.clean_shutdown_end > 0)
+                        .then_some(last.clean_shutdown_end),
                     has_unreported_loss: last.has_unreported_loss,
                 },
                 None => {
@@ -119,7 +120,9 @@ impl ShutdownMarker {
                     PreviousShutdown::ASSUMED_MACHINE_CRASH
                 }
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::ASSUMED_MACHINE_CRASH,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                PreviousShutdown::ASSUMED_MACHINE_CRASH
+            }
             Err(error) => return Err(Fatal::io("reading", path, error)),
         };
         let content = MarkerContent {
@@ -166,13 +169,15 @@ impl ShutdownMarker {
 
     /// Sets the `relaxed` flag, so that records may be acknowledged before fsync. Returns `None` if it was set already.
     /// Otherwise the log must not write until the returned future resolves.
-    pub(crate) fn allow_unsynced_acks(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+    pub(crate) fn allow_unsynced_acks(
+        &mut self,
+    ) -> Option<impl Future<Output = io::Result<()>> + use<>> {
         self.quiet_period.restart();
         let write = (!self.content.has_unsynced_acks).then(|| self.prepare_flag_write(true))?;
         Some(rt::file::blocking(move || write()?.sync_data()))
     }
 
-    /// Counts one second in which all records were synced; see [`Log::report_synced`](super::Log::report_synced).
+    /// Counts one second in which all records were synced; see [`Log::on_sync_tick`](super::Log::on_sync_tick).
     /// Clears `relaxed` once the quiet period is over. Best effort: it is safe for the flag to stay set.
     pub(crate) fn tick_quiet_period(&mut self) {
         if self.quiet_period.tick() && self.content.has_unsynced_acks {
@@ -182,7 +187,7 @@ impl ShutdownMarker {
             );
             // Use a separate descriptor, so that this sync cannot consume a writeback error that a later
             // `allow_unsynced_acks` must see.
-            rt::file::in_background(move || {
+            rt::file::run_in_background(move || {
                 drop(write().and_then(|_| File::open(path)?.sync_data()))
             });
         }
@@ -193,7 +198,10 @@ impl ShutdownMarker {
         &mut self,
         relaxed: bool,
     ) -> impl FnOnce() -> io::Result<Arc<File>> + use<> {
-        let (file, offset) = self.relaxed_flag_location.clone().expect("the marker is open");
+        let (file, offset) = self
+            .relaxed_flag_location
+            .clone()
+            .expect("the marker is open");
         self.content.has_unsynced_acks = relaxed;
         move || {
             file.write_all_at(&[b'0' + u8::from(relaxed)], offset)?;
@@ -239,7 +247,7 @@ impl ShutdownMarker {
 
 impl PreviousShutdown {
     const ASSUMED_MACHINE_CRASH: PreviousShutdown = PreviousShutdown {
-        boot_changed: true,
+        rebooted_or_write_failed: true,
         had_unsynced_acks: true,
         clean_shutdown_end: None,
         has_unreported_loss: false,
@@ -247,8 +255,10 @@ impl PreviousShutdown {
 
     /// Whether records acknowledged before fsync may be lost: the machine crashed while the log was last open, or an
     /// earlier open detected a possible loss that the node has not yet persisted elsewhere. Always false for a new log.
-    pub(crate) fn acknowledged_may_be_lost(&self, is_new: bool) -> bool {
-        let crashed = self.boot_changed && self.had_unsynced_acks && self.clean_shutdown_end.is_none();
+    pub(crate) fn acked_records_may_be_lost(&self, is_new: bool) -> bool {
+        let crashed = self.rebooted_or_write_failed
+            && self.had_unsynced_acks
+            && self.clean_shutdown_end.is_none();
         !is_new && (crashed || self.has_unreported_loss)
     }
 }
@@ -295,9 +305,9 @@ mod tests {
         };
         let periods = [0; 7].map(&mut seconds_after_write);
         assert_eq!(periods[..6], [2, 4, 8, 16, 32, 60]);
-        assert_eq!(periods[6], MARKER_QUIET_S_MIN);
+        assert_eq!(periods[6], SHUTDOWN_MARKER_QUIET_S_MIN);
         assert_eq!(seconds_after_write(10), 4);
-        assert_eq!(seconds_after_write(60), MARKER_QUIET_S_MIN);
+        assert_eq!(seconds_after_write(60), SHUTDOWN_MARKER_QUIET_S_MIN);
     }
 
     #[test]
@@ -312,8 +322,8 @@ mod tests {
             assert!(marker.can_ack_unsynced() && marker.allow_unsynced_acks().is_none());
 
             let (resume, resumed) = crossbeam::channel::bounded::<()>(1);
-            rt::file::in_background(move || resumed.recv().unwrap());
-            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.tick_quiet_period());
+            rt::file::run_in_background(move || resumed.recv().unwrap());
+            (0..SHUTDOWN_MARKER_QUIET_S_MAX).for_each(|_| marker.tick_quiet_period());
             assert!(!marker.can_ack_unsynced());
             assert!(read().1.had_unsynced_acks, "the helper thread is blocked");
             let set = marker.allow_unsynced_acks().unwrap();
@@ -321,7 +331,7 @@ mod tests {
             set.await.unwrap();
             assert!(read().1.had_unsynced_acks);
 
-            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.tick_quiet_period());
+            (0..SHUTDOWN_MARKER_QUIET_S_MAX).for_each(|_| marker.tick_quiet_period());
             rt::file::blocking(|| ()).await;
             assert!(!read().1.had_unsynced_acks);
         });
@@ -339,7 +349,13 @@ mod tests {
         assert_eq!(parse(first), Some(content.clone()));
         let second = first.replace("version 1", "version 2") + "lost 1\n";
         let has_unreported_loss = true;
-        assert_eq!(parse(&second), Some(MarkerContent { has_unreported_loss, ..content }));
+        assert_eq!(
+            parse(&second),
+            Some(MarkerContent {
+                has_unreported_loss,
+                ..content
+            })
+        );
         for invalid in [
             "version 2\nboot abc\nrelaxed 1\nclean 7\n",
             "version 3\n",

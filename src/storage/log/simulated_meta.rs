@@ -55,20 +55,20 @@ impl MetaDisk {
 }
 
 /// The simulated counterpart of the on-disk meta store.
-pub struct Meta(Rc<MetaDisk>);
+pub struct MetaStore(Rc<MetaDisk>);
 
-impl Meta {
+impl MetaStore {
     /// Returns an empty store, for callers outside a simulation.
     ///
     /// # Errors
     /// Never fails.
-    pub fn open(_directory: &Path) -> Result<Meta, Fatal> {
-        Ok(Meta::with_disk(Rc::default()))
+    pub fn open(_directory: &Path) -> Result<MetaStore, Fatal> {
+        Ok(MetaStore::with_disk(Rc::default()))
     }
 
     /// Opens a store on the given simulated disk.
-    pub fn with_disk(disk: Rc<MetaDisk>) -> Meta {
-        Meta(disk)
+    pub fn with_disk(disk: Rc<MetaDisk>) -> MetaStore {
+        MetaStore(disk)
     }
 
     /// The value last written under `key`.
@@ -86,7 +86,7 @@ impl Meta {
         async move {
             let half = Duration::from_micros(20 + sim::below(1500));
             sim::Sleep::new(half).await;
-            sim::storage::Device::Votes.healthy().await;
+            sim::storage::Device::Votes.wait_until_healthy().await;
             disk.persist(key, value);
             sim::Sleep::new(half).await;
             Ok(())

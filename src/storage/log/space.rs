@@ -16,7 +16,7 @@ use crate::base::limits::{
 };
 
 use super::fault::AbandonedWrite;
-use super::{Record, DiskSpace};
+use super::{DiskSpace, Record};
 
 /// Why the next write cannot start.
 pub(super) enum Shortage {
@@ -65,7 +65,7 @@ pub(super) struct Throttle {
     /// When writes started waiting for space.
     waiting_since: Option<Instant>,
     disk_full_reason: Option<String>,
-    lacks_descriptors: bool,
+    is_out_of_descriptors: bool,
     is_closing: bool,
 }
 
@@ -76,7 +76,7 @@ impl Throttle {
             growth_allowance_bytes: u64::MAX,
             waiting_since: None,
             disk_full_reason: None,
-            lacks_descriptors: false,
+            is_out_of_descriptors: false,
             is_closing: false,
         }
     }
@@ -88,7 +88,7 @@ impl Throttle {
     pub(super) fn space(&self) -> DiskSpace {
         DiskSpace {
             free_bytes: disk::free_bytes(&self.directory),
-            is_waiting: self.waiting_since.is_some(),
+            are_appends_waiting: self.waiting_since.is_some(),
         }
     }
 
@@ -113,7 +113,7 @@ impl Throttle {
     /// Marks the log as closing. Returns whether queued writes must be abandoned.
     pub(super) fn start_closing(&mut self) -> bool {
         self.is_closing = true;
-        self.disk_full_reason.is_some() || self.lacks_descriptors
+        self.disk_full_reason.is_some() || self.is_out_of_descriptors
     }
 
     /// Records that the next write has to wait. Returns the time until the next attempt.
@@ -125,8 +125,8 @@ impl Throttle {
             Shortage::OsError(error) if self.is_closing => {
                 return Err(AbandonedWrite::error(&error));
             }
-            Shortage::OsError(error) if disk::lacks_descriptors(&error) => {
-                if !std::mem::replace(&mut self.lacks_descriptors, true) {
+            Shortage::OsError(error) if disk::is_out_of_descriptors(&error) => {
+                if !std::mem::replace(&mut self.is_out_of_descriptors, true) {
                     tracing::error!("the log is waiting for a file descriptor: {error}");
                 }
             }
@@ -158,7 +158,7 @@ impl Throttle {
         if self.disk_full_reason.take().is_some() {
             tracing::info!("disk space available again: log writes resumed");
         }
-        if std::mem::take(&mut self.lacks_descriptors) {
+        if std::mem::take(&mut self.is_out_of_descriptors) {
             tracing::info!("file descriptors available again: log writes resumed");
         }
     }

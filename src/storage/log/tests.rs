@@ -50,7 +50,7 @@ impl Random {
 pub(crate) fn small_log_options() -> Options {
     Options {
         segment_bytes: 64 << 10,
-        recent_bytes_max: 4 << 10,
+        cached_bytes_max: 4 << 10,
         ..Options::default()
     }
 }
@@ -134,7 +134,7 @@ fn a_reboot_reports_no_loss_only_if_the_log_stayed_synced_for_several_seconds() 
                 if is_synced {
                     log.sync().await.expect("a sync");
                 }
-                (0..limits::MARKER_QUIET_S_MIN).for_each(|_| log.report_synced());
+                (0..limits::SHUTDOWN_MARKER_QUIET_S_MIN).for_each(|_| log.on_sync_tick());
                 // Wait for the helper thread, which clears the shutdown marker's flag for unsynced records.
                 crate::rt::file::blocking(|| ()).await;
                 if writes_again {
@@ -142,7 +142,7 @@ fn a_reboot_reports_no_loss_only_if_the_log_stayed_synced_for_several_seconds() 
                 }
                 kill(log).await;
                 let (log, recovery) = open("second");
-                assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
+                assert_eq!(recovery.acked_records_may_be_lost, is_lost, "{backend:?}");
                 kill(log).await;
             }
         }
@@ -163,26 +163,26 @@ fn a_possible_loss_is_reported_on_every_open_until_acknowledge_loss_is_called() 
             };
             let (log, recovery) = open("first");
             assert!(
-                !recovery.acknowledged_may_be_lost,
+                !recovery.acked_records_may_be_lost,
                 "a new log reports no loss"
             );
             append_and_wait(&*log, vec![record(1, 1, b"low", false)]).await;
             kill(log).await;
             let (log, recovery) = open("second");
-            assert!(recovery.acknowledged_may_be_lost);
+            assert!(recovery.acked_records_may_be_lost);
             kill(log).await;
             // `acknowledge_loss` was not called before the kill, so the loss is reported again, even after a clean
             // shutdown.
             let (log, recovery) = open("second");
-            assert!(recovery.acknowledged_may_be_lost && !recovery.boot_changed);
+            assert!(recovery.acked_records_may_be_lost && !recovery.rebooted_or_write_failed);
             log.close().await.expect("a clean shutdown");
             kill(log).await;
             let (log, recovery) = open("second");
-            assert!(recovery.acknowledged_may_be_lost && recovery.was_clean_shutdown);
+            assert!(recovery.acked_records_may_be_lost && recovery.was_clean_shutdown);
             log.acknowledge_loss().expect("the marker is written");
             kill(log).await;
             let (log, recovery) = open("second");
-            assert!(!recovery.acknowledged_may_be_lost);
+            assert!(!recovery.acked_records_may_be_lost);
             kill(log).await;
         }
     });
@@ -202,7 +202,11 @@ impl Model {
 
     async fn assert_matches_log(&self, log: &dyn Log, when: &str) {
         assert_eq!(log.last(), self.last(), "last position, {when}");
-        assert_eq!(log.purged(), self.purged, "last purged position, {when}");
+        assert_eq!(
+            log.last_purged(),
+            self.purged,
+            "last purged position, {when}"
+        );
         let expected: Vec<_> = self
             .records
             .iter()
@@ -300,22 +304,32 @@ async fn check_random_operations_against_model(backend: Backend, seed: u64, step
 #[test]
 fn segment_log_matches_the_model() {
     for seed in 1..=12 {
-        run_test(check_random_operations_against_model(Backend::Segment, seed, 250));
+        run_test(check_random_operations_against_model(
+            Backend::Segment,
+            seed,
+            250,
+        ));
     }
 }
 
 #[test]
 fn fjall_log_matches_the_model() {
     for seed in 1..=4 {
-        run_test(check_random_operations_against_model(Backend::Fjall, seed, 150));
+        run_test(check_random_operations_against_model(
+            Backend::Fjall,
+            seed,
+            150,
+        ));
     }
 }
 
 #[test]
 fn a_failed_write_or_sync_poisons_the_fjall_log() {
     run_test(async {
-        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::WriteDurable, 3, libc::EIO, true).await;
-        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::Write, 3, libc::ENOSPC, false).await;
+        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::WriteDurable, 3, libc::EIO, true)
+            .await;
+        assert_io_error_poisons_log(Backend::Fjall, DiskAccess::Write, 3, libc::ENOSPC, false)
+            .await;
         assert_io_error_poisons_log(Backend::Fjall, DiskAccess::Sync, 3, libc::EIO, false).await;
     });
 }
@@ -350,12 +364,12 @@ fn append_callbacks_run_in_order_and_inline_if_the_queue_is_empty() {
         assert_eq!(*order.borrow(), [1, 2], "appends wait for a pending sync");
         append_and_wait(&*log, vec![record(1, 20, b"x", true)]).await;
         assert_eq!(*order.borrow(), (1..20).collect::<Vec<_>>());
-        assert_eq!(log.synced(), 20);
+        assert_eq!(log.synced_index(), 20);
         push(21, false);
         assert_eq!(order.borrow().last(), Some(&21));
-        assert_eq!(log.synced(), 20);
+        assert_eq!(log.synced_index(), 20);
         log.sync().await.expect("sync");
-        assert_eq!(log.synced(), 21);
+        assert_eq!(log.synced_index(), 21);
     });
 }
 
@@ -363,7 +377,7 @@ fn append_callbacks_run_in_order_and_inline_if_the_queue_is_empty() {
 fn failing_options(access: DiskAccess, allowed: usize, code: i32) -> Options {
     let left = Arc::new(AtomicUsize::new(allowed));
     Options {
-        faults: Some(Arc::new(move |actual| {
+        fault_hook: Some(Arc::new(move |actual| {
             let counted = actual == access;
             if counted
                 && left
@@ -432,7 +446,8 @@ fn a_failed_write_or_sync_poisons_the_segment_log() {
             true,
         )
         .await;
-        assert_io_error_poisons_log(Backend::Segment, DiskAccess::Write, 3, libc::ENOSPC, false).await;
+        assert_io_error_poisons_log(Backend::Segment, DiskAccess::Write, 3, libc::ENOSPC, false)
+            .await;
         assert_io_error_poisons_log(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, false).await;
         assert_io_error_poisons_log(Backend::Segment, DiskAccess::Sync, 3, libc::EIO, true).await;
         assert_io_error_poisons_log(
@@ -462,7 +477,7 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
             let is_full = Arc::new(AtomicBool::new(false));
             let full = is_full.clone();
             let options = Options {
-                faults: Some(Arc::new(move |access| {
+                fault_hook: Some(Arc::new(move |access| {
                     match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
                         true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
                         false => Ok(()),
@@ -506,13 +521,13 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
         let directory = ScratchDir::new("full-stop");
         let is_full = Arc::new(AtomicBool::new(false));
         let full = is_full.clone();
-        let faults =
+        let fault_hook =
             move |access| match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
                 true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
                 false => Ok(()),
             };
         let options = Options {
-            faults: Some(Arc::new(faults)),
+            fault_hook: Some(Arc::new(fault_hook)),
             ..small_log_options()
         };
         let (log, _) = open_log(&directory, Backend::Segment, options).expect("open");
@@ -532,7 +547,7 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
             .expect_err("the waiting append is abandoned");
         let (log, recovery) =
             open_log(&directory, Backend::Segment, small_log_options()).expect("open");
-        assert!(!recovery.acknowledged_may_be_lost);
+        assert!(!recovery.acked_records_may_be_lost);
         kill(log).await;
     });
 }
@@ -553,19 +568,25 @@ fn a_purge_overtakes_appends_that_wait_for_space() {
             let waiting: Vec<_> = (41..=44)
                 .map(|index| append(&*log, single_record(index)))
                 .collect();
-            while !log.space().is_some_and(|space| space.is_waiting) {
+            while !log
+                .disk_space()
+                .is_some_and(|space| space.are_appends_waiting)
+            {
                 yield_now().await;
             }
             log.purge(single_record(through)[0].position)
                 .await
                 .expect("a purge");
-            assert_eq!(log.synced(), through.max(40), "{backend:?}");
+            assert_eq!(log.synced_index(), through.max(40), "{backend:?}");
             log.limit_growth(u64::MAX);
             for completion in waiting {
                 completion.await.expect("done is called").expect("written");
             }
             append_and_wait(&*log, single_record(45)).await;
-            assert!(log.space().is_some_and(|space| !space.is_waiting));
+            assert!(
+                log.disk_space()
+                    .is_some_and(|space| !space.are_appends_waiting)
+            );
             kill(log).await;
             let (log, _) = open_log(&directory, backend, small_log_options()).expect("open again");
             let found = read_all(&*log).await;
@@ -587,7 +608,7 @@ fn only_the_first_open_after_a_failed_sync_reports_a_possible_loss() {
                 _ => Ok(()),
             };
             let options = Options {
-                faults: Some(Arc::new(fail_syncs)),
+                fault_hook: Some(Arc::new(fail_syncs)),
                 ..small_log_options()
             };
             let (log, _) = open_log(&directory, backend, options).expect("open");
@@ -597,7 +618,7 @@ fn only_the_first_open_after_a_failed_sync_reports_a_possible_loss() {
             for is_lost in [true, false] {
                 let (log, recovery) =
                     open_log(&directory, backend, small_log_options()).expect("open");
-                assert_eq!(recovery.acknowledged_may_be_lost, is_lost, "{backend:?}");
+                assert_eq!(recovery.acked_records_may_be_lost, is_lost, "{backend:?}");
                 log.acknowledge_loss().expect("the marker is written");
                 kill(log).await;
             }

@@ -96,7 +96,8 @@ pub fn can_listen(address: SocketAddr) -> io::Result<()> {
         return fail_with_errno(libc::EADDRNOTAVAIL);
     }
     let first_free = read_net_sysctl("ipv4/ip_unprivileged_port_start").unwrap_or(0);
-    let is_unprivileged = || effective_capabilities().is_some_and(|set| set & CAP_NET_BIND_SERVICE == 0);
+    let is_unprivileged =
+        || effective_capabilities().is_some_and(|set| set & CAP_NET_BIND_SERVICE == 0);
     match address.port() < first_free && is_unprivileged() {
         true => fail_with_errno(libc::EACCES),
         false => Ok(()),

@@ -24,14 +24,14 @@ use crate::net::discovery;
 use crate::net::tls::Settings;
 use crate::node::{BootstrapMode, advertised_address};
 use crate::raft::PeerCertificates;
-use crate::rt::socket::group_id;
+use crate::rt::socket::unix_group_id;
 use crate::server::socket::resolve_bind;
 use crate::storage::backup_store::Location;
 use crate::storage::log;
 
 use super::outcome::Failure;
 use super::output::{errln, outln};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "check-config",
@@ -40,14 +40,14 @@ pub const TOOL: Tool = Tool {
 Takes the server's arguments, and reports what start-up would refuse: syntax, includes, conflicts, addresses,
 TLS and ACL files, discovery and backup URLs, and permissions. It binds and creates nothing, so it works while
 the node runs. Run it as the node's user, in the node's working directory.",
-    define: |command| {
+    define_arguments: |command| {
         let file = Arg::new("FILE").help("The configuration file; - for standard input");
         command
             .override_usage("quorate check-config [FILE] [-] [--directive value ..] ..")
             .arg(file.value_hint(ValueHint::FilePath))
             .after_help("Exit status: 0 if the configuration is valid, even with warnings; else 1.")
     },
-    run: Run::ServerArguments(run),
+    run: EntryPoint::ServerArguments(run),
 };
 
 type Check = fn(&Config) -> Result<(), String>;
@@ -212,7 +212,7 @@ fn check_unix_socket(config: &Config) -> Result<(), String> {
         return Ok(());
     };
     if let Some(name) = config.unix_socket_group() {
-        group_id(name).map_err(|error| format!("unixsocketgroup {name}: {error}"))?;
+        unix_group_id(name).map_err(|error| format!("unixsocketgroup {name}: {error}"))?;
     }
     machine::can_create_socket(Path::new(path), config.dir())
         .map_err(|error| format!("cannot listen on unixsocket {path}: {error}"))

@@ -21,13 +21,14 @@ use crate::net::resp_client::{Endpoint, Reply};
 use super::arguments::Arguments;
 use super::groups::is_partitioned;
 use super::link::{Link, other_masters};
-use super::options::{option, positional, with_two_servers};
+use super::options::{option, positional, with_two_server_options};
 use super::outcome::{ALLOW_PARTIAL, Failure};
 use super::output::{errln, outln};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 use checks::{
-    Refusal, check_replication_source, check_replication_link, describe_dropped_writes, describe_maxmemory_excess, sent_only_pings,
+    Refusal, check_replication_link, check_replication_source, describe_dropped_writes,
+    describe_maxmemory_excess, sent_only_pings,
 };
 
 pub const TOOL: Tool = Tool {
@@ -40,8 +41,8 @@ before the pause ends.
 It refuses, with status 1 and SOURCE not paused, if TARGET replicates another server, the link is down, or
 SOURCE is a replica. Without --allow-partial it also refuses if TARGET has dropped writes or is over its
 maxmemory, or if SOURCE is one of several masters of a Redis Cluster.",
-    define,
-    run: Run::Parsed(run),
+    define_arguments,
+    run: EntryPoint::Parsed(run),
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,9 +75,9 @@ struct CheckResult {
     omissions: Vec<String>,
 }
 
-fn define(command: Command) -> Command {
+fn define_arguments(command: Command) -> Command {
     let hold = "How long writes are paused at SOURCE [default: 30]";
-    with_two_servers(command.args([
+    with_two_server_options(command.args([
         positional("SOURCE", "The Redis or Valkey master"),
         positional(
             "TARGET",
@@ -300,9 +301,12 @@ impl Cutover {
         timeout.map_err(|error| self.abort_and_unpause(&error.to_string()))?;
         let reason = match self.target.call(&["REPLICAOF", "NO", "ONE"]) {
             Ok(Reply::Error(error))
-                if NOT_EXECUTED_ERROR_CODES.iter().any(|code| error.starts_with(code)) =>
+                if NOT_EXECUTED_ERROR_CODES
+                    .iter()
+                    .any(|code| error.starts_with(code)) =>
             {
-                return Err(self.abort_and_unpause(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
+                return Err(self
+                    .abort_and_unpause(&format!("{}: REPLICAOF: {error}", self.target.endpoint)));
             }
             Ok(Reply::Error(reason)) | Err(reason) => reason,
             Ok(_) => return Ok(()),
@@ -317,7 +321,11 @@ impl Cutover {
         ))
     }
 
-    fn verify_no_writes_lost(&mut self, checked: &CheckResult, paused_at: Instant) -> Result<(), String> {
+    fn verify_no_writes_lost(
+        &mut self,
+        checked: &CheckResult,
+        paused_at: Instant,
+    ) -> Result<(), String> {
         let source = self.source.info("replication")?;
         let offset = source.number("master_repl_offset")?;
         if source.text("master_replid") != checked.replication_id
@@ -332,7 +340,8 @@ impl Cutover {
         // The core that answers INFO may apply the switch a moment later.
         let target = loop {
             let target = self.target.info("replication")?;
-            if target.text("quorate_source_phase") == "left" || started.elapsed() > REQUEST_TIMEOUT {
+            if target.text("quorate_source_phase") == "left" || started.elapsed() > REQUEST_TIMEOUT
+            {
                 break target;
             }
             std::thread::sleep(POLL_INTERVAL);

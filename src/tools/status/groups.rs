@@ -130,7 +130,8 @@ impl GroupStatus {
     fn served_slots(&self) -> Option<SlotRange> {
         let [first, last] = self.slots;
         let mapped = || parse_slots(format!("{first}-{last}").as_bytes()).ok();
-        self.claim_if_has_leader().map_or_else(mapped, |claim| claim.slots)
+        self.claim_if_has_leader()
+            .map_or_else(mapped, |claim| claim.slots)
     }
 }
 
@@ -165,9 +166,11 @@ fn coverage_problems(groups: &[GroupStatus]) -> Vec<String> {
             furthest = slots;
         }
     }
-    let undecided = groups
-        .iter()
-        .find(|group| group.claim_if_has_leader().is_some_and(|claim| claim.is_split_undecided));
+    let undecided = groups.iter().find(|group| {
+        group
+            .claim_if_has_leader()
+            .is_some_and(|claim| claim.is_split_undecided)
+    });
     problems.extend(undecided.map(|group| {
         format!(
             "group {}: a split waits for the new group; RAFT SPLIT ABORT ends it",
@@ -308,7 +311,8 @@ mod tests {
     #[test]
     fn slot_overlaps_and_gaps_are_reported() {
         let ranges = ["5-8191", "100-199", "4096-8999", "10000-16382"];
-        let (health, problems) = summarize_groups(ranges.map(|slots| group_with_claim(slots, "")).into());
+        let (health, problems) =
+            summarize_groups(ranges.map(|slots| group_with_claim(slots, "")).into());
         let expected = [
             "no group is known to serve slots 0-4",
             "groups 5 and 100 both serve slots 100-199",
@@ -324,7 +328,12 @@ mod tests {
 
     #[test]
     fn differing_catalog_digests_degrade_the_reported_health() {
-        let with = |digest| summarize_groups(vec![group_with_claim("0-99", "a"), group_with_claim("100-16383", digest)]);
+        let with = |digest| {
+            summarize_groups(vec![
+                group_with_claim("0-99", "a"),
+                group_with_claim("100-16383", digest),
+            ])
+        };
         assert_eq!(with("a"), (Health::Healthy, Vec::new()));
         let (health, problems) = with("b");
         assert!(health == Health::Degraded && problems[0].starts_with("group 100: its users"));

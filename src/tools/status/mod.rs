@@ -15,7 +15,7 @@ use super::arguments::Arguments;
 use super::options::{SERVER_ADDRESS_HELP, connection_args, flag, option, positional};
 use super::outcome::Failure;
 use super::output::{errln, outln};
-use super::{Run, Tool};
+use super::{EntryPoint, Tool};
 
 use report::{Health, Report};
 
@@ -26,7 +26,7 @@ pub const TOOL: Tool = Tool {
 Shows a cluster's members, leader, replication lag and last scheduled backup. It asks SERVER, then the other
 members with the same credentials. The user needs +info +raft|peers, and in a partitioned cluster
 +raft|groups: there it shows every group.",
-    define: |command| {
+    define_arguments: |command| {
         let timeout = "How long to wait for SERVER, and then for the others [default: 3]";
         let lag = "A member that lags by more log entries is a problem [default: 10000]";
         command
@@ -37,7 +37,7 @@ members with the same credentials. The user needs +info +raft|peers, and in a pa
             .args(connection_args())
             .after_help(format!("{SERVER_ADDRESS_HELP}\n\n{EXIT_STATUS_HELP}"))
     },
-    run: Run::Parsed(run),
+    run: EntryPoint::Parsed(run),
 };
 
 const EXIT_STATUS_HELP: &str = "\
@@ -57,7 +57,9 @@ const DEFAULT_MAX_LAG_ENTRIES: u64 = 10_000;
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let timeout = parse_timeout(arguments)?;
-    let lag_max = arguments.number("--max-lag")?.unwrap_or(DEFAULT_MAX_LAG_ENTRIES);
+    let lag_max = arguments
+        .number("--max-lag")?
+        .unwrap_or(DEFAULT_MAX_LAG_ENTRIES);
     let server = arguments.endpoint(&arguments.positional[0])?;
     let report = match probe::probe_cluster(&server, timeout) {
         Ok(probes) => groups::cluster_report(&server, &probes, timeout, lag_max),

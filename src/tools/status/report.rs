@@ -168,7 +168,9 @@ impl Report {
         if let Some(error) = error {
             self.notes.push(format!("cannot ask {}", error.message()));
         }
-        let faults = status.map_or(Vec::new(), self_reported_problems).into_iter();
+        let faults = status
+            .map_or(Vec::new(), self_reported_problems)
+            .into_iter();
         self.problems
             .extend(faults.map(|fault| format!("{address}: {fault}")));
         // Without a leader, the view's roles are out of date.
@@ -282,7 +284,10 @@ mod tests {
 
     #[test]
     fn lag_above_the_limit_degrades_the_reported_health() {
-        assert_eq!(build_report(vec![probed_node(1, "")], 10).health, Health::Healthy);
+        assert_eq!(
+            build_report(vec![probed_node(1, "")], 10).health,
+            Health::Healthy
+        );
         let report = build_report(vec![probed_node(2, ""), probed_node(1, "")], 9);
         assert_eq!(report.health, Health::Degraded);
         assert_eq!(report.problems, ["b:1 lags by 10 entries"]);

@@ -257,7 +257,8 @@ fn every_node_has_the_same_change_feed() {
     let write = second.execute(["NOTE", "a", "two"]).wait();
     assert_eq!(write.unwrap().as_int(), Some(2));
     second.execute(["SET", "last", "1"]).wait().unwrap();
-    let events = [&first, &second].map(|node| read_until_key(&mut node.changes(from).unwrap(), "last"));
+    let events =
+        [&first, &second].map(|node| read_until_key(&mut node.changes(from).unwrap(), "last"));
     assert_eq!(events[0], events[1]);
     let events: Vec<String> = events[0].iter().flat_map(format_changes).collect();
     assert_eq!(events, ["0 a note", "0 last set"]);

@@ -45,7 +45,7 @@ fn check_single_node(interpreter: &Path, script: &str) {
 
 /// Runs a script against a follower of a three-node cluster.
 fn check_through_follower(interpreter: &Path, script: &str) {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let mut command = timed_command(interpreter);
     let follower = cluster.follower();
     command
@@ -66,7 +66,7 @@ enum Failover {
 
 /// Runs one worker against each node of a three-node cluster, and kills the leader when half of the jobs are submitted.
 fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let forwarders: Vec<TcpProxy> = match failover {
         Failover::ClientSide => Vec::new(),
         Failover::Proxied => (0..3).map(|node| TcpProxy::start(&cluster, node)).collect(),

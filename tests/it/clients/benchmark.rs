@@ -47,7 +47,9 @@ fn run_default_suite(server: &Server, args: &[&str]) {
 
 #[test]
 fn redis_benchmark_succeeds_without_pipelining() {
-    for_each_core_count(|server| run_default_suite(&server, &["-n", "2000", "-c", "50", "-P", "1"]));
+    for_each_core_count(|server| {
+        run_default_suite(&server, &["-n", "2000", "-c", "50", "-P", "1"])
+    });
 }
 
 #[test]
@@ -72,5 +74,7 @@ fn redis_benchmark_succeeds_with_pipeline_depth_64() {
 
 #[test]
 fn redis_benchmark_succeeds_with_a_thousand_clients() {
-    for_each_core_count(|server| run_default_suite(&server, &["-n", "3000", "-c", "1000", "-P", "1"]));
+    for_each_core_count(|server| {
+        run_default_suite(&server, &["-n", "3000", "-c", "1000", "-P", "1"])
+    });
 }

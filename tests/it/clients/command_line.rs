@@ -18,7 +18,10 @@ fn redis_cli_runs_common_commands() {
     for_each_core_count(|server| {
         assert_eq!(run_redis_cli(&server, &["PING"], None), "PONG\n");
         assert_eq!(run_redis_cli(&server, &["-3", "PING"], None), "PONG\n");
-        assert_eq!(run_redis_cli(&server, &["SET", "a", "with blanks"], None), "OK\n");
+        assert_eq!(
+            run_redis_cli(&server, &["SET", "a", "with blanks"], None),
+            "OK\n"
+        );
         assert_eq!(run_redis_cli(&server, &["GET", "a"], None), "with blanks\n");
         assert_eq!(run_redis_cli(&server, &["-n", "3", "GET", "a"], None), "\n");
         assert!(run_redis_cli(&server, &["INFO"], None).contains("redis_version"));
@@ -86,7 +89,10 @@ fn redis_cli_sends_a_large_value() {
             .map(|at| b'a' + (at % 23) as u8)
             .collect();
         std::fs::write(&path, &value).unwrap();
-        assert_eq!(run_redis_cli(&server, &["-x", "SET", "large"], Some(path)), "OK\n");
+        assert_eq!(
+            run_redis_cli(&server, &["-x", "SET", "large"], Some(path)),
+            "OK\n"
+        );
         let read = run_redis_cli(&server, &["GET", "large"], None);
         assert!(read.trim_end().as_bytes() == value);
     });

@@ -29,7 +29,7 @@ pub fn split_group(cluster: &Cluster, first: usize) {
         .map(|node| cluster.address(node))
         .collect();
     let command = format!("RAFT SPLIT {} SLOT 8192 FORCE", learners.join(" "));
-    cluster.await_some("the split succeeds", |cluster| {
+    cluster.poll_until_some("the split succeeds", |cluster| {
         let reply = cluster.try_run(cluster.leader(), &command);
         if reply != Some(ok()) {
             eprintln!("{command}: {reply:?}");
@@ -45,11 +45,14 @@ pub fn split_group(cluster: &Cluster, first: usize) {
 pub fn await_groups(cluster: &Cluster, count: usize) {
     let size = format!("cluster_size:{count}\r");
     for node in 0..cluster.node_count() {
-        cluster.await_some("the node knows all groups and every slot is served", |cluster| {
-            let info = cluster.try_run(node, "CLUSTER INFO")?;
-            let info = (!info.is_error("")).then(|| info.text())?;
-            (serves_all_slots(&info) && info.contains(&size)).then_some(())
-        });
+        cluster.poll_until_some(
+            "the node knows all groups and every slot is served",
+            |cluster| {
+                let info = cluster.try_run(node, "CLUSTER INFO")?;
+                let info = (!info.is_error("")).then(|| info.text())?;
+                (serves_all_slots(&info) && info.contains(&size)).then_some(())
+            },
+        );
     }
 }
 

@@ -60,7 +60,8 @@ fn clients_connect_with_mutual_tls() {
             );
         }
 
-        let read = |at: usize| std::fs::read(&files[at]).expect("the certificate or key file is readable");
+        let read =
+            |at: usize| std::fs::read(&files[at]).expect("the certificate or key file is readable");
         let client = redis::Client::build_with_tls(
             format!("rediss://:main@127.0.0.1:{port}"),
             TlsCertificates {

@@ -66,7 +66,11 @@ impl AppendHistory {
             .run(&format!("LRANGE {} 0 -1", self.list_key));
         let found: Vec<u64> = found.elements().iter().map(parse_number).collect();
         let ascending = found.windows(2).all(|pair| pair[0] < pair[1]);
-        assert!(ascending, "{} is out of order on node {node}", self.list_key);
+        assert!(
+            ascending,
+            "{} is out of order on node {node}",
+            self.list_key
+        );
         let found: BTreeSet<u64> = found.into_iter().collect();
         let acknowledged: BTreeSet<u64> = self.acknowledged_numbers.iter().copied().collect();
         for value in found.difference(&acknowledged) {

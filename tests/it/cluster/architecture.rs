@@ -11,7 +11,7 @@ fn a_node_of_another_cpu_architecture_can_join_only_as_a_witness() {
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
-    cluster.start_with(
+    cluster.start_with_env_var(
         1,
         &[&args[..], &["--witness", "yes"]].concat(),
         Some(OTHER_ARCHITECTURE_ENV),
@@ -21,9 +21,9 @@ fn a_node_of_another_cpu_architecture_can_join_only_as_a_witness() {
     });
 
     let address = cluster.address(0);
-    cluster.start_with(2, &["--join", &address], Some(OTHER_ARCHITECTURE_ENV));
+    cluster.start_with_env_var(2, &["--join", &address], Some(OTHER_ARCHITECTURE_ENV));
     for node in [0, 2] {
-        cluster.await_some("the refusal is logged", |cluster| {
+        cluster.poll_until_some("the refusal is logged", |cluster| {
             let output = cluster.output(node);
             let is_logged = output.contains("a node on vax cannot connect to one on ")
                 && output.contains("only within one CPU architecture");

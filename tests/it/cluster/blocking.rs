@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::client::WorkloadRun;
 use super::queues;
-use crate::kit::{Cluster, Connection, SMALL_LOG, Value, bulk, eventually, field, integer, ok};
+use crate::kit::{
+    Cluster, Connection, SMALL_LOG_ARGS, Value, bulk, eventually, field, integer, ok,
+};
 
 /// Waits until `count` clients of a node are blocked.
 fn await_blocked(cluster: &Cluster, node: usize, count: u64) {
@@ -67,7 +69,7 @@ fn a_push_through_any_node_unblocks_waiters_on_every_node() {
 /// A job may be lost only if the reply to its pop is lost: at most one for each worker on the killed node.
 #[test]
 fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let run = WorkloadRun::start();
     let leader = cluster.leader();
     let (on_followers, on_leader) = std::thread::scope(|scope| {
@@ -118,7 +120,7 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
 #[test]
 fn installing_a_checkpoint_unblocks_waiters() {
     for cores in [1, 3] {
-        let Some(mut cluster) = Cluster::with_network(3, cores, &SMALL_LOG) else {
+        let Some(mut cluster) = Cluster::with_network(3, cores, &SMALL_LOG_ARGS) else {
             return;
         };
         cluster.bootstrap(3);
@@ -130,7 +132,7 @@ fn installing_a_checkpoint_unblocks_waiters() {
         assert_eq!(pusher.run("RPUSH q x"), integer(1));
         let pushed = cluster.raft_number(leader, "raft_last_index");
         let filler = "x".repeat(100_000);
-        cluster.await_some("the log to be purged", |cluster| {
+        cluster.poll_until_some("the log to be purged", |cluster| {
             for n in 0..10 {
                 cluster.try_run(leader, &format!("SET filler:{n} {filler}"))?;
             }
@@ -151,7 +153,7 @@ fn installing_a_checkpoint_unblocks_waiters() {
 
 #[test]
 fn a_follower_in_redirect_mode_replies_moved_to_blocking_commands() {
-    let cluster = Cluster::start_three(&["--follower-mode", "redirect"]);
+    let cluster = Cluster::start_three_nodes(&["--follower-mode", "redirect"]);
     let mut connection = cluster.connect(cluster.follower());
     assert!(connection.run("BLPOP q 0").is_error("MOVED "));
     assert!(connection.run("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
@@ -160,7 +162,7 @@ fn a_follower_in_redirect_mode_replies_moved_to_blocking_commands() {
 /// The pop that serves a waiter is written to the Raft log at the waiter's durability level, not the pusher's.
 #[test]
 fn a_waiter_with_durability_all_waits_for_every_voter() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for node in [leader, follower] {
         for request in ["BLPOP q 0", "BLPOP none 0.01\r\nBLPOP none q 0"] {
@@ -182,7 +184,7 @@ fn a_waiter_with_durability_all_waits_for_every_voter() {
     waiter.send(b"BLPOP q 0\r\n").unwrap();
     await_blocked(&cluster, leader, 1);
     cluster.kill(follower);
-    cluster.await_some("the leader to detect the dead voter", |cluster| {
+    cluster.poll_until_some("the leader to detect the dead voter", |cluster| {
         let reply = cluster.try_run(leader, "WITH DURABILITY all SET k v")?;
         reply.is_error("NOREPLICAS").then_some(())
     });

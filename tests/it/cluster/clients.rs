@@ -42,7 +42,7 @@ fn client_port(cluster: &Cluster, node: usize) -> String {
 
 fn check_follows_leader(interpreter: &Path, name: &str) {
     for mode in ["forward", "redirect"] {
-        let mut cluster = Cluster::start_three(&["--follower-mode", mode]);
+        let mut cluster = Cluster::start_three_nodes(&["--follower-mode", mode]);
         let mut script = start_script(&cluster, interpreter, name);
         let line = script.read_line();
         assert!(line.starts_with("ready"), "{mode}: {line}");
@@ -53,7 +53,7 @@ fn check_follows_leader(interpreter: &Path, name: &str) {
         cluster.kill(leader);
         expect_client_works(&mut script);
         cluster.start(leader, &[]);
-        cluster.wait_for_all(3);
+        cluster.await_writable_voters(3);
         expect_client_works(&mut script);
         let before = cluster.leader();
         let moved = cluster.try_run(before, "RAFT TRANSFER");
@@ -77,7 +77,7 @@ fn ioredis_follows_the_leader() {
 
 /// Checks a client that discovers the leader by the Sentinel protocol, across a failover.
 fn check_sentinel_client(interpreter: &Path, name: &str) {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let mut script = start_script(&cluster, interpreter, name);
     let leader = cluster.leader();
     assert_eq!(
@@ -87,7 +87,7 @@ fn check_sentinel_client(interpreter: &Path, name: &str) {
     cluster.kill(leader);
     expect_client_finds_leader(&mut script, &cluster);
     cluster.start(leader, &[]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     expect_client_works(&mut script);
 }
 
@@ -131,8 +131,8 @@ fn replica_ports(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
 #[test]
 fn a_dead_node_is_not_advertised_to_clients() {
     // A very long election timeout, so that no election or heartbeat timeout occurs during this test.
-    let mut cluster = Cluster::start_three(&["--cluster-election-ms", "300000"]);
-    cluster.wait_for_all(3);
+    let mut cluster = Cluster::start_three_nodes(&["--cluster-election-ms", "300000"]);
+    cluster.await_writable_voters(3);
     let leader = cluster.leader();
     let [killed, survivor] = [1, 2].map(|step| (leader + step) % 3);
     cluster.kill(killed);

@@ -40,7 +40,7 @@ fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
         let library = build_clock_shift_library(folder.path(), seconds);
         // The nodes join as learners, so that the leader cannot change.
         let args = ["--join", &leader, "--join-as", "learner"];
-        cluster.start_with(node, &args, Some(("LD_PRELOAD", library.to_str().unwrap())));
+        cluster.start_with_env_var(node, &args, Some(("LD_PRELOAD", library.to_str().unwrap())));
         eventually("the idle follower to report its clock skew", || {
             let skew_ms = cluster.raft_field(node, "raft_clock_skew_ms").parse();
             skew_ms.is_ok_and(|skew_ms: i64| skew_ms.abs_diff(seconds * 1000) < 1000)

@@ -36,7 +36,7 @@ fn pipelined_replies_are_in_order_on_every_node() {
 
 #[test]
 fn transactions_run_through_any_node() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     for node in 0..3 {
         let other = (node + 1) % 3;
         let mut first = cluster.connect(node);
@@ -76,7 +76,7 @@ fn transactions_run_through_any_node() {
 
 #[test]
 fn watch_survives_a_leadership_transfer() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     for round in 0..4 {
         let (leader, follower) = (cluster.leader(), cluster.follower());
         let mut first = cluster.connect(follower);
@@ -88,7 +88,7 @@ fn watch_survives_a_leadership_transfer() {
             assert_eq!(second.run("SET w 5"), ok());
         }
         assert_eq!(second.run("RAFT TRANSFER"), ok());
-        cluster.await_some("a new leader", |cluster| {
+        cluster.poll_until_some("a new leader", |cluster| {
             (cluster.leader() != leader).then_some(())
         });
         first.run("MULTI");
@@ -103,7 +103,7 @@ fn watch_survives_a_leadership_transfer() {
 
 #[test]
 fn every_node_serves_every_durability_and_consistency_level() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     for node in 0..3 {
         let mut connection = cluster.connect(node);
         for durability in ["low", "medium", "high", "all"] {
@@ -125,7 +125,7 @@ fn every_node_serves_every_durability_and_consistency_level() {
 
 #[test]
 fn large_values_replicate_from_any_node() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let value = "x".repeat(3 << 20);
     for node in 0..3 {
         let mut connection = cluster.connect(node);
@@ -139,20 +139,20 @@ fn large_values_replicate_from_any_node() {
 
 #[test]
 fn a_follower_in_redirect_mode_replies_moved() {
-    let cluster = Cluster::start_three(&["--follower-mode", "redirect"]);
+    let cluster = Cluster::start_three_nodes(&["--follower-mode", "redirect"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(follower);
     let moved = error(&format!("MOVED 12182 {}", cluster.address(leader)));
     // Retry: a request that arrives while the follower has no leader is held, and then forwarded.
     for line in ["SET foo 1", "GET foo", "WITH DURABILITY low SET foo 1"] {
-        cluster.await_some("the follower to redirect", |cluster| {
+        cluster.poll_until_some("the follower to redirect", |cluster| {
             (cluster.try_run(follower, line) == Some(moved.clone())).then_some(())
         });
     }
     assert_eq!(connection.run("PING"), Value::Simple("PONG".into()));
     assert_eq!(cluster.connect(leader).run("SET foo 1"), ok());
     // Stale reads are served locally.
-    cluster.await_some("the write to reach the follower", |cluster| {
+    cluster.poll_until_some("the write to reach the follower", |cluster| {
         let read = cluster.try_run(follower, "WITH CONSISTENCY stale GET foo");
         (read == Some(bulk("1"))).then_some(())
     });
@@ -164,7 +164,7 @@ fn a_follower_in_redirect_mode_replies_moved() {
 /// Covers expiring hash fields, consumer groups, geo indexes and HyperLogLogs.
 #[test]
 fn field_ttls_streams_geo_and_hll_replicate_identically() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     for node in 0..3 {
         let mut client = cluster.connect(node);
         client.run(&format!("HSETEX h:{node} PX 300 FIELDS 2 a 1 b 2"));
@@ -179,7 +179,7 @@ fn field_ttls_streams_geo_and_hll_replicate_identically() {
         client.run(&format!("GEOADD g:{node} 13.361389 38.115556 Palermo"));
     }
     cluster.expect_equal_digests();
-    cluster.await_some("the hash fields to expire", |cluster| {
+    cluster.poll_until_some("the hash fields to expire", |cluster| {
         let left = |node| cluster.connect(node).run(&format!("HLEN h:{node}"));
         (0..3).all(|node| left(node) == integer(1)).then_some(())
     });
@@ -188,7 +188,7 @@ fn field_ttls_streams_geo_and_hll_replicate_identically() {
 
 #[test]
 fn cluster_links_and_replicas_list_the_members() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let leader = cluster.leader();
     let run = |node: usize, line: &str| cluster.connect(node).run(line);
     let id = run(leader, "CLUSTER MYID").text();

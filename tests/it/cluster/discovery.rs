@@ -54,7 +54,7 @@ fn start_with_discovery(
 
 /// Asserts that the first `count` nodes are voters of one cluster.
 fn expect_one_cluster(cluster: &Cluster, count: usize) {
-    cluster.wait_for_all(count);
+    cluster.await_writable_voters(count);
     let id = |node: usize| cluster.raft_field(node, "raft_cluster_id");
     eventually("node 0 to know the cluster id", || {
         !id(0).trim_matches('0').is_empty()
@@ -82,7 +82,9 @@ fn concurrent_starts_bootstrap_exactly_one_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let source = write_discovery_script(&cluster, &folder.path().join("nodes"));
     start_with_discovery(&mut cluster, 0..5, &source, "3");
-    cluster.await_some("node 2 to reply to PING", |cluster| cluster.try_run(2, "PING"));
+    cluster.poll_until_some("node 2 to reply to PING", |cluster| {
+        cluster.try_run(2, "PING")
+    });
     cluster.kill(2);
     start_with_discovery(&mut cluster, 2..3, &source, "3");
     expect_one_cluster(&cluster, 5);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::failure::{MountedFs, is_root};
-use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
+use crate::failure::{MountedFs, is_root_or_skip};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, ok};
 
 /// The longest time that a reply may take, allowing for a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -69,13 +69,13 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
 /// once space is freed.
 #[test]
 fn a_member_with_a_full_disk_proxies_and_recovers() {
-    if !is_root("a_member_with_a_full_disk_proxies_and_recovers") {
+    if !is_root_or_skip("a_member_with_a_full_disk_proxies_and_recovers") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(48 * 1024) else {
         return;
     };
-    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[2..]);
+    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS[2..]);
     cluster.set_directory(0, &disk.data_dir());
     cluster.bootstrap(3);
     let node_id = cluster.raft_field(0, "raft_node_id");
@@ -86,7 +86,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         }
         led.then_some(())
     };
-    cluster.await_some("node 0 to become the leader", |_| made_leader());
+    cluster.poll_until_some("node 0 to become the leader", |_| made_leader());
     assert_eq!(cluster.try_run(0, "SET before 1"), Some(ok()));
 
     // Fill the disk, so that the log can write only into space that it has preallocated.
@@ -109,11 +109,11 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
             "the disk did not fill up"
         );
     }
-    cluster.await_some("a new leader", |cluster| {
+    cluster.poll_until_some("a new leader", |cluster| {
         (cluster.leader() != 0).then_some(())
     });
     let expect_served = || {
-        cluster.await_some("proxied replies", |cluster| {
+        cluster.poll_until_some("proxied replies", |cluster| {
             let served = (0..5).all(|_| {
                 expect_reply_or_misconf(cluster, 0, "GET before", "1")
                     && expect_reply_or_misconf(cluster, 0, "SET through:full 1", "OK")
@@ -137,7 +137,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
     assert_eq!(stale.expect("a reply").text(), "1");
 
     std::fs::remove_file(&junk).expect("the filler is removed");
-    cluster.await_some("the node to resume", |cluster| {
+    cluster.poll_until_some("the node to resume", |cluster| {
         (cluster.try_run(0, "SET after 1") == Some(ok())).then_some(())
     });
     assert_eq!(

@@ -36,7 +36,10 @@ fn cluster_secret_encrypts_peer_traffic() {
     let Some(cluster) = start_cluster(&open) else {
         return;
     };
-    assert!(count_plaintext_packets(&cluster) > 0, "the sniffer saw nothing");
+    assert!(
+        count_plaintext_packets(&cluster) > 0,
+        "the sniffer saw nothing"
+    );
     let cluster = start_cluster(&[]).expect("network namespaces are still available");
     assert_eq!(count_plaintext_packets(&cluster), 0);
 }
@@ -69,12 +72,12 @@ fn the_cluster_secret_can_be_rotated_node_by_node() {
             node,
             &["--cluster-secret", "another", "--cluster-secret-old", old],
         );
-        cluster.wait_for_all(3);
+        cluster.await_writable_voters(3);
     }
     // A node with only the old secret is accepted until the old secret is retired.
     let join = ["--join", &cluster.address(0)];
     cluster.start(3, &join);
-    cluster.wait_for_all(4);
+    cluster.await_writable_voters(4);
     let id = cluster.raft_field(3, "raft_node_id");
     let removed = cluster.connect(0).run(&format!("RAFT REMOVEPEER {id}"));
     assert_eq!(removed, ok());
@@ -84,7 +87,7 @@ fn the_cluster_secret_can_be_rotated_node_by_node() {
         set_secrets(&cluster, node, "another", "another");
     }
     cluster.start(3, &join);
-    cluster.await_some("the node to log the secret mismatch", |cluster| {
+    cluster.poll_until_some("the node to log the secret mismatch", |cluster| {
         let output = cluster.output(3);
         output.contains("cluster-secret mismatch").then_some(())
     });

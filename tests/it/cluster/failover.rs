@@ -50,7 +50,7 @@ pub(super) fn await_writes(acknowledged: &AtomicU64) {
 
 #[test]
 fn writes_continue_on_the_surviving_nodes_after_the_leader_is_killed() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     for _ in 0..3 {
         let leader = cluster.leader();
         let acknowledged: [AtomicU64; 3] = Default::default();
@@ -72,6 +72,6 @@ fn writes_continue_on_the_surviving_nodes_after_the_leader_is_killed() {
             }
         });
         cluster.start(leader, &[]);
-        cluster.wait_for_all(3);
+        cluster.await_writable_voters(3);
     }
 }

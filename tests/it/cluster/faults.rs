@@ -12,7 +12,7 @@ use super::nemesis::{Fault, NETWORK_FAULTS, Nemesis, PROCESS_FAULTS};
 use super::queues::{self, QueueHistory};
 use super::{registers, transactions};
 use crate::failure::MountedFs;
-use crate::kit::{Cluster, SMALL_LOG, SeededRng, seed_from_env};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, SeededRng, seed_from_env};
 use crate::node::order::key::KeyModel;
 use crate::node::order::transaction::{Recorder, expect_valid};
 
@@ -243,7 +243,7 @@ fn histories_are_valid_under_one_chosen_fault() {
     let mut all = [&PROCESS_FAULTS[..], &NETWORK_FAULTS].concat().into_iter();
     let fault = all.find(|fault| format!("{fault:?}") == wanted);
     let fault = fault.expect("QUORATE_FAULT names a fault");
-    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
+    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG_ARGS) else {
         return;
     };
     let hold_ms = std::env::var("QUORATE_FAULT_MS").ok();
@@ -259,7 +259,7 @@ fn histories_are_valid_under_one_chosen_fault() {
 fn histories_are_valid_under_process_kills_and_pauses() {
     run_with_faults(
         "process faults",
-        Cluster::on_loopback(3, 1, &SMALL_LOG),
+        Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS),
         None,
         |nemesis| {
             for fault in PROCESS_FAULTS {
@@ -273,7 +273,7 @@ fn histories_are_valid_under_process_kills_and_pauses() {
 
 #[test]
 fn histories_are_valid_under_network_faults() {
-    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
+    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG_ARGS) else {
         return;
     };
     run_with_faults("network faults", cluster, None, |nemesis| {
@@ -288,7 +288,7 @@ fn histories_are_valid_under_network_faults() {
 fn histories_are_valid_with_eight_shards() {
     run_with_faults(
         "nine cores",
-        Cluster::on_loopback(3, 9, &SMALL_LOG),
+        Cluster::on_loopback(3, 9, &SMALL_LOG_ARGS),
         None,
         |nemesis| {
             for node in 0..3 {
@@ -308,7 +308,7 @@ fn histories_are_valid_with_eight_shards() {
 
 #[test]
 fn histories_are_valid_when_a_disk_fills() {
-    if !crate::failure::is_root("histories_are_valid_when_a_disk_fills") {
+    if !crate::failure::is_root_or_skip("histories_are_valid_when_a_disk_fills") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(DISK_KIB) else {
@@ -316,7 +316,7 @@ fn histories_are_valid_when_a_disk_fills() {
     };
     run_with_faults(
         "a full disk",
-        Cluster::on_loopback(3, 1, &SMALL_LOG),
+        Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS),
         Some(&disk),
         |nemesis| {
             nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
@@ -339,8 +339,8 @@ fn histories_are_valid_under_random_faults() {
     let length = Duration::from_secs(150);
     for (has_network, cores) in [(true, 1), (false, 1), (true, 9), (false, 9)] {
         let cluster = match has_network {
-            true => Cluster::with_network(3, cores, &SMALL_LOG),
-            false => Some(Cluster::on_loopback(3, cores, &SMALL_LOG)),
+            true => Cluster::with_network(3, cores, &SMALL_LOG_ARGS),
+            false => Some(Cluster::on_loopback(3, cores, &SMALL_LOG_ARGS)),
         };
         let Some(cluster) = cluster else { continue };
         let disk = MountedFs::tmpfs(4 * DISK_KIB);

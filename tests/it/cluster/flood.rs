@@ -69,7 +69,7 @@ fn a_connection_flood_does_not_delay_failover() {
             }
             let elapsed = started.elapsed();
             cluster.start(leader, &[]);
-            cluster.wait_for_all(3);
+            cluster.await_writable_voters(3);
             elapsed
         }));
         stopping.store(true, Ordering::SeqCst);

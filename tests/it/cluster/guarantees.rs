@@ -147,7 +147,7 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
         "2000",
     ];
     let args = [&times[..], &["--read-lease", "yes"]].concat();
-    let mut cluster = Cluster::start_three(&args);
+    let mut cluster = Cluster::start_three_nodes(&args);
     let (leader, mut followers) = leader_and_followers(&cluster);
     let (heartbeat, lease) = (Duration::from_millis(100), Duration::from_secs(3));
     let mut connection = cluster.connect(leader);
@@ -165,7 +165,9 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
             followers.iter().for_each(|node| cluster.resume(*node));
             let (leader, others) = leader_and_followers(&cluster);
             (connection, followers) = (cluster.connect(leader), others);
-            eventually("the new leader to serve reads", || connection.run("GET key") == value);
+            eventually("the new leader to serve reads", || {
+                connection.run("GET key") == value
+            });
         }
         in_time
     });
@@ -245,7 +247,11 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         "writes at durability all are in flight while the voter is paused",
         || {
             cluster.pause(paused);
-            let overtaken = later_writes_overtake_durability_all_writes(&cluster, &mut connections, [leader, other]);
+            let overtaken = later_writes_overtake_durability_all_writes(
+                &cluster,
+                &mut connections,
+                [leader, other],
+            );
             if !overtaken {
                 cluster.resume(paused);
                 await_writes_succeed(&mut connections);

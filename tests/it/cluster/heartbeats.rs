@@ -72,7 +72,7 @@ fn populate(cluster: &Cluster, node: usize) {
 /// Asserts that the term is unchanged after `duration` of full load, back-to-back checkpoints, and a follower that is
 /// repeatedly wiped and sent a checkpoint.
 fn expect_stable_term(duration: Duration) {
-    let mut cluster = Cluster::start_three(&["--checkpoint-log-size", "16mb"]);
+    let mut cluster = Cluster::start_three_nodes(&["--checkpoint-log-size", "16mb"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let started = Instant::now();
     populate(&cluster, leader);
@@ -96,7 +96,7 @@ fn expect_stable_term(duration: Duration) {
             cluster.start(follower, &["--join", &cluster.address(leader)]);
             let saving = cluster.try_run(leader, "BGSAVE");
             checkpoints += usize::from(saving.is_some());
-            cluster.wait_for_all(3);
+            cluster.await_writable_voters(3);
             rejoined += 1;
         }
     });

@@ -13,7 +13,8 @@ const PADDING_BYTES: usize = 45_000;
 
 /// A script that takes some milliseconds to apply. Lua is optimized in every build, so catching up takes equally long
 /// in debug and release builds.
-const SLOW_SET_SCRIPT: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
+const SLOW_SET_SCRIPT: &str =
+    "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
 
 /// The longest time that a reply may take, allowing for a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +28,14 @@ fn write_backlog(cluster: &Cluster, node: usize) {
     let mut connection = cluster.connect(node);
     let padding = "x".repeat(PADDING_BYTES);
     for write in 0..MISSED_WRITES {
-        let words = ["EVAL", SLOW_SET_SCRIPT, "1", "key", &write.to_string(), &padding];
+        let words = [
+            "EVAL",
+            SLOW_SET_SCRIPT,
+            "1",
+            "key",
+            &write.to_string(),
+            &padding,
+        ];
         let done = || connection.call(&words).expect("a reply") == ok();
         // Retry: on a busy machine, the cluster may briefly have no leader.
         eventually("the key is written", done);
@@ -36,7 +44,7 @@ fn write_backlog(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_lagging_node_reports_loading_until_it_is_ready() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let lagging = cluster.follower();
     assert!(cluster.output(lagging).contains(READY_LOG_LINE));
     cluster.stop(lagging);
@@ -82,7 +90,10 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
             // The node's port is not open yet.
             None => {}
         }
-        assert!(begun.elapsed() < Duration::from_secs(120), "the node never became ready");
+        assert!(
+            begun.elapsed() < Duration::from_secs(120),
+            "the node never became ready"
+        );
     }
     is_ready.store(true, Ordering::SeqCst);
     let (loading, longest) = loading.join().expect("the polling thread does not panic");

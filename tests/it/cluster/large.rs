@@ -35,7 +35,7 @@ fn send_small_requests(
 /// requests. Asserts that no election happens and every node has the value. The election timeout, `election_ms`, is
 /// shorter than the time that replicating the value takes.
 fn replicate_large_value(bytes: usize, election_ms: &str) {
-    let cluster = Cluster::start_three(&["--cluster-election-ms", election_ms]);
+    let cluster = Cluster::start_three_nodes(&["--cluster-election-ms", election_ms]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let term = cluster.raft_field(leader, "raft_term");
     let stopping = AtomicBool::new(false);
@@ -43,8 +43,9 @@ fn replicate_large_value(bytes: usize, election_ms: &str) {
         let others: Vec<_> = (0..3)
             .map(|node| {
                 let (endpoint, stopping) = (cluster.endpoint(node), &stopping);
-                scope
-                    .spawn(move || send_small_requests(&endpoint, &format!("small:{node}"), stopping))
+                scope.spawn(move || {
+                    send_small_requests(&endpoint, &format!("small:{node}"), stopping)
+                })
             })
             .collect();
         let set = || {

@@ -19,7 +19,7 @@ fn expect_voters(cluster: &Cluster, nodes: &[usize]) {
     let mut expected: Vec<String> = nodes.iter().map(|node| node_id(cluster, *node)).collect();
     expected.sort();
     for node in nodes {
-        cluster.await_some(&format!("{nodes:?} are the voters on {node}"), |cluster| {
+        cluster.poll_until_some(&format!("{nodes:?} are the voters on {node}"), |cluster| {
             let mut found = listed_ids(cluster, *node, "raft_voters");
             found.sort();
             (found == expected).then_some(())
@@ -66,7 +66,7 @@ fn bootstrap_waits_for_all_expected_nodes() {
         "{refused:?}"
     );
     cluster.start(0, &args);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     expect_voters(&cluster, &[0, 1, 2]);
 }
 
@@ -77,10 +77,10 @@ fn two_of_three_nodes_bootstrap_and_the_third_joins_later() {
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
     cluster.start(1, &args);
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     cluster.start(2, &args);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     expect_voters(&cluster, &[0, 1, 2]);
     assert_eq!(cluster.connect(2).run("GET a"), bulk("1"));
 }
@@ -95,7 +95,7 @@ fn a_node_joins_and_becomes_a_voter() {
         // A node can join through any member.
         let member = cluster.address(node - 1);
         cluster.start(node, &["--join", &member]);
-        cluster.wait_for_all(node + 1);
+        cluster.await_writable_voters(node + 1);
     }
     expect_voters(&cluster, &[0, 1, 2, 3]);
     assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
@@ -108,7 +108,7 @@ fn a_node_joins_and_becomes_a_voter() {
 
 #[test]
 fn members_restart_without_cluster_flags() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     assert_eq!(cluster.connect(1).run("SET a 1"), ok());
     let before: Vec<String> = (0..3).map(|node| node_id(&cluster, node)).collect();
     for node in 0..3 {
@@ -120,7 +120,7 @@ fn members_restart_without_cluster_flags() {
     for node in 0..3 {
         cluster.start(node, &[]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let after: Vec<String> = (0..3).map(|node| node_id(&cluster, node)).collect();
     assert_eq!(before, after);
     expect_voters(&cluster, &[0, 1, 2]);
@@ -129,17 +129,17 @@ fn members_restart_without_cluster_flags() {
 
 #[test]
 fn a_node_rejoins_at_another_port() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let node = cluster.follower();
     let (id, before) = (node_id(&cluster, node), cluster.address(node));
     cluster.stop(node);
     cluster.change_port(node);
     cluster.start(node, &[]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_eq!(node_id(&cluster, node), id);
     let after = cluster.address(node);
     for other in 0..3 {
-        cluster.await_some("the new address is known", |cluster| {
+        cluster.poll_until_some("the new address is known", |cluster| {
             let slots = format!("{:?}", cluster.try_run(other, "RAFT PEERS"));
             let (old, new) = (
                 slots.contains(&address_in_debug_format(&before)),
@@ -159,21 +159,21 @@ fn address_in_debug_format(address: &str) -> String {
 
 #[test]
 fn a_wiped_node_rejoins_with_a_new_node_id() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let node = cluster.follower();
     let before = node_id(&cluster, node);
     cluster.kill(node);
     cluster.wipe(node);
     let leader = cluster.leader();
     assert_eq!(cluster.connect(leader).run("SET a 1"), ok());
-    cluster.await_some("the log to be purged", |cluster| {
+    cluster.poll_until_some("the log to be purged", |cluster| {
         cluster.try_run(leader, "SET b 1")?;
         cluster.try_run(leader, "RAFT SNAPSHOT")?;
         (cluster.raft_field(leader, "raft_purged_index") != "0").then_some(())
     });
     let member = cluster.address(leader);
     cluster.start(node, &["--join", &member]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let after = node_id(&cluster, node);
     assert_ne!(before, after);
     expect_voters(&cluster, &[0, 1, 2]);
@@ -189,7 +189,7 @@ fn a_wiped_node_rejoins_with_a_new_node_id() {
     let id = cluster.raft_field(leader, "raft_cluster_id");
     assert!(id.len() == 40 && id != "0".repeat(40), "{id}");
     for other in 0..3 {
-        cluster.await_some("the cluster's id is known", |cluster| {
+        cluster.poll_until_some("the cluster's id is known", |cluster| {
             (cluster.raft_field(other, "raft_cluster_id") == id).then_some(())
         });
         let shard = cluster.connect(other).run("CLUSTER MYSHARDID");
@@ -214,23 +214,23 @@ fn checkpoint_send_rate_limits_the_transfer() {
         let key = format!("key:{n}");
         assert_eq!(connection.call(&["SET", &key, &value]).unwrap(), ok());
     }
-    cluster.await_some("the log to be purged", |cluster| {
+    cluster.poll_until_some("the log to be purged", |cluster| {
         cluster.try_run(leader, "SET b 1")?;
         cluster.try_run(leader, "RAFT SNAPSHOT")?;
         (cluster.raft_field(leader, "raft_purged_index") != "0").then_some(())
     });
     cluster.start(node, &["--join", &cluster.address(leader)]);
-    cluster.await_some("the node to join as a learner", |cluster| {
+    cluster.poll_until_some("the node to join as a learner", |cluster| {
         (!cluster.raft_field(leader, "raft_learners").is_empty()).then_some(())
     });
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(cluster.raft_field(leader, "raft_snapshots_sent"), "0");
     let faster = "CONFIG SET checkpoint-send-rate 0";
     assert_eq!(connection.run(faster), ok());
-    cluster.await_some("the checkpoint to be sent", |cluster| {
+    cluster.poll_until_some("the checkpoint to be sent", |cluster| {
         (cluster.raft_field(leader, "raft_snapshots_sent") != "0").then_some(())
     });
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let size = connection.run("DBSIZE");
     assert_eq!(cluster.connect(node).run("DBSIZE"), size);
 }
@@ -238,7 +238,7 @@ fn checkpoint_send_rate_limits_the_transfer() {
 /// Models a lost disk, in a deployment that gives all nodes the same flags at every start.
 #[test]
 fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     // Node 0 would bootstrap a new cluster if it did not ask its peers first.
     let peers = cluster.peers(3);
     assert_eq!(cluster.connect(1).run("SET a 1"), ok());
@@ -246,7 +246,7 @@ fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
     cluster.kill(0);
     cluster.wipe(0);
     cluster.start(0, &["--cluster-peers", &peers, "--expect", "3"]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_ne!(before, node_id(&cluster, 0));
     assert_eq!(cluster.connect(0).run("GET a"), bulk("1"));
     expect_voters(&cluster, &[0, 1, 2]);
@@ -254,7 +254,7 @@ fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
 
 #[test]
 fn a_membership_change_waits_for_a_leader() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let leader = cluster.leader();
     (0..3).for_each(|node| cluster.kill(node));
     cluster.start(leader, &[]);
@@ -273,11 +273,11 @@ fn membership_commands_work_through_any_node() {
     cluster.bootstrap(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     cluster.start(3, &["--join", &cluster.address(leader)]);
-    cluster.wait_for_all(4);
+    cluster.await_writable_voters(4);
     let mut connection = cluster.connect(follower);
     let id = node_id(&cluster, 3);
     assert_eq!(connection.run(&format!("RAFT DEMOTE {id}")), ok());
-    cluster.await_some("node 3 to be listed as a learner", |cluster| {
+    cluster.poll_until_some("node 3 to be listed as a learner", |cluster| {
         (listed_ids(cluster, follower, "raft_learners") == [id.clone()]).then_some(())
     });
     // A learner still replicates all data.
@@ -290,7 +290,7 @@ fn membership_commands_work_through_any_node() {
     expect_voters(&cluster, &[0, 1, 2, 3]);
     // A node can also request a leadership transfer to itself.
     assert_eq!(cluster.connect(3).run(&format!("RAFT TRANSFER {id}")), ok());
-    cluster.await_some("node 3 to lead", |cluster| {
+    cluster.poll_until_some("node 3 to lead", |cluster| {
         (cluster.leader() == 3).then_some(())
     });
     assert_eq!(connection.run("SET a 2"), ok());
@@ -299,7 +299,7 @@ fn membership_commands_work_through_any_node() {
         let transfer = format!("RAFT TRANSFER {}", cluster.address(leader));
         connection.run(&transfer) == ok()
     });
-    cluster.await_some("the old leader to lead again", |cluster| {
+    cluster.poll_until_some("the old leader to lead again", |cluster| {
         (cluster.leader() == leader).then_some(())
     });
     assert_eq!(connection.run(&format!("RAFTREMOVEPEER {id}")), ok());
@@ -325,7 +325,7 @@ fn the_leader_can_be_removed() {
     let mut connection = cluster.connect(follower);
     assert_eq!(connection.run("SET a 1"), ok());
     assert_eq!(connection.run(&format!("RAFT REMOVEPEER {id}")), ok());
-    cluster.await_some("a new leader", |cluster| {
+    cluster.poll_until_some("a new leader", |cluster| {
         let others = (0..4).filter(|node| *node != leader);
         let leads = |node: &usize| cluster.raft_field(*node, "raft_role") == "leader";
         others.into_iter().find(leads)
@@ -333,7 +333,7 @@ fn the_leader_can_be_removed() {
     assert_eq!(connection.run("SET a 2"), ok());
     assert_eq!(connection.run("GET a"), bulk("2"));
     // A follower learns of the removal a little later.
-    cluster.await_some("three voters", |cluster| {
+    cluster.poll_until_some("three voters", |cluster| {
         (listed_ids(cluster, follower, "raft_voters").len() == 3).then_some(())
     });
 }
@@ -354,7 +354,7 @@ fn raft_addpeer_adds_nodes_that_are_waiting_to_join() {
     assert_eq!(connection.run(&learner), ok());
     let voter = format!("RAFTADDPEER {}", cluster.address(2));
     assert_eq!(connection.run(&voter), ok());
-    cluster.await_some("two voters", |cluster| {
+    cluster.poll_until_some("two voters", |cluster| {
         (listed_ids(cluster, 0, "raft_voters").len() >= 2).then_some(())
     });
     assert_eq!(connection.run("SET a 1"), ok());

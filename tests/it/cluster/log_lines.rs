@@ -3,12 +3,12 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::failure::{MountedFs, is_root};
+use crate::failure::{MountedFs, is_root_or_skip};
 use crate::kit::{Cluster, Value, ok};
 
 /// Waits until one line of a node's log contains all `parts`.
 fn await_log_line(cluster: &Cluster, node: usize, parts: &[&str]) {
-    cluster.await_some(
+    cluster.poll_until_some(
         &format!("a line of node {node} with {parts:?}"),
         |cluster| {
             let is_match = |line: &str| parts.iter().all(|part| line.contains(part));
@@ -33,7 +33,7 @@ fn unexpected_warnings_and_errors(output: &str) -> Vec<&str> {
 
 #[test]
 fn failures_and_membership_changes_are_logged_with_addresses() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     cluster.await_cluster_id();
     let leader = cluster.leader();
     let address = cluster.address(leader);
@@ -92,28 +92,37 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
     // Expected warnings: one for the node that was killed earlier, two for those just killed, and at most two about
     // blocked writes.
     let output = cluster.output(next);
-    assert!(unexpected_warnings_and_errors(&output).len() <= 5, "{output}");
+    assert!(
+        unexpected_warnings_and_errors(&output).len() <= 5,
+        "{output}"
+    );
 }
 
 #[test]
 fn clean_shutdown_logs_only_expected_warnings() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let last = 3 - leader - follower;
     let stopped = [follower, leader].map(|node| cluster.stop(node));
     for output in &stopped {
         // The leader logs that the follower is unreachable.
-        assert!(unexpected_warnings_and_errors(output).len() <= 1, "{output}");
+        assert!(
+            unexpected_warnings_and_errors(output).len() <= 1,
+            "{output}"
+        );
     }
     let output = cluster.stop(last);
-    assert!(unexpected_warnings_and_errors(&output).len() <= 3, "{output}");
+    assert!(
+        unexpected_warnings_and_errors(&output).len() <= 3,
+        "{output}"
+    );
 }
 
 /// Repeated errors must not bury the log line that names the cause.
 #[test]
 fn a_full_disk_is_logged_once() {
-    if !is_root("a_full_disk_is_logged_once") {
+    if !is_root_or_skip("a_full_disk_is_logged_once") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(12 * 1024) else {
@@ -135,7 +144,10 @@ fn a_full_disk_is_logged_once() {
     let output = cluster.output(full);
     // A checkpoint may fill the disk and free it again; each such episode is logged separately.
     let episodes = output.matches("log writes resumed").count();
-    assert!(unexpected_warnings_and_errors(&output).len() <= 3 + episodes, "{output}");
+    assert!(
+        unexpected_warnings_and_errors(&output).len() <= 3 + episodes,
+        "{output}"
+    );
     assert!(matches!(
         cluster.try_run(full, "PING"),
         Some(Value::Simple(_))
@@ -179,7 +191,7 @@ fn set_idle_priority(pid: u32) {
 /// These log lines let an operator find the cause of an election.
 #[test]
 fn stalls_and_cpu_starvation_are_logged() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let halted = cluster.follower();
     cluster.pause(halted);
     std::thread::sleep(std::time::Duration::from_secs(2));

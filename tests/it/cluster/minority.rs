@@ -109,7 +109,7 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
         assert_eq!(inside.run("SET shared 1"), ok());
         cluster.network().isolate(isolated);
         expect_rejections(&cluster, isolated, name);
-        cluster.await_some("a write to succeed on the majority side", |cluster| {
+        cluster.poll_until_some("a write to succeed on the majority side", |cluster| {
             (cluster.try_run(rest, "SET shared 2") == Some(ok())).then_some(())
         });
         assert_eq!(outside.run("GET shared"), bulk("2"));
@@ -117,7 +117,7 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
         let stale = inside.run("WITH CONSISTENCY stale GET shared");
         assert_eq!(stale, bulk("1"), "{name}");
         cluster.network().heal();
-        cluster.wait_for_all(3);
+        cluster.await_writable_voters(3);
         assert_eq!(inside.run("GET shared"), bulk("2"), "{name}");
         // The writes that were rejected with CLUSTERDOWN had no effect. Only the first write may have been committed.
         let cut = inside.run("GET cut");
@@ -132,7 +132,7 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
 
 #[test]
 fn the_last_surviving_node_rejects_requests() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let leader = cluster.leader();
     let mut connection = cluster.connect(leader);
     assert_eq!(connection.run("SET known yes"), ok());
@@ -143,7 +143,7 @@ fn the_last_surviving_node_rejects_requests() {
     for node in (0..3).filter(|node| *node != leader) {
         cluster.start(node, &[]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_eq!(connection.run("GET known"), bulk("yes"));
     assert_eq!(connection.run("SET known still"), ok());
 }
@@ -163,7 +163,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
         ];
         cluster.start(node, &args);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let member = cluster.address(cluster.leader());
     let dropped = |cluster: &Cluster| {
         let each = (0..3).map(|node| cluster.raft_number(node, "raft_strangers_dropped"));
@@ -174,11 +174,11 @@ fn a_node_with_the_wrong_secret_cannot_join() {
         cluster.start(3, &["--join", &member, "--cluster-secret", secret]);
         cluster.connect(3);
         // The node keeps trying to join. The members count its rejected connections and keep serving.
-        cluster.await_some("rejected peers are counted", |cluster| {
+        cluster.poll_until_some("rejected peers are counted", |cluster| {
             (dropped(cluster) > before + 2).then_some(())
         });
         assert_eq!(cluster.raft_field(3, "raft_voters"), "", "{secret:?}");
-        cluster.await_some("the node to log the secret mismatch", |cluster| {
+        cluster.poll_until_some("the node to log the secret mismatch", |cluster| {
             let output = cluster.output(3);
             let reason = "refused: cluster-secret mismatch";
             (output.contains("still waiting") && output.contains(reason)).then_some(())
@@ -190,6 +190,6 @@ fn a_node_with_the_wrong_secret_cannot_join() {
     }
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     cluster.start(3, &["--join", &member, "--cluster-secret", "right"]);
-    cluster.wait_for_all(4);
+    cluster.await_writable_voters(4);
     assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
 }

@@ -91,7 +91,8 @@ impl Nemesis<'_> {
         let node = self.inject(fault, leader);
         std::thread::sleep(duration + Duration::from_millis(self.rng.below(400)));
         self.heal(fault, node);
-        self.cluster.wait_for_all(self.cluster.node_count());
+        self.cluster
+            .await_writable_voters(self.cluster.node_count());
         self.injected.push((fault, started, self.run.now_us()));
         for node in 0..self.cluster.node_count() {
             let output = self.cluster.output(node);
@@ -166,7 +167,7 @@ impl Nemesis<'_> {
             Fault::KillAll => (0..cluster.node_count()).for_each(|node| cluster.start(node, &[])),
             Fault::WipeFollower => {
                 // Purge the log, so that the node needs a checkpoint however little was written.
-                cluster.await_some("the log to be purged", |cluster| {
+                cluster.poll_until_some("the log to be purged", |cluster| {
                     let leader = cluster.leader();
                     cluster.try_run(leader, "RAFT SNAPSHOT")?;
                     (cluster.raft_number(leader, "raft_purged_index") > 0).then_some(())
@@ -191,7 +192,8 @@ impl Nemesis<'_> {
         for node in 0..self.cluster.node_count() {
             self.cluster.stop(node);
             self.cluster.start(node, &[]);
-            self.cluster.wait_for_all(self.cluster.node_count());
+            self.cluster
+                .await_writable_voters(self.cluster.node_count());
         }
     }
 }

@@ -44,7 +44,11 @@ fn every_node_delivers_each_publishers_messages_in_order() {
                     let text = message_payload(&subscriber.reply().expect("a message"));
                     let (node, number) = text.split_once(':').unwrap();
                     let next = &mut next[node.parse::<usize>().unwrap()];
-                    assert_eq!(number.parse(), Ok(*next), "a message published on node {node}");
+                    assert_eq!(
+                        number.parse(),
+                        Ok(*next),
+                        "a message published on node {node}"
+                    );
                     *next += 1;
                 }
             });
@@ -63,7 +67,7 @@ fn every_node_delivers_each_publishers_messages_in_order() {
 /// Also covers PUBLISH in a transaction, and the old leader's restart.
 #[test]
 fn pubsub_works_across_a_failover() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let leader = cluster.leader();
     let [one, other] = [1, 2].map(|step| (leader + step) % 3);
     let (mut news, mut switches) = (
@@ -87,7 +91,7 @@ fn pubsub_works_across_a_failover() {
     assert_eq!(replies[3].elements()[1], integer(1));
     assert_eq!(message_payload(&news.reply().unwrap()), "2");
     cluster.start(leader, &[]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let mut on_restarted = subscribe(&cluster, leader, "news");
     eventually("the restarted node's subscriber to be counted", || {
         publisher.run("PUBLISH news 3") == integer(2)
@@ -102,7 +106,7 @@ fn pubsub_works_across_a_failover() {
 /// were queued for it.
 #[test]
 fn a_stalled_node_does_not_block_publishers() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let follower = cluster.follower();
     let other = (0..3).find(|node| *node != follower).unwrap();
     let mut on_paused = subscribe(&cluster, follower, "news");
@@ -133,7 +137,7 @@ fn a_stalled_node_does_not_block_publishers() {
 
 #[test]
 fn every_node_sends_keyspace_notifications_when_it_applies_a_write() {
-    let cluster = Cluster::start_three(&["--notify-keyspace-events", "E$"]);
+    let cluster = Cluster::start_three_nodes(&["--notify-keyspace-events", "E$"]);
     let mut subscribers = [0, 1, 2].map(|node| subscribe(&cluster, node, "__keyevent@0__:set"));
     cluster.connect(1).run("SET told 1");
     for subscriber in &mut subscribers {

@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 
 use crate::kit::{
-    Cluster, Connection, SMALL_LOG, Server, TEST_TIMEOUT, Value, command, eventually, field,
+    Cluster, Connection, SMALL_LOG_ARGS, Server, TEST_TIMEOUT, Value, command, eventually, field,
     format_reply, integer, ok,
 };
 
@@ -127,7 +127,7 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
 /// in those entries published.
 #[test]
 fn installing_a_snapshot_disconnects_the_nodes_subscribers() {
-    let Some(mut cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
+    let Some(mut cluster) = Cluster::with_network(3, 1, &SMALL_LOG_ARGS) else {
         return;
     };
     cluster.bootstrap(3);

@@ -60,7 +60,10 @@ pub fn run_consumer(endpoint: NodeEndpoint, number: u64, run: &WorkloadRun) -> Q
     let mut client = WorkloadClient::new(endpoint, run);
     let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
     while client.connect() {
-        let (one, other) = (queue_key(rng.below(QUEUE_COUNT)), queue_key(rng.below(QUEUE_COUNT)));
+        let (one, other) = (
+            queue_key(rng.below(QUEUE_COUNT)),
+            queue_key(rng.below(QUEUE_COUNT)),
+        );
         let line = match rng.below(3) {
             0 => format!("BLPOP {one} {other} 0.4"),
             1 => format!("BRPOP {one} 0.2"),

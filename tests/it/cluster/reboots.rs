@@ -37,7 +37,7 @@ fn a_majority_serves_after_a_power_loss_at_high_durability() {
             && cluster.raft_number(leader, "raft_digest_agreed_index") > 0
     });
     assert!(!(0..3).any(|node| has_relaxed_marker(&cluster, node)));
-    (0..3).for_each(|node| cluster.reboot(node));
+    (0..3).for_each(|node| cluster.simulate_reboot(node));
     (0..2).for_each(|node| cluster.start(node, &[]));
     await_test_key_readable(&cluster, 0);
 }
@@ -45,7 +45,7 @@ fn a_majority_serves_after_a_power_loss_at_high_durability() {
 #[test]
 fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
     for backend in ["segment", "fjall"] {
-        let mut cluster = Cluster::start_three(&["--log-backend", backend]);
+        let mut cluster = Cluster::start_three_nodes(&["--log-backend", backend]);
         let (leader, stopped) = (cluster.leader(), cluster.follower());
         cluster.stop(stopped);
         let reply = cluster.try_run(leader, "WITH DURABILITY low SET k v");
@@ -53,7 +53,7 @@ fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
         eventually("the marker is cleared", || {
             !has_relaxed_marker(&cluster, leader)
         });
-        cluster.reboot(leader);
+        cluster.simulate_reboot(leader);
         cluster.start(leader, &[]);
         await_test_key_readable(&cluster, leader);
     }
@@ -61,7 +61,7 @@ fn a_rebooted_leader_votes_if_its_relaxed_marker_was_cleared() {
 
 #[test]
 fn a_withheld_vote_is_reported_with_its_remedy() {
-    let mut cluster = Cluster::start_three(&["--durability", "low"]);
+    let mut cluster = Cluster::start_three_nodes(&["--durability", "low"]);
     let (mut leader, stopped) = (cluster.leader(), cluster.follower());
     cluster.stop(stopped);
     // Retry: the marker stays relaxed for only two seconds, and on a loaded machine the kill may come later.
@@ -70,7 +70,7 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
         let is_written = cluster.try_run(leader, "SET k v") == Some(ok());
         cluster.pause(leader);
         match is_written && has_relaxed_marker(&cluster, leader) {
-            true => cluster.reboot(leader),
+            true => cluster.simulate_reboot(leader),
             false => cluster.resume(leader),
         }
         !cluster.is_running(leader)
@@ -121,7 +121,7 @@ fn a_withheld_vote_is_reported_with_its_remedy() {
 /// replaying its log. The node accepts the write before that replay, while there is no leader yet.
 #[test]
 fn min_durability_applies_to_writes_that_wait_for_the_first_election() {
-    let mut cluster = Cluster::start_three(&["--durability", "low"]);
+    let mut cluster = Cluster::start_three_nodes(&["--durability", "low"]);
     for node in 0..3 {
         assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
     }

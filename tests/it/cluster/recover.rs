@@ -11,7 +11,7 @@ fn expect_success(exit: NodeExit) -> String {
 /// The operator believes that two of three nodes have lost their disks. One of them later returns with its old data.
 #[test]
 fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     cluster.await_cluster_id();
     let peers = cluster.peers(3);
     let bootstrap_args = ["--cluster-peers", &peers, "--expect", "3"];
@@ -66,7 +66,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     for node in [one, other] {
         cluster.start(node, &bootstrap_args);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_eq!(cluster.connect(one).run("GET key:99"), bulk("new"));
     assert_eq!(cluster.connect(other).run("GET key:0"), bulk("0"));
     cluster.expect_equal_digests();
@@ -77,14 +77,14 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     cluster.stop(one);
     cluster.set_directory(one, &old);
     cluster.start(one, &bootstrap_args);
-    cluster.await_some("the old cluster id", |cluster| {
+    cluster.poll_until_some("the old cluster id", |cluster| {
         (cluster.raft_field(one, "raft_cluster_id") == cluster_id).then_some(())
     });
     let refused = cluster.connect(one).run("SET key:99 old");
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
     assert_eq!(cluster.connect(survivor).run("SET key:99 newer"), ok());
     assert_eq!(cluster.connect(other).run("GET key:99"), bulk("newer"));
-    cluster.await_some("the old member to log the cluster mismatch", |cluster| {
+    cluster.poll_until_some("the old member to log the cluster mismatch", |cluster| {
         let output = cluster.output(one);
         output
             .contains("belongs to another cluster now")
@@ -104,7 +104,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
 /// Covers rejoining with and without data, using the commands from `docs/recovery.md`.
 #[test]
 fn a_removed_node_can_rejoin() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     cluster.await_cluster_id();
     let (leader, node) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(leader);
@@ -127,14 +127,14 @@ fn a_removed_node_can_rejoin() {
             cluster.stop(node);
         }
         cluster.start(node, &["--join", &cluster.address(leader)]);
-        cluster.await_some("the node to log how to rejoin", |cluster| {
+        cluster.poll_until_some("the node to log how to rejoin", |cluster| {
             cluster
                 .output(node)
                 .contains(&format!("add it again with RAFT ADDPEER {address}"))
                 .then_some(())
         });
         assert_eq!(connection.run(&format!("RAFT ADDPEER {address}")), ok());
-        cluster.await_some("the node to be a voter", |cluster| votes(cluster, &id));
+        cluster.poll_until_some("the node to be a voter", |cluster| votes(cluster, &id));
         assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
         cluster.expect_equal_digests();
     }
@@ -142,7 +142,7 @@ fn a_removed_node_can_rejoin() {
     cluster.stop(node);
     cluster.wipe(node);
     cluster.start(node, &["--join", &cluster.address(leader)]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_ne!(cluster.raft_field(node, "raft_node_id"), id);
     assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
 }

@@ -32,7 +32,10 @@ pub fn run_client(
     let mut writes = 0;
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(12_000)));
-        let name = KeyId(run.request_count() / REQUESTS_PER_KEY_SET, seed.below(KEYS_PER_SET));
+        let name = KeyId(
+            run.request_count() / REQUESTS_PER_KEY_SET,
+            seed.below(KEYS_PER_SET),
+        );
         // Each write has a unique value. The values are so far apart that incrementing one never reaches another.
         writes += 1;
         let value = (number as i64) << 44 | writes << 16;

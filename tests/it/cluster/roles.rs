@@ -6,7 +6,7 @@ use crate::kit::{Cluster, Value, format_reply, ok};
 
 /// Waits until `node` serves at its present address, and checks that it does not become a voter.
 fn expect_learner(cluster: &Cluster, node: usize) {
-    cluster.await_some("the node serves at its address", |cluster| {
+    cluster.poll_until_some("the node serves at its address", |cluster| {
         let peers = format_reply(&cluster.try_run(0, "RAFT PEERS")?);
         let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
         (serves && peers.contains(&cluster.address(node))).then_some(())
@@ -24,10 +24,10 @@ fn a_learner_stays_a_learner_across_restarts() {
     let first = cluster.address(0);
     let join = ["--join", &first];
     cluster.start(1, &join);
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     let change = |cluster: &Cluster, line: &str| {
         let line = line.replace('%', &cluster.address(1));
-        cluster.await_some(&line, |cluster| {
+        cluster.poll_until_some(&line, |cluster| {
             (cluster.try_run(0, &line)? == ok()).then_some(())
         });
     };
@@ -58,7 +58,7 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     let first = cluster.address(0);
     let witness = ["--join", &first, "--witness", "yes"];
     let await_voters = |cluster: &Cluster, count: usize| {
-        cluster.await_some("the expected number of voters", |cluster| {
+        cluster.poll_until_some("the expected number of voters", |cluster| {
             (cluster.raft_field(0, "raft_voters").split(',').count() == count).then_some(())
         });
     };
@@ -66,7 +66,7 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     await_voters(&cluster, 2);
     // A second witness (a voter without data) is not promoted to voter while there is only one data node.
     cluster.start(2, &witness);
-    cluster.await_some("node 2 to be a learner that has log entries", |cluster| {
+    cluster.poll_until_some("node 2 to be a learner that has log entries", |cluster| {
         let is_learner = cluster.raft_field(2, "raft_role") == "learner";
         (is_learner && cluster.raft_number(2, "raft_synced_index") > 0).then_some(())
     });
@@ -86,10 +86,10 @@ fn cluster_with_uncommitted_join(has_checkpoint: bool) -> (Cluster, [usize; 2]) 
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--cluster-election-ms", "10000"];
     (0..3).for_each(|node| cluster.start(node, &args));
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let leader = cluster.leader();
     if has_checkpoint {
-        cluster.await_some("a purged log", |cluster| {
+        cluster.poll_until_some("a purged log", |cluster| {
             cluster.try_run(leader, &format!("SET filler {}", "x".repeat(1 << 20)))?;
             cluster.try_run(leader, "RAFT SNAPSHOT")?;
             (cluster.raft_number(leader, "raft_purged_index") > 0).then_some(())
@@ -98,7 +98,7 @@ fn cluster_with_uncommitted_join(has_checkpoint: bool) -> (Cluster, [usize; 2]) 
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     followers.iter().for_each(|node| cluster.kill(*node));
     cluster.start(3, &["--join", &cluster.address(leader)]);
-    cluster.await_some("the uncommitted entry arrives", |cluster| {
+    cluster.poll_until_some("the uncommitted entry arrives", |cluster| {
         let is_listed = !cluster.raft_field(3, "raft_learners").is_empty();
         (is_listed && cluster.raft_number(3, "raft_synced_index") > 0).then_some(())
     });
@@ -118,7 +118,7 @@ fn a_node_whose_membership_log_entry_was_lost_joins_again_after_a_restart() {
         followers.iter().for_each(|node| cluster.start(*node, &[]));
         let member = followers[0];
         cluster.start(3, &["--join", &cluster.address(member)]);
-        cluster.await_some("four voters", |cluster| {
+        cluster.poll_until_some("four voters", |cluster| {
             let voters = cluster.raft_field(member, "raft_voters");
             (voters.split(',').count() == 4).then_some(())
         });
@@ -130,7 +130,7 @@ fn a_node_whose_membership_log_entry_was_lost_cannot_join_another_cluster() {
     let (mut cluster, _) = cluster_with_uncommitted_join(true);
     cluster.start(4, &[]);
     cluster.start(3, &["--join", &cluster.address(4)]);
-    cluster.await_some("node 3 to log that its join was rejected", |cluster| {
+    cluster.poll_until_some("node 3 to log that its join was rejected", |cluster| {
         let is_refused = cluster.output(3).contains("belongs to another cluster");
         is_refused.then_some(())
     });

@@ -18,7 +18,9 @@ fn write_until_stopped(
     acknowledged: &AtomicU64,
     stopping: &AtomicBool,
 ) {
-    let mut connection = endpoint.open(TEST_TIMEOUT).expect("a connection to the node");
+    let mut connection = endpoint
+        .open(TEST_TIMEOUT)
+        .expect("a connection to the node");
     for step in 0u64.. {
         if stopping.load(Ordering::SeqCst) {
             break;
@@ -68,7 +70,7 @@ fn restart_under_load(cluster: &mut Cluster, node: usize) -> bool {
     });
     assert_ne!(cluster.leader(), node);
     cluster.start(node, &[]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let is_transfer =
         |line: &str| line.contains("leadership transferred to") && line.ends_with("for shutdown");
     output.lines().any(is_transfer)
@@ -77,7 +79,7 @@ fn restart_under_load(cluster: &mut Cluster, node: usize) -> bool {
 /// Restarts the leader under load `count` times. Only most restarts must transfer the leadership, because a transfer
 /// may time out on a busy machine.
 fn restart_leader_repeatedly(count: usize) {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let stop_leader = |_: &usize| {
         let leader = cluster.leader();
         restart_under_load(&mut cluster, leader)
@@ -103,7 +105,7 @@ fn thirty_leader_stops_reject_no_write() {
 #[test]
 #[ignore = "takes minutes"]
 fn thirty_rolling_restarts_reject_no_write() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     // Each rolling restart stops a leader at least once.
     let transfers = (0..90)
         .filter(|step| restart_under_load(&mut cluster, step % 3))
@@ -114,7 +116,7 @@ fn thirty_rolling_restarts_reject_no_write() {
 /// The last nodes shut down cleanly although no node is left to take over the leadership, and the data survives.
 #[test]
 fn a_whole_cluster_stops_and_restarts() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     for node in 0..3 {
         cluster.stop(node);
@@ -122,6 +124,6 @@ fn a_whole_cluster_stops_and_restarts() {
     for node in 0..3 {
         cluster.start(node, &[]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_eq!(cluster.connect(1).run("GET a").text(), "1");
 }

@@ -158,7 +158,7 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
 /// The node that accepted the scripts is killed. On restart it replays its log and the entries that it missed.
 #[test]
 fn each_committed_script_message_arrives_once_and_log_replay_publishes_none() {
-    let mut cluster = Cluster::start_three(&["--notify-keyspace-events", "E$"]);
+    let mut cluster = Cluster::start_three_nodes(&["--notify-keyspace-events", "E$"]);
     let (leader, survivor) = (cluster.leader(), cluster.follower());
     let mut news = subscribe(cluster.connect(survivor), "SUBSCRIBE news");
     let mut doomed = cluster.connect(leader);
@@ -183,7 +183,7 @@ fn each_committed_script_message_arrives_once_and_log_replay_publishes_none() {
     assert_eq!(connection.call(&unsubscribed).unwrap(), integer(1));
 
     cluster.start(leader, &[]);
-    let mut late = cluster.await_some("a subscription", |cluster| {
+    let mut late = cluster.poll_until_some("a subscription", |cluster| {
         let mut late = cluster
             .endpoint(leader)
             .open(crate::kit::TEST_TIMEOUT)
@@ -216,7 +216,7 @@ fn script_messages_reach_a_witness_and_work_in_an_eventually_consistent_database
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let mut subscribers = [0, 1, 2].map(|node| subscribe(cluster.connect(node), "SUBSCRIBE news"));
     let mut connection = cluster.connect(1);
     assert_eq!(incr_and_publish(&mut connection), integer(1));

@@ -141,7 +141,7 @@ fn run_fault_round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRn
         cluster.start(leader, &[]);
     }
     volumes.iter().for_each(Volume::free);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
 }
 
 fn run_soak_from_release(release: &str) {
@@ -170,7 +170,9 @@ fn run_soak_from_release(release: &str) {
     });
     let progress = |cluster: &Cluster, count: usize| {
         let goal = writes.count() + count;
-        cluster.await_some("more acknowledged writes", |_| (writes.count() >= goal).then_some(()));
+        cluster.poll_until_some("more acknowledged writes", |_| {
+            (writes.count() >= goal).then_some(())
+        });
     };
     progress(&cluster, 200);
     assert_eq!(cluster.connect(0).run("SAVE"), ok());
@@ -180,7 +182,7 @@ fn run_soak_from_release(release: &str) {
     let tested = std::env::var_os("QUORATE_SOAK_BINARY");
     cluster.set_program(tested.map_or_else(|| program().into(), PathBuf::from));
     (0..3).for_each(|node| cluster.start(node, &[]));
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let rounds = std::env::var("QUORATE_SOAK_ROUNDS").map_or(100, |text| text.parse().unwrap());
     let mut rng = SeededRng::new(seed_from_env("QUORATE_SOAK_SEED"));
     for number in 1..=rounds {
@@ -204,7 +206,7 @@ fn run_soak_from_release(release: &str) {
         .for_each(|writer| writer.join().unwrap());
     (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.start(node, &[]));
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     cluster.expect_equal_digests();
     (0..3).for_each(|node| writes.expect_all_on_node(&cluster, node));
     eprintln!(
@@ -221,7 +223,9 @@ fn no_acknowledged_write_is_lost_under_overlapping_faults_after_an_upgrade() {
         for release in RELEASES {
             // A skipped test is reported under the current thread's name, so give each thread the test's name.
             let thread = std::thread::Builder::new().name(test.clone());
-            thread.spawn_scoped(scope, || run_soak_from_release(release)).unwrap();
+            thread
+                .spawn_scoped(scope, || run_soak_from_release(release))
+                .unwrap();
         }
     });
 }

@@ -24,7 +24,7 @@ fn cluster_without_secret() -> Option<Cluster> {
 
 fn expect_logged(cluster: &Cluster, node: usize, texts: &[&str]) {
     for text in texts {
-        cluster.await_some(&format!("node {node} to log '{text}'"), |cluster| {
+        cluster.poll_until_some(&format!("node {node} to log '{text}'"), |cluster| {
             cluster.output(node).contains(text).then_some(())
         });
     }
@@ -57,7 +57,7 @@ fn a_standalone_node_rejects_remote_peers_until_both_have_the_secret() {
     let join = cluster.address(0);
     let args = ["--cluster-secret", "known", "--join", &join];
     restart_with_setting(&mut cluster, 1, &args);
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_member_rejects_unauthenticated_peers_unless_cluster_insecure_is_set() {
     };
     let peers = cluster.peers(2);
     cluster.start(0, &["--cluster-peers", &peers, "--expect", "1"]);
-    cluster.wait_for_all(1);
+    cluster.await_writable_voters(1);
     cluster.start(1, &["--join", &cluster.address(0)]);
     let advice = "set the same cluster-secret on every node";
     expect_logged(&cluster, 0, &["on the peer port (", advice]);
@@ -79,5 +79,5 @@ fn a_member_rejects_unauthenticated_peers_unless_cluster_insecure_is_set() {
     let join = cluster.address(0);
     let args = ["--cluster-insecure", "yes", "--join", &join];
     restart_with_setting(&mut cluster, 1, &args);
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
 }

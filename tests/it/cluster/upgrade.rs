@@ -10,7 +10,7 @@ use quorate::catalog::version::NEWEST;
 
 use super::appends;
 use super::client::WorkloadRun;
-use crate::kit::{Cluster, SMALL_LOG, Value, bulk, integer, ok};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, integer, ok};
 
 /// The environment variable `catalog::version::OVERRIDE_VAR`, set to one above the newest cluster version.
 const NEXT_VERSION_ENV: (&str, &str) = ("QUORATE_SPEAKS", "4");
@@ -21,13 +21,13 @@ const CLIENT_COUNT: usize = 3;
 /// Restarts a node, either claiming the next cluster version or with this build's own version.
 fn restart_as_version(cluster: &mut Cluster, node: usize, is_next_version: bool) {
     cluster.stop(node);
-    cluster.start_with(node, &[], is_next_version.then_some(NEXT_VERSION_ENV));
-    cluster.wait_for_all(3);
+    cluster.start_with_env_var(node, &[], is_next_version.then_some(NEXT_VERSION_ENV));
+    cluster.await_writable_voters(3);
 }
 
 fn expect_cluster_version(cluster: &Cluster, version: u16) {
     for node in 0..3 {
-        cluster.await_some(
+        cluster.poll_until_some(
             &format!("node {node} is at cluster version {version}"),
             |cluster| {
                 (cluster.raft_number(node, "raft_cluster_version") == u64::from(version))
@@ -73,12 +73,12 @@ fn run_rolling_upgrade(cluster: &mut Cluster) {
 /// A joining node receives the cluster-wide settings in the leader's checkpoint, and they override its own settings.
 #[test]
 fn a_joining_node_adopts_cluster_wide_settings() {
-    let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG);
+    let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG_ARGS);
     cluster.bootstrap(1);
     let mut client = cluster.connect(0);
     assert_eq!(client.run("CONFIG SET hash-max-listpack-entries 3"), ok());
     let filler = "x".repeat(100_000);
-    cluster.await_some("the log to be purged", |cluster| {
+    cluster.poll_until_some("the log to be purged", |cluster| {
         assert_eq!(
             cluster.connect(0).run(&format!("SET filler {filler}")),
             ok()
@@ -88,13 +88,13 @@ fn a_joining_node_adopts_cluster_wide_settings() {
     let join = ["--join", &cluster.address(0)];
     let local_setting = ["--hash-max-listpack-entries", "9"];
     cluster.start(1, &[join, local_setting].concat());
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     assert!(cluster.raft_number(1, "raft_snapshots_taken") > 0);
     let reply = cluster
         .connect(1)
         .run("CONFIG GET hash-max-listpack-entries");
     assert_eq!(reply.elements()[1], bulk("3"));
-    cluster.await_some("the node to log the ignored setting", |cluster| {
+    cluster.poll_until_some("the node to log the ignored setting", |cluster| {
         let output = cluster.output(1);
         output
             .contains(r#"ignoring "hash-max-listpack-entries 9""#)
@@ -104,7 +104,7 @@ fn a_joining_node_adopts_cluster_wide_settings() {
 
 #[test]
 fn a_cluster_is_upgraded_node_by_node() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let run = WorkloadRun::start();
     let histories = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENT_COUNT)
@@ -137,11 +137,11 @@ fn a_cluster_is_upgraded_node_by_node() {
     // Once the cluster version is raised, a node of the old version is refused, both with its data and after a wipe.
     let advice = "start this node with the build that the cluster's other nodes run";
     cluster.stop(2);
-    cluster.start_with(2, &[], None);
+    cluster.start_with_env_var(2, &[], None);
     cluster.expect_failure(2, advice);
     cluster.wipe(2);
-    cluster.start_with(2, &["--join", &cluster.address(0)], None);
-    cluster.await_some("the node to log the reason", |cluster| {
+    cluster.start_with_env_var(2, &["--join", &cluster.address(0)], None);
+    cluster.poll_until_some("the node to log the reason", |cluster| {
         let output = cluster.output(2);
         (output.contains("still waiting to join") && output.contains(advice)).then_some(())
     });

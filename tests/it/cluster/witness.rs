@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::appends::{self, AppendHistory};
 use super::client::WorkloadRun;
-use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, ok};
 
 /// The witness's node number. It has the first address, so the bootstrap must choose another node as the first leader.
 const WITNESS: usize = 0;
@@ -32,7 +32,7 @@ fn start_two_nodes_and_a_witness(args: &[&str]) -> Cluster {
             &["--cluster-peers", &peers, "--witness", witness_flag(node)],
         );
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     cluster
 }
 
@@ -42,7 +42,7 @@ fn witness_flag(node: usize) -> &'static str {
 
 /// Waits until all three nodes have applied the leader's whole log.
 fn await_caught_up(cluster: &Cluster) {
-    cluster.await_some("all nodes to catch up", |cluster| {
+    cluster.poll_until_some("all nodes to catch up", |cluster| {
         let last = cluster.raft_number(cluster.leader(), "raft_last_index");
         let has = |node| cluster.raft_number(node, "raft_applied_index") >= last;
         (0..3).all(has).then_some(())
@@ -89,7 +89,7 @@ fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<Appen
     });
     histories.extend(written);
     cluster.start(lost, &["--witness", witness_flag(lost)]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
 }
 
 /// Whether any file below `directory` contains `bytes`.
@@ -108,7 +108,7 @@ fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
 
 #[test]
 fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
-    let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG);
+    let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG_ARGS);
     let mut connection = cluster.connect(1);
     assert_eq!(connection.run(&format!("SET secret {MARKER_VALUE}")), ok());
     let mut histories = Vec::new();
@@ -128,7 +128,10 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
         assert_eq!(cluster.connect(node).run("GET secret"), bulk(MARKER_VALUE));
     }
     cluster.stop(1);
-    assert!(any_file_contains(cluster.directory(1), MARKER_VALUE.as_bytes()));
+    assert!(any_file_contains(
+        cluster.directory(1),
+        MARKER_VALUE.as_bytes()
+    ));
     assert!(!any_file_contains(
         cluster.directory(WITNESS),
         MARKER_VALUE.as_bytes()
@@ -137,7 +140,7 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
 
 #[test]
 fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
-    let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG);
+    let mut cluster = start_two_nodes_and_a_witness(&SMALL_LOG_ARGS);
     let leader = cluster.leader();
     let address = cluster.address(WITNESS);
     let mut witness = cluster.connect(WITNESS);
@@ -177,7 +180,7 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     let lines: Vec<String> = (0..60).map(|n| format!("SET key:{n} {filler}")).collect();
     connection.pipeline(&lines).unwrap();
     assert_eq!(connection.run("RAFT SNAPSHOT"), ok());
-    cluster.await_some("the log to be purged", |cluster| {
+    cluster.poll_until_some("the log to be purged", |cluster| {
         (cluster.raft_number(leader, "raft_purged_index") > last).then_some(())
     });
     cluster.start(WITNESS, &["--witness", "yes"]);
@@ -209,7 +212,7 @@ fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
     assert_eq!(connection.run("SET a new"), ok());
     cluster.kill(lost);
     cluster.start(survivor, &[]);
-    cluster.await_some("the survivor to log why there is no leader", |cluster| {
+    cluster.poll_until_some("the survivor to log why there is no leader", |cluster| {
         let output = cluster.output(survivor);
         output
             .contains("no reachable node can be elected")
@@ -240,7 +243,7 @@ fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
         let args = ["--cluster-peers", &peers, "--witness", witness_flag(node)];
         cluster.start(node, &args);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
 }
 
 #[test]
@@ -250,7 +253,7 @@ fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
     for (node, zone) in ["large", "large", "small"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--zone", zone]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     if cluster.leader() == 2 {
         let reply = cluster
             .connect(2)

@@ -408,7 +408,10 @@ fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consiste
     let mut server = Server::start(2, &["--eventual-databases", "14"]);
     let (mut logged, mut eventual) = (server.client(), server.client());
     eventual.run("SELECT 14");
-    eventually("the eventually consistent database to finish loading", || eventual.run("SET k v") == ok());
+    eventually(
+        "the eventually consistent database to finish loading",
+        || eventual.run("SET k v") == ok(),
+    );
     logged.expect(&[
         ("MULTI", "OK"),
         ("FLUSHALL", "QUEUED"),
@@ -432,15 +435,16 @@ fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consiste
     server.launch();
     let mut eventual = server.client();
     eventual.run("SELECT 14");
-    eventually("the eventually consistent database to finish loading", || {
-        !eventual.run("GET k").is_error("LOADING")
-    });
+    eventually(
+        "the eventually consistent database to finish loading",
+        || !eventual.run("GET k").is_error("LOADING"),
+    );
     assert_eq!(eventual.run("GET k"), Value::Nil);
 }
 
 #[test]
 fn client_pause_and_debug_act_on_one_node() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let (paused, other) = (cluster.follower(), cluster.leader());
     let (mut on_paused, mut on_leader) = (cluster.connect(paused), cluster.connect(other));
     assert_eq!(on_paused.run("CLIENT PAUSE 1000000 WRITE"), ok());
@@ -481,7 +485,9 @@ fn tls_1_1_is_refused_and_sentinel_advertises_the_plaintext_port() {
     let mut response = Vec::new();
     stream.read_to_end(&mut response).unwrap();
     assert!(
-        response.first().is_none_or(|kind| *kind == TLS_ALERT_RECORD_TYPE),
+        response
+            .first()
+            .is_none_or(|kind| *kind == TLS_ALERT_RECORD_TYPE),
         "{response:?}"
     );
 }

@@ -77,8 +77,8 @@ fn a_follower_accepts_huge_requests_once_the_cluster_version_is_2() {
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
-    cluster.start_with(1, &args, Some(("QUORATE_SPEAKS", "1")));
-    cluster.wait_for_all(2);
+    cluster.start_with_env_var(1, &args, Some(("QUORATE_SPEAKS", "1")));
+    cluster.await_writable_voters(2);
     let add = huge_request(&["SADD", "s"], "1");
     let refused = cluster.connect(0).call(&add).unwrap();
     assert!(
@@ -105,7 +105,7 @@ fn huge_requests_replicated_from_a_redis_primary_need_cluster_version_2() {
     let mut cluster = Cluster::on_loopback(1, 1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
-    cluster.start_with(0, &args, Some(("QUORATE_SPEAKS", "1")));
+    cluster.start_with_env_var(0, &args, Some(("QUORATE_SPEAKS", "1")));
     let directory = tempfile::tempdir().unwrap();
     let in_namespace = |command: &mut std::process::Command| cluster.set_namespace(0, command);
     let (redis, endpoint) =

@@ -144,7 +144,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
     if cluster.leader() == 2 {
         let transfer = format!("RAFT TRANSFER {}", cluster.address(0));
         assert_eq!(cluster.connect(2).run(&transfer), ok());
-        cluster.await_some("another leader", |cluster| {
+        cluster.poll_until_some("another leader", |cluster| {
             (cluster.leader() != 2).then_some(())
         });
     }
@@ -198,10 +198,10 @@ fn script_limit_settings_require_cluster_version_2() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--script-max-work", "5000000"];
-    cluster.start_with(0, &args, None);
-    cluster.start_with(1, &args, None);
-    cluster.start_with(2, &args[..2], old);
-    cluster.wait_for_all(3);
+    cluster.start_with_env_var(0, &args, None);
+    cluster.start_with_env_var(1, &args, None);
+    cluster.start_with_env_var(2, &args[..2], old);
+    cluster.await_writable_voters(3);
     let mut client = cluster.connect(0);
     let refused = client.run("CONFIG SET script-max-memory 100mb");
     assert!(

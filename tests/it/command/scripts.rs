@@ -149,7 +149,7 @@ fn undeclared_keys_can_be_forbidden() {
 
 #[test]
 fn a_script_loaded_on_one_node_is_cached_on_every_node() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let follower = cluster.follower();
     let mut client = cluster.connect(follower);
     assert_eq!(eval(&mut client, INCR_TWO_KEYS, &["k"]), integer(1));

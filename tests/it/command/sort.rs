@@ -42,7 +42,12 @@ fn sort_patterns_read_keys_of_every_shard() {
         client.run("LRANGE a 0 -1");
         client.run("DBSIZE");
         let size = 3 * LIST_LENGTH - LIST_LENGTH + 5;
-        let expected = [ok(), integer(2), expected_names([0, 39].into_iter()), integer(size)];
+        let expected = [
+            ok(),
+            integer(2),
+            expected_names([0, 39].into_iter()),
+            integer(size),
+        ];
         assert_eq!(client.run("EXEC"), Value::Array(expected.to_vec()));
         assert_eq!(client.run("WATCH b"), ok());
         assert_eq!(

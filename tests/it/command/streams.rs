@@ -116,12 +116,12 @@ fn stream_metadata_changes_abort_a_watch() {
 #[test]
 fn cluster_version_1_rejects_idempotent_producers_and_xnack() {
     let mut cluster = Cluster::on_loopback(1, 1, &[]);
-    cluster.start_with(
+    cluster.start_with_env_var(
         0,
         &["--stream-idmp-maxsize", "7"],
         Some(("QUORATE_SPEAKS", "1")),
     );
-    let mut client = cluster.await_some("the node to serve commands", |cluster| {
+    let mut client = cluster.poll_until_some("the node to serve commands", |cluster| {
         let is_ready = matches!(cluster.try_run(0, "DBSIZE"), Some(Value::Int(_)));
         is_ready.then(|| cluster.connect(0))
     });
@@ -131,7 +131,9 @@ fn cluster_version_1_rejects_idempotent_producers_and_xnack() {
     );
     let refused = format_reply(&client.run("CONFIG SET stream-idmp-duration 5"));
     assert!(refused.contains("needs cluster version 2"), "{refused}");
-    client.pipeline(&[SETUP_COMMANDS[0], SETUP_COMMANDS[3]]).unwrap();
+    client
+        .pipeline(&[SETUP_COMMANDS[0], SETUP_COMMANDS[3]])
+        .unwrap();
     for line in [
         SETUP_COMMANDS[1],
         SETUP_COMMANDS[6],

@@ -449,7 +449,10 @@ fn a_cross_shard_read_sees_a_consistent_snapshot() {
             while !over() {
                 let read = client.run("MGET cut:a cut:b cut:c");
                 let read = read.elements();
-                assert!(read[0] == read[1] && read[1] == read[2], "torn read: {read:?}");
+                assert!(
+                    read[0] == read[1] && read[1] == read[2],
+                    "torn read: {read:?}"
+                );
                 reads += 1;
                 seen.insert(format!("{:?}", read[0]));
                 read_enough.store(reads >= 600 && seen.len() >= 100, Ordering::SeqCst);

@@ -7,8 +7,8 @@ use std::process::Command;
 use libc::{SYS_io_uring_enter, SYS_io_uring_register, SYS_io_uring_setup};
 
 use super::kernel::{start_restricted, unprivileged_install, unprivileged_with_memlock};
-use super::{ARGS, check_keys, is_root, set_key};
-use crate::kit::{Cluster, Connection, Node, SMALL_LOG, bulk, field, ok, program};
+use super::{BASE_NODE_ARGS, check_keys, is_root_or_skip, set_key};
+use crate::kit::{Cluster, Connection, Node, SMALL_LOG_ARGS, bulk, field, ok, program};
 
 const FALLBACK_MESSAGE: &str = "falling back to epoll";
 
@@ -71,11 +71,31 @@ fn seccomp_errno_action(errno: i32) -> u32 {
 fn io_backend_auto_falls_back_to_epoll_on_any_io_uring_failure() {
     let directory = tempfile::tempdir().unwrap();
     let refusals = [
-        (SYS_io_uring_setup, seccomp_errno_action(libc::EPERM), "is denied"),
-        (SYS_io_uring_setup, seccomp_errno_action(libc::ENOSYS), "is missing"),
-        (SYS_io_uring_setup, seccomp_errno_action(libc::EINVAL), "too old"),
-        (SYS_io_uring_register, seccomp_errno_action(libc::EINVAL), "too old"),
-        (SYS_io_uring_enter, seccomp_errno_action(libc::EACCES), "is denied"),
+        (
+            SYS_io_uring_setup,
+            seccomp_errno_action(libc::EPERM),
+            "is denied",
+        ),
+        (
+            SYS_io_uring_setup,
+            seccomp_errno_action(libc::ENOSYS),
+            "is missing",
+        ),
+        (
+            SYS_io_uring_setup,
+            seccomp_errno_action(libc::EINVAL),
+            "too old",
+        ),
+        (
+            SYS_io_uring_register,
+            seccomp_errno_action(libc::EINVAL),
+            "too old",
+        ),
+        (
+            SYS_io_uring_enter,
+            seccomp_errno_action(libc::EACCES),
+            "is denied",
+        ),
         // systemd's `SystemCallFilter` kills the process unless `SystemCallErrorNumber` is set.
         (
             SYS_io_uring_setup,
@@ -105,7 +125,7 @@ fn io_backend_auto_falls_back_to_epoll_on_any_io_uring_failure() {
 #[test]
 fn a_seccomp_filter_that_allows_io_uring_causes_no_fallback() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+    let mut node = start_restricted(program(), directory.path(), &BASE_NODE_ARGS, |command| {
         add_seccomp_filter(command, libc::SYS_reboot, libc::SECCOMP_RET_KILL_PROCESS);
     });
     assert_eq!(reported_backend(&mut node.connect()), "uring");
@@ -134,7 +154,7 @@ fn io_backend_uring_fails_with_advice_instead_of_falling_back() {
 fn each_io_backend_recovers_data_written_by_the_other_before_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     for (round, wanted) in ["auto", "epoll", "uring", "epoll"].into_iter().enumerate() {
-        let args = [&ARGS[..], &["--io-backend", wanted]].concat();
+        let args = [&BASE_NODE_ARGS[..], &["--io-backend", wanted]].concat();
         let mut node = Node::start(directory.path(), &args);
         let mut connection = node.connect();
         assert_eq!(
@@ -152,12 +172,12 @@ fn each_io_backend_recovers_data_written_by_the_other_before_a_crash() {
 
 #[test]
 fn a_cluster_can_mix_io_backends() {
-    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG[..]);
+    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS[..]);
     let peers = cluster.peers(3);
     for (node, wanted) in ["epoll", "uring", "epoll"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--io-backend", wanted]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     for node in 0..3 {
         assert_eq!(set_key(&mut cluster.connect(node), node), ok());
         let read = cluster
@@ -170,7 +190,7 @@ fn a_cluster_can_mix_io_backends() {
 
 #[test]
 fn an_unprivileged_user_gets_io_uring_with_8_mib_memlock() {
-    if !is_root("an_unprivileged_user_gets_io_uring_with_8_mib_memlock") {
+    if !is_root_or_skip("an_unprivileged_user_gets_io_uring_with_8_mib_memlock") {
         return;
     }
     let (_directory, binary, data) = unprivileged_install();
@@ -190,7 +210,7 @@ fn an_unprivileged_user_gets_io_uring_with_8_mib_memlock() {
 
 #[test]
 fn a_low_memlock_limit_is_reported() {
-    if !is_root("a_low_memlock_limit_is_reported") {
+    if !is_root_or_skip("a_low_memlock_limit_is_reported") {
         return;
     }
     let (_directory, binary, data) = unprivileged_install();

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
 use super::kernel::{set_rlimit, start_restricted};
-use super::{ARGS, check_keys, check_restarted, set_until_refused};
+use super::{BASE_NODE_ARGS, check_keys, check_restarted, set_until_refused};
 use crate::kit::{
     Certificates, Cluster, Connection, Node, TEST_TIMEOUT, TlsConnection, bulk, eventually, field,
     free_port, ok, program,
@@ -80,7 +80,7 @@ fn expect_can_create_files(connection: &mut Connection) -> usize {
 #[test]
 fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+    let mut node = start_restricted(program(), directory.path(), &BASE_NODE_ARGS, |command| {
         set_rlimit(command, libc::RLIMIT_NOFILE, OPEN_FILES_LIMIT);
     });
     let mut first = node.connect();
@@ -133,7 +133,7 @@ impl NodeWithListeners {
         let tls_args = certificates.server_args(tls_port);
         let ports = [http_port, peer_port].map(|port| port.to_string());
         let mut args: Vec<&str> = tls_args.iter().map(String::as_str).collect();
-        args.extend(ARGS);
+        args.extend(BASE_NODE_ARGS);
         args.extend(["--io-backend", backend, "--unixsocket", &socket_path]);
         args.extend(["--http-port", &ports[0], "--peer-port", &ports[1]]);
         let data = directory.path().join("data");
@@ -233,8 +233,8 @@ fn saving_the_cluster_version_is_retried_until_a_descriptor_is_free() {
     let args = ["--cluster-peers", &peers];
     cluster.start(0, &args);
     cluster.start(1, &args);
-    cluster.start_with(2, &args, Some(("QUORATE_SPEAKS", "2")));
-    cluster.wait_for_all(3);
+    cluster.start_with_env_var(2, &args, Some(("QUORATE_SPEAKS", "2")));
+    cluster.await_writable_voters(3);
     let old = cluster.raft_field(2, "raft_node_id");
     cluster.stop(2);
     let leader = cluster.leader();
@@ -246,7 +246,9 @@ fn saving_the_cluster_version_is_retried_until_a_descriptor_is_free() {
     assert_eq!(admin.run("SET k v"), ok());
     let soft = set_soft_open_files_limit(cluster.process_id(follower), 3);
     let remove = format!("RAFT REMOVEPEER {old}");
-    eventually("the old-version node to be removed", || admin.run(&remove) == ok());
+    eventually("the old-version node to be removed", || {
+        admin.run(&remove) == ok()
+    });
     eventually("saving the cluster version to fail", || {
         cluster.output(follower).contains("cannot persist")
     });
@@ -263,17 +265,22 @@ fn listeners_leave_reserved_descriptors_free_after_the_limit_is_lowered() {
     set_soft_open_files_limit(listeners.node.process_id(), OPEN_FILES_LIMIT);
     assert!(maxclients(&mut first) > OPEN_FILES_LIMIT);
     let clients = flood(listeners.node.port);
-    assert_eq!(first_line(&clients[FLOOD_CONNECTIONS - 1]), MAX_CLIENTS_ERROR);
+    assert_eq!(
+        first_line(&clients[FLOOD_CONNECTIONS - 1]),
+        MAX_CLIENTS_ERROR
+    );
     let idle = listeners.flood();
     expect_can_create_files(&mut first);
     listeners.expect_no_descriptor_shortage();
     drop((clients, idle));
-    eventually("the health probe to succeed", || listeners.health_probe_succeeds());
+    eventually("the health probe to succeed", || {
+        listeners.health_probe_succeeds()
+    });
 }
 
 #[test]
 fn peer_and_client_connections_wait_while_a_node_is_out_of_descriptors() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let (leader, restarted) = (cluster.leader(), cluster.follower());
     let others = [leader, 3 - leader - restarted];
     let mut client = cluster.connect(leader);
@@ -299,7 +306,9 @@ fn peer_and_client_connections_wait_while_a_node_is_out_of_descriptors() {
     for connection in &mut waiting {
         assert_eq!(connection.run("PING").text(), "PONG");
     }
-    eventually("a write to succeed again", || client.run("SET after 2") == ok());
-    cluster.wait_for_all(3);
+    eventually("a write to succeed again", || {
+        client.run("SET after 2") == ok()
+    });
+    cluster.await_writable_voters(3);
     cluster.expect_equal_digests();
 }

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{ARGS, check_keys, check_restarted, is_root, set_key, set_until_refused};
+use super::{
+    BASE_NODE_ARGS, check_keys, check_restarted, is_root_or_skip, set_key, set_until_refused,
+};
 use crate::kit::{Node, Value, eventually, free_port, ok, run_to_exit, skip};
 
 /// A file system mounted on a temporary directory.
@@ -109,7 +111,10 @@ impl MountedFs {
 
     fn remount(&self, options: &str) {
         let options = format!("remount,{options}");
-        assert!(run_program("mount", &["-o", &options, path_str(&self.mount_point)]));
+        assert!(run_program(
+            "mount",
+            &["-o", &options, path_str(&self.mount_point)]
+        ));
     }
 
     pub fn mount_point(&self) -> &Path {
@@ -131,7 +136,7 @@ impl Drop for MountedFs {
 /// Writes until the disk is full and checks that reads still work. Returns the node, the number of acknowledged keys,
 /// and the error for further writes.
 fn write_until_full(disk: &MountedFs, durability: &str) -> (Node, usize, String) {
-    let args = [&ARGS[..], &["--durability", durability]].concat();
+    let args = [&BASE_NODE_ARGS[..], &["--durability", durability]].concat();
     let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     let (mut count, mut write_error) = (0, String::new());
@@ -163,7 +168,7 @@ fn write_until_full(disk: &MountedFs, durability: &str) -> (Node, usize, String)
 
 #[test]
 fn a_full_disk_rejects_writes_and_loses_no_acknowledged_write() {
-    if !is_root("a_full_disk_rejects_writes_and_loses_no_acknowledged_write") {
+    if !is_root_or_skip("a_full_disk_rejects_writes_and_loses_no_acknowledged_write") {
         return;
     }
     for durability in ["low", "high"] {
@@ -186,13 +191,13 @@ fn a_full_disk_rejects_writes_and_loses_no_acknowledged_write() {
 
 #[test]
 fn a_checkpoint_on_a_full_disk_fails_without_losing_data() {
-    if !is_root("a_checkpoint_on_a_full_disk_fails_without_losing_data") {
+    if !is_root_or_skip("a_checkpoint_on_a_full_disk_fails_without_losing_data") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(24 * 1024) else {
         return;
     };
-    let mut node = Node::start(&disk.data_dir(), &ARGS);
+    let mut node = Node::start(&disk.data_dir(), &BASE_NODE_ARGS);
     let mut connection = node.connect();
     let (count, refusal) = set_until_refused(&mut connection, 500);
     assert_eq!((count, refusal), (500, None));
@@ -210,14 +215,14 @@ fn a_checkpoint_on_a_full_disk_fails_without_losing_data() {
 
 #[test]
 fn startup_on_a_full_disk_fails_and_reports_no_space() {
-    if !is_root("startup_on_a_full_disk_fails_and_reports_no_space") {
+    if !is_root_or_skip("startup_on_a_full_disk_fails_and_reports_no_space") {
         return;
     }
     for kib in [4, 64, 512] {
         let Some(disk) = MountedFs::tmpfs(kib) else {
             return;
         };
-        let exit = run_to_exit(&disk.data_dir(), free_port(), &ARGS);
+        let exit = run_to_exit(&disk.data_dir(), free_port(), &BASE_NODE_ARGS);
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         let is_reported = exit.output.contains("No space left");
         assert!(is_reported, "{kib} KiB: {}", exit.output);
@@ -226,17 +231,17 @@ fn startup_on_a_full_disk_fails_and_reports_no_space() {
 
 #[test]
 fn startup_on_a_read_only_disk_fails_and_reports_the_cause() {
-    if !is_root("startup_on_a_read_only_disk_fails_and_reports_the_cause") {
+    if !is_root_or_skip("startup_on_a_read_only_disk_fails_and_reports_the_cause") {
         return;
     }
     let Some(disk) = MountedFs::tmpfs(16 * 1024) else {
         return;
     };
-    let mut node = Node::start(&disk.data_dir(), &ARGS);
+    let mut node = Node::start(&disk.data_dir(), &BASE_NODE_ARGS);
     let (count, _) = set_until_refused(&mut node.connect(), 20);
     node.stop();
     disk.remount("ro");
-    let exit = run_to_exit(&disk.data_dir(), free_port(), &ARGS);
+    let exit = run_to_exit(&disk.data_dir(), free_port(), &BASE_NODE_ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     for part in ["Read-only", "writable", "data"] {
         assert!(exit.output.contains(part), "{part}: {}", exit.output);
@@ -248,7 +253,7 @@ fn startup_on_a_read_only_disk_fails_and_reports_the_cause() {
 /// Writes start to fail while the file system still reports free space. This must not be treated as a full disk.
 #[test]
 fn after_a_disk_io_error_writes_are_rejected_and_reads_still_work() {
-    if !is_root("after_a_disk_io_error_writes_are_rejected_and_reads_still_work") {
+    if !is_root_or_skip("after_a_disk_io_error_writes_are_rejected_and_reads_still_work") {
         return;
     }
     for durability in ["low", "high"] {
@@ -258,7 +263,7 @@ fn after_a_disk_io_error_writes_are_rejected_and_reads_still_work() {
         let Some(disk) = MountedFs::loop_device(48 * 1024, backing) else {
             return;
         };
-        let args = [&ARGS[..], &["--durability", durability]].concat();
+        let args = [&BASE_NODE_ARGS[..], &["--durability", durability]].concat();
         let mut node = Node::start(&disk.data_dir(), &args);
         let mut connection = node.connect();
         for number in 0..100 {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::kernel::start_restricted;
-use super::{ARGS, check_keys, is_root, set_key};
+use super::{BASE_NODE_ARGS, check_keys, is_root_or_skip, set_key};
 use crate::kit::{Node, field, ok, program};
 
 /// Starts a node in its own mount namespace, after running the shell commands `prepare` in that namespace.
@@ -30,7 +30,7 @@ fn start_in_mount_namespace(prepare: &str, directory: &Path, args: &[&str]) -> N
 
 #[test]
 fn memory_size_and_core_count_come_from_the_cgroup_of_the_process() {
-    if !is_root("memory_size_and_core_count_come_from_the_cgroup_of_the_process") {
+    if !is_root_or_skip("memory_size_and_core_count_come_from_the_cgroup_of_the_process") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -53,13 +53,13 @@ fn memory_size_and_core_count_come_from_the_cgroup_of_the_process() {
 
 #[test]
 fn a_file_system_that_reports_no_size_is_not_treated_as_full() {
-    if !is_root("a_file_system_that_reports_no_size_is_not_treated_as_full") {
+    if !is_root_or_skip("a_file_system_that_reports_no_size_is_not_treated_as_full") {
         return;
     }
     for mount in ["-t ramfs", "-t tmpfs -o size=0"] {
         let directory = tempfile::tempdir().unwrap();
         let prepare = format!("mkdir data\nmount {mount} none data");
-        let mut node = start_in_mount_namespace(&prepare, directory.path(), &ARGS);
+        let mut node = start_in_mount_namespace(&prepare, directory.path(), &BASE_NODE_ARGS);
         let mut connection = node.connect();
         // Write enough for several log segments, and then a value that is larger than a segment.
         let (written, refusal) = super::set_until_refused(&mut connection, 400);
@@ -90,7 +90,7 @@ fn soft_rlimits_are_raised_to_the_hard_limits_at_startup() {
         }
         Ok(())
     };
-    let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+    let mut node = start_restricted(program(), directory.path(), &BASE_NODE_ARGS, |command| {
         // SAFETY: `lower` makes only async-signal-safe calls.
         unsafe { command.pre_exec(lower) };
     });

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{ARGS, is_root};
+use super::{BASE_NODE_ARGS, is_root_or_skip};
 use crate::kit::{Node, Value, program};
 
 const NOBODY_ID: u32 = 65534;
@@ -19,7 +19,7 @@ pub fn start_restricted(
     args: &[&str],
     prepare: impl FnOnce(&mut Command),
 ) -> Node {
-    Node::start_prepared(program, data, args, prepare)
+    Node::start_with_command_hook(program, data, args, prepare)
 }
 
 /// Sets both the soft and the hard limit of `resource` in the child.
@@ -67,13 +67,18 @@ pub fn unprivileged_with_memlock(memlock: u64) -> impl Fn(&mut Command) {
 
 #[test]
 fn an_unwritable_directory_is_reported() {
-    if !is_root("an_unwritable_directory_is_reported") {
+    if !is_root_or_skip("an_unwritable_directory_is_reported") {
         return;
     }
     let (_directory, binary, data) = unprivileged_install();
     std::os::unix::fs::chown(&data, Some(0), Some(0)).expect("an owner");
     for data in [data.clone(), data.join("below")] {
-        let mut node = start_restricted(&binary, &data, &ARGS, unprivileged_with_memlock(8 << 20));
+        let mut node = start_restricted(
+            &binary,
+            &data,
+            &BASE_NODE_ARGS,
+            unprivileged_with_memlock(8 << 20),
+        );
         let exit = node.wait_for_exit();
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         let is_reported = exit.output.contains("writable by the user");
@@ -85,7 +90,7 @@ fn an_unwritable_directory_is_reported() {
 fn too_few_descriptors_at_startup_are_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     for count in [8, 12, 16, 20, 24, 32, 96] {
-        let mut node = start_restricted(program(), directory.path(), &ARGS, |command| {
+        let mut node = start_restricted(program(), directory.path(), &BASE_NODE_ARGS, |command| {
             set_rlimit(command, libc::RLIMIT_NOFILE, count);
         });
         match node.connect_or_exit() {

@@ -21,11 +21,11 @@ use std::path::Path;
 use crate::kit::{Connection, Node, Value, bulk, ok};
 
 /// Server arguments: one core, and small log segments so that a disk fills up quickly.
-const ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
+const BASE_NODE_ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
 
 /// Whether the process runs as root, which is needed to mount file systems or switch users. If not, reports `test` as
 /// skipped.
-pub fn is_root(test: &str) -> bool {
+pub fn is_root_or_skip(test: &str) -> bool {
     // SAFETY: geteuid takes no arguments and cannot fail.
     let root = unsafe { libc::geteuid() } == 0;
     if !root {
@@ -73,7 +73,7 @@ fn digit_count(number: usize) -> usize {
 
 /// Restarts a node on `directory`, and checks that it has the first `count` keys and accepts writes.
 fn check_restarted(directory: &Path, count: usize) {
-    let mut node = Node::start(directory, &ARGS);
+    let mut node = Node::start(directory, &BASE_NODE_ARGS);
     let mut connection = node.connect();
     check_keys(&mut connection, count);
     assert_eq!(connection.run("SET another one"), ok());

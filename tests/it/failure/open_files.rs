@@ -32,7 +32,7 @@ fn write_without_descriptors(node: &mut Node, bytes: usize, count: usize) {
 #[test]
 fn the_segment_log_waits_while_out_of_file_descriptors() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::start(directory.path(), &super::ARGS);
+    let mut node = Node::start(directory.path(), &super::BASE_NODE_ARGS);
     write_without_descriptors(&mut node, 100_000, 25);
     node.stop();
 }

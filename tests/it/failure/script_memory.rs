@@ -1,7 +1,7 @@
 //! Memory limits of Lua scripts. A script that needs more memory than the smallest cluster member has must fail in the
 //! same way on all members, and crash none of them.
 
-use super::ARGS;
+use super::BASE_NODE_ARGS;
 use super::kernel::{set_rlimit, start_restricted};
 use crate::kit::{Cluster, Connection, Node, Redis, Value, bulk, eventually, field, ok, program};
 
@@ -46,12 +46,12 @@ fn limit_address_space(process_id: u32, free: u64) {
 #[test]
 fn scripts_and_functions_are_stopped_before_rlimit_as_is_reached_and_replay_identically() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::start(directory.path(), &ARGS);
+    let mut node = Node::start(directory.path(), &BASE_NODE_ARGS);
     assert_eq!(node.connect().run("SET precious 1"), ok());
     let address_space = mapped_bytes(node.process_id()) + 400 * MIB;
     node.stop();
     let limited = || {
-        start_restricted(program(), directory.path(), &ARGS, |command| {
+        start_restricted(program(), directory.path(), &BASE_NODE_ARGS, |command| {
             set_rlimit(command, libc::RLIMIT_AS, address_space);
         })
     };
@@ -79,7 +79,7 @@ fn scripts_and_functions_are_stopped_before_rlimit_as_is_reached_and_replay_iden
     assert_eq!(node.connect().run("MGET precious steps"), state);
     node.kill();
     // With more memory the limit rises, but scripts that are already in the Raft log replay under the old limit.
-    let mut node = Node::start(directory.path(), &ARGS);
+    let mut node = Node::start(directory.path(), &BASE_NODE_ARGS);
     let mut client = node.connect();
     assert_eq!(client.run("MGET precious steps"), state);
     assert!(effective_script_memory_limit(&mut client) > bytes);
@@ -87,7 +87,7 @@ fn scripts_and_functions_are_stopped_before_rlimit_as_is_reached_and_replay_iden
 
 #[test]
 fn the_member_with_least_memory_sets_the_script_limit_until_it_is_removed() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let (leader, small) = (cluster.leader(), cluster.follower());
     let mut client = cluster.connect(leader);
     limit_address_space(cluster.process_id(small), 400 * MIB);
@@ -108,7 +108,7 @@ fn the_member_with_least_memory_sets_the_script_limit_until_it_is_removed() {
 #[test]
 fn an_explicit_script_memory_limit_is_not_lowered_even_if_it_equals_the_default() {
     let directory = tempfile::tempdir().unwrap();
-    let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
+    let small = [&BASE_NODE_ARGS[..], &["--maxmemory", "100mb"]].concat();
     let mut node = Node::start(directory.path(), &small);
     assert!(effective_script_memory_limit(&mut node.connect()) <= 256 * MIB);
     node.stop();
@@ -125,7 +125,7 @@ fn an_explicit_script_memory_limit_is_not_lowered_even_if_it_equals_the_default(
 #[test]
 fn the_default_script_limit_is_lowered_only_from_cluster_version_3() {
     let directory = tempfile::tempdir().unwrap();
-    let small = [&ARGS[..], &["--maxmemory", "100mb"]].concat();
+    let small = [&BASE_NODE_ARGS[..], &["--maxmemory", "100mb"]].concat();
     let mut node = start_restricted(program(), directory.path(), &small, |command| {
         command.env("QUORATE_SPEAKS", "2");
     });
@@ -160,7 +160,7 @@ fn with_1mb_value(script: &str) -> String {
 
 /// Starts a node with so little address space that a script may grow the dataset by only 128 MiB.
 fn start_memory_limited_node(directory: &std::path::Path) -> (Node, Connection) {
-    let mut node = Node::start(directory, &ARGS);
+    let mut node = Node::start(directory, &BASE_NODE_ARGS);
     let mut client = node.connect();
     limit_address_space(node.process_id(), 400 * MIB);
     eventually("the lower memory limit to apply", || {
@@ -203,7 +203,7 @@ fn the_script_data_limit_ignores_freed_data_and_is_lifted_by_an_explicit_memory_
 fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
     let (directory, redis_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (node, mut client) = start_memory_limited_node(directory.path());
-    let redis = Redis::start_on(redis_dir.path(), &[]);
+    let redis = Redis::start_in_directory(redis_dir.path(), &[]);
     let mut replica = redis.connect();
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", node.port);
     assert_eq!(replica.run(&replicaof), ok());

@@ -37,7 +37,12 @@ fn overwrite(connection: &mut Connection, keys: usize, bytes: usize, count: usiz
     set_with_retry(connection, "last", &count.to_string());
 }
 
-fn expect_writes_beyond_disk_size_succeed(backend: &str, disk_kib: usize, keys: usize, value_bytes: usize) {
+fn expect_writes_beyond_disk_size_succeed(
+    backend: &str,
+    disk_kib: usize,
+    keys: usize,
+    value_bytes: usize,
+) {
     let Some(disk) = MountedFs::tmpfs(disk_kib) else {
         return;
     };
@@ -148,7 +153,7 @@ fn expect_serves_with_a_follower_down(backend: &str, disk_kib: usize, value_byte
     let mut connection = cluster.connect((follower + 1) % 3);
     overwrite(&mut connection, 4, value_bytes, count + 1);
     cluster.start(follower, &[]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     cluster.expect_equal_digests();
 }
 
@@ -174,7 +179,7 @@ fn a_cluster_reclaims_space_when_the_log_has_filled_every_disk() {
     let leader = cluster.leader();
     let mut connection = cluster.connect(leader);
     overwrite(&mut connection, 1, 100 * KIB, 70);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     // The value is larger than a log segment, so it does not fit in preallocated space.
     let large = "x".repeat(1100 * KIB);
     eventually("the disks are full", || {
@@ -188,7 +193,7 @@ fn a_cluster_reclaims_space_when_the_log_has_filled_every_disk() {
     // Free enough space for a checkpoint, but not for the pending log entry.
     disks.iter().for_each(|disk| disk.fill(900));
     set_with_retry(&mut cluster.connect(0), "large", &large);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     cluster.expect_equal_digests();
 }
 
@@ -197,7 +202,7 @@ fn recycled_log_segments_are_deleted_when_the_disk_fills() {
     let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
         return;
     };
-    let mut node = Node::start(&disk.data_dir(), &super::ARGS);
+    let mut node = Node::start(&disk.data_dir(), &super::BASE_NODE_ARGS);
     let mut connection = node.connect();
     overwrite(&mut connection, 1, 50 * KIB, 160);
     assert_eq!(connection.run("SAVE"), ok());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::storage::checkpoint::Store;
 
-use super::{ARGS, check_keys, check_restarted, set_key};
+use super::{BASE_NODE_ARGS, check_keys, check_restarted, set_key};
 use crate::kit::{Node, Volume, eventually, ok};
 
 #[test]
@@ -14,7 +14,7 @@ fn the_first_unsynced_write_and_a_clean_shutdown_succeed_on_a_full_disk() {
         return;
     };
     let data = volume.path().join("data");
-    let mut node = Node::start(&data, &ARGS);
+    let mut node = Node::start(&data, &BASE_NODE_ARGS);
     let mut connection = node.connect();
     assert_eq!(connection.run("CLIENT DURABILITY low"), ok());
     volume.fill();
@@ -30,7 +30,7 @@ fn a_checkpoint_import_on_a_full_disk_completes_once_there_is_space() {
         return;
     };
     let source = tempfile::tempdir().unwrap();
-    let mut node = Node::start(source.path(), &ARGS);
+    let mut node = Node::start(source.path(), &BASE_NODE_ARGS);
     let mut connection = node.connect();
     (0..100).for_each(|number| assert_eq!(set_key(&mut connection, number), ok()));
     assert_eq!(connection.run("SAVE"), ok());
@@ -72,5 +72,8 @@ fn a_checkpoint_import_on_a_full_disk_completes_once_there_is_space() {
 
     std::fs::remove_dir_all(&from).unwrap();
     std::os::unix::fs::symlink(&to, &from).unwrap();
-    check_keys(&mut Node::start(source.path(), &ARGS).connect(), 100);
+    check_keys(
+        &mut Node::start(source.path(), &BASE_NODE_ARGS).connect(),
+        100,
+    );
 }

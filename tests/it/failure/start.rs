@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use super::{ARGS, check_keys, set_key};
+use super::{BASE_NODE_ARGS, check_keys, set_key};
 use crate::kit::{Node, free_port, ok, run_to_exit};
 
 /// Runs the binary with `args`, and checks that it exits with status 1 and prints all of `expected`.
@@ -71,7 +71,7 @@ fn a_port_in_use_is_reported() {
     let listener = TcpListener::bind(("127.0.0.1", free_port())).expect("a listener");
     let port = listener.local_addr().expect("its address").port();
     let directory = tempfile::tempdir().expect("a directory");
-    let exit = run_to_exit(directory.path(), port, &ARGS);
+    let exit = run_to_exit(directory.path(), port, &BASE_NODE_ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     assert!(exit.output.contains("is already in use"), "{}", exit.output);
     assert!(exit.output.contains("--port"), "{}", exit.output);
@@ -82,9 +82,9 @@ fn a_port_in_use_is_reported() {
 fn two_nodes_cannot_share_a_port() {
     let (one, other) = (tempfile::tempdir(), tempfile::tempdir());
     let (one, other) = (one.expect("a directory"), other.expect("a directory"));
-    let mut node = Node::start(one.path(), &ARGS);
+    let mut node = Node::start(one.path(), &BASE_NODE_ARGS);
     assert_eq!(set_key(&mut node.connect(), 0), ok());
-    let exit = run_to_exit(other.path(), node.port, &ARGS);
+    let exit = run_to_exit(other.path(), node.port, &BASE_NODE_ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     assert!(exit.output.contains("is already in use"), "{}", exit.output);
     check_keys(&mut node.connect(), 1);
@@ -94,10 +94,10 @@ fn two_nodes_cannot_share_a_port() {
 #[test]
 fn two_nodes_cannot_share_a_directory() {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut node = Node::start(directory.path(), &ARGS);
+    let mut node = Node::start(directory.path(), &BASE_NODE_ARGS);
     let mut connection = node.connect();
     assert_eq!(set_key(&mut connection, 0), ok());
-    let exit = run_to_exit(directory.path(), free_port(), &ARGS);
+    let exit = run_to_exit(directory.path(), free_port(), &BASE_NODE_ARGS);
     assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
     let holder = node.process_id().to_string();
     assert!(exit.output.contains(&holder), "{}", exit.output);
@@ -118,7 +118,7 @@ fn a_data_directory_that_is_a_file_is_reported() {
     let file = directory.path().join("file");
     fs::write(&file, "no directory").expect("a file");
     for path in [file.clone(), file.join("below")] {
-        let exit = run_to_exit(&path, free_port(), &ARGS);
+        let exit = run_to_exit(&path, free_port(), &BASE_NODE_ARGS);
         assert_eq!(exit.status.code(), Some(1), "{}", exit.output);
         let is_reported = exit.output.contains("cannot use the directory");
         assert!(is_reported, "{}", exit.output);
@@ -129,7 +129,7 @@ fn a_data_directory_that_is_a_file_is_reported() {
 fn startup_fails_if_the_log_was_written_by_another_log_backend() {
     for (first, second) in [("segment", "fjall"), ("fjall", "segment")] {
         let directory = tempfile::tempdir().expect("a directory");
-        let with = |backend| [&ARGS[..], &["--log-backend", backend]].concat();
+        let with = |backend| [&BASE_NODE_ARGS[..], &["--log-backend", backend]].concat();
         let mut node = Node::start(directory.path(), &with(first));
         assert_eq!(set_key(&mut node.connect(), 0), ok());
         node.stop();

@@ -65,7 +65,9 @@ impl FlakyDisk {
         let mut offset = 0;
         for run in is_free.chunk_by(|one, other| one == other) {
             let bytes = run.len() * BLOCK_BYTES;
-            assert!(!run[0] || self.run_shell(&format!("fallocate -p -o {offset} -l {bytes} image")));
+            assert!(
+                !run[0] || self.run_shell(&format!("fallocate -p -o {offset} -l {bytes} image"))
+            );
             offset += bytes;
         }
         self.0.fill(0);
@@ -77,7 +79,9 @@ impl FlakyDisk {
 
     /// Empties the page cache, as a reboot does.
     fn remount(&self) {
-        crate::kit::eventually("the file system is unmounted", || self.run_shell("umount mount"));
+        crate::kit::eventually("the file system is unmounted", || {
+            self.run_shell("umount mount")
+        });
         assert!(self.run_shell("mount -o loop image mount"));
     }
 }
@@ -94,7 +98,7 @@ fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     let Some(disk) = FlakyDisk::mount() else {
         return;
     };
-    let args = [&super::ARGS[..], &["--log-backend", backend]].concat();
+    let args = [&super::BASE_NODE_ARGS[..], &["--log-backend", backend]].concat();
     let mut node = Node::start(&disk.data_dir(), &args);
     assert_eq!(node.connect().run("SET before 1"), ok());
     disk.fail_writes_to_free_blocks();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::kit::{
-    CORE_COUNTS, Cluster, Connection, SMALL_LOG, SeededRng, Server, TEST_TIMEOUT, Value, command,
-    eventually, field, for_each_core_count, format_reply, seed_from_env,
+    CORE_COUNTS, Cluster, Connection, SMALL_LOG_ARGS, SeededRng, Server, TEST_TIMEOUT, Value,
+    command, eventually, field, for_each_core_count, format_reply, seed_from_env,
 };
 
 fn open_connection(server: &Server) -> Connection {
@@ -391,7 +391,7 @@ fn no_client_cache_keeps_a_stale_value_under_concurrent_writes() {
 
 #[test]
 fn writes_on_any_node_invalidate_client_caches_on_all_nodes() {
-    let mut cluster = Cluster::start_three(&["--durability", "low"]);
+    let mut cluster = Cluster::start_three_nodes(&["--durability", "low"]);
     expect_no_stale_values(&|node| cluster.connect(node), 3, &["", "", "", "BCAST"]);
     // A node that loses contact with the leader invalidates the caches of all its clients, without waiting for a key to
     // change.
@@ -408,7 +408,7 @@ fn writes_on_any_node_invalidate_client_caches_on_all_nodes() {
 /// Installing a checkpoint replaces all keys of a lagging node, so its clients' caches are stale.
 #[test]
 fn installing_a_checkpoint_invalidates_caches() {
-    let mut cluster = Cluster::start_three(&SMALL_LOG);
+    let mut cluster = Cluster::start_three_nodes(&SMALL_LOG_ARGS);
     let (leader, lagging) = (cluster.leader(), cluster.follower());
     let mut writer = cluster.connect(leader);
     writer.run("SET a old");

@@ -2,8 +2,8 @@
 //! another group. A split turns learners into a new group, whose id is the first hash slot that it takes over.
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up, expect_exit,
-    expect_replies, kill_and_wipe, restore, run_status_tool, split_command, split_off,
+    add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up,
+    expect_exit, expect_replies, kill_and_wipe, restore, run_status_tool, split_command, split_off,
 };
 use crate::api::http::{EventStream, HttpClient};
 use crate::kit::{Cluster, Connection, command, eventually, format_reply, free_port, ok, program};
@@ -14,7 +14,7 @@ const ABORTED_ERROR: &str = "-ERR the split was aborted before the new group sta
 /// Starts a learner of node 0's group that crashes at `failpoint`.
 fn add_crashing_learner(cluster: &mut Cluster, node: usize, failpoint: &str) {
     let args = ["--join", &cluster.address(0), "--join-as", "learner"];
-    cluster.start_with(node, &args, Some(("QUORATE_KILL_AT", failpoint)));
+    cluster.start_with_env_var(node, &args, Some(("QUORATE_KILL_AT", failpoint)));
     await_reply(cluster, node, "DBSIZE", ":");
 }
 
@@ -66,7 +66,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     ];
     cluster.start(0, &with_feed);
     cluster.start(1, &with_feed[..2]);
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     let follower = 1 - cluster.leader();
     let mut client = cluster.connect(follower);
     expect_replies(

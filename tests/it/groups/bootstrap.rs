@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate::base::limits::VERSION_POLL_MS;
-use quorate::storage::log::meta::Meta;
+use quorate::storage::log::meta::MetaStore;
 
 use super::{
     await_groups, bootstrap_groups, expect_replies, group_nodes, split_command, split_off,
@@ -105,10 +105,10 @@ fn a_forced_recovery_of_one_group_does_not_affect_the_other_group() {
 fn no_group_raises_its_cluster_version_before_all_nodes_are_upgraded() {
     let old = Some(("QUORATE_SPEAKS", "2"));
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
-    cluster.start_with(0, &[], old);
+    cluster.start_with_env_var(0, &[], old);
     let first = cluster.address(0);
     for node in 1..4 {
-        cluster.start_with(node, &["--join", &first, "--join-as", "learner"], old);
+        cluster.start_with_env_var(node, &["--join", &first, "--join-as", "learner"], old);
     }
     let mut connection = cluster.connect(0);
     let split = split_command(&cluster, 1..4, "SLOT 8192");
@@ -150,7 +150,7 @@ fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     let id_of = |cluster: &Cluster, node| cluster.raft_field(node, "raft_cluster_id");
     let is_known = |id: &String| id.bytes().any(|digit| digit != b'0');
     let await_id = |cluster: &Cluster| {
-        cluster.await_some("all nodes have the same cluster id", |cluster| {
+        cluster.poll_until_some("all nodes have the same cluster id", |cluster| {
             let mut ids: BTreeSet<String> = (0..3).map(|node| id_of(cluster, node)).collect();
             ids.pop_first().filter(|id| ids.is_empty() && is_known(id))
         })
@@ -158,11 +158,11 @@ fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
     let erase_id = |cluster: &mut Cluster, count: usize| {
         (0..3).for_each(|node| cluster.kill(node));
         for node in 0..count {
-            let meta = Meta::open(&cluster.directory(node).join("meta")).unwrap();
+            let meta = MetaStore::open(&cluster.directory(node).join("meta")).unwrap();
             drop(meta.put("cluster-id", vec![0; 8]));
         }
         (0..count).for_each(|node| cluster.start(node, &[]));
-        cluster.wait_for_all(count);
+        cluster.await_writable_voters(count);
     };
     let first = await_id(&cluster);
 

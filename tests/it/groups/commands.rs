@@ -95,7 +95,10 @@ fn any_node_runs_single_slot_commands_for_either_group() {
             .all(|(pair, index)| pair[0] == ok() && pair[1].text() == index.to_string())
     );
     let large = "x".repeat(20 << 20);
-    assert_eq!(call_and_format(&mut connection, &["SET", "a", &large]), "OK");
+    assert_eq!(
+        call_and_format(&mut connection, &["SET", "a", &large]),
+        "OK"
+    );
     assert!(connection.run("GET a").text() == large);
     expect_replies(
         &mut connection,
@@ -150,7 +153,10 @@ fn all_groups_share_functions_scripts_users_settings_and_pubsub_channels() {
         expect_replies(&mut local, &[("SET a high", "OK"), ("SET b low", "OK")]);
         // Cluster clients send `FUNCTION LOAD` to every group.
         for connection in [&mut local, &mut other] {
-            assert_eq!(call_and_format(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
+            assert_eq!(
+                call_and_format(connection, &["FUNCTION", "LOAD", LIBRARY]),
+                "lib"
+            );
             expect_replies(
                 connection,
                 &[("FCALL get 1 a", "high"), ("FCALL get 1 b", "low")],

@@ -10,8 +10,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::{
-    add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up, expect_exit,
-    expect_replies, kill_and_wipe, recover, restore, run_status_tool, split_command, split_off,
+    add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up,
+    expect_exit, expect_replies, kill_and_wipe, recover, restore, run_status_tool, split_command,
+    split_off,
 };
 use crate::kit::{
     Certificates, Cluster, TEST_TIMEOUT, bulk, eventually, format_reply, integer, ok, program,
@@ -246,7 +247,8 @@ fn a_group_recovered_while_others_are_down_gives_back_their_slots_and_overwrites
 }
 
 #[test]
-fn a_recovered_group_learns_of_a_missed_split_from_a_third_group_and_cannot_split_those_slots_again() {
+fn a_recovered_group_learns_of_a_missed_split_from_a_third_group_and_cannot_split_those_slots_again()
+ {
     let mut cluster = cluster_with_a_missed_split();
     // The checkpoint persists node 3's map of the groups.
     assert_eq!(cluster.try_run(3, "SAVE"), Some(ok()));
@@ -285,7 +287,8 @@ fn a_recovered_group_learns_of_a_missed_split_from_a_third_group_and_cannot_spli
 }
 
 #[test]
-fn a_group_known_only_from_the_assume_down_flag_blocks_unforced_splits_and_regains_its_slots_on_return() {
+fn a_group_known_only_from_the_assume_down_flag_blocks_unforced_splits_and_regains_its_slots_on_return()
+ {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
@@ -372,7 +375,7 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     add_learners(&mut cluster, 3..4);
     checkpoint_and_stop(&mut cluster, 1);
     await_reply(

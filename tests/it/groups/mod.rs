@@ -48,7 +48,7 @@ fn add_learners(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
     for node in nodes.clone() {
         cluster.start(node, &["--join", &first, "--join-as", "learner"]);
     }
-    cluster.await_some("the learners have joined", |cluster| {
+    cluster.poll_until_some("the learners have joined", |cluster| {
         let has_joined = |node| cluster.raft_field(node, "raft_has_quorum") == "1";
         nodes.clone().all(has_joined).then_some(())
     });
@@ -69,18 +69,21 @@ pub fn serves_all_slots(info: &str) -> bool {
 
 /// Waits until every running node knows of `count` groups that all have a leader, and holds only its own group's keys.
 pub fn await_groups(cluster: &Cluster, count: usize) {
-    cluster.await_some("all groups have a leader and only their own keys", |cluster| {
-        let is_settled = |node| {
-            let state = cluster
-                .try_run(node, "CLUSTER INFO")
-                .map(|one| format_reply(&one));
-            state.is_some_and(|state| serves_all_slots(&state))
-                && cluster.info_field(node, "cluster", "cluster_groups") == count.to_string()
-                && cluster.info_field(node, "cluster", "cluster_unowned_keys") == "0"
-        };
-        let mut running = (0..cluster.node_count()).filter(|node| cluster.is_running(*node));
-        running.all(is_settled).then_some(())
-    });
+    cluster.poll_until_some(
+        "all groups have a leader and only their own keys",
+        |cluster| {
+            let is_settled = |node| {
+                let state = cluster
+                    .try_run(node, "CLUSTER INFO")
+                    .map(|one| format_reply(&one));
+                state.is_some_and(|state| serves_all_slots(&state))
+                    && cluster.info_field(node, "cluster", "cluster_groups") == count.to_string()
+                    && cluster.info_field(node, "cluster", "cluster_unowned_keys") == "0"
+            };
+            let mut running = (0..cluster.node_count()).filter(|node| cluster.is_running(*node));
+            running.all(is_settled).then_some(())
+        },
+    );
 }
 
 /// Starts all nodes of `cluster` as `groups` groups. `zone_of` gives each node's zone.

@@ -8,7 +8,8 @@ use super::{
     HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, dbsize, expect_replies, split_command,
 };
 use crate::kit::{
-    Cluster, NodeEndpoint, SMALL_LOG, TEST_TIMEOUT, Value, command, eventually, format_reply, ok,
+    Cluster, NodeEndpoint, SMALL_LOG_ARGS, TEST_TIMEOUT, Value, command, eventually, format_reply,
+    ok,
 };
 
 /// The number of lists, in different slots, that each writer appends to.
@@ -72,7 +73,9 @@ impl WriteLoad {
                             "{number}: {read:?}"
                         );
                     }
-                    [error, _] if error.is_error("UNCERTAIN") => appended.outcome_unknown.push(number),
+                    [error, _] if error.is_error("UNCERTAIN") => {
+                        appended.outcome_unknown.push(number)
+                    }
                     _ => {}
                 }
                 appended
@@ -95,7 +98,10 @@ impl WriteLoad {
 
 /// Runs `action` with a writer on every node, then reads back what each has appended. Returns the errors that the
 /// writers saw.
-fn run_under_write_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster, &WriteLoad)) -> Vec<String> {
+fn run_under_write_load(
+    cluster: &mut Cluster,
+    action: impl FnOnce(&mut Cluster, &WriteLoad),
+) -> Vec<String> {
     let load = &WriteLoad::default();
     let all: Vec<AppendHistory> = std::thread::scope(|scope| {
         let stop_guard = StopGuard(load);
@@ -119,7 +125,9 @@ fn run_under_write_load(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster,
                 .iter()
                 .map(|one| one.text().parse().unwrap())
                 .collect();
-            let certain = numbers.iter().filter(|one| !appended.outcome_unknown.contains(one));
+            let certain = numbers
+                .iter()
+                .filter(|one| !appended.outcome_unknown.contains(one));
             assert!(certain.clone().is_sorted(), "writer {writer}: {numbers:?}");
             found.extend(numbers);
         }
@@ -151,7 +159,7 @@ fn non_cluster_clients_see_no_error_during_two_splits() {
         );
         load.await_more_writes();
         cluster.start(4, &["--join", &cluster.address(2), "--join-as", "learner"]);
-        cluster.await_some("the learner has joined", |one| {
+        cluster.poll_until_some("the learner has joined", |one| {
             (one.raft_field(4, "raft_has_quorum") == "1").then_some(())
         });
         assert_eq!(
@@ -174,7 +182,7 @@ fn non_cluster_clients_see_no_error_during_two_splits() {
 
 #[test]
 fn a_split_under_load_survives_node_kills() {
-    let mut cluster = Cluster::on_loopback(6, 1, &SMALL_LOG).with_cores(&[1, 2, 1, 1, 1, 2]);
+    let mut cluster = Cluster::on_loopback(6, 1, &SMALL_LOG_ARGS).with_cores(&[1, 2, 1, 1, 1, 2]);
     cluster.bootstrap(3);
     add_learners(&mut cluster, 3..6);
     run_under_write_load(&mut cluster, |cluster, load| {
@@ -310,14 +318,16 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     );
     low.send(&command(&["BLPOP", LOW_SLOT_TAG, "0"])).unwrap();
     high.send(&command(&["BLPOP", HIGH_SLOT_TAG, "0"])).unwrap();
-    cluster.await_some("two blocked clients", |one| {
+    cluster.poll_until_some("two blocked clients", |one| {
         (one.info_field(0, "clients", "blocked_clients") == "2").then_some(())
     });
     assert_eq!(first.run(&forced), ok());
     let moved = format!("-MOVED 15495 {}", cluster.address(1));
     assert_eq!(format_reply(&high.reply().unwrap()), moved);
     assert_eq!(format_reply(&caching.reply().unwrap()), ">[invalidate nil]");
-    eventually("the node replies with MOVED", || caching.run("GET a").is_error("MOVED"));
+    eventually("the node replies with MOVED", || {
+        caching.run("GET a").is_error("MOVED")
+    });
     expect_replies(
         &mut watching,
         &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "[:2]")],
@@ -371,7 +381,9 @@ fn after_a_split_the_cluster_holds_more_data_than_the_maxmemory_of_one_node() {
     assert!(halves[0].abs_diff(halves[1]) <= 4, "{halves:?}");
     let wanted = (48 << 20) / VALUE_BYTES + 1;
     assert!(single_group_keys < wanted);
-    eventually("the remaining keys fit in memory", || fill(&mut connection, wanted) == wanted);
+    eventually("the remaining keys fit in memory", || {
+        fill(&mut connection, wanted) == wanted
+    });
     // A group at `maxmemory` also rejects forwarded writes. Writes for the other group still succeed.
     for index in 0.. {
         let reply = connection.call(&["SET", &format!("{HIGH_SLOT_TAG}{index}"), &value(index)]);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::{
     HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, expect_replies, split_command,
 };
-use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Value, command, ok};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, TEST_TIMEOUT, Value, command, ok};
 
 /// The number of keys in each half of the slot range: enough that a kill can interrupt their deletion.
 const KEYS_PER_HALF: i64 = 30_000;
@@ -33,12 +33,13 @@ fn write_keys_in_both_halves(cluster: &Cluster, count: i64) {
 
 /// Polls `DBSIZE` until it returns a number that satisfies `accepts`.
 fn await_dbsize(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> i64 {
-    cluster.await_some(&format!("the expected DBSIZE on node {node}"), |cluster| match cluster
-        .try_run(node, "DBSIZE")?
-    {
-        Value::Int(keys) => Some(keys).filter(|keys| accepts(*keys)),
-        _ => None,
-    })
+    cluster.poll_until_some(
+        &format!("the expected DBSIZE on node {node}"),
+        |cluster| match cluster.try_run(node, "DBSIZE")? {
+            Value::Int(keys) => Some(keys).filter(|keys| accepts(*keys)),
+            _ => None,
+        },
+    )
 }
 
 /// Checks that each of a group's `nodes` has `keys` keys, that their data is identical, and that none has detected
@@ -56,7 +57,7 @@ fn expect_identical_replicas(cluster: &Cluster, nodes: Range<usize>, keys: i64) 
 
 #[test]
 fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
-    let mut cluster = Cluster::on_loopback(4, 1, &SMALL_LOG).with_cores(&[2, 1, 3, 2]);
+    let mut cluster = Cluster::on_loopback(4, 1, &SMALL_LOG_ARGS).with_cores(&[2, 1, 3, 2]);
     cluster.bootstrap(3);
     write_keys_in_both_halves(&cluster, KEYS_PER_HALF);
     let leader = cluster.leader();
@@ -118,11 +119,11 @@ fn at_cluster_version_2_unowned_keys_are_dropped_through_the_log() {
     let old = Some(("QUORATE_SPEAKS", "2"));
     let bootstrap_args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &bootstrap_args);
-    cluster.start_with(1, &bootstrap_args, old);
-    cluster.wait_for_all(2);
+    cluster.start_with_env_var(1, &bootstrap_args, old);
+    cluster.await_writable_voters(2);
     write_keys_in_both_halves(&cluster, 5000);
     let leader = cluster.leader();
-    cluster.start_with(2, &["--join", &first, "--join-as", "learner"], old);
+    cluster.start_with_env_var(2, &["--join", &first, "--join-as", "learner"], old);
     await_dbsize(&cluster, 2, |keys| keys == 10_000);
     let line = split_command(&cluster, 2..3, "SLOT 8192 FORCE");
     expect_replies(&mut cluster.connect(leader), &[(&line, "OK")]);

@@ -80,7 +80,7 @@ impl TestClient {
     }
 
     /// Reads one line; `None` when the server closes the connection instead.
-    pub fn try_line(&mut self) -> Option<String> {
+    pub fn try_read_line(&mut self) -> Option<String> {
         self.0.read_line().ok()
     }
 

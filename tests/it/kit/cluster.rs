@@ -18,7 +18,7 @@ use super::{Connection, Node, NodeExit, TEST_TIMEOUT, Value, field};
 
 /// Server arguments that keep the Raft log short, so that a node that was down for a while must catch up from a
 /// checkpoint.
-pub const SMALL_LOG: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
+pub const SMALL_LOG_ARGS: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
 
 /// Port of the first node in a private namespace.
 const FIRST_NODE_PORT: u16 = 7001;
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// Starts a cluster of three single-core nodes that share a loopback interface.
-    pub fn start_three(args: &[&str]) -> Cluster {
+    pub fn start_three_nodes(args: &[&str]) -> Cluster {
         let mut cluster = Cluster::on_loopback(3, 1, args);
         cluster.bootstrap(3);
         cluster
@@ -207,16 +207,21 @@ impl Cluster {
         for node in 0..count {
             self.start(node, &["--cluster-peers", &peers, "--expect", &expected]);
         }
-        self.wait_for_all(count);
+        self.await_writable_voters(count);
     }
 
     /// Starts a node on its data directory, with `args` appended to the arguments that all nodes share.
     pub fn start(&mut self, node: usize, args: &[&str]) {
-        self.start_with(node, args, self.env_var);
+        self.start_with_env_var(node, args, self.env_var);
     }
 
     /// Like [`Cluster::start`], but with `env_var` as the node's extra environment variable.
-    pub fn start_with(&mut self, node: usize, args: &[&str], env_var: Option<(&str, &str)>) {
+    pub fn start_with_env_var(
+        &mut self,
+        node: usize,
+        args: &[&str],
+        env_var: Option<(&str, &str)>,
+    ) {
         let cores = self.members[node].cores.to_string();
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let core = (node % cpus).to_string();
@@ -294,7 +299,7 @@ impl Cluster {
 
     /// Kills a node, and changes the boot id in its shutdown marker file, so that its next start detects a machine
     /// reboot. No data is lost.
-    pub fn reboot(&mut self, node: usize) {
+    pub fn simulate_reboot(&mut self, node: usize) {
         self.kill(node);
         let path = self.directory(node).join("log/mark");
         let marker = std::fs::read_to_string(&path).expect("the shutdown marker");
@@ -416,7 +421,7 @@ impl Cluster {
 
     /// Waits until a node is the leader and has a quorum, and returns its index.
     pub fn leader(&self) -> usize {
-        self.await_some("a leader", |cluster| {
+        self.poll_until_some("a leader", |cluster| {
             let leads = |node: &usize| {
                 // Read both fields from one reply. With two requests, a leader that is deposed in between would report
                 // the role `leader` first, and then the quorum that it has as a follower.
@@ -438,9 +443,9 @@ impl Cluster {
     }
 
     /// Waits until each of the first `count` nodes is a voter and accepts writes.
-    pub fn wait_for_all(&self, count: usize) {
+    pub fn await_writable_voters(&self, count: usize) {
         for node in 0..count {
-            self.await_some(&format!("node {node} accepts writes"), |cluster| {
+            self.poll_until_some(&format!("node {node} accepts writes"), |cluster| {
                 let written = match cluster.try_run(node, "SET kit:alive 1") {
                     // A `MOVED` redirect also counts: it shows that the node knows which node accepts the write.
                     Some(Value::Error(text)) => text.starts_with("MOVED "),
@@ -455,7 +460,7 @@ impl Cluster {
 
     /// Waits until every node knows the cluster id, which a removed node needs to rejoin.
     pub fn await_cluster_id(&self) {
-        self.await_some("every node to know the cluster id", |cluster| {
+        self.poll_until_some("every node to know the cluster id", |cluster| {
             let id_of = |node| cluster.raft_field(node, "raft_cluster_id");
             let first = id_of(0);
             let all = (1..cluster.members.len()).all(|node| id_of(node) == first);
@@ -467,7 +472,7 @@ impl Cluster {
     ///
     /// # Panics
     /// After [`TEST_TIMEOUT`].
-    pub fn await_some<T>(&self, what: &str, check: impl Fn(&Cluster) -> Option<T>) -> T {
+    pub fn poll_until_some<T>(&self, what: &str, check: impl Fn(&Cluster) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
             if let Some(check) = check(self) {
@@ -483,7 +488,7 @@ impl Cluster {
 
     /// Waits until all running nodes have the same `DEBUG DIGEST`.
     pub fn expect_equal_digests(&self) {
-        self.await_some("equal digests", |cluster| {
+        self.poll_until_some("equal digests", |cluster| {
             let digests: Vec<_> = (0..cluster.node_count())
                 .filter(|node| cluster.is_running(*node))
                 .map(|node| cluster.try_run(node, "DEBUG DIGEST"))

@@ -26,7 +26,7 @@ mod volume;
 pub use certificates::{Certificates, TlsConnection, thread_cpu_times};
 pub use child_program::ChildProgram;
 pub use client::TestClient;
-pub use cluster::{Cluster, NodeEndpoint, SMALL_LOG};
+pub use cluster::{Cluster, NodeEndpoint, SMALL_LOG_ARGS};
 pub use connection::Connection;
 pub use network::LinkFaults;
 pub use node::{Node, NodeExit, program, run_to_exit, signal};

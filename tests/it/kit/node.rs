@@ -98,12 +98,12 @@ impl Node {
     /// Starts a node on `directory` and a free port, with `args` after `--port` and `--dir`. Does not wait until the
     /// node accepts commands.
     pub fn start(directory: &Path, args: &[&str]) -> Node {
-        Node::start_prepared(program(), directory, args, |_| {})
+        Node::start_with_command_hook(program(), directory, args, |_| {})
     }
 
     /// Like [`Node::start`], but runs the binary `program`, and lets `prepare` modify the `Command` before it is
     /// spawned.
-    pub fn start_prepared(
+    pub fn start_with_command_hook(
         program: &Path,
         directory: &Path,
         args: &[&str],
@@ -130,7 +130,7 @@ impl Node {
         Node::spawn(command, port, output)
     }
 
-    /// Like [`Node::start_prepared`], on `port`.
+    /// Like [`Node::start_with_command_hook`], on `port`.
     pub fn start_on_port(
         program: &Path,
         port: u16,

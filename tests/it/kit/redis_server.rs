@@ -27,7 +27,7 @@ impl Redis {
     }
 
     /// Starts a server on `directory`, and waits until it has loaded its data.
-    pub fn start_on(directory: &Path, args: &[&str]) -> Redis {
+    pub fn start_in_directory(directory: &Path, args: &[&str]) -> Redis {
         let redis = Redis::spawn(directory, args, |_| {});
         eventually("redis-server has loaded its data", || {
             Connection::open(redis.port, TEST_TIMEOUT).is_ok_and(replies_to_ping)

@@ -166,7 +166,7 @@ fn the_lowest_maxmemory_of_any_node_drives_eviction_and_replicas_stay_equal() {
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random");
     assert_eq!(connection.run(&line), ok());
     let node = cluster.raft_field(follower, "raft_node_id");
-    cluster.await_some("the leader to know the follower's limit", |cluster| {
+    cluster.poll_until_some("the leader to know the follower's limit", |cluster| {
         let leader = cluster.leader();
         let memory = |name| cluster.info_field(leader, "memory", name);
         let is_known = memory("maxmemory_smallest") == limit.to_string()
@@ -217,7 +217,7 @@ fn eviction_resurrects_no_old_value_after_a_crash() {
             }
         }
         cluster.start(leader, &[]);
-        cluster.wait_for_all(3);
+        cluster.await_writable_voters(3);
         let lines: Vec<String> = (0..KEYS).map(|n| format!("GET key:{n}")).collect();
         let replies = cluster.connect(leader).pipeline(&lines).expect("replies");
         for (n, reply) in replies.iter().enumerate() {

@@ -76,7 +76,8 @@ fn freed_memory_is_usable_immediately_on_a_single_node() {
 
 #[test]
 fn freed_memory_is_usable_immediately_through_a_follower() {
-    let cluster = Cluster::start_three(&["--cluster-election-ms", "2000", "--durability", "low"]);
+    let cluster =
+        Cluster::start_three_nodes(&["--cluster-election-ms", "2000", "--durability", "low"]);
     let connection = &mut cluster.connect(cluster.follower());
     expect_write_after_free(connection, "FLUSHALL", &["SET a 1"], ok());
     expect_write_after_free(connection, "DEL big", &["SET a 1"], ok());

@@ -59,7 +59,7 @@ fn min_durability_applies_to_every_write_path_on_every_node() {
             &["--cluster-peers", &peers, "--http-port", &port.to_string()],
         );
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let mut admin = cluster.connect(0);
     assert_eq!(admin.run("RPUSH list a"), integer(1));
     set_min_durability(&mut admin, "all");
@@ -99,7 +99,9 @@ fn min_durability_applies_to_writes_forwarded_to_another_raft_group() {
     let mut connection = cluster.connect(0);
     eventually("the split succeeds", || connection.run(&split) == ok());
     // The slot of `a` is in the new group.
-    eventually("the new group accepts writes", || connection.run("DEL a") == integer(0));
+    eventually("the new group accepts writes", || {
+        connection.run("DEL a") == integer(0)
+    });
     set_min_durability(&mut connection, "all");
     eventually("the new group to have the setting", || {
         (1..4).all(|node| cluster.info_field(node, "server", "durability") == "all")
@@ -108,12 +110,14 @@ fn min_durability_applies_to_writes_forwarded_to_another_raft_group() {
     expect_all_writes_rejected(&mut connection, "a");
     assert_eq!(connection.run("SET b v"), ok());
     set_min_durability(&mut cluster.connect(1), "low");
-    eventually("a write at durability low succeeds", || connection.run("SET a v") == ok());
+    eventually("a write at durability low succeeds", || {
+        connection.run("SET a v") == ok()
+    });
 }
 
 #[test]
 fn min_durability_applies_to_writes_replicated_from_a_redis_primary() {
-    let mut cluster = Cluster::start_three(&LONG_ELECTION_TIMEOUT_ARGS);
+    let mut cluster = Cluster::start_three_nodes(&LONG_ELECTION_TIMEOUT_ARGS);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let temp_dir = tempfile::tempdir().unwrap();
     let in_namespace = |command: &mut std::process::Command| cluster.set_namespace(0, command);
@@ -130,7 +134,9 @@ fn min_durability_applies_to_writes_replicated_from_a_redis_primary() {
         ok()
     );
     assert_eq!(source.run("INCR count"), integer(1));
-    eventually("the first write is replicated from Redis", || admin.run("GET count") == bulk("1"));
+    eventually("the first write is replicated from Redis", || {
+        admin.run("GET count") == bulk("1")
+    });
     cluster.kill(follower);
     eventually("the dead voter to be detected", || {
         admin.run("SCRIPT LOAD return(1)").is_error("NOREPLICAS")
@@ -141,7 +147,9 @@ fn min_durability_applies_to_writes_replicated_from_a_redis_primary() {
     });
     assert_eq!(admin.run("GET count"), bulk("1"));
     set_min_durability(&mut admin, "high");
-    eventually("the second write is replicated from Redis", || admin.run("GET count") == bulk("2"));
+    eventually("the second write is replicated from Redis", || {
+        admin.run("GET count") == bulk("2")
+    });
 }
 
 #[test]
@@ -167,8 +175,8 @@ fn min_durability_needs_cluster_version_3() {
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--min-durability", "all"];
     cluster.start(0, &args);
-    cluster.start_with(1, &args[..2], Some(("QUORATE_SPEAKS", "2")));
-    cluster.wait_for_all(2);
+    cluster.start_with_env_var(1, &args[..2], Some(("QUORATE_SPEAKS", "2")));
+    cluster.await_writable_voters(2);
     let mut connection = cluster.connect(0);
     let refused = format!("{:?}", connection.run("CONFIG SET min-durability all"));
     assert!(refused.contains("needs cluster version 3"), "{refused}");

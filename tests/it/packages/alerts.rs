@@ -43,7 +43,7 @@ fn a_cluster_exports_every_metric_that_the_alert_rules_use() {
             &["--cluster-peers", &peers, "--http-port", &port.to_string()],
         );
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let clients =
         [0, 1, 2].map(|node| HttpClient::in_namespace_of(&cluster.endpoint(node), ports[node]));
     let leader = |cluster: &Cluster, name: &str, label: &str| {

@@ -70,7 +70,7 @@ impl BuildDir {
             self.join(root).join("data"),
         );
         let args = ["--cores", "1", "--maxmemory", "20mb"];
-        let mut node = Node::start_prepared(&binary, &data, &args, |_| {});
+        let mut node = Node::start_with_command_hook(&binary, &data, &args, |_| {});
         let mut connection = node.connect();
         assert_eq!(connection.run("SET greeting hello"), ok());
         assert_eq!(

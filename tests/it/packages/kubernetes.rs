@@ -107,7 +107,7 @@ fn a_rolling_update_from_an_earlier_manifest_works_and_pods_serve_without_a_quor
     set_up_pod_hostnames(&mut cluster, folder.path());
     let released = Vec::from_iter(OLD_MANIFEST_ARGS.split_whitespace().map(String::from));
     (0..3).for_each(|node| start_pod(&mut cluster, node, &released));
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     eventually("a write succeeds", || {
         cluster.try_run(0, "SET a 1") == Some(ok())
     });
@@ -135,7 +135,7 @@ fn a_rolling_update_from_an_earlier_manifest_works_and_pods_serve_without_a_quor
         // Wait for the eventually consistent database to sync. In Kubernetes, `minReadySeconds` leaves time for that.
         await_session(&cluster, node);
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     for node in 0..3 {
         eventually("all members have their new names", || {
             let info = cluster.try_run(node, "INFO raft").unwrap().text();
@@ -166,7 +166,10 @@ fn a_rolling_update_from_an_earlier_manifest_works_and_pods_serve_without_a_quor
         client.request("GET /v1/keys/a?consistency=stale").text(),
         "1"
     );
-    assert_eq!(query_eventually_consistent_db(&cluster, 0, "SET session 2"), ok());
+    assert_eq!(
+        query_eventually_consistent_db(&cluster, 0, "SET session 2"),
+        ok()
+    );
 }
 
 #[test]
@@ -186,7 +189,7 @@ fn clients_peers_and_http_are_served_over_both_ip_versions() {
             format!("--cluster-peers {peers} --announce-address {announced} --http-port {http}");
         cluster.start(node, &Vec::from_iter(args.split(' ')));
     }
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     for host in ["127.0.0.1", "[::1]"] {
         for port in [ports[0], ports[0] + PEER_OFFSET, http_ports[0]] {
             let address = format!("{host}:{port}").parse().unwrap();
@@ -239,7 +242,7 @@ fn a_node_starts_on_a_host_without_ipv6() {
     let http_port = free_port();
     let others = format!("--cores 1 --cluster-secret test --http-port {http_port}");
     let args = Vec::from_iter(others.split(' ').chain(manifest.bind_args()));
-    let mut node = Node::start_prepared(program(), folder.path(), &args, |command| {
+    let mut node = Node::start_with_command_hook(program(), folder.path(), &args, |command| {
         // SAFETY: `disable_ipv6` makes only async-signal-safe calls and does not allocate.
         unsafe { command.pre_exec(disable_ipv6) };
     });

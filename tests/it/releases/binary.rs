@@ -24,18 +24,24 @@ pub fn release_binary(commit: &str) -> PathBuf {
     if !path.exists() {
         let (archive, target) = (cache.join("source.tar"), cache.join("target"));
         let repository = env!("CARGO_MANIFEST_DIR");
-        run_checked(Command::new("git")
-            .args(["-C", repository, "archive", commit, "-o"])
-            .arg(&archive));
+        run_checked(
+            Command::new("git")
+                .args(["-C", repository, "archive", commit, "-o"])
+                .arg(&archive),
+        );
         // `-m` gives the files fresh modification times. Otherwise cargo would reuse another release's build.
-        run_checked(Command::new("tar")
-            .arg("-xmf")
-            .arg(&archive)
-            .current_dir(&source));
-        run_checked(Command::new(env!("CARGO"))
-            .args(["build", "--locked", "--bin", "quorate", "--target-dir"])
-            .arg(&target)
-            .current_dir(&source));
+        run_checked(
+            Command::new("tar")
+                .arg("-xmf")
+                .arg(&archive)
+                .current_dir(&source),
+        );
+        run_checked(
+            Command::new(env!("CARGO"))
+                .args(["build", "--locked", "--bin", "quorate", "--target-dir"])
+                .arg(&target)
+                .current_dir(&source),
+        );
         fs::rename(target.join("debug/quorate"), &path).unwrap();
     }
     path

@@ -52,10 +52,11 @@ impl FixtureCluster {
     /// Connects once the node has caught up, and so answers from its own data instead of forwarding requests to the
     /// leader.
     fn connect(&self, node: usize) -> Connection {
-        self.cluster.await_some("the node to catch up", |cluster| {
-            let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
-            (serves && cluster.info_field(node, "persistence", "loading") == "0").then_some(())
-        });
+        self.cluster
+            .poll_until_some("the node to catch up", |cluster| {
+                let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
+                (serves && cluster.info_field(node, "persistence", "loading") == "0").then_some(())
+            });
         self.cluster.connect(node)
     }
 
@@ -78,7 +79,9 @@ fn expect_convergence(leader: usize, last: usize) {
         nodes.fixture.use_current_boot_id();
         nodes.start(&[LAGGING_NODE, leader]);
         nodes.verify(&[LAGGING_NODE, leader]);
-        let snapshots = nodes.cluster.raft_number(LAGGING_NODE, "raft_snapshots_taken");
+        let snapshots = nodes
+            .cluster
+            .raft_number(LAGGING_NODE, "raft_snapshots_taken");
         assert_eq!(snapshots > 0, leader == CHECKPOINTED_NODE);
         write_probe_key(&mut nodes.connect(LAGGING_NODE));
         nodes.start(&[last, 3]);
@@ -143,12 +146,14 @@ fn expect_multi_group_fixture_loads(name: &str) {
         let all: Vec<usize> = (0..nodes.fixture.expected.nodes.len()).collect();
         for _ in 0..2 {
             nodes.start(&all);
-            nodes.cluster.await_some("every node knows a leader for every slot", |cluster| {
-                let is_ok = |info: Value| crate::groups::serves_all_slots(&info.text());
-                let knows =
-                    |&node: &usize| cluster.try_run(node, "CLUSTER INFO").is_some_and(is_ok);
-                all.iter().all(knows).then_some(())
-            });
+            nodes
+                .cluster
+                .poll_until_some("every node knows a leader for every slot", |cluster| {
+                    let is_ok = |info: Value| crate::groups::serves_all_slots(&info.text());
+                    let knows =
+                        |&node: &usize| cluster.try_run(node, "CLUSTER INFO").is_some_and(is_ok);
+                    all.iter().all(knows).then_some(())
+                });
             nodes.verify(&all);
             for &node in &all {
                 let mut client = nodes.connect(node);

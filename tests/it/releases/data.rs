@@ -65,7 +65,10 @@ fn an_embedded_nodes_directory_from_an_earlier_release_loads() {
         // no custom commands.
         for release in &RELEASES[1..] {
             let mut child = Command::new(std::env::current_exe().unwrap());
-            child.args(["--exact", "releases::data::an_embedded_nodes_directory_from_an_earlier_release_loads"]);
+            child.args([
+                "--exact",
+                "releases::data::an_embedded_nodes_directory_from_an_earlier_release_loads",
+            ]);
             let output = child.env(CHILD_ENV, release).output().unwrap();
             let text = String::from_utf8_lossy(&output.stdout);
             assert!(text.contains("ok. 1 passed"), "{text}");

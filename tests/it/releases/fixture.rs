@@ -49,10 +49,12 @@ impl Fixture {
     pub fn unpack(release: &str, name: &str) -> Fixture {
         let archive = fixture_path(release, &format!("{name}.tar.gz"));
         let temp_dir = tempfile::tempdir().unwrap();
-        run_checked(Command::new("tar")
-            .args(["--no-same-owner", "-xmzf"])
-            .arg(&archive)
-            .current_dir(&temp_dir));
+        run_checked(
+            Command::new("tar")
+                .args(["--no-same-owner", "-xmzf"])
+                .arg(&archive)
+                .current_dir(&temp_dir),
+        );
         let expected = std::fs::read(temp_dir.path().join("expected.json")).unwrap();
         let expected: ExpectedState = serde_json::from_slice(&expected).unwrap();
         assert!(!expected.queries.is_empty());

@@ -22,7 +22,7 @@ const FAILPOINTS: [&str; 7] = [
 
 fn run_until_killed_at_failpoint(fixture: &Fixture, step: &str) {
     let (directory, args) = (fixture.directory(0), fixture.settings(0));
-    let mut node = Node::start_prepared(program(), &directory, &args, |command| {
+    let mut node = Node::start_with_command_hook(program(), &directory, &args, |command| {
         command.env("QUORATE_KILL_AT", step);
     });
     let ended = node.wait_for_exit();
@@ -83,7 +83,7 @@ fn at_cluster_version_1_the_version_file_is_written_only_after_legacy_log_entrie
     let file = fixture.directory(0).join("version");
     let start = || {
         let (directory, args) = (fixture.directory(0), fixture.settings(0));
-        Node::start_prepared(program(), &directory, &args, |command| {
+        Node::start_with_command_hook(program(), &directory, &args, |command| {
             command.env("QUORATE_SPEAKS", "1");
         })
     };

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::release_binary;
 use crate::kit::{
-    Connection, Node, PEER_OFFSET, SMALL_LOG, TEST_TIMEOUT, Value, bulk, eventually, field,
+    Connection, Node, PEER_OFFSET, SMALL_LOG_ARGS, TEST_TIMEOUT, Value, bulk, eventually, field,
     free_port, ok, program,
 };
 
@@ -39,9 +39,14 @@ impl MixedVersionCluster {
             "--port {port} --cluster-peers {peers} --expect 3 --cluster-secret rolling \
              --cores {cores} --log-backend {backend}"
         );
-        let args: Vec<&str> = line.split(' ').chain(SMALL_LOG).collect();
+        let args: Vec<&str> = line.split(' ').chain(SMALL_LOG_ARGS).collect();
         let directory = self.temp_dir.path().join(node.to_string());
-        self.nodes[node] = Some(Node::start_prepared(binary, &directory, &args, |_| {}));
+        self.nodes[node] = Some(Node::start_with_command_hook(
+            binary,
+            &directory,
+            &args,
+            |_| {},
+        ));
     }
 
     fn query(&self, node: usize, line: &str) -> Option<Value> {
@@ -106,9 +111,9 @@ impl MixedVersionCluster {
                 "--port {port} --join 127.0.0.1:{} --join-as learner --cluster-secret rolling --cores 2",
                 self.ports[0]
             );
-            let args: Vec<&str> = line.split(' ').chain(SMALL_LOG).collect();
+            let args: Vec<&str> = line.split(' ').chain(SMALL_LOG_ARGS).collect();
             let directory = self.temp_dir.path().join(port.to_string());
-            Node::start_prepared(program(), &directory, &args, |_| {})
+            Node::start_with_command_hook(program(), &directory, &args, |_| {})
         });
         let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
         eventually("the split succeeds", || {
@@ -180,7 +185,9 @@ fn check_rolling_upgrade_from(release: &str) {
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
     let restore = [&b"RESTORE"[..], b"restored", b"0", payload, b"REPLACE"];
     let mut client = Connection::open(cluster.ports[0], TEST_TIMEOUT).unwrap();
-    eventually("RESTORE succeeds", || client.call(&restore).unwrap() == ok());
+    eventually("RESTORE succeeds", || {
+        client.call(&restore).unwrap() == ok()
+    });
     eventually("the restored value on an old node", || {
         cluster.query(2, "GET restored") == Some(bulk("v"))
     });
@@ -189,7 +196,8 @@ fn check_rolling_upgrade_from(release: &str) {
         cluster.replace_binary(node, binary);
     }
     eventually("the newest cluster version", || {
-        (0..3).all(|node| cluster.raft_info_number(node, "raft_cluster_version") == u64::from(NEWEST))
+        (0..3)
+            .all(|node| cluster.raft_info_number(node, "raft_cluster_version") == u64::from(NEWEST))
     });
     let _learners = cluster.split();
     assert_eq!(cluster.query(0, "GET restored"), Some(bulk("v")));

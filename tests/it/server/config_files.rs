@@ -217,7 +217,7 @@ fn cluster_wide_settings_reach_all_nodes_and_redirects_name_the_non_tls_port() {
         args.extend(tls.iter().map(String::as_str));
         cluster.start(node, &args);
     }
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(follower);
     assert_eq!(

@@ -92,7 +92,7 @@ fn connections_above_maxclients_are_rejected() {
         clients.truncate(8);
         eventually("a new client is accepted", || {
             let mut client = server.client();
-            client.try_send(b"PING\r\n") && client.try_line().as_deref() == Some("+PONG")
+            client.try_send(b"PING\r\n") && client.try_read_line().as_deref() == Some("+PONG")
         });
     });
 }
@@ -111,7 +111,7 @@ fn idle_clients_are_closed_after_the_timeout() {
         while started.elapsed() < Duration::from_millis(2500) {
             let before = std::mem::replace(&mut sent_at, Instant::now());
             let answered =
-                client.try_send(b"PING\r\n") && client.try_line().as_deref() == Some("+PONG");
+                client.try_send(b"PING\r\n") && client.try_read_line().as_deref() == Some("+PONG");
             if !answered {
                 // The machine stalled for longer than the timeout, so this client was idle too.
                 let idle = before.elapsed();

@@ -107,7 +107,7 @@ fn a_shutdown_under_load_keeps_acknowledged_writes() {
                     loop {
                         let next = acknowledged.load(Ordering::SeqCst).to_string();
                         let sent = client.try_send(command(&["SET", &writer_key(writer), &next]));
-                        if !sent || client.try_line().as_deref() != Some("+OK") {
+                        if !sent || client.try_read_line().as_deref() != Some("+OK") {
                             return;
                         }
                         acknowledged.fetch_add(1, Ordering::SeqCst);

@@ -55,14 +55,15 @@ fn a_running_node_reveals_no_secret_in_its_log_replies_or_http_responses() {
     std::fs::write(&file, settings).unwrap();
     let endpoint = format!("http://me:s3cret@127.0.0.1:{}", start_failing_s3_mock());
     let args = ["--include", file.to_str().unwrap()];
-    let mut node = Node::start_prepared(program(), &folder.path().join("data"), &args, |command| {
-        command.env_clear().envs([
-            ("AWS_ENDPOINT_URL", endpoint.as_str()),
-            ("AWS_ACCESS_KEY_ID", "id"),
-            ("AWS_SECRET_ACCESS_KEY", "s3cret-key"),
-            ("AWS_SESSION_TOKEN", "s3cret-session"),
-        ]);
-    });
+    let mut node =
+        Node::start_with_command_hook(program(), &folder.path().join("data"), &args, |command| {
+            command.env_clear().envs([
+                ("AWS_ENDPOINT_URL", endpoint.as_str()),
+                ("AWS_ACCESS_KEY_ID", "id"),
+                ("AWS_SECRET_ACCESS_KEY", "s3cret-key"),
+                ("AWS_SESSION_TOKEN", "s3cret-session"),
+            ]);
+        });
     let mut connection = node.connect();
     eventually("the node takes writes", || {
         connection.run("AUTH s3cret") == ok() && connection.run("FLUSHALL") == ok()

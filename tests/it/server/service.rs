@@ -125,9 +125,10 @@ fn systemd_is_notified_of_readiness_and_shutdown() {
     };
     // As in Redis, a supervised process does not daemonize.
     let args = ["--supervised", "auto", "--daemonize", "yes"];
-    let node = Node::start_prepared(program(), &dir.path().join("data"), &args, |command| {
-        command.env("NOTIFY_SOCKET", &path);
-    });
+    let node =
+        Node::start_with_command_hook(program(), &dir.path().join("data"), &args, |command| {
+            command.env("NOTIFY_SOCKET", &path);
+        });
     assert!(next_notification().starts_with("READY=1\n"));
     assert_eq!(TestClient::connect(node.port).run("SET a 1"), ok());
     node.stop();

@@ -306,7 +306,8 @@ fn config_set_of_an_encoding_limit_is_ordered_with_writes_and_seen_by_all_client
 }
 
 #[test]
-fn replicated_settings_survive_a_restart_but_the_command_line_overrides_them_on_a_standalone_node() {
+fn replicated_settings_survive_a_restart_but_the_command_line_overrides_them_on_a_standalone_node()
+{
     for cores in crate::kit::CORE_COUNTS {
         let mut server = Server::start(cores, &["--hash-max-listpack-entries", "4"]);
         let setting = |server: &Server, name: &str| {

@@ -115,7 +115,10 @@ fn tls_handshakes_do_not_run_on_the_event_loop_threads() {
         cpu_ns(&|name| name != "handshakes"),
     );
     assert!(handshakes > 50_000_000, "{after:?}");
-    assert!(others < handshakes / 2, "CPU time in ns: {others} on other threads, {handshakes} on the handshake thread");
+    assert!(
+        others < handshakes / 2,
+        "CPU time in ns: {others} on other threads, {handshakes} on the handshake thread"
+    );
 }
 
 #[test]
@@ -144,7 +147,9 @@ fn certificates_reload_without_dropping_connections() {
     certificates.issue("server");
     // SAFETY: kill takes no pointers, and the pid belongs to a child that has not been reaped.
     unsafe { libc::kill(server.pid() as i32, libc::SIGHUP) };
-    eventually("the new certificate is served after SIGHUP", || served_certificate() != second);
+    eventually("the new certificate is served after SIGHUP", || {
+        served_certificate() != second
+    });
     let refused = plain_client.run("CONFIG SET tls-cert-file /nowhere");
     assert!(refused.is_error("ERR CONFIG SET failed"), "{refused:?}");
     assert_eq!(

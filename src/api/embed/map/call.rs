@@ -58,7 +58,9 @@ impl<T> Asked<T> {
     {
         Asked {
             overrides: LevelOverrides::default(),
-            state: OperationState::NotStarted(Some(Box::new(|overrides| Box::pin(start(overrides))))),
+            state: OperationState::NotStarted(Some(Box::new(|overrides| {
+                Box::pin(start(overrides))
+            }))),
         }
     }
 

@@ -97,7 +97,11 @@ impl Codec for MessagePack {
         };
         match as_text.or_else(as_number) {
             Some(key) => Ok(key),
-            None if bytes.first().copied().is_some_and(is_string_or_integer_marker) => {
+            None if bytes
+                .first()
+                .copied()
+                .is_some_and(is_string_or_integer_marker) =>
+            {
                 Err("this is text or a number".into())
             }
             None => Self::decode(bytes),

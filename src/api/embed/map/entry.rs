@@ -75,18 +75,19 @@ where
     /// Inserts the result of `make` if the key is absent. Returns the inserted or modified value.
     pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
         let mut modifiers = self.modifiers;
-        self.map.lazy_operation(self.key, |map, key, overrides| async move {
-            let changed = map.update_with_cas_retries(&key, overrides, |found| {
-                Some(match found {
-                    None => make(),
-                    Some(mut value) => {
-                        modifiers.iter_mut().for_each(|change| change(&mut value));
-                        value
-                    }
-                })
-            });
-            Ok(changed.await?.expect("the closure always returns a value"))
-        })
+        self.map
+            .lazy_operation(self.key, |map, key, overrides| async move {
+                let changed = map.update_with_cas_retries(&key, overrides, |found| {
+                    Some(match found {
+                        None => make(),
+                        Some(mut value) => {
+                            modifiers.iter_mut().for_each(|change| change(&mut value));
+                            value
+                        }
+                    })
+                });
+                Ok(changed.await?.expect("the closure always returns a value"))
+            })
     }
 }
 

@@ -159,12 +159,15 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_operation(self.encode_key(key), move |map, key, overrides| async move {
-            let ms = time.as_millis().to_string();
-            let args: [&[u8]; 4] = [ms.as_bytes(), b"FIELDS", b"1", &key];
-            let reply = map.execute("HPEXPIRE", &args, overrides).await?;
-            Ok(reply.items().first().and_then(Reply::as_int) > Some(0))
-        })
+        self.lazy_operation(
+            self.encode_key(key),
+            move |map, key, overrides| async move {
+                let ms = time.as_millis().to_string();
+                let args: [&[u8]; 4] = [ms.as_bytes(), b"FIELDS", b"1", &key];
+                let reply = map.execute("HPEXPIRE", &args, overrides).await?;
+                Ok(reply.items().first().and_then(Reply::as_int) > Some(0))
+            },
+        )
     }
 
     /// Removes a key and returns its value.

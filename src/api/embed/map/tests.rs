@@ -33,7 +33,10 @@ fn map_supports_insert_get_remove_and_clear() {
     let map = node.map::<String, UserSession>("sessions");
     assert_eq!(map.get("a").wait(), Ok(None));
     assert!(map.is_empty().wait().unwrap());
-    assert_eq!(map.insert(&"a".into(), &user_session("ada")).wait(), Ok(true));
+    assert_eq!(
+        map.insert(&"a".into(), &user_session("ada")).wait(),
+        Ok(true)
+    );
     let again = map.insert(&"a".into(), &user_session("eve"));
     assert_eq!(again.with(Durability::Low).wait(), Ok(false));
     assert_eq!(
@@ -44,7 +47,9 @@ fn map_supports_insert_get_remove_and_clear() {
     assert_eq!(map.len().wait(), Ok(1));
     assert_eq!(map.remove("a").wait(), Ok(Some(user_session("eve"))));
     assert_eq!(map.remove("a").wait(), Ok(None));
-    map.insert(&"a".into(), &user_session("ada")).wait().unwrap();
+    map.insert(&"a".into(), &user_session("ada"))
+        .wait()
+        .unwrap();
     map.clear().wait().unwrap();
     assert_eq!(map.len().wait(), Ok(0));
 }

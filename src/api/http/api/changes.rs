@@ -18,9 +18,9 @@ use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, may_access};
-use crate::command::built_in;
+use crate::command::built_in_command;
 use crate::data::acl::User;
-use crate::features::changes::{Change, ChangeSet, Gone, group_of};
+use crate::features::changes::{Change, ChangeSet, Gone, group_of_position};
 
 use super::ApiRequest;
 
@@ -85,7 +85,7 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
 
 /// Whether the user may run `SCAN`.
 fn may_scan(user: &Arc<User>) -> bool {
-    let scan = built_in("scan").id;
+    let scan = built_in_command("scan").id;
     let mut selectors = user.selectors().iter();
     selectors.any(|selector| selector.may_run(scan, None))
 }
@@ -109,7 +109,7 @@ impl ChangeStream {
 /// Converts a feed position (a log index combined with the id of its Raft group) to JSON. Outside group 0, positions
 /// are so large that JavaScript would round them, so they become strings.
 fn position_json(position: u64) -> Value {
-    match group_of(position) {
+    match group_of_position(position) {
         0 => position.into(),
         _ => position.to_string().into(),
     }

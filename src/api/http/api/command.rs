@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use crate::api::embed::{Error, Reply};
 use crate::api::http::body::{ResponseBody, read_body};
 use crate::api::http::json;
-use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_PIPELINE_COMMANDS_MAX};
+use crate::api::http::limits::{
+    HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_PIPELINE_COMMANDS_MAX,
+};
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, TransactionCommand};
@@ -65,7 +67,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     query.reject_unknown_parameters()?;
     check_content_type(&request.parts.headers)?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
-    let body = read_body(request.body, &request.state.budget).await?;
+    let body = read_body(request.body, &request.state.body_budget).await?;
     let commands = parse_body(&body)?;
     drop(body);
     // Reply sizes are unknown in advance, so limit concurrency to bound memory. Blocking commands are exempt, because
@@ -84,16 +86,23 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
                 let args = command.iter().map(|arg| &arg[..]);
                 TransactionCommand::User(args.collect())
             });
-            let replies = session.execute_transaction(&steps.collect::<Vec<_>>()).await?;
+            let replies = session
+                .execute_transaction(&steps.collect::<Vec<_>>())
+                .await?;
             let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
             replies.collect::<Value>().to_string()
         }
         Commands::Several(commands) => run_pipeline(&session, &commands).await,
     };
-    let reservation = request.state.budget.reserve(text.len()).ok_or_else(|| {
-        let text = "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
-        HttpError::from_resp_error(text.into())
-    })?;
+    let reservation = request
+        .state
+        .body_budget
+        .reserve(text.len())
+        .ok_or_else(|| {
+            let text =
+                "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
+            HttpError::from_resp_error(text.into())
+        })?;
     let text = ResponseBody::with_reservation(text.into_bytes(), reservation)?;
     Ok(ok_response("application/json", text))
 }

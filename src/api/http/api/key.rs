@@ -36,7 +36,13 @@ pub async fn handle_key(request: ApiRequest<'_>) -> HttpResult {
         parts,
         body,
     } = request;
-    let key = percent_decode(parts.uri.path().strip_prefix(KEY_PATH_PREFIX).unwrap_or_default())?;
+    let key = percent_decode(
+        parts
+            .uri
+            .path()
+            .strip_prefix(KEY_PATH_PREFIX)
+            .unwrap_or_default(),
+    )?;
     let options = RequestOptions::take_from(&mut query)?;
     let conditions = Preconditions::from_headers(&parts.headers)?;
     let expiry = match parts.method {
@@ -47,14 +53,17 @@ pub async fn handle_key(request: ApiRequest<'_>) -> HttpResult {
     let session = HttpSession::open(state, identity, options).await?;
     match parts.method {
         Method::PUT => {
-            let value = read_body(body, &state.budget).await?;
+            let value = read_body(body, &state.body_budget).await?;
             let mut set = vec![&b"SET"[..], &key, &value];
             set.extend(expiry.iter().flatten().map(String::as_bytes));
             write_if_preconditions_hold(&session, &key, set, conditions).await
         }
-        Method::DELETE => write_if_preconditions_hold(&session, &key, vec![b"DEL", &key], conditions).await,
+        Method::DELETE => {
+            write_if_preconditions_hold(&session, &key, vec![b"DEL", &key], conditions).await
+        }
         _ => {
-            let (value, reservation) = read_value(&session, &key, &conditions, &state.budget).await?;
+            let (value, reservation) =
+                read_value(&session, &key, &conditions, &state.body_budget).await?;
             let headers = value.response_headers(&parts.headers);
             if conditions.fails_if_none_match(Some(value.version)) {
                 return Ok(empty_response(StatusCode::NOT_MODIFIED, headers));
@@ -197,7 +206,10 @@ async fn write_if_preconditions_hold(
     if conditions.is_conditional() {
         conditions.check(version)?;
     }
-    let replies = session.exec_queued_transaction().await?.ok_or_else(precondition_failed)?;
+    let replies = session
+        .exec_queued_transaction()
+        .await?
+        .ok_or_else(precondition_failed)?;
     if let Some(Reply::Error(text)) = replies.get(1) {
         return Err(HttpError::from_resp_error(text.clone()));
     }

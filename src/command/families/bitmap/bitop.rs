@@ -43,7 +43,7 @@ impl Operation {
             _ => return Err(Error::SYNTAX),
         };
         match operation {
-            Operation::Not if sources != 1 => Err(Error::fixed(
+            Operation::Not if sources != 1 => Err(Error::from_static(
                 "ERR BITOP NOT must be called with a single source key.",
             )),
             Operation::Diff | Operation::Diff1 | Operation::AndOr if sources < 2 => {

@@ -28,7 +28,8 @@ pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     let mut offset = range.start;
     while offset < range.end {
         if offset.is_multiple_of(8) && bytes[offset / 8] == skip_byte {
-            offset += 8 * simd::count_leading_equal(&bytes[offset / 8..range.end.div_ceil(8)], skip_byte);
+            offset +=
+                8 * simd::count_leading_equal(&bytes[offset / 8..range.end.div_ceil(8)], skip_byte);
         } else if get(bytes, offset) == bit {
             return Some(offset);
         } else {

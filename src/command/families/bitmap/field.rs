@@ -4,7 +4,7 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::{bits, bytes_of, zero_extend, parse_bit_offset};
+use super::{bits, bytes_of, parse_bit_offset, zero_extend};
 
 /// The `OVERFLOW` mode: how a result outside the field's range is handled.
 #[derive(Clone, Copy)]
@@ -100,7 +100,10 @@ impl Operation {
                     true => number as i128,
                     false => number as u64 as i128,
                 };
-                Some((self.field_type.apply_overflow(number, self.overflow)?, before))
+                Some((
+                    self.field_type.apply_overflow(number, self.overflow)?,
+                    before,
+                ))
             }
             Action::IncrBy(increment) => {
                 let after = before as i128 + increment as i128;
@@ -122,7 +125,7 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
                 b"wrap" => Overflow::Wrap,
                 b"sat" => Overflow::Saturate,
                 b"fail" => Overflow::Fail,
-                _ => return Err(Error::fixed("ERR Invalid OVERFLOW type specified")),
+                _ => return Err(Error::from_static("ERR Invalid OVERFLOW type specified")),
             };
             arg_index += 2;
             continue;
@@ -133,7 +136,7 @@ fn parse(args: Args<'_>) -> Result<Vec<Operation>, Error> {
             b"incrby" if remaining >= 3 => Action::IncrBy,
             _ => return Err(Error::SYNTAX),
         };
-        let field_type = FieldType::parse(args.get(arg_index + 1)).ok_or(Error::fixed(
+        let field_type = FieldType::parse(args.get(arg_index + 1)).ok_or(Error::from_static(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
              but i64 is.",
         ))?;
@@ -162,7 +165,7 @@ pub(super) fn bitfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 pub(super) fn bitfield_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let operations = parse(args)?;
     if operations.iter().any(Operation::is_write) {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR BITFIELD_RO only supports the GET subcommand",
         ));
     }
@@ -179,8 +182,14 @@ fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> O
     }
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
-        let Operation { field_type, offset, .. } = *operation;
-        let field = bits::get_field(&bytes_of(context.peek_string(key)?), offset, field_type.bits);
+        let Operation {
+            field_type, offset, ..
+        } = *operation;
+        let field = bits::get_field(
+            &bytes_of(context.peek_string(key)?),
+            offset,
+            field_type.bits,
+        );
         let before = field_type.decode(field);
         let Some((after, result)) = operation.apply(before) else {
             replies.push(Reply::Null);

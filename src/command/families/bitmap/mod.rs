@@ -36,7 +36,7 @@ fn parse_bit_offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> 
         .and_then(|number| number.checked_mul(scale))
         .and_then(|offset| usize::try_from(offset).ok())
         .filter(|offset| offset / 8 < BULK_BYTES_MAX)
-        .ok_or(Error::fixed(
+        .ok_or(Error::from_static(
             "ERR bit offset is not an integer or out of range",
         ))
 }
@@ -58,7 +58,9 @@ fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         b"0" => false,
         b"1" => true,
         _ => {
-            return Err(Error::fixed("ERR bit is not an integer or out of range"));
+            return Err(Error::from_static(
+                "ERR bit is not an integer or out of range",
+            ));
         }
     };
     zero_extend(context, key, offset / 8 + 1)?;
@@ -68,13 +70,13 @@ fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     {
         string.make_mut()[offset / 8] ^= 0x80 >> (offset % 8);
     }
-    Ok(Reply::flag(before))
+    Ok(Reply::int_from_bool(before))
 }
 
 fn getbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let offset = parse_bit_offset(args.get(2), None)?;
     let bytes = bytes_of(context.read_string(args.get(1))?);
-    Ok(Reply::flag(bits::get(&bytes, offset)))
+    Ok(Reply::int_from_bool(bits::get(&bytes, offset)))
 }
 
 /// A range argument of `BITCOUNT` or `BITPOS`, in bytes or bits. Negative indexes count from the end.
@@ -144,7 +146,7 @@ fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let bit = match parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)? {
         0 => false,
         1 => true,
-        _ => return Err(Error::fixed("ERR The bit argument must be 1 or 0.")),
+        _ => return Err(Error::from_static("ERR The bit argument must be 1 or 0.")),
     };
     let requested = BitmapRange::parse(args, 3)?;
     let Some(string) = context.read_string(args.get(1))? else {

@@ -84,7 +84,10 @@ mod avx2 {
                 carry_save_add(&mut ones, g, h),
             );
             let high = carry_save_add(&mut twos, first, second);
-            total = _mm256_add_epi64(total, count_ones_per_lane(carry_save_add(&mut fours, low, high)));
+            total = _mm256_add_epi64(
+                total,
+                count_ones_per_lane(carry_save_add(&mut fours, low, high)),
+            );
         }
         for lower in [fours, twos, ones] {
             total = _mm256_add_epi64(_mm256_slli_epi64::<1>(total), count_ones_per_lane(lower));

@@ -14,7 +14,7 @@ const fn key_range(first: i32, last: i32) -> Keys {
 
 /// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::Bitmap, id, name, arity, flags)
+    Spec::for_single_key(Group::Bitmap, id, name, arity, flags)
 }
 
 const READ: Flags = Flags::READ;

@@ -1,7 +1,9 @@
 //! Search areas (circles and boxes), and the geohash cells that cover them.
 
 use super::distance::{EARTH_RADIUS_METRES, Origin};
-use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, Point, PRECISION_BITS_MAX, cell_size_degrees};
+use super::grid::{
+    Cell, LATITUDE_MAX, LONGITUDE_MAX, PRECISION_BITS_MAX, Point, cell_size_degrees,
+};
 
 /// Half of the Web Mercator map's width at the equator, in metres.
 const HALF_MAP_WIDTH_METRES: f64 = 20_037_726.37;
@@ -99,7 +101,11 @@ impl Area {
                 && row <= last
                 && overlaps
             {
-                let cell = Cell { precision, column, row };
+                let cell = Cell {
+                    precision,
+                    column,
+                    row,
+                };
                 if !cells.contains(&cell) {
                     cells.push(cell);
                 }

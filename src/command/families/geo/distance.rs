@@ -61,7 +61,7 @@ pub fn parse_unit(argument: &[u8]) -> Result<f64, Error> {
         b"km" => Ok(1000.0),
         b"ft" => Ok(0.3048),
         b"mi" => Ok(1609.34),
-        _ => Err(Error::fixed(
+        _ => Err(Error::from_static(
             "ERR unsupported unit provided. please use M, KM, FT, MI",
         )),
     }

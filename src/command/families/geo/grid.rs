@@ -111,8 +111,9 @@ pub fn cell_size_degrees(precision: u32, max_degrees: f64) -> f64 {
 /// identically.
 #[inline]
 fn cell_centre_degrees(index: u32, max_degrees: f64) -> f64 {
-    let border =
-        |index: f64| -max_degrees + index / (1u64 << PRECISION_BITS_MAX) as f64 * (2.0 * max_degrees);
+    let border = |index: f64| {
+        -max_degrees + index / (1u64 << PRECISION_BITS_MAX) as f64 * (2.0 * max_degrees)
+    };
     let index = f64::from(index);
     let middle = (border(index) + border(index + 1.0)) / 2.0;
     middle.clamp(-max_degrees, max_degrees)

@@ -25,11 +25,11 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "3.2.0",
-        ..Spec::on_key(Group::Geo, id, name, arity, flags)
+        ..Spec::for_single_key(Group::Geo, id, name, arity, flags)
     }
 }
 
-const STORE_FLAGS: Flags = Flags::GROW.or(Flags::MOVABLE_KEYS);
+const STORE_FLAGS: Flags = Flags::WRITE_DENYOOM.or(Flags::MOVABLE_KEYS);
 
 const RADIUS_COMPLEXITY: &str =
     "O(log N + M) for N members, M of them in the grid cells that cover the circle";
@@ -41,7 +41,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(points::geoadd),
         complexity: "O(M log N) for M points given and N members",
         summary: "Stores named points in a sorted set, with their coordinates encoded as scores.",
-        ..spec(660, "geoadd", -5, Flags::GROW)
+        ..spec(660, "geoadd", -5, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(points::geodist),
@@ -97,10 +97,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
     Spec {
         handler: Some(search::GEOSEARCHSTORE),
-        keys: Keys::from_first(2, 1),
+        keys: Keys::range_from_first_arg(2, 1),
         since: "6.2.0",
         complexity: SEARCH_COMPLEXITY,
         summary: "Writes the points that GEOSEARCH would find to a destination key.",
-        ..spec(669, "geosearchstore", -8, Flags::GROW)
+        ..spec(669, "geosearchstore", -8, Flags::WRITE_DENYOOM)
     },
 ];

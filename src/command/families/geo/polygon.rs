@@ -5,7 +5,7 @@
 use crate::net::resp::{Args, Error, parse_int};
 
 use super::distance::Origin;
-use super::grid::{Cell, Point, PRECISION_BITS_MAX};
+use super::grid::{Cell, PRECISION_BITS_MAX, Point};
 use super::points::parse_point;
 
 /// The maximum number of rows, and of columns, of the cells that cover a polygon.
@@ -26,9 +26,9 @@ impl Polygon {
     /// Parses `count longitude latitude ..` at `arg_index`.
     pub fn parse(args: Args<'_>, arg_index: usize) -> Result<Polygon, Error> {
         let count = parse_int(args.get(arg_index)).and_then(|count| i32::try_from(count).ok());
-        let count = count.ok_or(Error::fixed("ERR invalid number of vertices"))?;
+        let count = count.ok_or(Error::from_static("ERR invalid number of vertices"))?;
         if count < 3 || count as usize > (args.len() - arg_index - 1) / 2 {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
             ));
         }
@@ -80,7 +80,12 @@ impl Polygon {
 
     /// Covers the bounding box with the finest cells that fit in `COVER_CELLS_PER_AXIS_MAX` rows and columns.
     pub fn covering_cells(&self) -> Vec<Cell> {
-        let corners = |precision| (self.south_west.cell(precision), self.north_east.cell(precision));
+        let corners = |precision| {
+            (
+                self.south_west.cell(precision),
+                self.north_east.cell(precision),
+            )
+        };
         let fits = |precision: &u32| {
             let (low, high) = corners(*precision);
             high.row - low.row < COVER_CELLS_PER_AXIS_MAX
@@ -90,7 +95,11 @@ impl Polygon {
         let (low, high) = corners(precision);
         let last = (1 << precision) - 1;
         let cells = (low.row..=high.row.min(last)).flat_map(|row| {
-            (low.column..=high.column.min(last)).map(move |column| Cell { precision, column, row })
+            (low.column..=high.column.min(last)).map(move |column| Cell {
+                precision,
+                column,
+                row,
+            })
         });
         cells.collect()
     }

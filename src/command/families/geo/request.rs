@@ -139,7 +139,7 @@ impl<'a> SearchRequest<'a> {
             b"count" if remaining >= 1 => {
                 let count = usize::try_from(parse_integer(args.get(arg_index + 1))?).ok();
                 let count = count.filter(|count| *count > 0);
-                self.count = count.ok_or(Error::fixed("ERR COUNT must be > 0"))?;
+                self.count = count.ok_or(Error::from_static("ERR COUNT must be > 0"))?;
                 return Ok(1);
             }
             word @ (b"store" | b"storedist") if command.has_store_option() && remaining >= 1 => {
@@ -166,7 +166,10 @@ impl<'a> SearchRequest<'a> {
                 return Ok(3);
             }
             b"bypolygon"
-                if command.is_geosearch() && self.supports_polygons && remaining >= 2 && !has_area =>
+                if command.is_geosearch()
+                    && self.supports_polygons
+                    && remaining >= 2
+                    && !has_area =>
             {
                 let polygon = self.polygon.insert(Polygon::parse(args, arg_index + 1)?);
                 return Ok(polygon.argument_count());
@@ -180,7 +183,7 @@ impl<'a> SearchRequest<'a> {
     fn parse_circle(&mut self, args: Args<'_>, arg_index: usize) -> Result<(), Error> {
         let radius = parse_length(args.get(arg_index), "ERR need numeric radius")?;
         if radius < 0.0 {
-            return Err(Error::fixed("ERR radius cannot be negative"));
+            return Err(Error::from_static("ERR radius cannot be negative"));
         }
         self.unit_metres = distance::parse_unit(args.get(arg_index + 1))?;
         self.shape = Some(Shape::Circle {
@@ -194,7 +197,7 @@ impl<'a> SearchRequest<'a> {
         let width = parse_length(args.get(arg_index), "ERR need numeric width")?;
         let height = parse_length(args.get(arg_index + 1), "ERR need numeric height")?;
         if width < 0.0 || height < 0.0 {
-            return Err(Error::fixed("ERR height or width cannot be negative"));
+            return Err(Error::from_static("ERR height or width cannot be negative"));
         }
         self.unit_metres = distance::parse_unit(args.get(arg_index + 2))?;
         self.shape = Some(Shape::Box {
@@ -232,14 +235,16 @@ impl<'a> SearchRequest<'a> {
             )));
         }
         if self.accept_any_matches && self.count == 0 {
-            return Err(Error::fixed("ERR the ANY argument requires COUNT argument"));
+            return Err(Error::from_static(
+                "ERR the ANY argument requires COUNT argument",
+            ));
         }
         Ok(())
     }
 }
 
 fn parse_length(argument: &[u8], message: &'static str) -> Result<f64, Error> {
-    parse_double(argument).ok_or(Error::fixed(message))
+    parse_double(argument).ok_or(Error::from_static(message))
 }
 
 /// A member's position, or `None` if the set is missing.
@@ -248,7 +253,7 @@ fn position_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, 
     let score = set.score(member);
     let position = score.map(Point::from_score);
     let message = "ERR could not decode requested zset member";
-    position.map(Some).ok_or(Error::fixed(message))
+    position.map(Some).ok_or(Error::from_static(message))
 }
 
 /// Appends the argument indexes of `GEORADIUS`'s keys to `found`: the source key and any destination key.

@@ -6,14 +6,14 @@ use std::ops::Range;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{SortedSet, ValueKind};
+use crate::data::value::{SortedSet, ValueVariant};
 use crate::net::resp::{Args, Reply};
 
 use super::area::Area;
 use super::distance::{self, Origin};
-use super::grid::{Cell, Point, CELL_SCORES_END};
+use super::grid::{CELL_SCORES_END, Cell, Point};
 use super::points;
-use super::request::{GeoCommand, SortOrder, SearchRequest};
+use super::request::{GeoCommand, SearchRequest, SortOrder};
 
 /// A member that lies in the area.
 struct GeoMatch<'s> {

@@ -2,7 +2,7 @@ use crate::command::context::Rng;
 
 use super::area::{Area, Shape};
 use super::distance::{EARTH_RADIUS_METRES, Origin};
-use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point, CELL_SCORES_END, PRECISION_BITS_MAX};
+use super::grid::{CELL_SCORES_END, LATITUDE_MAX, LONGITUDE_MAX, PRECISION_BITS_MAX, Point};
 
 fn random_fraction(rng: &mut Rng) -> f64 {
     rng.below(1 << 30) as f64 / (1 << 30) as f64
@@ -55,15 +55,18 @@ fn covering_cells_include_every_point_inside_a_circle_or_box() {
         let cells = area.covering_cells();
         for point in &points {
             let score = point.score();
-            let is_read =
-                score >= CELL_SCORES_END || cells.iter().any(|cell| cell.score_range().contains(&score));
+            let is_read = score >= CELL_SCORES_END
+                || cells.iter().any(|cell| cell.score_range().contains(&score));
             let is_inside = area.distance_if_inside(Point::from_score(score)).is_some();
             assert!(is_read || !is_inside, "{area:?}, {point:?}, {cells:?}");
             inside += usize::from(is_inside);
             read += usize::from(is_read);
         }
     }
-    assert!(inside > 50_000 && read < 4 * inside, "{inside} points inside an area, {read} in its covering cells");
+    assert!(
+        inside > 50_000 && read < 4 * inside,
+        "{inside} points inside an area, {read} in its covering cells"
+    );
 }
 
 #[test]
@@ -113,7 +116,11 @@ fn covering_cells_include_every_point_inside_a_polygon() {
         let cells = polygon.covering_cells();
         assert!(cells.len() <= 9);
         for score in points.take(50).map(Point::score) {
-            if score < CELL_SCORES_END && polygon.distance_if_inside(Point::from_score(score)).is_some() {
+            if score < CELL_SCORES_END
+                && polygon
+                    .distance_if_inside(Point::from_score(score))
+                    .is_some()
+            {
                 inside += 1;
                 let containing = cells
                     .iter()

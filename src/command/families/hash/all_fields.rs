@@ -49,7 +49,7 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         return Err(Error::SYNTAX);
     }
     if with_values && count.is_some_and(|count| count.unsigned_abs() > i64::MAX as u64 / 2) {
-        return Err(Error::fixed("ERR value is out of range"));
+        return Err(Error::from_static("ERR value is out of range"));
     }
     let (mut rng, nested) = (context.fork_rng(), context.resp3);
     let Some(fields) = read_fields(context, args)? else {
@@ -60,11 +60,11 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     };
     // Sampling is by position. If the hash still stores expired fields, they occupy positions too, so collect the
     // unexpired fields and sample from those.
-    let live: Vec<_> = match fields.unfiltered() {
+    let live: Vec<_> = match fields.hash_if_none_expired() {
         Some(_) => Vec::new(),
         None => fields.iter().collect(),
     };
-    let field_at = |index: usize| match fields.unfiltered() {
+    let field_at = |index: usize| match fields.hash_if_none_expired() {
         Some(hash) => hash.get_index(index),
         None => live.get(index).copied(),
     };

@@ -6,12 +6,12 @@
 use crate::base::limits::EXPIRE_SCAN_KEYS;
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::expiry::{Unit, reported_expiry_ms};
+use crate::command::expiry::{TimeUnit, reported_expiry_ms};
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::Hash;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::request::{FieldsCommand, Condition, ExpiryChange, FieldsRequest, parse_expiry};
+use super::request::{Condition, ExpiryChange, FieldsCommand, FieldsRequest, parse_expiry};
 
 /// Reply codes for a missing field and for a field without an expiry.
 const NO_SUCH_FIELD_CODE: i64 = -2;
@@ -51,7 +51,7 @@ fn finish_hash_update(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEve
     ];
     let mut handle = context.write_handle();
     for (_, name) in events.into_iter().filter(|(occurred, _)| *occurred) {
-        handle.record_secondary(key, name);
+        handle.record_secondary_event(key, name);
     }
     if effects.expiry_set {
         handle.schedule_field_expiry(key, true);
@@ -60,26 +60,26 @@ fn finish_hash_update(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEve
 }
 
 pub(super) fn hexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::Seconds, "hexpire")
+    update_expiry(context, args, TimeUnit::Seconds, "hexpire")
 }
 
 pub(super) fn hpexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::Milliseconds, "hpexpire")
+    update_expiry(context, args, TimeUnit::Milliseconds, "hpexpire")
 }
 
 pub(super) fn hexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::UnixSeconds, "hexpireat")
+    update_expiry(context, args, TimeUnit::UnixSeconds, "hexpireat")
 }
 
 pub(super) fn hpexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::UnixMilliseconds, "hpexpireat")
+    update_expiry(context, args, TimeUnit::UnixMilliseconds, "hpexpireat")
 }
 
 /// `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field ..`
 fn update_expiry<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
-    unit: Unit,
+    unit: TimeUnit,
     command: &str,
 ) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
@@ -91,7 +91,7 @@ fn update_expiry<'k>(
     }
     let latest_ms = reported_expiry_ms(context, u64::MAX);
     let may_change = |hash: &Hash, field: &[u8]| {
-        let exists = hash.fields_at(now_ms).get(field).is_some();
+        let exists = hash.live_fields_at(now_ms).get(field).is_some();
         exists.then(|| match request.condition {
             Some(Condition::Expiry(condition)) => {
                 let before_ms = hash
@@ -163,7 +163,7 @@ fn expiry_reply<'k>(
     let hash = context.read::<Hash>(args.get(1))?;
     let request = FieldsRequest::parse_fields_only(args)?;
     let times = request.fields().map(|field| {
-        let exists = |hash: &&Hash| hash.fields_at(context.now_ms).get(field).is_some();
+        let exists = |hash: &&Hash| hash.live_fields_at(context.now_ms).get(field).is_some();
         let time = hash.filter(exists).map(|hash| hash.expiry_ms(field));
         Reply::Int(match time {
             None => NO_SUCH_FIELD_CODE,
@@ -183,7 +183,7 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         return Ok(missing_key_reply(&request));
     };
     let time_of = |hash: &Hash, field: &[u8]| {
-        let exists = hash.fields_at(now_ms).get(field).is_some();
+        let exists = hash.live_fields_at(now_ms).get(field).is_some();
         exists.then(|| hash.expiry_ms(field))
     };
     let mut fields = request.fields();
@@ -220,7 +220,7 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 
 /// Builds a reply with a copy of each requested field's value, or null if the field is missing or expired.
 fn values_reply<'k>(hash: Option<&Hash>, request: &FieldsRequest<'_>, now_ms: u64) -> Reply<'k> {
-    let fields = hash.map(|hash| hash.fields_at(now_ms));
+    let fields = hash.map(|hash| hash.live_fields_at(now_ms));
     let value = |field| fields.and_then(|fields| fields.get(field));
     let values = request
         .fields()
@@ -234,7 +234,7 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let hash = context.peek::<Hash>(key)?;
     let request = FieldsRequest::parse(args, 2, FieldsCommand::Hgetex, now_ms)?;
     let changes = |hash: &Hash, field: &[u8]| {
-        let exists = hash.fields_at(now_ms).get(field).is_some();
+        let exists = hash.live_fields_at(now_ms).get(field).is_some();
         exists
             && match request.expiry {
                 ExpiryChange::ExpireAt(_) => true,
@@ -249,7 +249,7 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let (mut replies, mut effects) = (Vec::new(), ExpiryEvents::default());
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
-            let value = hash.fields_at(now_ms).get(field);
+            let value = hash.live_fields_at(now_ms).get(field);
             replies.push(value.map_or(Reply::Null, Reply::bulk_owned));
             if !changes(&hash, field) {
                 continue;
@@ -278,7 +278,7 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     };
     let request = FieldsRequest::parse(args, 2, command, now_ms)?;
     let hash = context.peek::<Hash>(key)?;
-    let fields = hash.map(|hash| hash.fields_at(now_ms));
+    let fields = hash.map(|hash| hash.live_fields_at(now_ms));
     let exists = |field| fields.is_some_and(|fields| fields.get(field).is_some());
     let is_refused = match request.condition {
         Some(Condition::NoFieldExists) => request.fields().any(exists),
@@ -315,7 +315,7 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     // A field that is named twice gets null the second time.
     let mut replies = Vec::new();
     let exists = |hash: &Hash| {
-        let fields = hash.fields_at(now_ms);
+        let fields = hash.live_fields_at(now_ms);
         request.fields().any(|field| fields.get(field).is_some())
     };
     if !hash.is_some_and(exists) {
@@ -323,7 +323,7 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     }
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
-            let value = hash.fields_at(now_ms).get(field);
+            let value = hash.live_fields_at(now_ms).get(field);
             replies.push(value.map_or(Reply::Null, Reply::bulk_owned));
             hash.remove(field);
         }
@@ -353,7 +353,7 @@ pub(in crate::command) fn remove_expired_fields(
     }
     context.database().add_expired_fields(expired.len());
     let mut handle = context.write_handle();
-    handle.record_secondary(key, FIELD_EXPIRED_EVENT);
+    handle.record_secondary_event(key, FIELD_EXPIRED_EVENT);
     handle.schedule_field_expiry(key, false);
     context.remove_if_empty(key);
     Ok(expired.len())

@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{Hash, LiveFields, LongDouble, ValueKind};
+use crate::data::value::{Hash, LiveFields, LongDouble, ValueVariant};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// Looks up the hash whose key is argument 1 for reading, and returns its unexpired fields. `None` if the key is
@@ -14,7 +14,7 @@ pub(super) fn read_fields<'c>(
     args: Args<'_>,
 ) -> Result<Option<LiveFields<'c>>, Error> {
     let hash = context.read::<Hash>(args.get(1))?;
-    Ok(hash.map(|hash| hash.fields_at(context.now_ms)))
+    Ok(hash.map(|hash| hash.live_fields_at(context.now_ms)))
 }
 
 pub(super) const HSET: Handler =
@@ -54,7 +54,7 @@ pub(super) fn hsetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let (key, field) = (args.get(1), args.get(2));
     let now_ms = context.now_ms;
     if let Some(hash) = context.peek::<Hash>(key)?
-        && hash.fields_at(now_ms).get(field).is_some()
+        && hash.live_fields_at(now_ms).get(field).is_some()
     {
         return Ok(Reply::Int(0));
     }
@@ -86,11 +86,11 @@ pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         return Ok(Reply::Int(0));
     };
     let hash = entry.read::<Hash>().ok_or(Error::WRONG_TYPE)?;
-    let fields = hash.fields_at(now_ms);
+    let fields = hash.live_fields_at(now_ms);
     if !args.iter_from(2).any(|field| fields.get(field).is_some()) {
         return Ok(Reply::Int(0));
     }
-    let mut hash = entry.change::<Hash>().ok_or(Error::WRONG_TYPE)?;
+    let mut hash = entry.change_value::<Hash>().ok_or(Error::WRONG_TYPE)?;
     let removed = args.iter_from(2).filter(|field| {
         hash.remove_if_expired(field, now_ms);
         hash.remove(field)
@@ -107,7 +107,7 @@ pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 pub(super) fn hexists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let fields = read_fields(context, args)?;
     let value = fields.and_then(|fields| fields.get(args.get(2)));
-    Ok(Reply::flag(value.is_some()))
+    Ok(Reply::int_from_bool(value.is_some()))
 }
 
 pub(super) fn hstrlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -121,8 +121,10 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let (key, field) = (args.get(1), args.get(2));
     let now_ms = context.now_ms;
     let hash = context.peek::<Hash>(key)?;
-    let before = match hash.and_then(|hash| hash.fields_at(now_ms).get(field)) {
-        Some(value) => parse_int(value).ok_or(Error::fixed("ERR hash value is not an integer"))?,
+    let before = match hash.and_then(|hash| hash.live_fields_at(now_ms).get(field)) {
+        Some(value) => {
+            parse_int(value).ok_or(Error::from_static("ERR hash value is not an integer"))?
+        }
         None => 0,
     };
     let after = before.checked_add(increment).ok_or(Error::OVERFLOW)?;
@@ -136,18 +138,20 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let increment = LongDouble::parse(args.get(3)).ok_or(Error::NOT_FLOAT)?;
     if !increment.is_finite() {
-        return Err(Error::fixed("ERR value is NaN or Infinity"));
+        return Err(Error::from_static("ERR value is NaN or Infinity"));
     }
     let (key, field) = (args.get(1), args.get(2));
     let now_ms = context.now_ms;
     let fields = context.peek::<Hash>(key)?;
-    let fields = fields.map(|hash| hash.fields_at(now_ms));
+    let fields = fields.map(|hash| hash.live_fields_at(now_ms));
     let before = fields.and_then(|fields| fields.get(field)).unwrap_or(b"0");
     let after = LongDouble::parse(before)
-        .ok_or(Error::fixed("ERR hash value is not a float"))?
+        .ok_or(Error::from_static("ERR hash value is not a float"))?
         .checked_add(increment)
         .filter(|sum| sum.is_finite())
-        .ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))?
+        .ok_or(Error::from_static(
+            "ERR increment would produce NaN or Infinity",
+        ))?
         .format();
     let limits = context.catalog.encodings();
     let mut hash = context.change_or_create(key, Hash::default)?;

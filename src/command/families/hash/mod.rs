@@ -11,7 +11,7 @@ use crate::command::spec::{Flags, Group, Spec};
 
 /// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::Hash, id, name, arity, flags)
+    Spec::for_single_key(Group::Hash, id, name, arity, flags)
 }
 
 pub(in crate::command) const SPECS: &[Spec] = &[
@@ -20,20 +20,20 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N) for N fields given",
         summary: "Writes hash fields and returns how many are new.",
-        ..spec(200, "hset", -4, Flags::GROW_FAST)
+        ..spec(200, "hset", -4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(fields::HMSET),
         since: "2.0.0",
         complexity: "O(N) for N fields given",
         summary: "Works like HSET, but replies with OK.",
-        ..spec(201, "hmset", -4, Flags::GROW_FAST)
+        ..spec(201, "hmset", -4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(fields::hsetnx),
         since: "2.0.0",
         summary: "Adds a hash field without overwriting an existing one.",
-        ..spec(202, "hsetnx", 4, Flags::GROW_FAST)
+        ..spec(202, "hsetnx", 4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(fields::hget),
@@ -98,13 +98,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(fields::hincrby),
         since: "2.0.0",
         summary: "Adds an integer to a hash field and returns the sum.",
-        ..spec(212, "hincrby", 4, Flags::GROW_FAST)
+        ..spec(212, "hincrby", 4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(fields::hincrbyfloat),
         since: "2.6.0",
         summary: "Adds a decimal number to a hash field and returns the sum.",
-        ..spec(213, "hincrbyfloat", 4, Flags::GROW_FAST)
+        ..spec(213, "hincrbyfloat", 4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(all_fields::hrandfield),
@@ -195,7 +195,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "8.0.0",
         complexity: "O(N) for N fields given",
         summary: "Writes hash fields with an optional expiry and existence condition.",
-        ..spec(226, "hsetex", -6, Flags::GROW_FAST)
+        ..spec(226, "hsetex", -6, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(expiry::hgetdel),

@@ -1,7 +1,7 @@
 //! Parses the arguments of the hash commands that take a `FIELDS` list: the `HEXPIRE` family, `HGETEX`, `HSETEX` and
 //! `HGETDEL`.
 
-use crate::command::expiry::{self, Unit};
+use crate::command::expiry::{self, TimeUnit};
 use crate::net::resp::{Args, Error, parse_int};
 
 /// The latest Unix time in ms at which a field may expire. As in Redis, it must fit in 46 bits.
@@ -11,7 +11,7 @@ const FIELD_EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     /// `NX`, `XX`, `GT` or `LT`: depends on the current expiry.
-    Expiry(expiry::Condition),
+    Expiry(expiry::ExpiryCondition),
     /// `FNX`: none of the fields exists.
     NoFieldExists,
     /// `FXX`: all of the fields exist.
@@ -98,7 +98,7 @@ impl<'a> FieldsRequest<'a> {
             }
         }
         match request.field_count {
-            0 => Err(Error::fixed("ERR missing FIELDS argument")),
+            0 => Err(Error::from_static("ERR missing FIELDS argument")),
             _ => Ok(request),
         }
     }
@@ -106,15 +106,15 @@ impl<'a> FieldsRequest<'a> {
     /// Parses `FIELDS count field ..` without options, starting at argument 2.
     pub fn parse_fields_only(args: Args<'a>) -> Result<FieldsRequest<'a>, Error> {
         if !args.is(2, "fields") {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR Mandatory argument FIELDS is missing or not at the right position",
             ));
         }
-        let field_count = parse_field_count(args.get(3)).ok_or(Error::fixed(
+        let field_count = parse_field_count(args.get(3)).ok_or(Error::from_static(
             "ERR Number of fields must be a positive integer",
         ))?;
         if field_count != args.len() - 4 {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR The `numfields` parameter must match the number of arguments",
             ));
         }
@@ -135,7 +135,9 @@ impl<'a> FieldsRequest<'a> {
     }
 
     /// The fields of `HSETEX`, each with its value.
-    pub fn field_value_pairs(&self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+    pub fn field_value_pairs(
+        &self,
+    ) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let (args, first, step) = (self.args, self.first_field_index, self.args_per_field);
         (0..self.field_count).map(move |index| {
             let arg_index = first + index * step;
@@ -146,16 +148,16 @@ impl<'a> FieldsRequest<'a> {
     fn parse_fields(&mut self, arg_index: usize, command: FieldsCommand) -> Result<(), Error> {
         if self.field_count > 0 {
             let message = "ERR FIELDS keyword specified multiple times";
-            return Err(Error::fixed(message));
+            return Err(Error::from_static(message));
         }
         let count = self.args.try_get(arg_index + 1).and_then(parse_field_count);
-        self.field_count = count.ok_or(Error::fixed(match command {
+        self.field_count = count.ok_or(Error::from_static(match command {
             FieldsCommand::Hexpire => "ERR Parameter `numFields` should be greater than 0",
             _ => "ERR invalid number of fields",
         }))?;
         self.first_field_index = arg_index + 2;
         match self.field_count > (self.args.len() - self.first_field_index) / self.args_per_field {
-            true => Err(Error::fixed("ERR wrong number of arguments")),
+            true => Err(Error::from_static("ERR wrong number of arguments")),
             false => Ok(()),
         }
     }
@@ -171,7 +173,7 @@ impl<'a> FieldsRequest<'a> {
         self.condition = Some(condition);
         match message {
             "" => Ok(()),
-            message => Err(Error::fixed(message)),
+            message => Err(Error::from_static(message)),
         }
     }
 
@@ -183,9 +185,11 @@ impl<'a> FieldsRequest<'a> {
         now_ms: u64,
     ) -> Result<usize, Error> {
         let word = self.args.get(arg_index);
-        let unit = Unit::from_option(word).filter(|_| command != FieldsCommand::Hexpire);
+        let unit = TimeUnit::from_option(word).filter(|_| command != FieldsCommand::Hexpire);
         let plain = match command {
-            FieldsCommand::Hgetex if word.eq_ignore_ascii_case(b"persist") => Some(ExpiryChange::Persist),
+            FieldsCommand::Hgetex if word.eq_ignore_ascii_case(b"persist") => {
+                Some(ExpiryChange::Persist)
+            }
             _ if command.is_hsetex() && word.eq_ignore_ascii_case(b"keepttl") => {
                 Some(ExpiryChange::KeepTtl)
             }
@@ -196,7 +200,7 @@ impl<'a> FieldsRequest<'a> {
             return Err(Error::new(message));
         }
         if self.expiry != ExpiryChange::Unspecified {
-            return Err(Error::fixed(match command {
+            return Err(Error::from_static(match command {
                 FieldsCommand::Hsetex | FieldsCommand::HsetexV1 => {
                     "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
                 }
@@ -208,7 +212,7 @@ impl<'a> FieldsRequest<'a> {
             return Ok(arg_index + 1);
         };
         let time = self.args.try_get(arg_index + 1);
-        let time = time.ok_or(Error::fixed("ERR missing expire time"))?;
+        let time = time.ok_or(Error::from_static("ERR missing expire time"))?;
         let name = if command.is_hsetex() {
             "hsetex"
         } else {
@@ -225,13 +229,13 @@ impl<'a> FieldsRequest<'a> {
 /// Redis' errors for a time that is not an integer, is negative or is too large.
 pub(super) fn parse_expiry(
     time: &[u8],
-    unit: Unit,
+    unit: TimeUnit,
     now_ms: u64,
     command: &str,
 ) -> Result<u64, Error> {
     let time = parse_int(time).ok_or(Error::NOT_INTEGER)?;
     if time < 0 {
-        return Err(Error::fixed("ERR invalid expire time, must be >= 0"));
+        return Err(Error::from_static("ERR invalid expire time, must be >= 0"));
     }
     let at_ms = unit.to_unix_ms(time, now_ms).map(|at_ms| at_ms as u64);
     let at_ms = at_ms.filter(|at_ms| *at_ms <= FIELD_EXPIRY_MS_MAX);
@@ -246,7 +250,7 @@ fn parse_field_count(argument: &[u8]) -> Option<usize> {
 fn parse_condition(word: &[u8], command: FieldsCommand) -> Option<Condition> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
     match command {
-        FieldsCommand::Hexpire => expiry::Condition::from_option(word).map(Condition::Expiry),
+        FieldsCommand::Hexpire => expiry::ExpiryCondition::from_option(word).map(Condition::Expiry),
         _ if command.is_hsetex() && is(b"fnx") => Some(Condition::NoFieldExists),
         _ if command.is_hsetex() && is(b"fxx") => Some(Condition::AllFieldsExist),
         _ => None,

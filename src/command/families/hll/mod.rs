@@ -26,7 +26,7 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "2.8.9",
-        ..Spec::on_key(Group::HyperLogLog, id, name, arity, flags)
+        ..Spec::for_single_key(Group::HyperLogLog, id, name, arity, flags)
     }
 }
 
@@ -35,21 +35,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(write::pfadd),
         complexity: "O(N) for N elements",
         summary: "Records elements in a HyperLogLog and reports whether it changed.",
-        ..spec(650, "pfadd", -2, Flags::GROW_FAST)
+        ..spec(650, "pfadd", -2, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(read::pfcount),
-        keys: Keys::from_first(-1, 1),
+        keys: Keys::range_from_first_arg(-1, 1),
         complexity: "O(N) for N keys, of 16384 registers each",
         summary: "Estimates how many distinct elements the given HyperLogLogs hold together.",
         ..spec(651, "pfcount", -2, Flags::READ)
     },
     Spec {
         handler: Some(write::pfmerge),
-        keys: Keys::from_first(-1, 1),
+        keys: Keys::range_from_first_arg(-1, 1),
         complexity: "O(N) for N keys, of 16384 registers each",
         summary: "Makes the destination HyperLogLog the union of itself and the sources.",
-        ..spec(652, "pfmerge", -2, Flags::GROW)
+        ..spec(652, "pfmerge", -2, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(write::pfdebug),
@@ -60,7 +60,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         },
         complexity: "N/A",
         summary: "Shows a HyperLogLog's registers or encoding, or makes it dense.",
-        ..spec(653, "pfdebug", 3, Flags::GROW.or(Flags::ADMIN))
+        ..spec(653, "pfdebug", 3, Flags::WRITE_DENYOOM.or(Flags::ADMIN))
     },
     Spec {
         handler: Some(read::pfselftest),
@@ -73,7 +73,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 
 /// Decodes the register values of a HyperLogLog, one byte each. The result does not depend on the encoding or the
 /// cached count. `None` if the string is not a valid HyperLogLog.
-pub fn registers(string: &[u8]) -> Option<Vec<u8>> {
+pub fn decode_registers(string: &[u8]) -> Option<Vec<u8>> {
     let mut registers = [0; sketch::REGISTER_COUNT];
     sketch::Sketch::parse(string)
         .ok()?

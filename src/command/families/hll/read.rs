@@ -74,7 +74,7 @@ fn cardinality_from_registers(values: &[u8; REGISTER_COUNT]) -> u64 {
 
 /// `PFSELFTEST`: checks that both encodings give the same estimate, and that it is close to the true count.
 pub(super) fn pfselftest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes;
+    let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes_max;
     let (mut one, mut other) = (sketch::empty(), sketch::empty());
     sketch::make_dense(&mut other);
     let error = 1.04 / (REGISTER_COUNT as f64).sqrt();
@@ -87,7 +87,8 @@ pub(super) fn pfselftest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> O
             continue;
         }
         next_check = (next_check * 10).min(SELFTEST_ELEMENTS);
-        let [one, other] = [Sketch::parse(&one)?, Sketch::parse(&other)?].map(|one| cardinality(&one));
+        let [one, other] =
+            [Sketch::parse(&one)?, Sketch::parse(&other)?].map(|one| cardinality(&one));
         let tolerance = (SELFTEST_TOLERANCE_STD_ERRORS * error * number as f64).ceil() as u64;
         if one != other || one.abs_diff(number) > tolerance {
             let string = format!("ERR TESTFAILED {number} elements count as {one} and {other}");

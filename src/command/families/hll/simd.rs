@@ -134,12 +134,16 @@ mod tests {
                 [(); 2].map(|()| std::array::from_fn(|_| rng.below(bound) as u8));
             let mut registers = Vec::new();
             dense::encode_into(&other, &mut registers);
-            let expected: [u8; REGISTER_COUNT] =
-                std::array::from_fn(|index| initial[index].max(dense::register_value(&registers, index)));
+            let expected: [u8; REGISTER_COUNT] = std::array::from_fn(|index| {
+                initial[index].max(dense::register_value(&registers, index))
+            });
             let (mut dispatched, mut portable) = (initial, initial);
             merge_dense(&registers, &mut dispatched);
             merge_dense_portable(&registers, &mut portable);
-            assert!(dispatched == expected && portable == expected, "register values below {bound}");
+            assert!(
+                dispatched == expected && portable == expected,
+                "register values below {bound}"
+            );
             let counts: Histogram = std::array::from_fn(|value| {
                 expected
                     .iter()

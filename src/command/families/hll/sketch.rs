@@ -33,8 +33,9 @@ const STALE_COUNT_FLAG: u8 = 0x80;
 /// The MurmurHash seed that Redis uses.
 const MURMUR_SEED: u64 = 0xADC8_3B19;
 
-const NOT_HLL_ERROR: Error = Error::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
-const CORRUPTED_HLL_ERROR: Error = Error::fixed("INVALIDOBJ Corrupted HLL object detected");
+const NOT_HLL_ERROR: Error =
+    Error::from_static("WRONGTYPE Key is not a valid HyperLogLog string value.");
+const CORRUPTED_HLL_ERROR: Error = Error::from_static("INVALIDOBJ Corrupted HLL object detected");
 
 /// The encoding of the registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +110,9 @@ impl<'s> Sketch<'s> {
     #[inline]
     pub fn for_each_run(&self, mut visit: impl FnMut(u8, usize)) {
         match self.encoding {
-            HllEncoding::Dense => dense::register_values(self.registers()).for_each(|value| visit(value, 1)),
+            HllEncoding::Dense => {
+                dense::register_values(self.registers()).for_each(|value| visit(value, 1))
+            }
             HllEncoding::Sparse => {
                 sparse::runs(self.registers()).for_each(|(_, run)| visit(run.value, run.length))
             }
@@ -146,7 +149,11 @@ pub fn empty() -> Vec<u8> {
 }
 
 /// Encodes registers as a HyperLogLog: sparse if that is allowed and fits in `sparse_bytes_max`, otherwise dense.
-pub fn encode(values: &[u8; REGISTER_COUNT], may_be_sparse: bool, sparse_bytes_max: usize) -> Vec<u8> {
+pub fn encode(
+    values: &[u8; REGISTER_COUNT],
+    may_be_sparse: bool,
+    sparse_bytes_max: usize,
+) -> Vec<u8> {
     if may_be_sparse {
         let mut bytes = header(HllEncoding::Sparse);
         if sparse::encode_into(values, &mut bytes) && bytes.len() <= sparse_bytes_max {

@@ -115,7 +115,10 @@ pub fn encode_into(values: &[u8; REGISTER_COUNT], out: &mut Vec<u8>) -> bool {
     while let Some(&value) = rest.first() {
         // Most registers are in long runs of zeros, so compare whole blocks of registers at once.
         let blocks = rest.chunks_exact(REGISTERS_PER_BLOCK);
-        let skipped = REGISTERS_PER_BLOCK * blocks.take_while(|block| **block == [value; REGISTERS_PER_BLOCK]).count();
+        let skipped = REGISTERS_PER_BLOCK
+            * blocks
+                .take_while(|block| **block == [value; REGISTERS_PER_BLOCK])
+                .count();
         let same = rest[skipped..].iter().take_while(|next| **next == value);
         let length = skipped + same.count();
         encode_run(value.min(SPARSE_VALUE_MAX), length, out);

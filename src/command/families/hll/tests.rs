@@ -2,7 +2,9 @@ use crate::command::context::Rng;
 use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_args;
 
-use super::sketch::{self, HllEncoding, REGISTER_COUNT, RegisterUpdate, Sketch, REGISTER_VALUE_MAX};
+use super::sketch::{
+    self, HllEncoding, REGISTER_COUNT, REGISTER_VALUE_MAX, RegisterUpdate, Sketch,
+};
 
 /// The default of Redis' `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3000;
@@ -68,7 +70,10 @@ fn sparse_and_dense_encodings_match_a_plain_register_array_under_random_updates(
             dense.len()
         );
     }
-    assert!((1..12).contains(&became_dense), "{became_dense} of 12 sketches became dense");
+    assert!(
+        (1..12).contains(&became_dense),
+        "{became_dense} of 12 sketches became dense"
+    );
 }
 
 /// A corrupted string is either accepted by every HyperLogLog command, or rejected by every one and left unchanged.

@@ -9,7 +9,10 @@ use super::sketch::{self, HllEncoding, REGISTER_COUNT, RegisterUpdate, Sketch};
 use super::{dense, sparse};
 
 pub(super) fn pfadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let (key, sparse_bytes_max) = (args.get(1), context.catalog.encodings().hll_sparse_bytes);
+    let (key, sparse_bytes_max) = (
+        args.get(1),
+        context.catalog.encodings().hll_sparse_bytes_max,
+    );
     let add = |bytes: &mut Vec<u8>, from: usize| {
         let updates = args.iter_from(from).map(RegisterUpdate::for_element);
         updates.for_each(|update| sketch::add(bytes, update, sparse_bytes_max));
@@ -35,7 +38,7 @@ pub(super) fn pfadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 }
 
 pub(super) fn pfmerge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes;
+    let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes_max;
     let (mut values, mut may_be_sparse) = ([0; REGISTER_COUNT], true);
     for key in args.iter_from(1) {
         let string = context.read_string(key)?;
@@ -54,13 +57,13 @@ pub(super) fn pfmerge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 pub(super) fn pfdebug<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(2);
     let string = context.peek_string(key)?;
-    let string = string.ok_or(Error::fixed("ERR The specified key does not exist"))?;
+    let string = string.ok_or(Error::from_static("ERR The specified key does not exist"))?;
     let bytes = string.as_bytes();
     let sketch = Sketch::parse(&bytes)?;
     let is_sparse = sketch.encoding == HllEncoding::Sparse;
     match args.get(1).to_ascii_lowercase().as_slice() {
         b"decode" if is_sparse => return Ok(Reply::bulk_owned(format_runs(&sketch))),
-        b"decode" => return Err(Error::fixed("ERR HLL encoding is not sparse")),
+        b"decode" => return Err(Error::from_static("ERR HLL encoding is not sparse")),
         b"encoding" => return Ok(Reply::Simple(if is_sparse { "sparse" } else { "dense" })),
         b"getreg" | b"todense" => {}
         _ => {
@@ -74,7 +77,7 @@ pub(super) fn pfdebug<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         sketch::make_dense(string.make_mut());
     }
     if args.is(1, "todense") {
-        return Ok(Reply::flag(is_sparse));
+        return Ok(Reply::int_from_bool(is_sparse));
     }
     let string = context.peek_string(key)?;
     let registers = string.and_then(StringRef::bytes).unwrap_or_default();

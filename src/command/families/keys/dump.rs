@@ -16,8 +16,9 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::stream;
 
-const BAD_FOOTER_ERROR: Error = Error::fixed("ERR DUMP payload version or checksum are wrong");
-const BAD_FORMAT_ERROR: Error = Error::fixed("ERR Bad data format");
+const BAD_FOOTER_ERROR: Error =
+    Error::from_static("ERR DUMP payload version or checksum are wrong");
+const BAD_FORMAT_ERROR: Error = Error::from_static("ERR Bad data format");
 
 pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let entry = context.entry(args.get(1));
@@ -68,7 +69,7 @@ fn decode_legacy_payload(dump: &[u8]) -> Result<Value, Error> {
 /// unconverted, and its handler rejected them. A handler that accepted them would replay that release's entries
 /// differently, and diverge from nodes that still run it during a rolling upgrade.
 #[cold]
-pub fn write_restore(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
+pub fn write_restore_mutation(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     let Some(Ok(value)) = args.try_get(3).map(decode_legacy_payload) else {
         return mutation::write(out, id, slot, db, args);
     };
@@ -102,14 +103,16 @@ impl RestoreOptions {
                 value.filter(|_| args.is(index, "idletime") && !has_frequency)
             {
                 if parse_int(value).ok_or(Error::NOT_INTEGER)? < 0 {
-                    return Err(Error::fixed("ERR Invalid IDLETIME value, must be >= 0"));
+                    return Err(Error::from_static(
+                        "ERR Invalid IDLETIME value, must be >= 0",
+                    ));
                 }
                 has_idle_time = true;
                 index += 1;
             } else if let Some(value) = value.filter(|_| args.is(index, "freq") && !has_idle_time) {
                 let frequency = parse_int(value).ok_or(Error::NOT_INTEGER)?;
                 if !(0..=255).contains(&frequency) {
-                    return Err(Error::fixed(
+                    return Err(Error::from_static(
                         "ERR Invalid FREQ value, must be >= 0 and <= 255",
                     ));
                 }
@@ -128,11 +131,13 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let key = args.get(1);
     let options = RestoreOptions::parse(args)?;
     if !options.replace && context.peek_entry(key).is_some() {
-        return Err(Error::fixed("BUSYKEY Target key name already exists."));
+        return Err(Error::from_static(
+            "BUSYKEY Target key name already exists.",
+        ));
     }
     let ttl_ms = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
-    let ttl_ms =
-        u64::try_from(ttl_ms).map_err(|_| Error::fixed("ERR Invalid TTL value, must be >= 0"))?;
+    let ttl_ms = u64::try_from(ttl_ms)
+        .map_err(|_| Error::from_static("ERR Invalid TTL value, must be >= 0"))?;
     let value = match context.is_legacy {
         true => decode_legacy_payload(args.get(3))?,
         false => decode_payload(args.get(3), context)?,

@@ -17,8 +17,8 @@ mod sort;
 mod specs;
 mod ttl;
 
-pub(in crate::command) use dump::{dump_payload_as, write_restore};
-pub use scan::cursor_shard;
+pub(in crate::command) use dump::{dump_payload_as, write_restore_mutation};
+pub use scan::shard_for_cursor;
 pub use specs::{EVICT_ID, EXPIRE_ID, TOUCH_ID};
 pub(in crate::command) use specs::{RESTORE_IDS, SPECS};
 

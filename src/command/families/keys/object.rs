@@ -111,7 +111,7 @@ pub(super) fn refcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let generation = context.catalog.generation();
     reply_for_key(context, args, |entry| {
-        let version = Version(entry.version()).external(generation);
+        let version = Version(entry.version()).client_visible_version(generation);
         Ok(Reply::Int(version as i64))
     })
 }
@@ -125,11 +125,11 @@ pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
                 let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
                 Ok(Reply::Int(idle_s as i64))
             }
-            (Some(EvictionOrder::LeastFrequentlyUsed), _) => Err(Error::fixed(
+            (Some(EvictionOrder::LeastFrequentlyUsed), _) => Err(Error::from_static(
                 "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
             )),
-            _ => Err(Error::fixed(
+            _ => Err(Error::from_static(
                 "ERR idle time is tracked while maxmemory-policy is allkeys-lru or volatile-lru",
             )),
         }
@@ -146,7 +146,7 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
                 |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
             return Ok(Reply::Int(entry.clock().map_or(0, frequency).into()));
         }
-        Err(Error::fixed(
+        Err(Error::from_static(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
              note that when switching between policies at runtime LRU and LFU data will take some \
              time to adjust.",

@@ -5,7 +5,8 @@ use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-const SAME_OBJECT_ERROR: Error = Error::fixed("ERR source and destination objects are the same");
+const SAME_OBJECT_ERROR: Error =
+    Error::from_static("ERR source and destination objects are the same");
 
 /// Parses a database number. `message` overrides the error for an argument that is not a 32-bit integer.
 ///
@@ -17,10 +18,10 @@ pub(super) fn parse_db_index(
 ) -> Result<usize, Error> {
     let index = match (parse_int(argument), message) {
         (Some(index), _) if i32::try_from(index).is_ok() => index,
-        (_, Some(message)) => return Err(Error::fixed(message)),
+        (_, Some(message)) => return Err(Error::from_static(message)),
         (None, None) => return Err(Error::NOT_INTEGER),
         (Some(_), None) => {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR value is out of range, value must between -2147483648 and 2147483647",
             ));
         }
@@ -28,7 +29,7 @@ pub(super) fn parse_db_index(
     usize::try_from(index)
         .ok()
         .filter(|index| *index < DATABASES)
-        .ok_or(Error::fixed("ERR DB index is out of range"))
+        .ok_or(Error::from_static("ERR DB index is out of range"))
 }
 
 pub(super) fn rename<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -51,7 +52,7 @@ pub(super) fn renamenx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     if is_free {
         move_value(context, from, to);
     }
-    Ok(Reply::flag(is_free))
+    Ok(Reply::int_from_bool(is_free))
 }
 
 /// Moves the value and expiry of `from` to `to`.

@@ -56,14 +56,14 @@ impl Cursor {
 }
 
 /// The shard, in `0..shards`, on which a `SCAN` cursor resumes.
-pub fn cursor_shard(cursor: u64, shards: usize) -> usize {
+pub fn shard_for_cursor(cursor: u64, shards: usize) -> usize {
     Cursor::decode(cursor, shards).shard
 }
 
 /// Whether a key is unexpired and in a slot that this Raft group owns.
 #[inline]
 fn is_visible(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
-    !entry.is_expired(context.now_ms) && !context.catalog.is_unowned(entry.key())
+    !entry.is_expired(context.now_ms) && !context.catalog.is_unowned_key(entry.key())
 }
 
 pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -129,7 +129,7 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let cursor = std::str::from_utf8(args.get(1))
         .ok()
         .and_then(|text| text.parse::<u64>().ok())
-        .ok_or(Error::fixed("ERR invalid cursor"))?;
+        .ok_or(Error::from_static("ERR invalid cursor"))?;
     let options = ScanOptions::parse(context, args)?;
     let context = &*context;
     let Cursor { position, shard } = Cursor::decode(cursor, context.shard_count);
@@ -200,7 +200,7 @@ mod tests {
 
     /// Runs one `SCAN` on the shard encoded in the cursor. Returns the next cursor and the keys.
     fn scan_once(fixtures: &mut [Fixture], cursor: u64, count: usize) -> (u64, Vec<String>) {
-        let fixture = &mut fixtures[cursor_shard(cursor, fixtures.len())];
+        let fixture = &mut fixtures[shard_for_cursor(cursor, fixtures.len())];
         let reply = fixture.run_line(&format!("SCAN {cursor} COUNT {count}"));
         let reply = String::from_utf8(reply).unwrap();
         let mut bulks = reply
@@ -242,7 +242,11 @@ mod tests {
                 }
             }
             for n in 0..3000 {
-                assert_eq!(seen.get(&format!("stay:{n}")), Some(&1), "key stay:{n} with {shards} shards");
+                assert_eq!(
+                    seen.get(&format!("stay:{n}")),
+                    Some(&1),
+                    "key stay:{n} with {shards} shards"
+                );
             }
             assert!(calls >= shards && calls >= 3000 / count / 4);
         }
@@ -257,13 +261,13 @@ mod tests {
                     let number = cursor.encode(shards);
                     assert!(number > 0 && number < 1 << 52);
                     assert_eq!(Cursor::decode(number, shards), cursor);
-                    assert_eq!(cursor_shard(number, shards), shard);
+                    assert_eq!(shard_for_cursor(number, shards), shard);
                     // A different shard count restarts the scan.
-                    assert_eq!(cursor_shard(number, shards % 128 + 1), 0);
+                    assert_eq!(shard_for_cursor(number, shards % 128 + 1), 0);
                 }
             }
         }
-        assert_eq!(cursor_shard(0, 4), 0);
-        assert_eq!(cursor_shard(u64::MAX, 4), 0);
+        assert_eq!(shard_for_cursor(0, 4), 0);
+        assert_eq!(shard_for_cursor(u64::MAX, 4), 0);
     }
 }

@@ -12,7 +12,7 @@ use crate::base::slot::slot_of;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{KeyScope, Outcome};
-use crate::data::value::{List, Member, ValueKind, ValueRef};
+use crate::data::value::{List, Member, ValueRef, ValueVariant};
 use crate::net::resp::{Args, Error, Reply, parse_double, parse_int};
 
 /// An element with the values that it is sorted by.
@@ -147,7 +147,7 @@ pub(super) fn sort<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         && (options.by_pattern.is_some_and(|by| by.contains(&b'*'))
             || options.get_patterns.iter().any(|get| *get != b"#"))
     {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR SORT cannot STORE with BY or GET patterns",
         ));
     }
@@ -270,7 +270,7 @@ fn parse_weight(text: &[u8]) -> Result<f64, Error> {
         [] if text.is_empty() => Ok(0.0),
         trimmed => parse_double(trimmed)
             .filter(|score| score.is_finite() || !trimmed.iter().any(u8::is_ascii_digit))
-            .ok_or(Error::fixed(
+            .ok_or(Error::from_static(
                 "ERR One or more scores can't be converted into double",
             )),
     }
@@ -295,7 +295,7 @@ fn resolve_pattern<'k>(
     match (entry.value(), arrow) {
         (ValueRef::String(text), None) => Some(text.as_bytes()),
         (ValueRef::Hash(hash), Some(arrow)) => {
-            let fields = hash.fields_at(context.now_ms);
+            let fields = hash.live_fields_at(context.now_ms);
             fields.get(&rest[arrow + 2..]).map(Cow::Borrowed)
         }
         _ => None,

@@ -14,7 +14,7 @@ const fn key_range(first: i32, last: i32) -> Keys {
 
 /// Builds the default spec (command table entry) for a command whose only key is argument 1.
 pub(super) const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::Generic, id, name, arity, flags)
+    Spec::for_single_key(Group::Generic, id, name, arity, flags)
 }
 
 /// Id of the internal command `__expire`, which the leader proposes through Raft to remove expired keys.
@@ -34,7 +34,8 @@ const ALL_ARGS_ARE_KEYS: Keys = key_range(1, -1);
 const TWO_KEYS: Keys = key_range(1, 2);
 pub(super) const KEY_AT_ARGUMENT_2: Keys = key_range(2, 2);
 
-const KEYSPACE_DANGEROUS_CATEGORIES: Category = Category(Category::KEYSPACE.0 | Category::DANGEROUS.0);
+const KEYSPACE_DANGEROUS_CATEGORIES: Category =
+    Category(Category::KEYSPACE.0 | Category::DANGEROUS.0);
 
 const SORT_CATEGORIES: Category =
     Category(Category::SET.0 | Category::SORTEDSET.0 | Category::LIST.0 | Category::DANGEROUS.0);
@@ -189,7 +190,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(scan::scan),
         keys: Keys::None,
-        route: Route::ReadAll(Combine::Cursor),
+        route: Route::ReadAll(Combine::ShardInCursor),
         since: "2.8.0",
         complexity: "O(N) for N keys visited",
         summary: "Returns a batch of keys and the cursor for the next batch.",

@@ -1,29 +1,30 @@
 //! Key expiry: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use crate::command::context::Context;
-use crate::command::expiry::{Condition, Unit, invalid_time_error, reported_expiry_ms};
+use crate::command::expiry::{ExpiryCondition, TimeUnit, invalid_time_error, reported_expiry_ms};
 use crate::command::spec::{Handler, Outcome};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::hash::remove_expired_fields;
 
 /// Parses the `NX`, `XX`, `GT` and `LT` options.
-fn parse_conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
+fn parse_conditions(args: Args<'_>) -> Result<Vec<ExpiryCondition>, Error> {
     let conditions = args.iter_from(3).map(|option| {
-        Condition::from_option(option).ok_or_else(|| {
+        ExpiryCondition::from_option(option).ok_or_else(|| {
             let option = String::from_utf8_lossy(option);
             Error::new(format!("ERR Unsupported option {option}"))
         })
     });
-    let conditions = conditions.collect::<Result<Vec<Condition>, Error>>()?;
+    let conditions = conditions.collect::<Result<Vec<ExpiryCondition>, Error>>()?;
     let has = |condition| conditions.contains(&condition);
-    if has(Condition::Absent) && conditions.iter().any(|one| *one != Condition::Absent) {
-        return Err(Error::fixed(
+    if has(ExpiryCondition::Absent) && conditions.iter().any(|one| *one != ExpiryCondition::Absent)
+    {
+        return Err(Error::from_static(
             "ERR NX and XX, GT or LT options at the same time are not compatible",
         ));
     }
-    if has(Condition::Later) && has(Condition::Earlier) {
-        return Err(Error::fixed(
+    if has(ExpiryCondition::Later) && has(ExpiryCondition::Earlier) {
+        return Err(Error::from_static(
             "ERR GT and LT options at the same time are not compatible",
         ));
     }
@@ -31,25 +32,25 @@ fn parse_conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
 }
 
 pub(super) fn expire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::Seconds, "expire")
+    update_expiry(context, args, TimeUnit::Seconds, "expire")
 }
 
 pub(super) fn pexpire<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::Milliseconds, "pexpire")
+    update_expiry(context, args, TimeUnit::Milliseconds, "pexpire")
 }
 
 pub(super) fn expireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::UnixSeconds, "expireat")
+    update_expiry(context, args, TimeUnit::UnixSeconds, "expireat")
 }
 
 pub(super) fn pexpireat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    update_expiry(context, args, Unit::UnixMilliseconds, "pexpireat")
+    update_expiry(context, args, TimeUnit::UnixMilliseconds, "pexpireat")
 }
 
 fn update_expiry<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
-    unit: Unit,
+    unit: TimeUnit,
     command: &str,
 ) -> Outcome<'k> {
     let key = args.get(1);
@@ -84,7 +85,7 @@ pub(super) fn persist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     if is_volatile {
         context.set_expiry(args.get(1), 0);
     }
-    Ok(Reply::flag(is_volatile))
+    Ok(Reply::int_from_bool(is_volatile))
 }
 
 pub(super) fn ttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

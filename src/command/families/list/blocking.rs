@@ -13,14 +13,14 @@ use super::ends::{self, End};
 pub(super) const BLOCKING_POP_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     key_count: usize::MAX,
-    max_unblocked: |value, _| match value {
+    max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::List(list)) => list.len(),
         _ => 0,
     },
     queue_name: |_| Vec::new(),
     writes_when_empty: false,
     retry_args: None,
-    group_reader: None,
+    consumer_group_wakeups: None,
 };
 
 /// How `BLMPOP` blocks. Its timeout is the first argument.

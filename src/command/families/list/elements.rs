@@ -151,7 +151,7 @@ pub(super) fn lpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         if args.is(arg_index, "rank") {
             rank = parse_negatable(value)?;
             if rank == 0 {
-                return Err(Error::fixed(
+                return Err(Error::from_static(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
                      second ... or use negative to start from the end of the list",
                 ));

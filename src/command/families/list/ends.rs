@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::families::argument::{parse_at_least, parse_count, parse_counted_keys};
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{List, Text, ValueKind};
+use crate::data::value::{List, Text, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
 
 /// An end of a list.

@@ -6,9 +6,9 @@ mod ends;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-const TWO_KEYS: Keys = Keys::from_first(2, 1);
+const TWO_KEYS: Keys = Keys::range_from_first_arg(2, 1);
 
-const KEYS_BEFORE_TIMEOUT: Keys = Keys::from_first(-2, 1);
+const KEYS_BEFORE_TIMEOUT: Keys = Keys::range_from_first_arg(-2, 1);
 const BLOCKING_POP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
 /// Flags of a pop, whose cost depends on its count argument.
@@ -16,7 +16,7 @@ const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::List, id, name, arity, flags)
+    Spec::for_single_key(Group::List, id, name, arity, flags)
 }
 
 pub(in crate::command) const SPECS: &[Spec] = &[
@@ -24,27 +24,27 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(ends::LPUSH),
         complexity: "O(N) for N elements given",
         summary: "Pushes elements onto a list's head and returns the new length.",
-        ..spec(100, "lpush", -3, Flags::GROW_FAST)
+        ..spec(100, "lpush", -3, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(ends::RPUSH),
         complexity: "O(N) for N elements given",
         summary: "Pushes elements onto a list's tail and returns the new length.",
-        ..spec(101, "rpush", -3, Flags::GROW_FAST)
+        ..spec(101, "rpush", -3, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(ends::LPUSHX),
         since: "2.2.0",
         complexity: "O(N) for N elements given",
         summary: "Works like LPUSH, but never creates the list.",
-        ..spec(102, "lpushx", -3, Flags::GROW_FAST)
+        ..spec(102, "lpushx", -3, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(ends::RPUSHX),
         since: "2.2.0",
         complexity: "O(N) for N elements given",
         summary: "Works like RPUSH, but never creates the list.",
-        ..spec(103, "rpushx", -3, Flags::GROW_FAST)
+        ..spec(103, "rpushx", -3, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(ends::LPOP),
@@ -79,14 +79,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(elements::lset),
         complexity: "O(N) for N elements in the list; O(1) at either end",
         summary: "Overwrites one existing list position.",
-        ..spec(109, "lset", 4, Flags::GROW)
+        ..spec(109, "lset", 4, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(elements::linsert),
         since: "2.2.0",
         complexity: "O(N) for N elements in the list",
         summary: "Adds a list element next to the first occurrence of a pivot.",
-        ..spec(110, "linsert", 5, Flags::GROW)
+        ..spec(110, "linsert", 5, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(elements::lrem),
@@ -112,14 +112,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: TWO_KEYS,
         since: "6.2.0",
         summary: "Transfers one element between chosen ends of two lists, and replies with it.",
-        ..spec(114, "lmove", 5, Flags::GROW)
+        ..spec(114, "lmove", 5, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(ends::rpoplpush),
         keys: TWO_KEYS,
         since: "1.2.0",
         summary: "Works like LMOVE from the source's tail to the destination's head.",
-        ..spec(115, "rpoplpush", 3, Flags::GROW)
+        ..spec(115, "rpoplpush", 3, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(ends::lmpop),
@@ -156,7 +156,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: TWO_KEYS,
         since: "6.2.0",
         summary: "Works like LMOVE, but waits up to a timeout if the source is empty.",
-        ..spec(119, "blmove", 6, Flags::GROW.or(Flags::BLOCKING))
+        ..spec(119, "blmove", 6, Flags::WRITE_DENYOOM.or(Flags::BLOCKING))
     },
     Spec {
         handler: Some(blocking::brpoplpush),
@@ -164,7 +164,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: TWO_KEYS,
         since: "2.2.0",
         summary: "Works like RPOPLPUSH, but waits up to a timeout if the source is empty.",
-        ..spec(120, "brpoplpush", 4, Flags::GROW.or(Flags::BLOCKING))
+        ..spec(
+            120,
+            "brpoplpush",
+            4,
+            Flags::WRITE_DENYOOM.or(Flags::BLOCKING),
+        )
     },
     Spec {
         handler: Some(blocking::blmpop),
@@ -176,6 +181,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(K + N) for K keys and N elements popped",
         summary: "Works like LMPOP, but waits up to a timeout if all lists are empty.",
-        ..spec(121, "blmpop", -5, BLOCKING_POP_FLAGS.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            121,
+            "blmpop",
+            -5,
+            BLOCKING_POP_FLAGS.or(Flags::MOVABLE_KEYS),
+        )
     },
 ];

@@ -2,13 +2,13 @@
 
 use crate::base::glob;
 use crate::base::limits::LIBRARIES_BYTES_MAX;
-use crate::catalog::{Catalog, Change, Function, Library};
+use crate::catalog::{Catalog, CatalogChange, Function, Library};
 use crate::command::context::Context;
 use crate::command::lua::{self, ScriptFlags};
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::{limits, payload};
+use super::{effective_script_limits, payload};
 
 /// Returns a reference to one field of [`ScriptFlags`].
 type FlagAccessor = fn(&mut ScriptFlags) -> &mut bool;
@@ -56,11 +56,11 @@ enum RestorePolicy {
 /// size limit.
 fn add_library(
     catalog: &mut Catalog,
-    change: &mut Change,
+    change: &mut CatalogChange,
     code: &[u8],
     replace: bool,
 ) -> Result<String, Error> {
-    let library = lua::load_library(code, limits(catalog).version)?;
+    let library = lua::load_library(code, effective_script_limits(catalog).version)?;
     let name = library.name.as_bytes();
     let existing = catalog.library(name);
     // Cluster clients send the command to every Raft group, but the groups share one catalog, so loading identical code
@@ -72,7 +72,7 @@ fn add_library(
         return Err(Error::new(text));
     }
     for function in &library.functions {
-        let owner = catalog.library_of(function.name.as_bytes());
+        let owner = catalog.library_name_for_function(function.name.as_bytes());
         let case_variants = catalog.functions_ignoring_case(function.name.as_bytes());
         let mut owners = owner
             .into_iter()
@@ -87,7 +87,7 @@ fn add_library(
     let others = catalog.libraries().filter(|(other, _)| *other != name);
     let bytes: usize = others.map(|(_, library)| library.code.len()).sum();
     if bytes + code.len() > LIBRARIES_BYTES_MAX {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR function library limit reached: remove one with FUNCTION DELETE",
         ));
     }
@@ -100,7 +100,7 @@ fn add_library(
         functions: functions.collect(),
         code,
     };
-    let mut loaded = Change::default();
+    let mut loaded = CatalogChange::default();
     loaded.put_library(name, &row);
     change.rows.extend(loaded.rows.iter().cloned());
     catalog
@@ -120,7 +120,7 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         replace = true;
     }
     let mut catalog = context.latest_catalog().clone();
-    let mut change = Change::default();
+    let mut change = CatalogChange::default();
     let name = add_library(&mut catalog, &mut change, args.get(code_index), replace)?;
     context.change_catalog(change)?;
     Ok(Reply::bulk_owned(name))
@@ -132,17 +132,17 @@ pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     // A cluster with several Raft groups may get this command once per group (see `add_library`), so a missing library
     // is not an error there.
     if catalog.library(name).is_none() && !catalog.is_partitioned() {
-        return Err(Error::fixed("ERR Library not found"));
+        return Err(Error::from_static("ERR Library not found"));
     }
-    let mut change = Change::default();
+    let mut change = CatalogChange::default();
     change.remove_library(name);
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }
 
 /// The catalog change that removes every library.
-fn flush_libraries_change(catalog: &Catalog) -> Change {
-    let mut change = Change::default();
+fn flush_libraries_change(catalog: &Catalog) -> CatalogChange {
+    let mut change = CatalogChange::default();
     for (name, _) in catalog.libraries() {
         change.remove_library(name);
     }
@@ -151,7 +151,7 @@ fn flush_libraries_change(catalog: &Catalog) -> Change {
 
 pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     if args.len() > 3 || (args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async")) {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
         ));
     }
@@ -167,7 +167,7 @@ pub fn dump<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
 }
 
 pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    const WRONG_POLICY_ERROR: Error = Error::fixed(
+    const WRONG_POLICY_ERROR: Error = Error::from_static(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
     );
     let policy = match args.len() {
@@ -185,7 +185,7 @@ pub fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
     };
     let sources = payload::decode(args.get(2))?;
     let mut catalog = context.latest_catalog().clone();
-    let mut change = Change::default();
+    let mut change = CatalogChange::default();
     if policy == RestorePolicy::Flush {
         change = flush_libraries_change(&catalog);
         catalog
@@ -212,9 +212,9 @@ pub fn list<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
             with_code = true;
         } else if pattern.is_none() && args.is(arg_index, "libraryname") {
             arg_index += 1;
-            let text = args
-                .try_get(arg_index)
-                .ok_or(Error::fixed("ERR library name argument was not given"))?;
+            let text = args.try_get(arg_index).ok_or(Error::from_static(
+                "ERR library name argument was not given",
+            ))?;
             pattern = Some(glob::Pattern::new(text, true)?);
         } else {
             let word = String::from_utf8_lossy(args.get(arg_index)).into_owned();

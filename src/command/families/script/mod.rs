@@ -12,7 +12,7 @@ use crate::catalog::{Catalog, version};
 use crate::command::lua::{self, Limits};
 
 /// The Lua engine version and the script resource limits that are in effect according to `catalog`.
-pub(in crate::command) fn limits(catalog: &Catalog) -> Limits {
+pub(in crate::command) fn effective_script_limits(catalog: &Catalog) -> Limits {
     if catalog.version() < version::SECOND {
         return Limits::V1;
     }

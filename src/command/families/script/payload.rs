@@ -8,7 +8,8 @@ use crate::net::resp::Error;
 /// The opcode before each library.
 const LIBRARY_OPCODE: u8 = 245;
 
-const BAD_FORMAT_ERROR: Error = Error::fixed("ERR payload is corrupt or does not contain functions");
+const BAD_FORMAT_ERROR: Error =
+    Error::from_static("ERR payload is corrupt or does not contain functions");
 
 /// Encodes libraries' source code as a payload.
 pub(super) fn encode<'c>(sources: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
@@ -26,7 +27,7 @@ pub(super) fn encode<'c>(sources: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
 /// # Errors
 /// The version or checksum is wrong, or the payload contains something other than libraries.
 pub(super) fn decode(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let (content, _) = strip_footer(payload).ok_or(Error::fixed(
+    let (content, _) = strip_footer(payload).ok_or(Error::from_static(
         "ERR DUMP payload version or checksum are wrong",
     ))?;
     let mut reader = Reader::new(content, LIBRARIES_BYTES_MAX);

@@ -7,11 +7,12 @@ use crate::command::lua;
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
 
-use super::limits;
+use super::effective_script_limits;
 
-const INVALID_FLUSH_OPTION_ERROR: Error = Error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+const INVALID_FLUSH_OPTION_ERROR: Error =
+    Error::from_static("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 
-const CACHE_FULL_ERROR: Error = Error::fixed(
+const CACHE_FULL_ERROR: Error = Error::from_static(
     "ERR script cache is full: clear it with SCRIPT FLUSH, or use EVAL, which does not need it",
 );
 
@@ -61,11 +62,15 @@ pub fn cache_eval_ro_script<'k>(context: &'k mut Context<'_>, args: Args<'_>) ->
     cache_script(context, args.get(1), false)
 }
 
-fn cache_script<'k>(context: &'k mut Context<'_>, body: &[u8], is_script_load: bool) -> Outcome<'k> {
-    lua::check(body, limits(context.catalog).version)?;
+fn cache_script<'k>(
+    context: &'k mut Context<'_>,
+    body: &[u8],
+    is_script_load: bool,
+) -> Outcome<'k> {
+    lua::check_script(body, effective_script_limits(context.catalog).version)?;
     let sha = sha1_hex(body);
     let catalog = context.latest_catalog();
-    match catalog.store_script_change(sha.as_bytes(), body, is_script_load) {
+    match catalog.change_to_store_script(sha.as_bytes(), body, is_script_load) {
         Some(change) => context.change_catalog(change)?,
         None if catalog.script(sha.as_bytes()).is_none() => return Err(CACHE_FULL_ERROR),
         None => {}
@@ -76,7 +81,9 @@ fn cache_script<'k>(context: &'k mut Context<'_>, body: &[u8], is_script_load: b
 pub fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let catalog = context.latest_catalog();
     let is_cached = |sha: &[u8]| catalog.script(&sha.to_ascii_lowercase()).is_some();
-    let found = args.iter_from(2).map(|sha| Reply::flag(is_cached(sha)));
+    let found = args
+        .iter_from(2)
+        .map(|sha| Reply::int_from_bool(is_cached(sha)));
     Ok(Reply::Array(found.collect()))
 }
 
@@ -84,7 +91,7 @@ pub fn flush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     if args.len() > 3 || (args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async")) {
         return Err(INVALID_FLUSH_OPTION_ERROR);
     }
-    let change = context.latest_catalog().flush_scripts_change();
+    let change = context.latest_catalog().change_to_flush_scripts();
     context.change_catalog(change)?;
     Ok(Reply::Ok)
 }

@@ -254,7 +254,10 @@ fn fcall_ignores_function_name_case_from_cluster_version_2_on() {
             run_command(&mut fixture, &["function", "load", &library("a", "Foo")]),
             "$1|a|"
         );
-        assert_eq!(run_command(&mut fixture, &["fcall", "FOO", "0"]), other_case);
+        assert_eq!(
+            run_command(&mut fixture, &["fcall", "FOO", "0"]),
+            other_case
+        );
         assert_eq!(
             run_command(&mut fixture, &["function", "load", &library("b", "foo")]),
             second
@@ -321,7 +324,10 @@ fn a_script_is_charged_only_for_the_part_of_a_value_that_a_command_scans() {
                 call,
             )
         });
-        assert!(quick.0 < 5000 && slow.0 > 50_000, "work charged: quick {quick:?}, slow {slow:?}");
+        assert!(
+            quick.0 < 5000 && slow.0 > 50_000,
+            "work charged: quick {quick:?}, slow {slow:?}"
+        );
     }
 }
 
@@ -331,5 +337,8 @@ fn long_lua_strings_that_differ_only_in_a_suffix_cost_linear_work_to_create() {
         format!("local p, k = ('k'):rep(200), {{}} for i = 1, {count} do k[i] = p .. i end")
     };
     let [few, many] = [5000, 50_000].map(|count| measure_work(&mut Fixture::new(), &fill(count)));
-    assert!(many < 15 * few, "work charged: {few} for 5000 strings, {many} for 50000");
+    assert!(
+        many < 15 * few,
+        "work charged: {few} for 5000 strings, {many} for 50000"
+    );
 }

@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::families::argument::parse_at_least;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{EncodingLimits, Member, Set, ValueKind};
+use crate::data::value::{EncodingLimits, Member, Set, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,21 +13,26 @@ enum SetOperation {
     Difference,
 }
 
-pub(super) const SINTER: Handler = |context, args| reply_with_result(context, args, SetOperation::Intersection);
-pub(super) const SUNION: Handler = |context, args| reply_with_result(context, args, SetOperation::Union);
-pub(super) const SDIFF: Handler = |context, args| reply_with_result(context, args, SetOperation::Difference);
+pub(super) const SINTER: Handler =
+    |context, args| reply_with_result(context, args, SetOperation::Intersection);
+pub(super) const SUNION: Handler =
+    |context, args| reply_with_result(context, args, SetOperation::Union);
+pub(super) const SDIFF: Handler =
+    |context, args| reply_with_result(context, args, SetOperation::Difference);
 
 pub(super) fn sinterstore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     store_result(context, args, SetOperation::Intersection)
 }
 
-pub(super) const SUNIONSTORE: Handler = |context, args| store_result(context, args, SetOperation::Union);
-pub(super) const SDIFFSTORE: Handler = |context, args| store_result(context, args, SetOperation::Difference);
+pub(super) const SUNIONSTORE: Handler =
+    |context, args| store_result(context, args, SetOperation::Union);
+pub(super) const SDIFFSTORE: Handler =
+    |context, args| store_result(context, args, SetOperation::Difference);
 
 pub(super) fn sintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let count = parse_at_least(1, args.get(1), "ERR numkeys should be greater than 0")?;
     if count > args.len() - 2 {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR Number of keys can't be greater than number of args",
         ));
     }
@@ -51,7 +56,11 @@ fn read_sets<'c, 'a>(
     keys.map(|key| context.read::<Set>(key)).collect()
 }
 
-fn reply_with_result<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: SetOperation) -> Outcome<'k> {
+fn reply_with_result<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+    operation: SetOperation,
+) -> Outcome<'k> {
     let sets = read_sets(context, args.iter_from(1))?;
     Ok(Reply::Set(match operation {
         SetOperation::Intersection => intersection(sets).map(Member::into_reply).collect(),
@@ -63,7 +72,11 @@ fn reply_with_result<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation
     }))
 }
 
-fn store_result<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: SetOperation) -> Outcome<'k> {
+fn store_result<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+    operation: SetOperation,
+) -> Outcome<'k> {
     let sets = read_sets(context, args.iter_from(2))?;
     let limits = context.catalog.encodings();
     let result = match operation {

@@ -4,7 +4,7 @@ use crate::command::context::Context;
 use crate::command::families::argument::{parse_count, parse_negatable};
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Outcome};
-use crate::data::value::{Member, Set, ValueKind};
+use crate::data::value::{Member, Set, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
 
 pub(super) fn sadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -16,7 +16,7 @@ pub(super) fn sadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         if args.iter_from(2).all(|member| set.contains(member)) {
             return Ok(Reply::Int(0));
         }
-        let mut set = entry.change::<Set>().ok_or(Error::WRONG_TYPE)?;
+        let mut set = entry.change_value::<Set>().ok_or(Error::WRONG_TYPE)?;
         let added = members.filter(|member| set.insert(member, limits)).count();
         return Ok(Reply::count(added));
     }
@@ -38,7 +38,7 @@ pub(super) fn srem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     if !args.iter_from(2).any(|member| set.contains(member)) {
         return Ok(Reply::Int(0));
     }
-    let mut set = entry.change::<Set>().ok_or(Error::WRONG_TYPE)?;
+    let mut set = entry.change_value::<Set>().ok_or(Error::WRONG_TYPE)?;
     let removed = args.iter_from(2).filter(|m| set.remove(m)).count();
     let is_empty = set.is_empty();
     drop(set);
@@ -55,14 +55,16 @@ pub(super) fn scard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 
 pub(super) fn sismember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let set = context.read::<Set>(args.get(1))?;
-    Ok(Reply::flag(set.is_some_and(|s| s.contains(args.get(2)))))
+    Ok(Reply::int_from_bool(
+        set.is_some_and(|s| s.contains(args.get(2))),
+    ))
 }
 
 pub(super) fn smismember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let set = context.read::<Set>(args.get(1))?;
     let flags = args
         .iter_from(2)
-        .map(|member| Reply::flag(set.is_some_and(|set| set.contains(member))));
+        .map(|member| Reply::int_from_bool(set.is_some_and(|set| set.contains(member))));
     Ok(Reply::Array(flags.collect()))
 }
 
@@ -82,7 +84,7 @@ pub(super) fn smove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let is_member = set.contains(member);
     context.peek::<Set>(destination)?;
     if !is_member || source == destination {
-        return Ok(Reply::flag(is_member));
+        return Ok(Reply::int_from_bool(is_member));
     }
     if let Some(mut set) = context.change::<Set>(source)? {
         set.remove(member);

@@ -5,16 +5,16 @@ mod members;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-const TWO_KEYS: Keys = Keys::from_first(2, 1);
+const TWO_KEYS: Keys = Keys::range_from_first_arg(2, 1);
 
-const ALL_ARGS_ARE_KEYS: Keys = Keys::from_first(-1, 1);
+const ALL_ARGS_ARE_KEYS: Keys = Keys::range_from_first_arg(-1, 1);
 
 /// Flags of a pop, whose cost depends on its count argument.
 const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::Set, id, name, arity, flags)
+    Spec::for_single_key(Group::Set, id, name, arity, flags)
 }
 
 pub(in crate::command) const SPECS: &[Spec] = &[
@@ -22,7 +22,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(members::sadd),
         complexity: "O(N) for N members given",
         summary: "Inserts members into a set and returns how many are new.",
-        ..spec(150, "sadd", -3, Flags::GROW_FAST)
+        ..spec(150, "sadd", -3, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(members::srem),
@@ -97,21 +97,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(K * N) for K sets, the smallest with N members",
         summary: "Writes the result of SINTER to a destination key.",
-        ..spec(162, "sinterstore", -3, Flags::GROW)
+        ..spec(162, "sinterstore", -3, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(algebra::SUNIONSTORE),
         keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(N) for N members in all sets",
         summary: "Writes the result of SUNION to a destination key.",
-        ..spec(163, "sunionstore", -3, Flags::GROW)
+        ..spec(163, "sunionstore", -3, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(algebra::SDIFFSTORE),
         keys: ALL_ARGS_ARE_KEYS,
         complexity: "O(K * N) for K sets, the first with N members",
         summary: "Writes the result of SDIFF to a destination key.",
-        ..spec(164, "sdiffstore", -3, Flags::GROW)
+        ..spec(164, "sdiffstore", -3, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(algebra::sintercard),

@@ -7,7 +7,9 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
-use crate::data::value::{EncodingLimits, ReferencePolicy, Stream, StreamId, Trim, TrimThreshold};
+use crate::data::value::{
+    EncodingLimits, ReferencePolicy, Stream, StreamId, TrimOptions, TrimThreshold,
+};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::idempotency::{self, IdempotencyKey};
@@ -44,7 +46,7 @@ impl NewId {
             NewId::AutoSequence(ms) => Some(first_of(ms)),
             NewId::Explicit(id) => Some(id),
         };
-        id.filter(|id| *id > last).ok_or(Error::fixed(
+        id.filter(|id| *id > last).ok_or(Error::from_static(
             "ERR The ID specified in XADD is equal or smaller than the target stream top item",
         ))
     }
@@ -59,7 +61,7 @@ pub(super) enum Syntax {
     Client,
     /// The syntax accepted from the Redis primary named in `REPLICAOF`. It adds the forms that Redis sends only to its
     /// replicas: `IDMP` with an explicit id, and `LIMIT` on an approximate trim that was rewritten as exact.
-    Replicated,
+    FromRedisPrimary,
 }
 
 impl Syntax {
@@ -70,7 +72,7 @@ impl Syntax {
         ) {
             (false, _) => Syntax::ClusterVersion1,
             (true, false) => Syntax::Client,
-            (true, true) => Syntax::Replicated,
+            (true, true) => Syntax::FromRedisPrimary,
         }
     }
 }
@@ -78,10 +80,10 @@ impl Syntax {
 /// The arguments of `XADD` between the key and the fields:
 /// `[NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id`.
 /// `XTRIM` accepts only the trimming options.
-pub(super) struct Options<'a> {
+pub(super) struct AddOrTrimOptions<'a> {
     /// `NOMKSTREAM`: do not create a missing stream.
     pub must_exist: bool,
-    pub trim: Option<Trim>,
+    pub trim: Option<TrimOptions>,
     /// `IDMP` or `IDMPAUTO`: the producer id (pid) and idempotent id (iid) by which duplicates are detected.
     pub dedup_key: Option<IdempotencyKey<'a>>,
     /// The new entry's id. `None` for `XTRIM`, or if the arguments end before the id.
@@ -90,13 +92,13 @@ pub(super) struct Options<'a> {
     pub fields_start: usize,
 }
 
-impl<'a> Options<'a> {
+impl<'a> AddOrTrimOptions<'a> {
     pub fn parse(
         args: Args<'a>,
         is_add: bool,
         syntax: Syntax,
         limits: &EncodingLimits,
-    ) -> Result<Options<'a>, Error> {
+    ) -> Result<AddOrTrimOptions<'a>, Error> {
         let (mut must_exist, mut threshold, mut is_approximate) = (false, None, false);
         let (mut limit, mut id, mut references, mut dedup_key) = (None, None, None, None);
         let is_v2 = syntax != Syntax::ClusterVersion1;
@@ -106,7 +108,7 @@ impl<'a> Options<'a> {
             let by_length = args.is(arg_index, "maxlen");
             if value.is_some() && (by_length || args.is(arg_index, "minid")) {
                 if threshold.is_some() {
-                    return Err(Error::fixed(
+                    return Err(Error::from_static(
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
@@ -133,7 +135,7 @@ impl<'a> Options<'a> {
                 && let Some(parsed) = IdempotencyKey::parse_at(args, arg_index)
             {
                 if dedup_key.replace(parsed).is_some() {
-                    return Err(Error::fixed(
+                    return Err(Error::from_static(
                         "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
                     ));
                 }
@@ -150,28 +152,28 @@ impl<'a> Options<'a> {
         }
         let is_explicit = matches!(id, Some(NewId::AutoSequence(_) | NewId::Explicit(_)));
         if dedup_key.is_some() && is_explicit && syntax == Syntax::Client {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
             ));
         }
         if threshold.is_none() && limit.is_some_and(|limit| limit > 0) {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             ));
         }
         if threshold.is_none() && is_v2 && !is_add {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR syntax error, XTRIM must be called with a trimming strategy",
             ));
         }
         let limit = trim_limit(limit, is_approximate, syntax, limits)?;
-        let trim = |threshold| Trim {
+        let trim = |threshold| TrimOptions {
             threshold,
             is_approximate,
             limit,
             references: references.unwrap_or(ReferencePolicy::Keep),
         };
-        Ok(Options {
+        Ok(AddOrTrimOptions {
             must_exist,
             trim: threshold.map(trim),
             dedup_key,
@@ -189,8 +191,8 @@ fn trim_limit(
     limits: &EncodingLimits,
 ) -> Result<usize, Error> {
     match given {
-        Some(_) if !is_approximate && syntax == Syntax::Replicated => Ok(usize::MAX),
-        Some(_) if !is_approximate => Err(Error::fixed(
+        Some(_) if !is_approximate && syntax == Syntax::FromRedisPrimary => Ok(usize::MAX),
+        Some(_) if !is_approximate => Err(Error::from_static(
             "ERR syntax error, LIMIT cannot be used without the special ~ option",
         )),
         None if is_approximate => Ok(default_trim_limit(limits)),
@@ -208,14 +210,14 @@ fn parse_threshold(argument: &[u8], by_length: bool) -> Result<TrimThreshold, Er
 }
 
 fn parse_non_negative(argument: &[u8], error_message: &'static str) -> Result<usize, Error> {
-    usize::try_from(parse_integer(argument)?).map_err(|_| Error::fixed(error_message))
+    usize::try_from(parse_integer(argument)?).map_err(|_| Error::from_static(error_message))
 }
 
 /// The default `LIMIT` of an approximate trim, as in Redis.
 fn default_trim_limit(limits: &EncodingLimits) -> usize {
     // The limit is a multiple of the entries per stream block. If that setting is 0 (unlimited), use its default.
-    let entries = match limits.stream_entries {
-        0 => EncodingLimits::default().stream_entries,
+    let entries = match limits.stream_node_entries_max {
+        0 => EncodingLimits::default().stream_node_entries_max,
         entries => entries,
     };
     entries
@@ -226,19 +228,19 @@ fn default_trim_limit(limits: &EncodingLimits) -> usize {
 pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let limits = context.catalog.encodings();
     let syntax = Syntax::from_context(context);
-    let Options {
+    let AddOrTrimOptions {
         must_exist,
         trim,
         dedup_key,
         id,
         fields_start,
-    } = Options::parse(args, true, syntax, limits)?;
+    } = AddOrTrimOptions::parse(args, true, syntax, limits)?;
     let words = args.len().saturating_sub(fields_start);
     let Some(id) = id.filter(|_| words > 0 && words.is_multiple_of(2)) else {
         return Err(Error::arity("xadd"));
     };
     if matches!(id, NewId::Explicit(StreamId::MIN)) {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR The ID specified in XADD must be greater than 0-0",
         ));
     }
@@ -253,27 +255,29 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     // The Redis primary named in `REPLICAOF` has already deduplicated the message, using its own clock. It sends an
     // explicit id for a new entry, and `*` for a duplicate.
     if let (Some((producer, iid)), NewId::Auto) = (&dedup_key, id) {
-        match idempotency::count_duplicate(context, key, producer, iid)? {
+        match idempotency::find_and_count_duplicate(context, key, producer, iid)? {
             Some(original) => return Ok(ids::to_reply(original)),
-            None if syntax == Syntax::Replicated => return Ok(Reply::Null),
+            None if syntax == Syntax::FromRedisPrimary => return Ok(Reply::Null),
             None => {}
         }
     }
     if last == StreamId::MAX {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         ));
     }
     let now_ms = context.now_ms;
     let id = id.resolve(last, now_ms)?;
     if args.skip(fields_start).total_len() > STREAM_ENTRY_BYTES_MAX {
-        return Err(Error::fixed("ERR Elements are too large to be stored"));
+        return Err(Error::from_static(
+            "ERR Elements are too large to be stored",
+        ));
     }
     let mut stream = context.change_or_create(key, || Stream::new(limits))?;
     let fields = (fields_start..args.len()).step_by(2);
     let fields = fields.map(|arg_index| (args.get(arg_index), args.get(arg_index + 1)));
     stream.append(id, fields, limits);
-    stream.expire_messages(now_ms);
+    stream.expire_idempotent_messages(now_ms);
     if let Some((producer, iid)) = &dedup_key {
         stream.idempotency_mut().record(producer, iid, id);
     }
@@ -283,13 +287,13 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     });
     drop(stream);
     if trimmed > 0 {
-        context.write_handle().record_secondary(key, "xtrim");
+        context.write_handle().record_secondary_event(key, "xtrim");
     }
     Ok(ids::to_reply(id))
 }
 
 pub(super) fn xtrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = Options::parse(
+    let options = AddOrTrimOptions::parse(
         args,
         false,
         Syntax::from_context(context),
@@ -303,6 +307,6 @@ pub(super) fn xtrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if plan.is_empty() {
         return Ok(Reply::Int(0));
     }
-    let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    let mut stream = entry.change_value::<Stream>().ok_or(Error::WRONG_TYPE)?;
     Ok(Reply::count(stream.trim(plan)))
 }

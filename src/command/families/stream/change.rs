@@ -18,7 +18,7 @@ pub(super) fn xdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     if !ids.iter().any(|id| stream.contains(*id)) {
         return Ok(Reply::Int(0));
     }
-    let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    let mut stream = entry.change_value::<Stream>().ok_or(Error::WRONG_TYPE)?;
     let deleted = ids.into_iter().filter(|id| stream.delete(*id));
     Ok(Reply::count(deleted.count()))
 }
@@ -31,11 +31,12 @@ pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
         if args.is(arg_index, "entriesadded") {
             let count = u64::try_from(parse_integer(value)?);
-            added = Some(count.map_err(|_| Error::fixed("ERR entries_added must be positive"))?);
+            added =
+                Some(count.map_err(|_| Error::from_static("ERR entries_added must be positive"))?);
         } else if args.is(arg_index, "maxdeletedid") {
             let id = ids::parse(value, 0)?;
             if last_id < id {
-                return Err(Error::fixed(
+                return Err(Error::from_static(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 ));
             }
@@ -58,9 +59,9 @@ pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         ""
     };
     if !error_message.is_empty() {
-        return Err(Error::fixed(error_message));
+        return Err(Error::from_static(error_message));
     }
-    let mut stream = entry.change::<Stream>().ok_or(Error::WRONG_TYPE)?;
-    stream.set_ids(last_id, deleted, added);
+    let mut stream = entry.change_value::<Stream>().ok_or(Error::WRONG_TYPE)?;
+    stream.set_id_metadata(last_id, deleted, added);
     Ok(Reply::Ok)
 }

@@ -4,7 +4,7 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_at_least;
 use crate::command::spec::Outcome;
-use crate::data::value::{Claim, ClaimResult, Stream, StreamId};
+use crate::data::value::{ClaimParameters, ClaimResult, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::{CONSUMER_CREATED_EVENT, ids, rules};
@@ -37,7 +37,7 @@ fn check_group_exists(context: &Context<'_>, args: Args<'_>) -> Result<(), Error
 fn with_consumer<R>(
     context: &mut Context<'_>,
     key: &[u8],
-    claim: &Claim<'_>,
+    claim: &ClaimParameters<'_>,
     action: impl FnOnce(&mut Stream) -> R,
 ) -> Result<Option<R>, Error> {
     let Some(mut stream) = context.change::<Stream>(key)? else {
@@ -51,7 +51,7 @@ fn with_consumer<R>(
     if is_new_consumer == Some(true) {
         context
             .write_handle()
-            .record_secondary(key, CONSUMER_CREATED_EVENT);
+            .record_secondary_event(key, CONSUMER_CREATED_EVENT);
     }
     Ok(Some(result))
 }
@@ -136,7 +136,7 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let delivery_count = options
         .delivery_count
         .and_then(|count| u64::try_from(count).ok());
-    let claim = Claim {
+    let claim = ClaimParameters {
         group: args.get(2),
         consumer: args.get(3),
         now_ms,
@@ -155,7 +155,7 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         && requested_ids == [options.last_id];
     let claimed = with_consumer(context, key, &claim, |stream| {
         if is_replicated_read {
-            stream.count_replicated_read(claim.group, options.last_id);
+            stream.advance_entries_read_like_redis_7(claim.group, options.last_id);
         }
         stream.update_group(claim.group, |group| {
             group.last_id = group.last_id.max(options.last_id);
@@ -180,7 +180,7 @@ struct AutoClaimResult {
 /// Claims up to `count` pending entries, starting at the id `from`.
 fn auto_claim(
     stream: &mut Stream,
-    claim: &Claim<'_>,
+    claim: &ClaimParameters<'_>,
     from: StreamId,
     count: usize,
 ) -> AutoClaimResult {
@@ -221,7 +221,7 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
             let message = "ERR COUNT must be > 0";
             count = parse_at_least(1, value, message)?;
             if count > COUNT_MAX {
-                return Err(Error::fixed(message));
+                return Err(Error::from_static(message));
             }
             arg_index += 1;
         } else if args.is(arg_index, "justid") {
@@ -232,7 +232,7 @@ pub(super) fn xautoclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
         arg_index += 1;
     }
     has_group?;
-    let claim = Claim {
+    let claim = ClaimParameters {
         group: args.get(2),
         consumer: args.get(3),
         now_ms,

@@ -45,11 +45,11 @@ impl DeleteRequest {
                 .filter(|_| args.is(arg_index, "ids"))
             {
                 let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
-                let count = count
-                    .filter(|count| *count > 0)
-                    .ok_or(Error::fixed("ERR Number of IDs must be a positive integer"))?;
+                let count = count.filter(|count| *count > 0).ok_or(Error::from_static(
+                    "ERR Number of IDs must be a positive integer",
+                ))?;
                 if count > args.len() - arg_index - 2 {
-                    return Err(Error::fixed(
+                    return Err(Error::from_static(
                         "ERR The `numids` parameter must match the number of arguments",
                     ));
                 }
@@ -87,11 +87,16 @@ const STILL_REFERENCED: i64 = 2;
 pub(super) const XDELEX: Handler = |context, args| delete_entries(context, args, None);
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id ..`
-pub(super) const XACKDEL: Handler = |context, args| delete_entries(context, args, Some(args.get(2)));
+pub(super) const XACKDEL: Handler =
+    |context, args| delete_entries(context, args, Some(args.get(2)));
 
 /// Deletes the requested entries. If `group` is given (`XACKDEL`), only entries that are pending in that consumer group
 /// are deleted, after being acknowledged.
-fn delete_entries<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome<'k> {
+fn delete_entries<'k>(
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    group: Option<&[u8]>,
+) -> Outcome<'k> {
     let key = args.get(1);
     let stream = match group {
         // As in Redis, only the key lookup of `XACKDEL` counts as a keyspace hit or miss.
@@ -116,11 +121,13 @@ fn delete_entries<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&
             let is_acknowledged = group.and_then(acknowledge);
             let code = if is_acknowledged == Some(false) {
                 NOT_FOUND
-            } else if request.reference_policy == ReferencePolicy::Acked && stream.is_unacknowledged(id) {
+            } else if request.reference_policy == ReferencePolicy::Acked
+                && stream.is_unacknowledged(id)
+            {
                 STILL_REFERENCED
             } else {
                 if request.reference_policy == ReferencePolicy::Delete {
-                    stream.remove_references(id);
+                    stream.remove_from_pending_lists(id);
                 }
                 let is_deleted = stream.delete(id);
                 any_deleted |= is_deleted;
@@ -133,7 +140,7 @@ fn delete_entries<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&
         }
     }
     if any_deleted {
-        context.write_handle().record_secondary(key, "xdel");
+        context.write_handle().record_secondary_event(key, "xdel");
     }
     Ok(Reply::Array(replies))
 }

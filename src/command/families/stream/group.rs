@@ -27,7 +27,7 @@ impl XgroupOptions {
                 options.entries_read = match parse_integer(value)? {
                     -1 => None,
                     read => Some(u64::try_from(read).map_err(|_| {
-                        Error::fixed("ERR value for ENTRIESREAD must be positive or -1")
+                        Error::from_static("ERR value for ENTRIESREAD must be positive or -1")
                     })?),
                 };
                 arg_index += 1;
@@ -52,7 +52,7 @@ impl XgroupOptions {
 /// Returns the stream whose key is argument 2, or an error if it does not exist.
 fn require_stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Error> {
     let stream = context.peek::<Stream>(args.get(2))?;
-    stream.ok_or(Error::fixed(
+    stream.ok_or(Error::from_static(
         "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
          MKSTREAM option to create an empty stream automatically.",
     ))
@@ -77,7 +77,9 @@ pub(super) fn create<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         id => ids::parse(id, 0)?,
     };
     if stream.is_some_and(|stream| stream.group(name).is_some()) {
-        return Err(Error::fixed("BUSYGROUP Consumer Group name already exists"));
+        return Err(Error::from_static(
+            "BUSYGROUP Consumer Group name already exists",
+        ));
     }
     let group = ConsumerGroup::new(last_id, options.entries_read(context, stream));
     let limits = context.catalog.encodings();

@@ -11,7 +11,7 @@ use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
-use crate::data::value::{Idempotency, IdempotencyWindow, Stream, StreamId};
+use crate::data::value::{IdempotencyState, IdempotencyWindow, Stream, StreamId};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
@@ -45,7 +45,7 @@ impl<'a> IdempotencyKey<'a> {
     /// # Errors
     /// The producer id or the iid is empty.
     pub fn validate(self) -> Result<(), Error> {
-        Err(Error::fixed(match (self.producer, self.iid) {
+        Err(Error::from_static(match (self.producer, self.iid) {
             ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
             ([], Some(_)) => "ERR syntax error, IDMP requires a non-empty producer ID",
             (_, Some([])) => "ERR syntax error, IDMP requires a non-empty idempotent ID",
@@ -83,13 +83,18 @@ fn content_hash(args: Args<'_>, fields_start: usize) -> Vec<u8> {
 }
 
 /// The id of the entry that was added for this producer and iid, if the stream still remembers it.
-fn find_original_entry_id(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+fn find_original_entry_id(
+    stream: &Stream,
+    producer: &[u8],
+    iid: &[u8],
+    now_ms: u64,
+) -> Option<StreamId> {
     stream.idempotency()?.find(producer, iid, now_ms)
 }
 
 /// If the stream has already seen this producer and iid, increments its `iids-duplicates` counter and returns the id of
 /// the original entry.
-pub(super) fn count_duplicate(
+pub(super) fn find_and_count_duplicate(
     context: &mut Context<'_>,
     key: &[u8],
     producer: &[u8],
@@ -112,7 +117,7 @@ pub(super) fn count_duplicate(
 pub(super) fn xcfgset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
     let stream = context.peek::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
-    let before = stream.idempotency().map(Idempotency::window);
+    let before = stream.idempotency().map(IdempotencyState::window);
     let (mut duration_s, mut messages_max) = (None, None);
     for arg_index in (2..args.len()).step_by(2) {
         let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;
@@ -147,7 +152,9 @@ pub(super) fn xcfgset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         }
     }
     if args.len() == 2 {
-        return Err(Error::fixed("ERR At least one parameter must be specified"));
+        return Err(Error::from_static(
+            "ERR At least one parameter must be specified",
+        ));
     }
     let current = before.unwrap_or(IdempotencyWindow::DEFAULT);
     let window = IdempotencyWindow {
@@ -167,25 +174,25 @@ pub(super) fn xidmprecord<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     let (key, producer, iid) = (args.get(1), args.get(2), args.get(3));
     let (id, now_ms) = (ids::parse(args.get(4), 0)?, context.now_ms);
     if producer.is_empty() {
-        return Err(Error::fixed("ERR producer ID must be non-empty"));
+        return Err(Error::from_static("ERR producer ID must be non-empty"));
     }
     if iid.is_empty() {
-        return Err(Error::fixed("ERR idempotent ID must be non-empty"));
+        return Err(Error::from_static("ERR idempotent ID must be non-empty"));
     }
     let stream = context.peek::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
     if !stream.contains(id) {
-        return Err(Error::fixed("ERR No such message in stream"));
+        return Err(Error::from_static("ERR No such message in stream"));
     }
     match find_original_entry_id(stream, producer, iid, now_ms) {
         Some(known) if known == id => {}
         Some(_) => {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR IID already exists for this producer with a different stream ID",
             ));
         }
         None => {
             if let Some(mut stream) = context.change::<Stream>(key)? {
-                stream.expire_messages(now_ms);
+                stream.expire_idempotent_messages(now_ms);
                 stream.idempotency_mut().record(producer, iid, id);
             }
         }

@@ -4,7 +4,7 @@ use crate::data::value::{StreamEntry, StreamId};
 use crate::net::resp::{Args, Error, Reply};
 
 const INVALID_ID: Error =
-    Error::fixed("ERR Invalid stream ID specified as stream command argument");
+    Error::from_static("ERR Invalid stream ID specified as stream command argument");
 
 /// Parses `ms-seq`, or a bare `ms` with `seq` as the default sequence number.
 ///
@@ -53,7 +53,9 @@ fn parse_bound(
     match argument {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),
-        [b'(', id @ ..] if !id.is_empty() => step_inward(parse(id, seq)?).ok_or(Error::fixed(message)),
+        [b'(', id @ ..] if !id.is_empty() => {
+            step_inward(parse(id, seq)?).ok_or(Error::from_static(message))
+        }
         id => parse(id, seq),
     }
 }

@@ -7,7 +7,7 @@ use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
 use crate::data::value::{
-    Consumer, ConsumerGroup, Idempotency, PendingEntry, Stream, StreamId, StreamRules,
+    Consumer, ConsumerGroup, IdempotencyState, PendingEntry, Stream, StreamId, StreamRules,
 };
 use crate::net::resp::{Args, Error, Reply};
 
@@ -57,7 +57,8 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
             let count = if count == 0 { usize::MAX } else { count };
             let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
             let groups = stream.groups();
-            let groups = groups.map(|(name, group)| full_group_reply(stream, name, group, count, rules));
+            let groups =
+                groups.map(|(name, group)| full_group_reply(stream, name, group, count, rules));
             fields.extend([
                 (
                     "entries",
@@ -71,7 +72,7 @@ pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 }
 
 fn idempotency_fields(
-    idempotency: &Idempotency,
+    idempotency: &IdempotencyState,
     now_ms: u64,
 ) -> [(&'static str, Reply<'static>); 6] {
     let (window, (producers, messages)) =
@@ -135,7 +136,7 @@ fn full_group_reply<'k>(
     let pending = group.pending_from_id(StreamId::MIN).take(count);
     let pending = pending.map(|entry| {
         let [id, delivered, deliveries] = pending_fields(entry);
-        let consumer = Reply::bulk(group.consumer_of(entry));
+        let consumer = Reply::bulk(group.pending_owner_name(entry));
         Reply::Array(vec![id, consumer, delivered, deliveries])
     });
     let consumers = group.consumers();
@@ -156,7 +157,11 @@ fn full_group_reply<'k>(
     map_reply(fields)
 }
 
-fn full_consumer_reply<'k>(group: &'k ConsumerGroup, consumer: &'k Consumer, count: usize) -> Reply<'k> {
+fn full_consumer_reply<'k>(
+    group: &'k ConsumerGroup,
+    consumer: &'k Consumer,
+    count: usize,
+) -> Reply<'k> {
     let pending = group
         .pending_of_consumer(consumer, StreamId::MIN)
         .take(count);

@@ -46,7 +46,7 @@ const CONSUMER_CREATED_EVENT: &str = "xgroup-createconsumer";
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "5.0.0",
-        ..Spec::on_key(Group::Stream, id, name, arity, flags)
+        ..Spec::for_single_key(Group::Stream, id, name, arity, flags)
     }
 }
 
@@ -65,7 +65,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(add::xadd),
         complexity: "O(1), plus O(N) for N entries trimmed",
         summary: "Writes an entry at a stream's end and returns its ID; can also trim.",
-        ..spec(370, "xadd", -5, Flags::GROW_FAST)
+        ..spec(370, "xadd", -5, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(range::xlen),
@@ -107,7 +107,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(change::xsetid),
         summary: "Overwrites a stream's last ID, and optionally its counters.",
-        ..spec(377, "xsetid", -3, Flags::GROW_FAST)
+        ..spec(377, "xsetid", -3, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         keys: Keys::None,
@@ -192,7 +192,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "8.6.2",
         version: version::SECOND,
         summary: "Attaches a producer's idempotent ID to an existing entry, as in AOF replay.",
-        ..spec(399, "xidmprecord", 5, Flags::GROW_FAST)
+        ..spec(399, "xidmprecord", 5, Flags::WRITE_DENYOOM_FAST)
     },
 ];
 
@@ -201,14 +201,14 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
         handler: Some(group::create),
         keys: KEY_AT_ARG_2,
         summary: "Adds a group that reads a stream after a given ID.",
-        ..spec(382, "xgroup|create", -5, Flags::GROW)
+        ..spec(382, "xgroup|create", -5, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(group::createconsumer),
         keys: KEY_AT_ARG_2,
         since: "6.2.0",
         summary: "Registers a consumer name before its first read.",
-        ..spec(383, "xgroup|createconsumer", 5, Flags::GROW)
+        ..spec(383, "xgroup|createconsumer", 5, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(group::delconsumer),

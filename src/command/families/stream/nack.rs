@@ -39,22 +39,24 @@ impl NackRequest {
             ),
         ];
         let mode = modes.into_iter().find(|(word, _)| args.is(3, word));
-        let (_, mut count_change) =
-            mode.ok_or(Error::fixed("ERR mode must be SILENT, FAIL, or FATAL"))?;
+        let (_, mut count_change) = mode.ok_or(Error::from_static(
+            "ERR mode must be SILENT, FAIL, or FATAL",
+        ))?;
         let (mut force, mut id_arguments, mut arg_index) = (false, None, 4);
         while arg_index < args.len() {
             let value = args.try_get(arg_index + 1);
             if let Some(count) = value.filter(|_| args.is(arg_index, "ids")) {
                 let count = parse_at_least(1, count, "ERR numids must be a positive integer")?;
                 if count > args.len() - arg_index - 2 {
-                    return Err(Error::fixed("ERR number of IDs doesn't match numids"));
+                    return Err(Error::from_static("ERR number of IDs doesn't match numids"));
                 }
                 id_arguments = Some(arg_index + 2..arg_index + 2 + count);
                 arg_index += 1 + count;
             } else if let Some(count) = value.filter(|_| args.is(arg_index, "retrycount")) {
                 let count = u64::try_from(parse_integer(count)?);
                 let message = "ERR Invalid RETRYCOUNT value, must be >= 0";
-                count_change = DeliveryCountChange::Set(count.map_err(|_| Error::fixed(message))?);
+                count_change =
+                    DeliveryCountChange::Set(count.map_err(|_| Error::from_static(message))?);
                 arg_index += 1;
             } else if args.is(arg_index, "force") {
                 force = true;
@@ -66,7 +68,8 @@ impl NackRequest {
             }
             arg_index += 1;
         }
-        let ids = id_arguments.ok_or(Error::fixed("ERR syntax error, expected IDS keyword"))?;
+        let ids =
+            id_arguments.ok_or(Error::from_static("ERR syntax error, expected IDS keyword"))?;
         let ids = ids.map(|arg_index| ids::parse(args.get(arg_index), 0));
         Ok(NackRequest {
             count_change,

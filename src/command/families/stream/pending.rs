@@ -82,7 +82,7 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         };
         Reply::Array(vec![
             ids::to_reply(pending.id),
-            Reply::bulk(group.consumer_of(pending)),
+            Reply::bulk(group.pending_owner_name(pending)),
             Reply::Int(idle_ms),
             Reply::Int(pending.delivery_count as i64),
         ])

@@ -4,17 +4,17 @@
 //! Redis and Valkey replicas are sent only Redis 7.0 commands, so they get no deduplication state of idempotent
 //! producers. On them, an entry that `XNACK` released is assigned to a consumer with an empty name and a delivery time
 //! of 0, so that it can be claimed at once. A replica that is a quorate server also receives the exact state, through
-//! commands marked with [`PropagationBuffer::LOSSLESS_PREFIX`].
+//! commands marked with [`PropagationBuffer::QUORATE_ONLY_PREFIX`].
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
 use crate::data::keyspace::{EntryRef, Event, PropagationBuffer};
 use crate::data::value::{
-    ConsumerGroup, EncodingLimits, ReferencePolicy, Stream, StreamId, Trim, TrimThreshold,
+    ConsumerGroup, EncodingLimits, ReferencePolicy, Stream, StreamId, TrimOptions, TrimThreshold,
 };
 use crate::net::resp::{Args, Reply, parse_int};
 
-use super::add::{Options, Syntax};
+use super::add::{AddOrTrimOptions, Syntax};
 use super::request::ReadRequest;
 use super::{CONSUMER_CREATED_EVENT, ids, nack};
 
@@ -26,7 +26,12 @@ type EmitFn<'p> = dyn FnMut(&[&[u8]]) + 'p;
 
 /// Propagates an `XADD` with the id that it assigned.
 pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut EmitFn<'_>) {
-    let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
+    let options = AddOrTrimOptions::parse(
+        args,
+        true,
+        Syntax::FromRedisPrimary,
+        &EncodingLimits::default(),
+    );
     let (fields_start, dedup_key) = options.map_or((args.len(), None), |options| {
         (options.fields_start, options.dedup_key)
     });
@@ -38,7 +43,7 @@ pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut EmitFn<'_>) {
     if let Some(dedup_key) = dedup_key {
         let (producer, iid) = (dedup_key.producer, dedup_key.iid(args, fields_start));
         emit_with_fields(&[
-            PropagationBuffer::LOSSLESS_PREFIX,
+            PropagationBuffer::QUORATE_ONLY_PREFIX,
             b"XADD",
             key,
             b"IDMP",
@@ -63,7 +68,8 @@ impl TrimEffects {
     /// Computes the effects before an `XADD` or `XTRIM` runs. Costs as much as the trim itself.
     pub fn compute(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<TrimEffects> {
         let (is_add, limits) = (spec.name == "xadd", context.catalog.encodings());
-        let options = Options::parse(args, is_add, Syntax::from_context(context), limits).ok()?;
+        let options =
+            AddOrTrimOptions::parse(args, is_add, Syntax::from_context(context), limits).ok()?;
         let trim = options
             .trim
             .filter(|trim| trim.references != ReferencePolicy::Keep)?;
@@ -77,7 +83,9 @@ impl TrimEffects {
         let stream = context.peek::<Stream>(args.get(1)).ok()??;
         Some(TrimEffects {
             reference_policy: trim.references,
-            ids: stream.plan_trim(&Trim { threshold, ..trim }).into_ids(),
+            ids: stream
+                .plan_trim(&TrimOptions { threshold, ..trim })
+                .into_ids_beyond_plain_trim(),
         })
     }
 
@@ -136,7 +144,7 @@ pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut EmitFn<'_>) ->
         propagate_pending_entries(key, name, group, ids.iter().copied(), emit);
         let (count, ids) = (ids.len().to_string(), ids.into_iter().map(ids::to_bytes));
         let release = [
-            PropagationBuffer::LOSSLESS_PREFIX,
+            PropagationBuffer::QUORATE_ONLY_PREFIX,
             b"XNACK",
             key,
             name,
@@ -147,7 +155,7 @@ pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut EmitFn<'_>) ->
         emit_with_ids(&release, &ids.collect::<Vec<_>>(), emit);
         if group.consumer(b"").is_none() {
             emit(&[
-                PropagationBuffer::LOSSLESS_PREFIX,
+                PropagationBuffer::QUORATE_ONLY_PREFIX,
                 b"XGROUP",
                 b"DELCONSUMER",
                 key,
@@ -223,7 +231,7 @@ pub fn deleted_pending_ids(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
         let stream = context.peek::<Stream>(key).ok()??;
         let group = stream.group(name)?;
         group
-            .pending_since_ms()
+            .min_delivery_time_ms()
             .filter(|delivered_ms| *delivered_ms <= until_ms)?;
         let pending = group.pending_from_id(StreamId::MIN);
         let deleted =
@@ -254,7 +262,7 @@ pub fn propagate_delivery(
         _ => (args.get(2), args.get(3), true),
     };
     for change in context.sink.changes() {
-        if change.event == Event::Secondary(CONSUMER_CREATED_EVENT) {
+        if change.event == Event::SecondaryEffect(CONSUMER_CREATED_EVENT) {
             let key = change.key.as_bytes();
             emit(&[b"XGROUP", b"CREATECONSUMER", &key, name, consumer]);
         }
@@ -277,7 +285,7 @@ pub fn propagate_delivery(
         }
     };
     for (key, ids) in delivered {
-        let entry = context.raw_entry(context.db as u8, key);
+        let entry = context.entry_even_if_expired(context.db as u8, key);
         let stream = entry.and_then(EntryRef::read::<Stream>);
         if let Some((stream, group)) = stream.and_then(|one| Some((one, one.group(name)?))) {
             let ids = ids.into_iter().filter(|id| {
@@ -313,7 +321,7 @@ fn propagate_pending_entries(
             b"XCLAIM",
             key,
             name,
-            group.consumer_of(pending),
+            group.pending_owner_name(pending),
             b"0",
             &ids::to_bytes(id),
             b"TIME",

@@ -43,7 +43,7 @@ fn read_range<'k>(context: &'k mut Context<'_>, args: Args<'_>, is_backward: boo
             .map(ids::entry_reply)
             .collect(),
         true => stream
-            .range_back(from, to)
+            .reverse_range(from, to)
             .take(count)
             .map(ids::entry_reply)
             .collect(),

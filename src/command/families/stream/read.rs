@@ -16,14 +16,14 @@ use super::request::{ReadRequest, UNBALANCED_STREAMS_ERRORS, streams_reply};
 pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| ReadRequest::parse(args, false, 0).ok()?.timeout_ms,
     key_count: usize::MAX,
-    max_unblocked: |value, _| match value {
+    max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::Stream(stream)) if !stream.is_empty() => usize::MAX,
         _ => 0,
     },
     queue_name: |_| Vec::new(),
     writes_when_empty: false,
     retry_args: Some(retry_args),
-    group_reader: None,
+    consumer_group_wakeups: None,
 };
 
 /// The arguments with which a blocked `XREAD` is retried. `$` and `+` are resolved to their current ids, so that the
@@ -31,7 +31,10 @@ pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
 fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_vec).collect();
     let request = ReadRequest::parse(args, false, context.now_ms);
-    for (key, id_index) in request.iter().flat_map(|request| request.keys_with_id_indexes(args)) {
+    for (key, id_index) in request
+        .iter()
+        .flat_map(|request| request.keys_with_id_indexes(args))
+    {
         let stream = context.peek::<Stream>(key).ok().flatten();
         if let Ok(id) = resolve_start_id(stream, args.get(id_index)) {
             words[id_index - 1] = ids::to_bytes(id);
@@ -51,7 +54,7 @@ fn resolve_start_id(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Erro
                 .and_then(|newest| newest.id.previous())
                 .unwrap_or(StreamId::MIN))
         }
-        b">" => Err(Error::fixed(
+        b">" => Err(Error::from_static(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
              <consumer> option.",
         )),
@@ -63,7 +66,7 @@ pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     let context = &*context;
     let request = ReadRequest::parse(args, false, context.now_ms).map_err(|error| {
         match error.0 == UNBALANCED_STREAMS_ERRORS[0] && context.version_at_least(version::SECOND) {
-            true => Error::fixed(
+            true => Error::from_static(
                 "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be \
                  specified.",
             ),

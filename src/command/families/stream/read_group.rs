@@ -3,11 +3,11 @@
 //! With `BLOCK`, a request that finds no new entries blocks its client; see `command/blocking.rs`. The blocked clients
 //! (waiters) of a consumer group share one wait queue, and each entry goes to one of them.
 
-use crate::command::blocking::{BlockingSpec, GroupReader};
+use crate::command::blocking::{BlockingSpec, ConsumerGroupWakeups};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::data::value::{
-    Claim, ConsumerGroup, PendingEntry, Stream, StreamId, StreamRules, ValueRef,
+    ClaimParameters, ConsumerGroup, PendingEntry, Stream, StreamId, StreamRules, ValueRef,
 };
 use crate::net::resp::{Args, Error, Reply};
 
@@ -32,7 +32,7 @@ enum DeliveredEntries {
 pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| ReadRequest::parse(args, true, 0).ok()?.timeout_ms,
     key_count: usize::MAX,
-    max_unblocked: |value, queue| match value {
+    max_waiters_to_unblock: |value, queue| match value {
         Some(ValueRef::Stream(stream)) => match stream.group(queue.get(1..).unwrap_or_default()) {
             Some(group) => group.last_id.next().map_or(0, |next| {
                 let new = stream.range(next, StreamId::MAX);
@@ -52,11 +52,15 @@ pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     },
     writes_when_empty: true,
     retry_args: None,
-    group_reader: Some(GroupReader {
+    consumer_group_wakeups: Some(ConsumerGroupWakeups {
         error: |value, key, queue| group_for_queue(value, key, queue).err(),
         retry_at_ms: earliest_claim_time_ms,
         min_idle_ms: |args| ReadRequest::parse(args, true, 0).ok()?.claim_idle_ms,
-        pending_since_ms: |value, queue| group_for_queue(value, b"", queue).ok()?.pending_since_ms(),
+        pending_since_ms: |value, queue| {
+            group_for_queue(value, b"", queue)
+                .ok()?
+                .min_delivery_time_ms()
+        },
     }),
 };
 
@@ -98,13 +102,15 @@ fn unsupported_id_error(id: &[u8]) -> Error {
 fn earliest_claim_time_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
     let request = ReadRequest::parse(args, true, context.now_ms).ok()?;
     let (reader, idle_ms) = (request.reader?, request.claim_idle_ms?);
-    let since = request.keys_with_id_indexes(args).filter_map(|(key, id_index)| {
-        let stream = context.peek::<Stream>(key).ok()??;
-        let group = stream.group(reader.group)?;
-        group
-            .pending_since_ms()
-            .filter(|_| args.get(id_index) == b">")
-    });
+    let since = request
+        .keys_with_id_indexes(args)
+        .filter_map(|(key, id_index)| {
+            let stream = context.peek::<Stream>(key).ok()??;
+            let group = stream.group(reader.group)?;
+            group
+                .min_delivery_time_ms()
+                .filter(|_| args.get(id_index) == b">")
+        });
     Some(since.min()?.saturating_add(idle_ms))
 }
 
@@ -184,7 +190,7 @@ fn deliver_entries(
             )
             .map(|(first, last)| DeliveredEntries::New(first, last)),
         (None, Some(idle_ms_min)) => {
-            let claim = Claim {
+            let claim = ClaimParameters {
                 group: name,
                 consumer: reader.consumer,
                 now_ms,
@@ -225,7 +231,7 @@ fn deliver_entries(
     if is_new_consumer == Some(true) {
         context
             .write_handle()
-            .record_secondary(key, CONSUMER_CREATED_EVENT);
+            .record_secondary_event(key, CONSUMER_CREATED_EVENT);
     }
     Ok(delivered)
 }

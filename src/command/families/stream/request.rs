@@ -35,7 +35,11 @@ pub(super) const UNBALANCED_STREAMS_ERRORS: [&str; 2] = [
 ];
 
 impl<'a> ReadRequest<'a> {
-    pub fn parse(args: Args<'a>, is_xreadgroup: bool, now_ms: u64) -> Result<ReadRequest<'a>, Error> {
+    pub fn parse(
+        args: Args<'a>,
+        is_xreadgroup: bool,
+        now_ms: u64,
+    ) -> Result<ReadRequest<'a>, Error> {
         let mut request = ReadRequest {
             count: usize::MAX,
             timeout_ms: None,
@@ -49,7 +53,9 @@ impl<'a> ReadRequest<'a> {
             if args.is(arg_index, "streams") {
                 let words = args.len() - arg_index - 1;
                 if !words.is_multiple_of(2) {
-                    return Err(Error::fixed(UNBALANCED_STREAMS_ERRORS[usize::from(is_xreadgroup)]));
+                    return Err(Error::from_static(
+                        UNBALANCED_STREAMS_ERRORS[usize::from(is_xreadgroup)],
+                    ));
                 }
                 (request.keys_start, request.key_count) = (arg_index + 1, words / 2);
                 let reader = request.reader.map(|reader| GroupConsumer {
@@ -57,7 +63,9 @@ impl<'a> ReadRequest<'a> {
                     ..reader
                 });
                 if is_xreadgroup && reader.is_none() {
-                    return Err(Error::fixed("ERR Missing GROUP option for XREADGROUP"));
+                    return Err(Error::from_static(
+                        "ERR Missing GROUP option for XREADGROUP",
+                    ));
                 }
                 return Ok(ReadRequest { reader, ..request });
             }
@@ -66,7 +74,7 @@ impl<'a> ReadRequest<'a> {
                 let limit = usize::try_from(parse_integer(value)?);
                 request.count = limit.ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
             } else if args.is(arg_index, "block") {
-                let ms = parse_int(value).ok_or(Error::fixed(
+                let ms = parse_int(value).ok_or(Error::from_static(
                     "ERR timeout is not an integer or out of range",
                 ))?;
                 request.timeout_ms = Some(check_timeout_ms(ms, now_ms)?);
@@ -103,17 +111,21 @@ impl<'a> ReadRequest<'a> {
     }
 
     /// Each key, with the argument index of its id.
-    pub fn keys_with_id_indexes(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], usize)> + use<'a> {
+    pub fn keys_with_id_indexes(
+        &self,
+        args: Args<'a>,
+    ) -> impl Iterator<Item = (&'a [u8], usize)> + use<'a> {
         let (arg_index, keys) = (self.keys_start, self.key_count);
         (arg_index..arg_index + keys).map(move |arg_index| (args.get(arg_index), arg_index + keys))
     }
 }
 
 fn parse_idle_ms(argument: &[u8]) -> Result<u64, Error> {
-    let ms = parse_int(argument).ok_or(Error::fixed(
+    let ms = parse_int(argument).ok_or(Error::from_static(
         "ERR min-idle-time is not an integer or out of range",
     ))?;
-    u64::try_from(ms).map_err(|_| Error::fixed("ERR min-idle-time must be a positive integer"))
+    u64::try_from(ms)
+        .map_err(|_| Error::from_static("ERR min-idle-time must be a positive integer"))
 }
 
 fn xreadgroup_only_error(option: &str) -> Error {

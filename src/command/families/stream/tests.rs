@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::catalog::{Change, version};
+use crate::catalog::{CatalogChange, version};
 use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_args;
 use crate::data::keyspace::Keyspace;
@@ -144,7 +144,10 @@ fn version_2_stream_state_survives_serialization_copy_and_dump_and_counts_as_use
     let full = bytes(&fixture);
     fixture.now_ms += 100_000;
     run(&mut fixture, "XADD s * a 1");
-    assert!(bytes(&fixture) < full - 1000, "XADD should free the expired idempotent ids");
+    assert!(
+        bytes(&fixture) < full - 1000,
+        "XADD should free the expired idempotent ids"
+    );
     Keyspace::check_memory_accounting(&fixture.keyspace);
 }
 
@@ -169,7 +172,10 @@ fn digest_samples_of_a_large_stream_change_when_one_idempotent_id_differs() {
         (0..100).map(sample).collect::<Vec<_>>()
     };
     let plain = samples(usize::MAX);
-    assert!(plain[0] != plain[1], "each round should sample a different part of the stream");
+    assert!(
+        plain[0] != plain[1],
+        "each round should sample a different part of the stream"
+    );
     assert!(
         [0, 2500, 4999]
             .into_iter()
@@ -182,7 +188,8 @@ fn a_new_stream_takes_its_idempotency_window_from_the_settings() {
     let mut fixture = Fixture::new();
     run(&mut fixture, "XADD old * a 1");
     let settings = [("stream-idmp-duration", "7"), ("stream-idmp-maxsize", "8")];
-    let change = Change::from_settings(&settings.map(|(name, value)| (name.into(), value.into())));
+    let change =
+        CatalogChange::from_settings(&settings.map(|(name, value)| (name.into(), value.into())));
     Arc::make_mut(&mut fixture.catalog)
         .apply(&change.to_bytes())
         .unwrap();
@@ -200,10 +207,12 @@ fn a_new_stream_takes_its_idempotency_window_from_the_settings() {
 fn a_duplicate_xadd_emits_no_event_and_is_not_propagated() {
     let mut fixture = Fixture::new();
     run(&mut fixture, "XADD s IDMP p i * a 1");
-    let (_, sent) = fixture.propagated.mutation_at(0).last().unwrap();
+    let (_, sent) = fixture.propagated.mutation_commands_at(0).last().unwrap();
     assert!(!String::from_utf8_lossy(sent).contains("IDMP"));
     run(&mut fixture, "XADD s IDMP p i * a 1");
-    assert!(fixture.changes.is_empty() && fixture.propagated.mutation_at(0).next().is_none());
+    assert!(
+        fixture.changes.is_empty() && fixture.propagated.mutation_commands_at(0).next().is_none()
+    );
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Comparison {
             (None, _) => false,
             (Some(value), Comparison::Equal | Comparison::NotEqual) => value == operand,
             (Some(_), _) if operand.len() != DIGEST_LENGTH => {
-                return Err(Error::fixed(
+                return Err(Error::from_static(
                     "ERR must be exactly 16 hexadecimal characters",
                 ));
             }
@@ -71,26 +71,28 @@ pub(super) fn digest<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn delex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);
     match args.len() {
-        2 => return Ok(Reply::flag(context.remove(key))),
+        2 => return Ok(Reply::int_from_bool(context.remove(key))),
         4 => {}
         _ => return Err(Error::arity("delex")),
     }
     let Some(entry) = context.entry(key) else {
         return Ok(Reply::Int(0));
     };
-    let string = entry.string().ok_or(Error::fixed(
+    let string = entry.string().ok_or(Error::from_static(
         "ERR Key should be of string type if conditions are specified",
     ))?;
-    let comparison = Comparison::from_option(args.get(2)).ok_or(Error::fixed(
+    let comparison = Comparison::from_option(args.get(2)).ok_or(Error::from_static(
         "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE",
     ))?;
     let holds = comparison.is_met(Some(&string.as_bytes()), args.get(3))?;
-    Ok(Reply::flag(holds && context.remove(key)))
+    Ok(Reply::int_from_bool(holds && context.remove(key)))
 }
 
 /// `DELIFEQ key value`
 pub(super) fn delifeq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let string = context.peek_string(args.get(1))?;
     let is_equal = string.is_some_and(|string| *string.as_bytes() == *args.get(2));
-    Ok(Reply::flag(is_equal && context.remove(args.get(1))))
+    Ok(Reply::int_from_bool(
+        is_equal && context.remove(args.get(1)),
+    ))
 }

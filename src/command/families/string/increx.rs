@@ -1,12 +1,12 @@
 //! `INCREX`: an increment with bounds and an expiry, typically used by rate limiters.
 
 use crate::command::context::Context;
-use crate::command::expiry::{Unit, parse_expiry_ms};
+use crate::command::expiry::{TimeUnit, parse_expiry_ms};
 use crate::command::spec::Outcome;
 use crate::data::value::{LongDouble, StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-const LBOUND_ABOVE_UBOUND: Error = Error::fixed("ERR LBOUND can't be greater than UBOUND");
+const LBOUND_ABOVE_UBOUND: Error = Error::from_static("ERR LBOUND can't be greater than UBOUND");
 
 #[derive(Clone, Copy)]
 enum Increment {
@@ -22,7 +22,7 @@ struct IncrexOptions<'a> {
     upper_bound: Option<&'a [u8]>,
     /// `SATURATE`: a result out of bounds is clamped instead of rejected.
     saturate: bool,
-    expiry: Option<(Unit, &'a [u8])>,
+    expiry: Option<(TimeUnit, &'a [u8])>,
     persist: bool,
     /// `ENX`: the expiry applies only to a key that has none.
     expire_only_if_no_ttl: bool,
@@ -43,19 +43,23 @@ impl<'a> IncrexOptions<'a> {
                 b"byfloat" if options.increment.is_none() => {
                     let amount = parse_float(value()?, "Increment")?;
                     if !amount.is_finite() {
-                        return Err(Error::fixed("ERR BYFLOAT increment cannot be Infinity"));
+                        return Err(Error::from_static(
+                            "ERR BYFLOAT increment cannot be Infinity",
+                        ));
                     }
                     options.increment = Some(Increment::Float(amount));
                 }
                 b"lbound" if options.lower_bound.is_none() => options.lower_bound = Some(value()?),
                 b"ubound" if options.upper_bound.is_none() => options.upper_bound = Some(value()?),
                 b"saturate" if !options.saturate => options.saturate = true,
-                b"persist" if !has_ttl_option && !options.expire_only_if_no_ttl => options.persist = true,
+                b"persist" if !has_ttl_option && !options.expire_only_if_no_ttl => {
+                    options.persist = true
+                }
                 b"enx" if !options.persist && !options.expire_only_if_no_ttl => {
                     options.expire_only_if_no_ttl = true;
                 }
                 word => {
-                    let unit = Unit::from_option(word).filter(|_| !has_ttl_option);
+                    let unit = TimeUnit::from_option(word).filter(|_| !has_ttl_option);
                     options.expiry = Some((unit.ok_or(Error::SYNTAX)?, value()?));
                 }
             }
@@ -82,7 +86,9 @@ impl<'a> IncrexOptions<'a> {
     fn expires_at_ms(&self, now_ms: u64) -> Result<Option<u64>, Error> {
         match self.expiry {
             Some((unit, time)) => parse_expiry_ms(time, unit, now_ms, "increx").map(Some),
-            None if self.expire_only_if_no_ttl => Err(Error::fixed("ERR ENX flag requires an expiration")),
+            None if self.expire_only_if_no_ttl => {
+                Err(Error::from_static("ERR ENX flag requires an expiration"))
+            }
             None => Ok(None),
         }
     }
@@ -147,7 +153,7 @@ fn add_integer(
     }
     let applied = after
         .checked_sub(before)
-        .ok_or(Error::fixed("ERR applied increment would overflow"))?;
+        .ok_or(Error::from_static("ERR applied increment would overflow"))?;
     store_value_and_expiry(context, key, Text::from_int(after), expires_at_ms, options)?;
     Ok([after, applied].map(Reply::Int))
 }
@@ -158,7 +164,7 @@ fn add_float(
     amount: LongDouble,
     options: &IncrexOptions<'_>,
 ) -> Result<[Reply<'static>; 2], Error> {
-    const INFINITE_INCREMENT: Error = Error::fixed("ERR applied increment would be Infinity");
+    const INFINITE_INCREMENT: Error = Error::from_static("ERR applied increment would be Infinity");
     let (lower, upper) =
         options.parse_bounds((LongDouble::MAX.negated(), LongDouble::MAX), parse_float)?;
     if upper.is_less_than(lower) {
@@ -170,7 +176,7 @@ fn add_float(
         None => LongDouble::ZERO,
     };
     if !before.is_finite() {
-        return Err(Error::fixed("ERR value cannot be Infinity"));
+        return Err(Error::from_static("ERR value cannot be Infinity"));
     }
     let resp3 = context.resp3;
     let reply = |number: LongDouble| match resp3 {

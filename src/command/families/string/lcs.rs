@@ -22,7 +22,7 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     let text = |key| match context.read_string(key) {
         Ok(None) => Ok(Cow::Borrowed(&b""[..])),
         Ok(Some(text)) => Ok(text.as_bytes()),
-        Err(_) => Err(Error::fixed(
+        Err(_) => Err(Error::from_static(
             "ERR The specified keys must contain string values",
         )),
     };
@@ -30,7 +30,7 @@ pub(super) fn lcs<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     let options = parse_options(args)?;
     let cells = (a.len() + 1).saturating_mul(b.len() + 1);
     if cells.saturating_mul(size_of::<u32>()) > BULK_BYTES_MAX {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
@@ -89,7 +89,7 @@ fn parse_options(args: Args<'_>) -> Result<LcsOptions, Error> {
         arg_index += 1;
     }
     if options.with_indexes && options.length_only {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR If you want both the length and indexes, please just use IDX.",
         ));
     }

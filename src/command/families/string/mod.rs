@@ -58,7 +58,7 @@ fn strlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 /// Rejects a string length above [`BULK_BYTES_MAX`].
 pub(in crate::command) fn check_length(bytes: usize) -> Result<(), Error> {
     if bytes > BULK_BYTES_MAX {
-        return Err(Error::fixed(
+        return Err(Error::from_static(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));
     }

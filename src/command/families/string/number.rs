@@ -22,7 +22,7 @@ pub(super) fn decrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let by = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
     let by = by
         .checked_neg()
-        .ok_or(Error::fixed("ERR decrement would overflow"))?;
+        .ok_or(Error::from_static("ERR decrement would overflow"))?;
     increment(context, args.get(1), by)
 }
 
@@ -51,7 +51,9 @@ pub(super) fn incrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
     let after = before
         .checked_add(by)
         .filter(|sum| sum.is_finite())
-        .ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))?
+        .ok_or(Error::from_static(
+            "ERR increment would produce NaN or Infinity",
+        ))?
         .format();
     // As in Redis, the result is stored as bytes even if it is an integer.
     let text = Text::from_bytes(after.as_bytes());

@@ -2,7 +2,7 @@
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::expiry::{Unit, parse_expiry_ms};
+use crate::command::expiry::{TimeUnit, parse_expiry_ms};
 use crate::command::spec::{Outcome, Spec};
 use crate::data::value::{StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -29,7 +29,7 @@ struct SetOptions<'a> {
     returns_old_value: bool,
     keep_ttl: bool,
     persist: bool,
-    expiry: Option<(Unit, &'a [u8])>,
+    expiry: Option<(TimeUnit, &'a [u8])>,
 }
 
 impl<'a> SetOptions<'a> {
@@ -42,7 +42,7 @@ impl<'a> SetOptions<'a> {
         let mut options = SetOptions::default();
         let mut arg_index = first;
         while arg_index < args.len() {
-            let unit = Unit::from_option(args.get(arg_index));
+            let unit = TimeUnit::from_option(args.get(arg_index));
             // Redis accepts `NX` or `XX` after a comparison such as `IFEQ`, and replicates the command in that form.
             let accepts_nx_xx =
                 writes && (variant != SetCommand::SetV1 || options.comparison.is_none());
@@ -173,7 +173,11 @@ fn store_string(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
         context.remove(key);
     } else {
-        context.set(key, Value::String(Text::from_value(bytes)), expires_at_ms);
+        context.set(
+            key,
+            Value::String(Text::from_bytes_detect_int(bytes)),
+            expires_at_ms,
+        );
     }
 }
 
@@ -182,17 +186,22 @@ pub(super) fn setnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if is_absent {
         store_string(context, args.get(1), args.get(2), 0);
     }
-    Ok(Reply::flag(is_absent))
+    Ok(Reply::int_from_bool(is_absent))
 }
 
 pub(super) fn setex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let expires_at_ms = parse_expiry_ms(args.get(2), Unit::Seconds, context.now_ms, "setex")?;
+    let expires_at_ms = parse_expiry_ms(args.get(2), TimeUnit::Seconds, context.now_ms, "setex")?;
     store_string(context, args.get(1), args.get(3), expires_at_ms);
     Ok(Reply::Ok)
 }
 
 pub(super) fn psetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let expires_at_ms = parse_expiry_ms(args.get(2), Unit::Milliseconds, context.now_ms, "psetex")?;
+    let expires_at_ms = parse_expiry_ms(
+        args.get(2),
+        TimeUnit::Milliseconds,
+        context.now_ms,
+        "psetex",
+    )?;
     store_string(context, args.get(1), args.get(3), expires_at_ms);
     Ok(Reply::Ok)
 }
@@ -281,10 +290,10 @@ pub(super) fn msetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 /// The index of the first argument after the key-value pairs of `MSETEX`.
 fn pairs_end_index(args: Args<'_>) -> Result<usize, Error> {
     let count = parse_int(args.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
-    let end = 2 + 2 * count.ok_or(Error::fixed("ERR invalid numkeys value"))? as usize;
+    let end = 2 + 2 * count.ok_or(Error::from_static("ERR invalid numkeys value"))? as usize;
     match end <= args.len() {
         true => Ok(end),
-        false => Err(Error::fixed("ERR wrong number of key-value pairs")),
+        false => Err(Error::from_static("ERR wrong number of key-value pairs")),
     }
 }
 

@@ -12,7 +12,7 @@ use super::check_length;
 pub(super) fn append<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, tail) = (args.get(1), args.get(2));
     let Some(string) = context.peek_string(key)? else {
-        context.set(key, Value::String(Text::from_value(tail)), 0);
+        context.set(key, Value::String(Text::from_bytes_detect_int(tail)), 0);
         return Ok(Reply::count(tail.len()));
     };
     let length = string.len() + tail.len();
@@ -55,7 +55,8 @@ fn byte_range(first: i64, last: i64, length: usize) -> Range<usize> {
 pub(super) fn setrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, patch) = (args.get(1), args.get(3));
     let offset = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)?;
-    let offset = usize::try_from(offset).map_err(|_| Error::fixed("ERR offset is out of range"))?;
+    let offset =
+        usize::try_from(offset).map_err(|_| Error::from_static("ERR offset is out of range"))?;
     let before = context.peek_string(key)?.map(StringRef::len);
     if patch.is_empty() {
         return Ok(Reply::count(before.unwrap_or(0)));

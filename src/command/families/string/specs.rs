@@ -15,7 +15,7 @@ const fn key_range(last: i32, step: i32) -> Keys {
 
 /// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::String, id, name, arity, flags)
+    Spec::for_single_key(Group::String, id, name, arity, flags)
 }
 
 const ALL_KEYS: Keys = key_range(-1, 1);

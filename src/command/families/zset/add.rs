@@ -3,10 +3,10 @@
 use crate::command::context::Context;
 use crate::command::families::argument::parse_float;
 use crate::command::spec::Outcome;
-use crate::data::value::{EncodingLimits, SortedSet, ValueKind};
+use crate::data::value::{EncodingLimits, SortedSet, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
 
-const NOT_A_NUMBER: Error = Error::fixed("ERR resulting score is not a number (NaN)");
+const NOT_A_NUMBER: Error = Error::from_static("ERR resulting score is not a number (NaN)");
 
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,7 +65,7 @@ impl Options {
             return Err(Error::SYNTAX);
         }
         if self.nx && self.xx {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR XX and NX options at the same time are not compatible",
             ));
         }
@@ -75,12 +75,12 @@ impl Options {
             .count()
             > 1
         {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR GT, LT, and/or NX options at the same time are not compatible",
             ));
         }
         if self.incr && pair_arg_count > 2 {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR INCR option supports a single increment-element pair",
             ));
         }
@@ -159,7 +159,7 @@ fn add_member<'k>(
             let set = entry.read::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
             let effect = options.effect(set.score(member), score)?;
             if let AddEffect::Added(score) | AddEffect::Updated(score) = effect {
-                let mut set = entry.change::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
+                let mut set = entry.change_value::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
                 set.insert(member, score, limits);
             }
             effect
@@ -182,7 +182,7 @@ fn add_member<'k>(
             Reply::Double(score)
         }
         AddEffect::Added(_) => Reply::Int(1),
-        AddEffect::Updated(_) => Reply::flag(options.ch),
+        AddEffect::Updated(_) => Reply::int_from_bool(options.ch),
         _ => Reply::Int(0),
     })
 }
@@ -252,7 +252,7 @@ pub(super) fn zrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     if !args.iter_from(2).any(|member| set.score(member).is_some()) {
         return Ok(Reply::Int(0));
     }
-    let mut set = entry.change::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
+    let mut set = entry.change_value::<SortedSet>().ok_or(Error::WRONG_TYPE)?;
     let removed = args
         .iter_from(2)
         .filter(|member| set.remove(member).is_some())

@@ -8,7 +8,7 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::{parse_at_least, parse_integer};
 use crate::command::spec::Outcome;
-use crate::data::value::{Set, SortedSet, ValueKind, ValueRef};
+use crate::data::value::{Set, SortedSet, ValueRef, ValueVariant};
 use crate::net::resp::{Args, Error, Reply, parse_double};
 
 use super::pairs::MembersReplyBuilder;
@@ -171,7 +171,7 @@ impl<'c> SetOperationRequest<'c> {
                     .zip(args.iter_from(arg_index + 1))
                 {
                     let message = "ERR weight value is not a float";
-                    source.1 = parse_double(weight).ok_or(Error::fixed(message))?;
+                    source.1 = parse_double(weight).ok_or(Error::from_static(message))?;
                 }
                 arg_index += count;
             } else if combines && remaining >= 1 && args.is(arg_index, "aggregate") {
@@ -227,7 +227,9 @@ impl<'c> SetOperationRequest<'c> {
             let mut combined = normalize_score(self.aggregate.weighted_score(weight, score));
             for (source, weight) in &self.sources[1..] {
                 // Do not map a NaN product to 0 before combining it: as in Redis, it makes the whole sum 0.
-                let score = self.aggregate.weighted_score(*weight, source.score(&member)?);
+                let score = self
+                    .aggregate
+                    .weighted_score(*weight, source.score(&member)?);
                 combined = self.aggregate.combine(combined, score);
             }
             Some((member, combined))
@@ -269,7 +271,8 @@ fn compute_and_reply<'k>(
     name: &str,
 ) -> Outcome<'k> {
     let resp3 = context.resp3;
-    let request = SetOperationRequest::parse(context, args.skip(1), operation, OutputKind::Members, name)?;
+    let request =
+        SetOperationRequest::parse(context, args.skip(1), operation, OutputKind::Members, name)?;
     let members = request.sorted_members(operation);
     let mut pairs = MembersReplyBuilder::new(request.with_scores, resp3, members.len());
     for (member, score) in members {
@@ -296,7 +299,8 @@ fn compute_and_store<'k>(
     operation: SetOperation,
     name: &str,
 ) -> Outcome<'k> {
-    let request = SetOperationRequest::parse(context, args.skip(2), operation, OutputKind::Store, name)?;
+    let request =
+        SetOperationRequest::parse(context, args.skip(2), operation, OutputKind::Store, name)?;
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     // Insert in sorted order: insertion order is observable, and a union's hash order is not deterministic.

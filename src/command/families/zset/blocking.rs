@@ -13,14 +13,14 @@ use super::pop::{self, PopEnd};
 pub(super) const BZPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
     key_count: usize::MAX,
-    max_unblocked: |value, _| match value {
+    max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::SortedSet(set)) => set.len(),
         _ => 0,
     },
     queue_name: |_| Vec::new(),
     writes_when_empty: false,
     retry_args: None,
-    group_reader: None,
+    consumer_group_wakeups: None,
 };
 
 /// How `BZMPOP` blocks. Its timeout is the first argument.
@@ -29,11 +29,17 @@ pub(super) const BZMPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     ..BZPOP_BLOCKING_SPEC
 };
 
-pub(super) const BZPOPMIN: Handler = |context, args| pop_from_first_nonempty(context, args, PopEnd::Min);
-pub(super) const BZPOPMAX: Handler = |context, args| pop_from_first_nonempty(context, args, PopEnd::Max);
+pub(super) const BZPOPMIN: Handler =
+    |context, args| pop_from_first_nonempty(context, args, PopEnd::Min);
+pub(super) const BZPOPMAX: Handler =
+    |context, args| pop_from_first_nonempty(context, args, PopEnd::Max);
 
 /// Pops one member from the first existing sorted set.
-fn pop_from_first_nonempty<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: PopEnd) -> Outcome<'k> {
+fn pop_from_first_nonempty<'k>(
+    context: &'k mut Context<'_>,
+    args: Args<'_>,
+    end: PopEnd,
+) -> Outcome<'k> {
     let last = args.len() - 1;
     parse_timeout_s(args.get(last), context.now_ms)?;
     for key in args.iter_from(1).take(last - 1) {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::base::legacy::zset::{Leaves, MEMBERS_MAX};
+use crate::base::legacy::zset::{LegacyTreeLeaves, MEMBERS_MAX};
 use crate::command::families::argument::resolve_range;
 use crate::data::value::SortedSet;
 use crate::net::resp::{Error, parse_double};
@@ -45,7 +45,7 @@ impl<'a> Bounds<'a> {
     /// `ERR min or max is not a float`
     pub(super) fn parse_scores(min: &[u8], max: &[u8]) -> Result<Self, Error> {
         let bounds = ScoreBound::parse(min).zip(ScoreBound::parse(max));
-        let (min, max) = bounds.ok_or(Error::fixed("ERR min or max is not a float"))?;
+        let (min, max) = bounds.ok_or(Error::from_static("ERR min or max is not a float"))?;
         Ok(Bounds::Score(min, max))
     }
 
@@ -54,7 +54,7 @@ impl<'a> Bounds<'a> {
     pub(super) fn parse_lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, Error> {
         let bounds = LexBound::parse(min).zip(LexBound::parse(max));
         let message = "ERR min or max not valid string range item";
-        let (min, max) = bounds.ok_or(Error::fixed(message))?;
+        let (min, max) = bounds.ok_or(Error::from_static(message))?;
         Ok(Bounds::Lex(min, max))
     }
 
@@ -78,7 +78,7 @@ impl<'a> Bounds<'a> {
                 set.partition_point(|_, score| !max.is_below(score)),
             ),
             Bounds::Lex(min, max) if is_legacy && set.len() <= MEMBERS_MAX => {
-                let leaves = Leaves::new(set.iter());
+                let leaves = LegacyTreeLeaves::new(set.iter());
                 (
                     leaves.partition_point(|member| min.is_above(member)),
                     leaves.partition_point(|member| !max.is_below(member)),

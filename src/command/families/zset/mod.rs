@@ -13,9 +13,9 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 
 pub(in crate::command) use add::{Options as AddOptions, add_members as add};
 
-const TWO_KEYS: Keys = Keys::from_first(2, 1);
+const TWO_KEYS: Keys = Keys::range_from_first_arg(2, 1);
 
-const KEYS_AND_TIMEOUT: Keys = Keys::from_first(-2, 1);
+const KEYS_AND_TIMEOUT: Keys = Keys::range_from_first_arg(-2, 1);
 const BLOCKING_WRITE_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
 /// The flags of `ZPOPMIN` and `ZPOPMAX`, whose cost depends on their count argument.
@@ -23,7 +23,7 @@ const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
 /// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
-    Spec::on_key(Group::SortedSet, id, name, arity, flags)
+    Spec::for_single_key(Group::SortedSet, id, name, arity, flags)
 }
 
 pub(in crate::command) const SPECS: &[Spec] = &[
@@ -32,7 +32,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "1.2.0",
         complexity: "O(M log N) for M members given and N stored",
         summary: "Assigns scores to new or existing sorted set members.",
-        ..spec(250, "zadd", -4, Flags::GROW_FAST)
+        ..spec(250, "zadd", -4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(score::zscore),
@@ -52,7 +52,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "1.2.0",
         complexity: "O(log N) for N members",
         summary: "Adds a number to a member's score and returns the result.",
-        ..spec(253, "zincrby", 4, Flags::GROW_FAST)
+        ..spec(253, "zincrby", 4, Flags::WRITE_DENYOOM_FAST)
     },
     Spec {
         handler: Some(score::zcard),
@@ -94,7 +94,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(log N + M log M) for M of N members copied",
         summary: "Writes the result of ZRANGE to a destination key.",
-        ..spec(259, "zrangestore", -5, Flags::GROW)
+        ..spec(259, "zrangestore", -5, Flags::WRITE_DENYOOM)
     },
     Spec {
         handler: Some(range::ZREVRANGE),
@@ -240,7 +240,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N + M log M) for N input members and M results",
         summary: "Writes the result of ZUNION to a destination key.",
-        ..spec(277, "zunionstore", -4, Flags::GROW.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            277,
+            "zunionstore",
+            -4,
+            Flags::WRITE_DENYOOM.or(Flags::MOVABLE_KEYS),
+        )
     },
     Spec {
         handler: Some(algebra::zinterstore),
@@ -251,7 +256,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(K * N + M log M) for K inputs, the smallest with N members, and M results",
         summary: "Writes the result of ZINTER to a destination key.",
-        ..spec(278, "zinterstore", -4, Flags::GROW.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            278,
+            "zinterstore",
+            -4,
+            Flags::WRITE_DENYOOM.or(Flags::MOVABLE_KEYS),
+        )
     },
     Spec {
         handler: Some(algebra::zdiffstore),
@@ -262,7 +272,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(K * N + M log M) for K inputs, the first with N members, and M results",
         summary: "Writes the result of ZDIFF to a destination key.",
-        ..spec(279, "zdiffstore", -4, Flags::GROW.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            279,
+            "zdiffstore",
+            -4,
+            Flags::WRITE_DENYOOM.or(Flags::MOVABLE_KEYS),
+        )
     },
     Spec {
         handler: Some(algebra::zintercard),
@@ -310,6 +325,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(K + M log N) for K keys and M of N members removed",
         summary: "Works like ZMPOP, but waits up to a timeout if all sorted sets are empty.",
-        ..spec(284, "bzmpop", -5, BLOCKING_WRITE_FLAGS.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            284,
+            "bzmpop",
+            -5,
+            BLOCKING_WRITE_FLAGS.or(Flags::MOVABLE_KEYS),
+        )
     },
 ];

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{SortedSet, ValueKind};
+use crate::data::value::{SortedSet, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::bound::{Bounds, RangeKind};
@@ -62,12 +62,12 @@ impl<'a> RangeQuery<'a> {
             && limit.take_if(|(_, count)| *count == -1).is_none()
             && limit.is_some()
         {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
         if kind == RangeKind::Lex && with_scores {
-            return Err(Error::fixed(
+            return Err(Error::from_static(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }

@@ -65,7 +65,7 @@ pub(super) fn zrandmember<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         return Err(Error::SYNTAX);
     }
     if with_scores && count.is_some_and(|count| count.unsigned_abs() > i64::MAX as u64 / 2) {
-        return Err(Error::fixed("ERR value is out of range"));
+        return Err(Error::from_static("ERR value is out of range"));
     }
     let (mut rng, resp3) = (context.fork_rng(), context.resp3);
     let Some(set) = context.read::<SortedSet>(args.get(1))? else {

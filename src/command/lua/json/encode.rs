@@ -1,7 +1,7 @@
 //! `cjson.encode`: serializes Lua values as JSON.
 
 use crate::command::lua::buffer::Buffer;
-use crate::command::lua::ffi::{LuaType, Lua};
+use crate::command::lua::ffi::{Lua, LuaType};
 use crate::command::lua::number;
 
 use super::{NonFiniteEncoding, Options, options};

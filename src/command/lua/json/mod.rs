@@ -7,7 +7,7 @@ mod encode;
 
 use std::ffi::CStr;
 
-use super::ffi::{Function, LuaType, Lua, upvalue_index};
+use super::ffi::{Function, Lua, LuaType, upvalue_index};
 
 /// The options of one `cjson` table. They are stored in a userdata, which the table's functions share as an upvalue.
 #[repr(C)]

@@ -34,7 +34,10 @@ fn assert_stopped_by_limit(script: &str) {
     };
     for limits in [v1, LOW_LIMITS] {
         let reply = eval_with_limits(limits, script);
-        let expected = [errors::work_limit_error(&limits), errors::memory_limit_error(&limits)];
+        let expected = [
+            errors::work_limit_error(&limits),
+            errors::memory_limit_error(&limits),
+        ];
         let expected = expected.map(|error| format!("-{}|", error.0));
         assert!(expected.contains(&reply), "{script}: {reply}");
     }
@@ -53,7 +56,9 @@ fn assert_fails(script: &str, text: &str) {
 fn loops_that_catch_errors_are_stopped() {
     assert_stopped_by_limit("while true do end");
     assert_stopped_by_limit("while true do pcall(function() while true do end end) end");
-    assert_stopped_by_limit("xpcall(function() while true do end end, function() while true do end end)");
+    assert_stopped_by_limit(
+        "xpcall(function() while true do end end, function() while true do end end)",
+    );
     assert_stopped_by_limit("while true do xpcall(error, function() while true do end end) end");
     assert_stopped_by_limit(
         "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
@@ -65,7 +70,9 @@ fn loops_that_catch_errors_are_stopped() {
 
 #[test]
 fn short_loops_with_expensive_calls_are_stopped() {
-    assert_stopped_by_limit("while true do coroutine.wrap(function() for i = 1, 10 do end end)() end");
+    assert_stopped_by_limit(
+        "while true do coroutine.wrap(function() for i = 1, 10 do end end)() end",
+    );
     assert_stopped_by_limit(
         "local co = coroutine.wrap(function() while true do coroutine.yield() end end) while true do co() end",
     );
@@ -90,12 +97,17 @@ fn long_running_library_functions_are_stopped() {
     assert_stopped_by_limit(
         "local t = {} for i = 1, 1e6 do t[i] = '' end while true do table.concat(t) end",
     );
-    assert_stopped_by_limit("local t = {} for i = 1, 1e5 do t[i] = i end while true do table.sort(t) end");
+    assert_stopped_by_limit(
+        "local t = {} for i = 1, 1e5 do t[i] = i end while true do table.sort(t) end",
+    );
     assert_fails(
         "table.sort({3, 1, 2, 5, 4}, function() return true end)",
         "invalid order function",
     );
-    assert_eq!(eval_with_low_limits("return string.rep('', 2147483647)"), "$0||");
+    assert_eq!(
+        eval_with_low_limits("return string.rep('', 2147483647)"),
+        "$0||"
+    );
     assert_stopped_by_limit("return string.rep('x', 2147483647)");
     assert_fails("return string.format('%99999d', 1)", "invalid format");
 }
@@ -114,7 +126,9 @@ fn pathological_patterns_are_stopped() {
     assert_stopped_by_limit("return string.match(('a'):rep(50000), ('(.-)'):rep(20) .. 'b')");
     assert_stopped_by_limit("return (string.gsub(('a'):rep(50000), 'a-b', ''))");
     assert_stopped_by_limit("for _ in ('a'):rep(50000):gmatch('a-b') do end");
-    assert_stopped_by_limit("return string.find(('a'):rep(50000), '%b' .. 'ab' .. ('.-'):rep(9) .. 'c')");
+    assert_stopped_by_limit(
+        "return string.find(('a'):rep(50000), '%b' .. 'ab' .. ('.-'):rep(9) .. 'c')",
+    );
     assert_stopped_by_limit(&format!(
         "return ('a'):rep(50000):find('[{}]-b')",
         "%l".repeat(5000)
@@ -204,7 +218,9 @@ fn scripts_with_pathological_tables_are_stopped() {
          for i = 0, 900 do t[key(i)] = 1 end
          while true do for i = 0, 900 do local x = t[key(i)] end end",
     );
-    assert_stopped_by_limit("local t, p = {}, ('x'):rep(1000) for i = 1, 3e5 do t[i] = p .. i .. p end");
+    assert_stopped_by_limit(
+        "local t, p = {}, ('x'):rep(1000) for i = 1, 3e5 do t[i] = p .. i .. p end",
+    );
     // For this table, the `#` operator falls back to a linear search.
     assert_stopped_by_limit(
         "local t = {} for i = 1, 2^20 do t[i] = 1 end
@@ -236,15 +252,17 @@ fn compilation_is_limited_in_work_nesting_and_source_size() {
         "local s = 'while true do ' for i = 1, 40000 do s = s .. 'if a then break end ' end
          loadstring(s .. 'end') loadstring(s .. ' end')",
     );
-    assert_stopped_by_limit("while true do loadstring('return ' .. ('{'):rep(150) .. ('}'):rep(150)) end");
+    assert_stopped_by_limit(
+        "while true do loadstring('return ' .. ('{'):rep(150) .. ('}'):rep(150)) end",
+    );
     for nested in ["(", "{", "function() return ", "a..", "- ", "not "] {
         let script = format!("return {}", nested.repeat(20_000));
-        let error = check(script.as_bytes(), Version::V2).unwrap_err();
+        let error = check_script(script.as_bytes(), Version::V2).unwrap_err();
         assert!(error.0.contains("user_script:1:"), "{nested} {error:?}");
     }
     let long = vec![b' '; crate::base::limits::SCRIPT_SOURCE_BYTES_MAX + 1];
     for (version, limit) in [(Version::V1, " 1048576 "), (Version::V2, " 16777216 ")] {
-        assert!(check(&long, version).unwrap_err().0.contains(limit));
+        assert!(check_script(&long, version).unwrap_err().0.contains(limit));
     }
     // The compiler looks up each variable name in every enclosing function, so deep nesting makes it slow.
     let locals = |depth: i32| {
@@ -254,7 +272,7 @@ fn compilation_is_limited_in_work_nesting_and_source_size() {
     let around: String = (0..90).map(locals).collect();
     let script = format!("{around} {} {}", "x=x ".repeat(150_000), "end ".repeat(90));
     assert_eq!(
-        check(script.as_bytes(), Version::V1),
+        check_script(script.as_bytes(), Version::V1),
         Err(errors::WORK_LIMIT_EXCEEDED)
     );
 }
@@ -262,14 +280,19 @@ fn compilation_is_limited_in_work_nesting_and_source_size() {
 /// Crafted bytecode could escape the sandbox.
 #[test]
 fn bytecode_is_rejected() {
-    assert_eq!(eval_with_low_limits("return tostring(string.dump)"), "$3|nil|");
+    assert_eq!(
+        eval_with_low_limits("return tostring(string.dump)"),
+        "$3|nil|"
+    );
     let refused = "unexpected symbol near 'char(27)'";
     assert!(eval_with_low_limits("return select(2, loadstring('\\27Lua'))").contains(refused));
     let reader =
         "local rest = '\\27Lua' local function read() local part = rest rest = nil return part end";
-    assert!(eval_with_low_limits(&format!("{reader} return select(2, load(read))")).contains(refused));
     assert!(
-        check(b"\x1bLua", Version::V2)
+        eval_with_low_limits(&format!("{reader} return select(2, load(read))")).contains(refused)
+    );
+    assert!(
+        check_script(b"\x1bLua", Version::V2)
             .unwrap_err()
             .0
             .contains(refused)
@@ -320,12 +343,16 @@ fn deep_recursion_fails_without_crashing() {
 #[test]
 fn memory_limit_stops_a_script() {
     assert_stopped_by_limit("local t = {} while true do t[#t + 1] = {} end");
-    assert_stopped_by_limit("local t = {} while true do t[#t + 1] = coroutine.create(function() end) end");
+    assert_stopped_by_limit(
+        "local t = {} while true do t[#t + 1] = coroutine.create(function() end) end",
+    );
     assert_stopped_by_limit("local s = 'x' while true do s = s .. s end");
     // `pcall` cannot catch running out of memory.
     assert_stopped_by_limit("pcall(string.rep, 'x', 1e9) return 1");
     assert_stopped_by_limit("return select(2, pcall(string.rep, 'x', 1e9))");
-    assert_stopped_by_limit("local t = {} local s = ('x'):rep(1e6) while true do t[#t + 1] = s .. #t end");
+    assert_stopped_by_limit(
+        "local t = {} local s = ('x'):rep(1e6) while true do t[#t + 1] = s .. #t end",
+    );
     // The next script has the full limit again.
     assert_eq!(eval_with_low_limits("return #('x'):rep(3e7)"), ":30000000|");
 }
@@ -419,7 +446,7 @@ fn a_lua_error_outside_a_protected_call_fails_only_the_script() {
     });
     assert_eq!(
         raised.err(),
-        Some(Error::fixed("ERR the script was stopped"))
+        Some(Error::from_static("ERR the script was stopped"))
     );
     assert_eq!(eval("return 1"), ":1|");
 }

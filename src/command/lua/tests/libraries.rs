@@ -274,7 +274,11 @@ fn script_shebangs_are_parsed_and_validated() {
         ),
     ] {
         let expected = expected.map_err(|text| Error::new(format!("ERR {text}")));
-        assert_eq!(check(script.as_bytes(), Version::V2), expected, "{script}");
+        assert_eq!(
+            check_script(script.as_bytes(), Version::V2),
+            expected,
+            "{script}"
+        );
         if let Err(error) = expected {
             let mut server = MockServer::default();
             let reply = run(script, script.as_bytes(), &server.input(), &mut server);

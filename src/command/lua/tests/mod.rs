@@ -46,7 +46,7 @@ impl Server for MockServer {
             b"null" => Reply::Array(vec![Reply::Null, Reply::NullArray, Reply::Bool(false)]),
             b"protocol" => Reply::Int(2 + i64::from(protocol == Protocol::Resp3)),
             b"fail" => Error::new(text(1)).into(),
-            _ => Error::fixed("ERR Unknown Redis command called from script").into(),
+            _ => Error::from_static("ERR Unknown Redis command called from script").into(),
         }
     }
 
@@ -58,7 +58,7 @@ impl Server for MockServer {
         match args.get(0) {
             b"echo" => Ok(true),
             b"fail" => Ok(false),
-            _ => Err(Error::fixed(
+            _ => Err(Error::from_static(
                 "ERR Invalid command passed to redis.acl_check_cmd()",
             )),
         }

@@ -27,12 +27,12 @@ use std::alloc::{alloc, dealloc, handle_alloc_error};
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
-use crate::data::value::{Hash, List, Set, SortedSet, StringRef, Structure, Text, Value};
+use crate::data::value::{Hash, List, NonStringValue, Set, SortedSet, StringRef, Text, Value};
 
 use shape::{
-    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY, HASH,
-    HEAP_STRING, INLINE_BYTES_MAX, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT,
-    HAS_WIDE_FIELDS, WORD_BYTES, required_field_flags, is_wide_version, pack_version,
+    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY,
+    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_BYTES_MAX, INLINE_STRING, INTEGER, LIST, SET,
+    SORTED_SET, VERSION_SHIFT, WORD_BYTES, is_wide_version, pack_version, required_field_flags,
 };
 
 /// An entry's metadata.
@@ -254,15 +254,17 @@ impl Entry {
     pub fn set_string(&mut self, bytes: &[u8]) -> isize {
         let shape = self.view().shape();
         let string = StringRef::from_bytes(bytes);
-        let same_layout =
-            shape.type_tag == INLINE_STRING && shape.value_len == bytes.len() && !shape.has(HAS_EXPIRY);
+        let same_layout = shape.type_tag == INLINE_STRING
+            && shape.value_len == bytes.len()
+            && !shape.has(HAS_EXPIRY);
         if same_layout && matches!(string, StringRef::Bytes(_)) {
             // SAFETY: the inline value has this length, and `bytes` cannot alias the mutably borrowed entry.
             unsafe { self.write_bytes(shape.value_offset(), bytes) };
             return 0;
         }
         let before = self.view().allocated_bytes();
-        if shape.type_tag == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
+        if shape.type_tag == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX
+        {
             self.text_mut().assign(bytes);
         } else {
             self.set_encoded_value(&EncodedValue::from_string(string), 0);
@@ -312,7 +314,7 @@ impl Entry {
     /// Borrows the value mutably as a `K`, a non-string type such as `Hash`. `None` if it has another
     /// type.
     #[inline]
-    pub fn structure_mut<K: Structure>(&mut self) -> Option<&mut K> {
+    pub fn structure_mut<K: NonStringValue>(&mut self) -> Option<&mut K> {
         let is_match = self.view().shape().type_tag == LIST + K::TYPE as u8;
         // SAFETY: the type tag shows that the value is a `K`. The entry owns it, and the result borrows the entry
         // mutably.
@@ -360,7 +362,7 @@ impl Entry {
         Some(value)
     }
 
-    /// Makes a bitwise copy of a non-string value (a [`Structure`]).
+    /// Makes a bitwise copy of a non-string value (a [`NonStringValue`]).
     ///
     /// # Safety
     /// The value must be a structure, and only one of the two copies may be dropped.
@@ -411,7 +413,7 @@ impl Entry {
         size_delta(before, self.view().allocated_bytes())
     }
 
-    fn defrag_structure<K: Structure>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+    fn defrag_structure<K: NonStringValue>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         if let Some(structure) = self.structure_mut::<K>() {
             structure.defrag(is_sparse);
         }

@@ -9,8 +9,8 @@ use std::mem::MaybeUninit;
 use std::slice;
 
 use crate::base::key_version::Version;
-use crate::data::value::{StringRef, Structure, Text, Type, Value};
-use crate::rt::memory::good_size;
+use crate::data::value::{NonStringType, NonStringValue, StringRef, Text, Value};
+use crate::rt::memory::round_up_to_size_class;
 
 /// The longest string that is stored inline, in the entry's own allocation. Adding or removing an expiry copies the
 /// entry, so longer ones are stored out of line.
@@ -22,17 +22,17 @@ pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 /// The size of the header word.
 pub const WORD_BYTES: usize = 8;
 
-// Type tags, which say how an entry stores its value. The tag of a non-string value is `LIST` plus its `Type`.
+// Type tags, which say how an entry stores its value. The tag of a non-string value is `LIST` plus its `NonStringType`.
 pub const INLINE_STRING: u8 = 0;
 pub const INTEGER: u8 = 1;
 /// A boxed [`Text`], for strings that are long or were changed in place.
 pub const HEAP_STRING: u8 = 2;
 pub const LIST: u8 = 3;
-pub const SET: u8 = LIST + Type::Set as u8;
-pub const HASH: u8 = LIST + Type::Hash as u8;
-pub const SORTED_SET: u8 = LIST + Type::SortedSet as u8;
-pub const STREAM: u8 = LIST + Type::Stream as u8;
-pub const CUSTOM: u8 = LIST + Type::Custom as u8;
+pub const SET: u8 = LIST + NonStringType::Set as u8;
+pub const HASH: u8 = LIST + NonStringType::Hash as u8;
+pub const SORTED_SET: u8 = LIST + NonStringType::SortedSet as u8;
+pub const STREAM: u8 = LIST + NonStringType::Stream as u8;
+pub const CUSTOM: u8 = LIST + NonStringType::Custom as u8;
 
 // Flags for an entry's optional fields.
 pub const HAS_EXPIRY: u8 = 1;
@@ -121,7 +121,8 @@ impl EntryShape {
 
     #[inline]
     pub fn is_long(self) -> bool {
-        self.key_len > SHORT_KEY_BYTES_MAX || self.type_tag == INLINE_STRING && self.value_len >= FIRST_INTEGER_CODE
+        self.key_len > SHORT_KEY_BYTES_MAX
+            || self.type_tag == INLINE_STRING && self.value_len >= FIRST_INTEGER_CODE
     }
 
     /// The low 16 bits of the header word: key length, value code and field flags.
@@ -131,7 +132,10 @@ impl EntryShape {
             _ if self.is_long() => (0, LONG_ENTRY_CODE),
             INLINE_STRING => (self.key_len, self.value_len),
             INTEGER => (self.key_len, FIRST_INTEGER_CODE - 1 + self.value_len),
-            type_tag => (self.key_len, FIRST_HEAP_CODE + usize::from(type_tag - HEAP_STRING)),
+            type_tag => (
+                self.key_len,
+                FIRST_HEAP_CODE + usize::from(type_tag - HEAP_STRING),
+            ),
         };
         (key | code << KEY_LENGTH_BITS | usize::from(self.field_flags) << FIELD_FLAGS_SHIFT) as u16
     }
@@ -172,7 +176,7 @@ impl EntryShape {
     /// The allocation size, rounded up to a size class so that the value can change in place.
     #[inline]
     pub fn size(self) -> usize {
-        good_size(self.value_offset() + self.value_len)
+        round_up_to_size_class(self.value_offset() + self.value_len)
     }
 
     #[inline]
@@ -238,7 +242,7 @@ impl<'b> EncodedValue<'b> {
         EncodedValue::from_word(type_tag, Box::into_raw(boxed).expose_provenance() as u64, 8)
     }
 
-    fn from_collection<K: Structure>(type_tag: u8, collection: K) -> Self {
+    fn from_collection<K: NonStringValue>(type_tag: u8, collection: K) -> Self {
         const { assert!(is_stored_inline::<K>()) };
         let mut body = EncodedValue::from_word(type_tag, 0, WORD_BYTES);
         // SAFETY: `K` has the word's size and an alignment of 1. It is written as is, since an integer would lose the
@@ -290,7 +294,7 @@ impl<'b> EncodedValue<'b> {
 }
 
 /// Whether the value type `K` is a single pointer, which the entry stores directly. Other types are boxed.
-pub const fn is_stored_inline<K: Structure>() -> bool {
+pub const fn is_stored_inline<K: NonStringValue>() -> bool {
     size_of::<K>() == WORD_BYTES && align_of::<K>() == 1
 }
 

@@ -1,7 +1,7 @@
 //! Tests of entries against a simple model under random changes.
 
-use crate::data::value::{EncodingLimits, Hash, List, ValueKind};
-use crate::rt::memory::good_size;
+use crate::data::value::{EncodingLimits, Hash, List, ValueVariant};
+use crate::rt::memory::round_up_to_size_class;
 use crate::rt::test_rng::TestRng;
 
 use super::shape::unpack_version;
@@ -62,7 +62,9 @@ impl TestRng {
     fn random_value(&mut self) -> Value {
         match self.below(6) {
             0 => Value::String(Text::from_int(self.random_number())),
-            1 => Value::String(Text::from_value(self.random_number().to_string().as_bytes())),
+            1 => Value::String(Text::from_bytes_detect_int(
+                self.random_number().to_string().as_bytes(),
+            )),
             2 => {
                 let mut text = Text::from_bytes(&self.random_bytes());
                 text.make_mut().push(b'!');
@@ -135,7 +137,8 @@ fn apply_random_change(rng: &mut TestRng, model: &mut Model, entry: &mut Entry) 
         }
         5 => {
             let bytes = rng.random_bytes();
-            (model.value, model.meta.expires_at_ms) = (Value::String(Text::from_value(&bytes)), 0);
+            (model.value, model.meta.expires_at_ms) =
+                (Value::String(Text::from_bytes_detect_int(&bytes)), 0);
             Some(entry.set_string(&bytes))
         }
         6 => {
@@ -216,7 +219,7 @@ fn packed_versions_round_trip() {
 fn a_short_string_with_expiry_and_clock_fits_in_64_bytes() {
     let meta = EntryMeta::with_version(1 << 50);
     let mut entry = Entry::from_string(&[b'k'; 16], &[b'v'; 32], meta);
-    assert_eq!(entry.view().allocated_bytes(), good_size(56));
+    assert_eq!(entry.view().allocated_bytes(), round_up_to_size_class(56));
     entry.set_expiry(1_800_000_000_000);
     entry.set_clock(AccessClock::from_idle_time(0, 0));
     assert_eq!(entry.view().allocated_bytes(), 64);

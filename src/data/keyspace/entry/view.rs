@@ -9,14 +9,14 @@ use std::slice;
 
 use bytes::Bytes;
 
-use crate::data::value::{StringRef, Structure, Text, ValueKind, ValueRef};
-use crate::rt::memory::{good_size, prefetch};
+use crate::data::value::{NonStringValue, StringRef, Text, ValueRef, ValueVariant};
+use crate::rt::memory::{prefetch, round_up_to_size_class};
 
 use super::clock::AccessClock;
 use super::shape::{
-    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EntryShape, HAS_CLOCK, HAS_EXPIRY, HASH, HEAP_STRING,
-    INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT, HAS_WIDE_FIELDS, WORD_BYTES, is_stored_inline,
-    unpack_version,
+    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EntryShape, HAS_CLOCK, HAS_EXPIRY, HAS_WIDE_FIELDS, HASH,
+    HEAP_STRING, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, VERSION_SHIFT, WORD_BYTES,
+    is_stored_inline, unpack_version,
 };
 use super::{Entry, EntryMeta};
 
@@ -124,7 +124,7 @@ impl<'e> EntryRef<'e> {
 
     /// A pointer to the entry's value, which must be a `K`.
     #[inline]
-    pub(super) fn structure_ptr<K: Structure>(self) -> *mut K {
+    pub(super) fn structure_ptr<K: NonStringValue>(self) -> *mut K {
         match is_stored_inline::<K>() {
             // SAFETY: the offset comes from the entry's shape.
             true => unsafe { self.0.add(self.shape().value_offset()) }
@@ -240,7 +240,7 @@ impl<'e> EntryRef<'e> {
 
     /// The value, if it is a `K`: a non-string type such as `Hash` or `List`.
     #[inline]
-    pub fn read<K: Structure>(self) -> Option<&'e K> {
+    pub fn read<K: NonStringValue>(self) -> Option<&'e K> {
         let is_match = self.shape().type_tag == LIST + K::TYPE as u8;
         // SAFETY: the type tag shows that the value is a `K`, which lives as long as the entry is borrowed.
         is_match.then(|| unsafe { &*self.structure_ptr::<K>() })
@@ -279,11 +279,11 @@ impl<'e> EntryRef<'e> {
             // SAFETY: an out-of-line string is a `Text`.
             ValueRef::String(_) => {
                 let text = unsafe { &*self.heap_ptr::<Text>() };
-                good_size(size_of::<Text>()) + text.heap_bytes()
+                round_up_to_size_class(size_of::<Text>()) + text.heap_bytes()
             }
             ValueRef::List(list) => list.heap_bytes(),
             ValueRef::Set(set) => set.heap_bytes(),
-            ValueRef::Hash(hash) => ValueKind::heap_bytes(hash),
+            ValueRef::Hash(hash) => ValueVariant::heap_bytes(hash),
             ValueRef::SortedSet(set) => set.heap_bytes(),
             ValueRef::Stream(stream) => stream.heap_bytes(),
             ValueRef::Custom(custom) => custom.heap_bytes(),

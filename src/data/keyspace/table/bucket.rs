@@ -9,7 +9,7 @@
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 
-use crate::data::value::{Structure, Text};
+use crate::data::value::{NonStringValue, Text};
 
 use super::super::entry::{Entry, EntryRef};
 
@@ -192,7 +192,7 @@ impl<'b> OccupiedSlot<'b> {
 
     /// Borrows the value mutably as a `K`. `None` if it has another type.
     #[inline]
-    pub fn into_structure<K: Structure>(mut self) -> Option<&'b mut K> {
+    pub fn into_structure<K: NonStringValue>(mut self) -> Option<&'b mut K> {
         let structure: *mut K =
             self.modify(|entry| entry.structure_mut::<K>().map(|value| value as _))?;
         // SAFETY: the entry owns the value, and the result borrows the bucket that owns the entry.

@@ -78,7 +78,12 @@ impl Drop for Buckets {
         self.iter_mut().for_each(Bucket::clear);
         if self.count > 0 {
             // SAFETY: the array was allocated with this layout, and its buckets are empty.
-            unsafe { dealloc(self.first_bucket.as_ptr().cast(), layout(self.count as usize)) }
+            unsafe {
+                dealloc(
+                    self.first_bucket.as_ptr().cast(),
+                    layout(self.count as usize),
+                )
+            }
         }
     }
 }

@@ -21,7 +21,7 @@ pub use hash::Hash64;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
-use crate::rt::memory::{good_size, prefetch};
+use crate::rt::memory::{prefetch, round_up_to_size_class};
 
 use super::entry::{Entry, EntryRef};
 use bucket::Bucket;
@@ -273,7 +273,8 @@ impl Table {
         let Some(segment) = self.segment_mut(hash.scan_position()) else {
             return;
         };
-        let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= uniform_slots * DIRECTORY_OVERSIZE_FACTOR_MAX;
+        let may_split = segment.depth < DEPTH_MAX
+            && 1 << segment.depth <= uniform_slots * DIRECTORY_OVERSIZE_FACTOR_MAX;
         if may_split && !segment.can_grow() {
             return self.split_segment(hash);
         }
@@ -502,8 +503,8 @@ impl Table {
 
     /// The bytes allocated for the directory, segments and buckets, excluding the entries. O(1).
     pub fn allocated_bytes(&self) -> usize {
-        good_size(self.directory.capacity() * size_of::<u32>())
-            + good_size(self.segments.capacity() * size_of::<Segment>())
+        round_up_to_size_class(self.directory.capacity() * size_of::<u32>())
+            + round_up_to_size_class(self.segments.capacity() * size_of::<Segment>())
             + self.bucket_bytes
     }
 }

@@ -162,7 +162,12 @@ impl Segment {
 
     /// Calls `update` on each bucket from `home` up to, but excluding, `bucket_index`.
     #[inline]
-    fn for_each_probed_bucket(&mut self, home: usize, bucket_index: usize, update: fn(&mut Bucket)) {
+    fn for_each_probed_bucket(
+        &mut self,
+        home: usize,
+        bucket_index: usize,
+        update: fn(&mut Bucket),
+    ) {
         let mut probed = home;
         while probed != bucket_index {
             update(&mut self.buckets[probed]);

@@ -6,7 +6,7 @@
 //! cursor shows whether its member is in the old or the new table. Both tables consist of segments, which are allocated
 //! on demand and freed once rehashed.
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use crate::rt::memory::prefetch;
 
@@ -165,9 +165,11 @@ impl Table {
     fn heap_bytes(&self) -> usize {
         let segments = match self.segments.capacity() {
             0 => 0,
-            slots => good_size(slots * size_of::<Segment>()),
+            slots => round_up_to_size_class(slots * size_of::<Segment>()),
         };
-        segments + self.allocated_segment_count * good_size(size_of::<[Bucket; SEGMENT_BUCKETS]>())
+        segments
+            + self.allocated_segment_count
+                * round_up_to_size_class(size_of::<[Bucket; SEGMENT_BUCKETS]>())
     }
 }
 
@@ -265,8 +267,13 @@ impl MemberIndex {
 
     /// Starts shrinking a sparse table, and advances rehashing. Call after a removal, with the remaining member count.
     pub fn shrink(&mut self, count: usize, hash_of: impl Fn(u32) -> u64) {
-        if count < self.table.home_bucket_count * BUCKET_LOAD_MIN && self.table.home_bucket_count > SEGMENT_BUCKETS {
-            self.resize((self.table.home_bucket_count / 2).max(SEGMENT_BUCKETS), &hash_of);
+        if count < self.table.home_bucket_count * BUCKET_LOAD_MIN
+            && self.table.home_bucket_count > SEGMENT_BUCKETS
+        {
+            self.resize(
+                (self.table.home_bucket_count / 2).max(SEGMENT_BUCKETS),
+                &hash_of,
+            );
         }
         self.rehash_step(hash_of);
     }

@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use index::{MemberIndex, IndexSlot};
+use index::{IndexSlot, MemberIndex};
 use paged_vec::PagedVec;
 pub(super) use record::{NamePtr, Record};
 
@@ -59,7 +59,11 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     /// Returns the member `name` and whether it is new. If it is absent, appends it with `value`. The caller must not
     /// change the length of the returned member's value.
     #[inline]
-    pub(super) fn get_or_push(&mut self, name: &[u8], value: &[u8]) -> (&mut Record<HAS_VALUES>, bool) {
+    pub(super) fn get_or_push(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+    ) -> (&mut Record<HAS_VALUES>, bool) {
         let hash = hash(name);
         let found = self.find(hash, name);
         if found.is_none() {
@@ -89,8 +93,9 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
         let position = self.records.len() as u32;
         self.records.push(record);
         let (records, count) = (&self.records, self.records.len());
-        self.index
-            .insert(hash, position, count, |position| name_hash_at_position(records, position));
+        self.index.insert(hash, position, count, |position| {
+            name_hash_at_position(records, position)
+        });
         self.prefetch_next_rehash_step();
     }
 
@@ -176,7 +181,10 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
 }
 
 #[inline]
-fn name_hash_at_position<const HAS_VALUES: bool>(records: &PagedVec<Record<HAS_VALUES>>, position: u32) -> u64 {
+fn name_hash_at_position<const HAS_VALUES: bool>(
+    records: &PagedVec<Record<HAS_VALUES>>,
+    position: u32,
+) -> u64 {
     let record = records.get(position as usize);
     record.map_or(0, |record| hash(record.name()))
 }

@@ -2,7 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 const PAGE_ITEMS: usize = 1024;
 
@@ -88,15 +88,15 @@ impl<T> PagedVec<T> {
     pub fn heap_bytes(&self) -> usize {
         let bytes = |page: &Vec<T>| match page.capacity() {
             0 => 0,
-            capacity => good_size(capacity * size_of::<T>()),
+            capacity => round_up_to_size_class(capacity * size_of::<T>()),
         };
         let pages = match self.pages.capacity() {
             0 => 0,
-            capacity => good_size(capacity * size_of::<Vec<T>>()),
+            capacity => round_up_to_size_class(capacity * size_of::<Vec<T>>()),
         };
         let first = self.pages.first().map_or(0, bytes);
         let others = self.pages.len().saturating_sub(1);
-        pages + first + others * good_size(PAGE_ITEMS * size_of::<T>())
+        pages + first + others * round_up_to_size_class(PAGE_ITEMS * size_of::<T>())
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &T> + Clone {
@@ -146,8 +146,8 @@ mod tests {
                 assert!(sequence.iter().eq(&model));
                 assert_eq!(sequence.get(model.len()), None);
                 let allocated = sequence.pages.iter().map(|page| page.capacity() * 8);
-                let allocated: usize = allocated.map(good_size).sum();
-                let table_bytes = good_size(sequence.pages.capacity() * 24);
+                let allocated: usize = allocated.map(round_up_to_size_class).sum();
+                let table_bytes = round_up_to_size_class(sequence.pages.capacity() * 24);
                 assert_eq!(sequence.heap_bytes(), allocated + table_bytes);
                 assert!(allocated <= 2 * PAGE_ITEMS * 8 + 4 * 8 * model.len().max(16));
             }

@@ -4,7 +4,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
 use std::ptr::NonNull;
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use crate::rt::memory::prefetch;
 
@@ -34,8 +34,8 @@ struct RecordSpan {
 impl RecordSpan {
     #[inline]
     fn new<const HAS_VALUES: bool>(name: usize, value: usize) -> Self {
-        let long =
-            usize::from(name >= LONG_LEN_MARKER) + usize::from(HAS_VALUES && value >= LONG_LEN_MARKER);
+        let long = usize::from(name >= LONG_LEN_MARKER)
+            + usize::from(HAS_VALUES && value >= LONG_LEN_MARKER);
         let start = 1 + HAS_VALUES as usize + 4 * long;
         RecordSpan {
             name_start: start,
@@ -145,7 +145,7 @@ impl<const HAS_VALUES: bool> Record<HAS_VALUES> {
     /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
-        good_size(self.span().end)
+        round_up_to_size_class(self.span().end)
     }
 
     #[inline]

@@ -5,7 +5,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
 use std::ptr::{self, NonNull};
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::elements::ElementBuffer;
 
@@ -40,7 +40,8 @@ struct Header {
 /// The maximum length of the content, chosen so that the allocation size fits in 2 bytes.
 const CONTENT_BYTES_MAX: usize = 48_000;
 
-const _: () = assert!(good_size(CONTENT_BYTES_MAX + size_of::<Header>()) <= u16::MAX as usize);
+const _: () =
+    assert!(round_up_to_size_class(CONTENT_BYTES_MAX + size_of::<Header>()) <= u16::MAX as usize);
 
 /// Allocations up to this size never shrink.
 const SHRINK_THRESHOLD_BYTES: usize = 64;
@@ -54,7 +55,7 @@ impl Block {
     pub const HEADER_BYTES: usize = size_of::<Header>();
 
     pub fn new(flags: u8) -> Self {
-        let capacity = good_size(Self::HEADER_BYTES);
+        let capacity = round_up_to_size_class(Self::HEADER_BYTES);
         let mut block = Block(allocate(capacity));
         block.set_header(Header {
             representation_tag: 0,
@@ -129,12 +130,15 @@ impl Block {
         let inserted: usize = parts.iter().map(|part| part.len()).sum();
         let tail = len - offset - removed;
         let new_len = offset + inserted + tail;
-        assert!(new_len <= CONTENT_BYTES_MAX, "a block exceeds its size limit");
+        assert!(
+            new_len <= CONTENT_BYTES_MAX,
+            "a block exceeds its size limit"
+        );
         let (capacity, needed) = (header.capacity as usize, Self::HEADER_BYTES + new_len);
         let old = self.0;
         let mut new_capacity = capacity;
         if needed > capacity || (needed <= capacity / 2 && capacity > SHRINK_THRESHOLD_BYTES) {
-            new_capacity = good_size(needed);
+            new_capacity = round_up_to_size_class(needed);
             self.0 = allocate(new_capacity);
         }
         // SAFETY: after the header, `old` has at least `len` bytes and the new allocation `new_len`; the ranges follow
@@ -264,8 +268,10 @@ mod tests {
             block.set_count(step);
             assert_eq!(block.bytes(), model);
             assert_eq!((block.flags(), block.count()), (3, step));
-            let needed = good_size(Block::HEADER_BYTES + model.len());
-            assert!((needed..=needed.max(SHRINK_THRESHOLD_BYTES) * 2).contains(&block.heap_bytes()));
+            let needed = round_up_to_size_class(Block::HEADER_BYTES + model.len());
+            assert!(
+                (needed..=needed.max(SHRINK_THRESHOLD_BYTES) * 2).contains(&block.heap_bytes())
+            );
             if step % 100 == 0 {
                 block = block.clone();
             }

@@ -81,8 +81,15 @@ pub fn get(block: &Block, width: IntegerWidth, index: usize) -> Option<i64> {
 
 /// Appends an integer, which must be absent. Returns the new width.
 #[inline]
-pub fn push(block: &mut Block, width: IntegerWidth, number: i64) -> Result<IntegerWidth, BlockFull> {
-    let (count, wider) = (block.count(), width.max(IntegerWidth::smallest_fitting(number)));
+pub fn push(
+    block: &mut Block,
+    width: IntegerWidth,
+    number: i64,
+) -> Result<IntegerWidth, BlockFull> {
+    let (count, wider) = (
+        block.count(),
+        width.max(IntegerWidth::smallest_fitting(number)),
+    );
     if (count + 1) * wider as usize > TOTAL_BYTES_MAX {
         return Err(BlockFull);
     }

@@ -1,6 +1,6 @@
 //! One node of a large list, like a quicklist node in Redis.
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::elements::{self, ElementBuffer, End};
 
@@ -62,7 +62,7 @@ impl ListNode {
     /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
-        good_size(self.memory.capacity())
+        round_up_to_size_class(self.memory.capacity())
     }
 
     /// Releases the excess capacity that remains after an oversized element was removed or shortened.

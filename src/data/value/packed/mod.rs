@@ -1,6 +1,6 @@
 //! Small collections, packed into one allocation with a thin pointer.
 //!
-//! A [`Thin`] points either to a packed [`Block`] or to the boxed representation that large collections use.
+//! A [`CollectionPtr`] points either to a packed [`Block`] or to the boxed representation that large collections use.
 //! The first byte at its address distinguishes them. Which representation a collection has depends on its past sizes,
 //! and affects only speed and memory: member order, `OBJECT ENCODING` and serialized bytes are the same in both.
 //!
@@ -18,7 +18,7 @@ mod thin;
 pub use block::Block;
 pub use either::Either;
 pub use list_node::{LIST_NODE_BYTES, ListNode};
-pub use thin::{Thin, View, ViewMut};
+pub use thin::{CollectionPtr, View, ViewMut};
 
 /// The maximum member count of a packed collection. A lookup scans one-byte fingerprints of the names, 8 at a time.
 pub const PACKED_MEMBERS_MAX: usize = 256;
@@ -36,6 +36,6 @@ pub struct BlockFull;
 
 /// Whether to try repacking a large collection of `len` members. Repacking fails if the members are too long, so to
 /// limit wasted work it is tried only when `len` is a power of two.
-pub fn may_repack(len: usize) -> bool {
+pub fn should_try_repack(len: usize) -> bool {
     len <= REPACK_MEMBERS_MAX && len.is_power_of_two()
 }

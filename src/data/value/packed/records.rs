@@ -108,7 +108,9 @@ fn index_bytes(count: usize) -> usize {
 /// The byte position, within the lookup index, of the record offset of member `index`.
 #[inline]
 fn record_offset_position(index: usize) -> usize {
-    index / INDEX_GROUP_MEMBERS * INDEX_GROUP_BYTES + INDEX_GROUP_MEMBERS + index % INDEX_GROUP_MEMBERS * 2
+    index / INDEX_GROUP_MEMBERS * INDEX_GROUP_BYTES
+        + INDEX_GROUP_MEMBERS
+        + index % INDEX_GROUP_MEMBERS * 2
 }
 
 /// The byte position, within the lookup index, of the tag of member `index`.
@@ -172,7 +174,10 @@ fn find_using_index<const HAS_VALUES: bool>(
                 let within = half + zeros.trailing_zeros() as usize / 8;
                 let index = group_index * INDEX_GROUP_MEMBERS + within;
                 if index < count {
-                    let span = span_at_offset::<HAS_VALUES>(records, u16_at(group, INDEX_GROUP_MEMBERS + within * 2));
+                    let span = span_at_offset::<HAS_VALUES>(
+                        records,
+                        u16_at(group, INDEX_GROUP_MEMBERS + within * 2),
+                    );
                     if &records[span.name_start..span.value_start] == name {
                         return Some(RecordLocation { index, span });
                     }
@@ -325,7 +330,8 @@ fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, delta: isiz
     }
     let bytes = block.bytes_mut();
     for member in members {
-        let offset = u16_at(bytes, record_offset_position(member)).wrapping_add_signed(delta) as u16;
+        let offset =
+            u16_at(bytes, record_offset_position(member)).wrapping_add_signed(delta) as u16;
         bytes[record_offset_position(member)..record_offset_position(member) + 2]
             .copy_from_slice(&offset.to_le_bytes());
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
-use crate::rt::memory::good_size;
+use crate::rt::memory::round_up_to_size_class;
 
 use super::Block;
 
@@ -13,7 +13,7 @@ const LARGE_TAG: u8 = 1;
 
 /// Owns either a packed block or a boxed large collection `L`. A non-null 8-byte pointer with an alignment of 1.
 #[repr(C, packed)]
-pub struct Thin<L>(NonNull<u8>, PhantomData<Box<TaggedLarge<L>>>);
+pub struct CollectionPtr<L>(NonNull<u8>, PhantomData<Box<TaggedLarge<L>>>);
 
 #[repr(C)]
 struct TaggedLarge<L> {
@@ -33,17 +33,17 @@ pub enum ViewMut<'t, L> {
     Large(&'t mut L),
 }
 
-// SAFETY: a `Thin` is the only owner of its block or box.
-unsafe impl<L: Send> Send for Thin<L> {}
+// SAFETY: a `CollectionPtr` is the only owner of its block or box.
+unsafe impl<L: Send> Send for CollectionPtr<L> {}
 // SAFETY: a shared reference gives shared references to a block or to an `L`.
-unsafe impl<L: Sync> Sync for Thin<L> {}
+unsafe impl<L: Sync> Sync for CollectionPtr<L> {}
 
-impl<L> Thin<L> {
+impl<L> CollectionPtr<L> {
     #[inline]
     pub fn packed(block: Block) -> Self {
         // SAFETY: a block is a pointer in a transparent wrapper. Ownership moves to the result.
         let pointer = unsafe { std::mem::transmute::<Block, NonNull<u8>>(block) };
-        Thin(pointer, PhantomData)
+        CollectionPtr(pointer, PhantomData)
     }
 
     pub fn large(content: L) -> Self {
@@ -51,7 +51,7 @@ impl<L> Thin<L> {
             tag: LARGE_TAG,
             content,
         });
-        Thin(NonNull::from(Box::leak(large)).cast(), PhantomData)
+        CollectionPtr(NonNull::from(Box::leak(large)).cast(), PhantomData)
     }
 
     #[inline]
@@ -93,10 +93,10 @@ impl<L> Thin<L> {
     }
 
     /// The allocated size of the box that holds a large collection.
-    pub const LARGE_BYTES: usize = good_size(size_of::<TaggedLarge<L>>());
+    pub const LARGE_BOX_BYTES: usize = round_up_to_size_class(size_of::<TaggedLarge<L>>());
 }
 
-impl<L> Drop for Thin<L> {
+impl<L> Drop for CollectionPtr<L> {
     #[inline]
     fn drop(&mut self) {
         if self.is_large() {
@@ -109,16 +109,16 @@ impl<L> Drop for Thin<L> {
     }
 }
 
-impl<L: Clone> Clone for Thin<L> {
+impl<L: Clone> Clone for CollectionPtr<L> {
     fn clone(&self) -> Self {
         match self.view() {
-            View::Packed(block) => Thin::packed(block.clone()),
-            View::Large(content) => Thin::large(content.clone()),
+            View::Packed(block) => CollectionPtr::packed(block.clone()),
+            View::Large(content) => CollectionPtr::large(content.clone()),
         }
     }
 }
 
-impl<L: fmt::Debug> fmt::Debug for Thin<L> {
+impl<L: fmt::Debug> fmt::Debug for CollectionPtr<L> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.view() {
             View::Packed(block) => block.fmt(f),
@@ -127,4 +127,5 @@ impl<L: fmt::Debug> fmt::Debug for Thin<L> {
     }
 }
 
-const _: () = assert!(size_of::<Thin<u64>>() == 8 && align_of::<Thin<u64>>() == 1);
+const _: () =
+    assert!(size_of::<CollectionPtr<u64>>() == 8 && align_of::<CollectionPtr<u64>>() == 1);

@@ -79,7 +79,7 @@ struct Record<'b> {
 
 /// The size limit of a block. Only a block with a single entry may exceed it.
 pub(super) fn block_bytes_max(limits: &EncodingLimits) -> usize {
-    clamp_setting(limits.stream_bytes, STREAM_BLOCK_BYTES_MAX)
+    clamp_setting(limits.stream_node_bytes_max, STREAM_BLOCK_BYTES_MAX)
 }
 
 /// Clamps a setting to `max`. A setting of 0 means `max`.
@@ -111,7 +111,7 @@ impl Block {
 
     /// Whether an entry with `field_bytes` of fields fits within the block limits.
     pub fn fits(&self, field_bytes: usize, limits: &EncodingLimits) -> bool {
-        let entries_max = clamp_setting(limits.stream_entries, STREAM_BLOCK_ENTRIES_MAX);
+        let entries_max = clamp_setting(limits.stream_node_entries_max, STREAM_BLOCK_ENTRIES_MAX);
         self.bytes.len() + RECORD_OVERHEAD_MAX + field_bytes <= block_bytes_max(limits)
             && ((self.live_count + self.deleted_count) as usize) < entries_max
     }

@@ -126,7 +126,9 @@ impl ConsumerGroup {
 
     /// The pending entries with an id of at least `id`.
     pub fn pending_from_id(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
-        self.pending.iter_from(id).map(|stored| self.to_pending_entry(stored))
+        self.pending
+            .iter_from(id)
+            .map(|stored| self.to_pending_entry(stored))
     }
 
     /// One consumer's pending entries with an id of at least `id`.
@@ -146,7 +148,9 @@ impl ConsumerGroup {
     }
 
     pub fn pending_entry(&self, id: StreamId) -> Option<PendingEntry> {
-        self.pending.get(id).map(|stored| self.to_pending_entry(stored))
+        self.pending
+            .get(id)
+            .map(|stored| self.to_pending_entry(stored))
     }
 
     /// The released entries, in the order in which they are claimed.
@@ -159,13 +163,19 @@ impl ConsumerGroup {
         let released = self.released().take(limit);
         let mut found: Vec<PendingEntry> =
             released.filter_map(|id| self.pending_entry(id)).collect();
-        let owned = self.pending.least_recently_updated(until_ms, limit - found.len());
-        found.extend(owned.into_iter().map(|stored| self.to_pending_entry(stored)));
+        let owned = self
+            .pending
+            .least_recently_updated(until_ms, limit - found.len());
+        found.extend(
+            owned
+                .into_iter()
+                .map(|stored| self.to_pending_entry(stored)),
+        );
         found
     }
 
     /// A lower bound on the pending entries' delivery times. `None` if nothing is pending.
-    pub fn pending_since_ms(&self) -> Option<u64> {
+    pub fn min_delivery_time_ms(&self) -> Option<u64> {
         match self.released.is_empty() {
             true => self.pending.min_updated_ms(),
             false => Some(0),
@@ -173,7 +183,7 @@ impl ConsumerGroup {
     }
 
     /// The name of a pending entry's consumer; empty if it was released.
-    pub fn consumer_of(&self, pending: PendingEntry) -> &[u8] {
+    pub fn pending_owner_name(&self, pending: PendingEntry) -> &[u8] {
         let consumer = self.consumer_by_number(pending.consumer);
         consumer.map_or(&[], |consumer| &*consumer.name)
     }
@@ -268,7 +278,13 @@ impl ConsumerGroup {
     }
 
     /// Inserts or replaces a pending entry, and updates the secondary indexes.
-    fn upsert_pending(&mut self, id: StreamId, delivery_time_or_release_seq: u64, deliveries: u64, number: u32) {
+    fn upsert_pending(
+        &mut self,
+        id: StreamId,
+        delivery_time_or_release_seq: u64,
+        deliveries: u64,
+        number: u32,
+    ) {
         let before = self.pending.get(id);
         if let Some(before) = before {
             self.remove_from_indexes(before, Some(number));
@@ -445,7 +461,8 @@ impl ConsumerGroup {
             }
         }
         for _ in 0..pending {
-            let (id, delivery_time_or_release_seq) = (StreamId::deserialize(reader)?, reader.u64()?);
+            let (id, delivery_time_or_release_seq) =
+                (StreamId::deserialize(reader)?, reader.u64()?);
             let (narrow, position) = (reader.u32()?, reader.u32()?);
             let deliveries = match position & LARGE_DELIVERY_COUNT_FLAG {
                 0 => narrow.into(),

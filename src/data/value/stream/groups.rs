@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::group::{ConsumerGroup, PendingEntry};
-use super::{Idempotency, Stream, StreamId};
+use super::{IdempotencyState, Stream, StreamId};
 
 /// How many pending entries `claim_oldest` examines per entry requested, since some may have been deleted from the
 /// stream.
@@ -31,7 +31,7 @@ impl StreamRules {
 
 /// The parameters for claiming pending entries, as in `XCLAIM`.
 #[derive(Debug, Clone, Copy)]
-pub struct Claim<'c> {
+pub struct ClaimParameters<'c> {
     pub group: &'c [u8],
     pub consumer: &'c [u8],
     pub now_ms: u64,
@@ -123,7 +123,7 @@ impl Stream {
     }
 
     /// Gives an entry to the consumer that claims it.
-    pub fn claim(&mut self, id: StreamId, claim: &Claim<'_>) -> ClaimResult {
+    pub fn claim(&mut self, id: StreamId, claim: &ClaimParameters<'_>) -> ClaimResult {
         let exists = self.contains(id);
         let claimed = self.update_group(claim.group, |group| {
             let pending = group.pending_entry(id);
@@ -157,7 +157,7 @@ impl Stream {
     }
 
     /// Claims up to `limit` sufficiently idle entries, oldest first. Returns their previous pending records.
-    pub fn claim_oldest(&mut self, claim: &Claim<'_>, limit: usize) -> Vec<PendingEntry> {
+    pub fn claim_oldest(&mut self, claim: &ClaimParameters<'_>, limit: usize) -> Vec<PendingEntry> {
         let Some(until_ms) = claim.now_ms.checked_sub(claim.idle_ms_min) else {
             return Vec::new();
         };
@@ -179,7 +179,7 @@ impl Stream {
     }
 
     /// Removes `id` from the pending entries of every group.
-    pub fn remove_references(&mut self, id: StreamId) {
+    pub fn remove_from_pending_lists(&mut self, id: StreamId) {
         for (name, group) in &mut self.groups {
             self.group_bytes -= group_memory_bytes(name, group);
             group.acknowledge(id);
@@ -190,7 +190,9 @@ impl Stream {
     /// The number of metadata items: group headers, consumers, pending entries, and the header and messages of the
     /// idempotency state. The check that compares replicas (`sample.rs`) samples ranges of these items.
     pub(in crate::data::value) fn metadata_item_count(&self) -> usize {
-        let messages = self.idempotency().map_or(0, Idempotency::serialized_item_count);
+        let messages = self
+            .idempotency()
+            .map_or(0, IdempotencyState::serialized_item_count);
         self.groups
             .values()
             .map(ConsumerGroup::serialized_item_count)
@@ -199,7 +201,11 @@ impl Stream {
     }
 
     /// Serializes a range of the items that [`Self::metadata_item_count`] counts.
-    pub(in crate::data::value) fn serialize_metadata_items(&self, items: Range<usize>, out: &mut Vec<u8>) {
+    pub(in crate::data::value) fn serialize_metadata_items(
+        &self,
+        items: Range<usize>,
+        out: &mut Vec<u8>,
+    ) {
         let mut start = 0;
         for (name, group) in &self.groups {
             let end = start + group.serialized_item_count();

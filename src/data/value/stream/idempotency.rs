@@ -8,7 +8,7 @@
 //! - A producer's messages are dropped in arrival order: when they exceed the window's size, or when the time in the
 //!   entry id is older than the window's duration.
 //! - No clock is read here. Expired messages stay in memory until a write command passes the timestamp of its Raft log
-//!   entry to [`Idempotency::expire`]. Until then, lookups skip them.
+//!   entry to [`IdempotencyState::expire`]. Until then, lookups skip them.
 //! - Every producer has at least one message and a non-empty name.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,7 +34,7 @@ struct Producer {
 
 /// A stream's deduplication state for idempotent producers.
 #[derive(Debug, Clone)]
-pub struct Idempotency {
+pub struct IdempotencyState {
     window: IdempotencyWindow,
     /// The number of messages ever recorded.
     pub added_count: u64,
@@ -47,9 +47,9 @@ pub struct Idempotency {
     name_and_iid_bytes: usize,
 }
 
-impl Idempotency {
-    pub fn new(window: IdempotencyWindow) -> Idempotency {
-        Idempotency {
+impl IdempotencyState {
+    pub fn new(window: IdempotencyWindow) -> IdempotencyState {
+        IdempotencyState {
             window,
             added_count: 0,
             duplicate_count: 0,
@@ -74,10 +74,10 @@ impl Idempotency {
     /// Sets the window. If it differs from the current one, all tracked messages are dropped, as in Redis.
     pub fn set_window(&mut self, window: IdempotencyWindow) {
         if window != self.window {
-            *self = Idempotency {
+            *self = IdempotencyState {
                 added_count: self.added_count,
                 duplicate_count: self.duplicate_count,
-                ..Idempotency::new(window)
+                ..IdempotencyState::new(window)
             };
         }
     }
@@ -190,7 +190,7 @@ impl Idempotency {
 
     /// Bytes on the heap, estimated. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
-        size_of::<Idempotency>()
+        size_of::<IdempotencyState>()
             + self.producers.len() * PRODUCER_OVERHEAD_BYTES
             + self.message_count * MESSAGE_OVERHEAD_BYTES
             + self.name_and_iid_bytes
@@ -227,8 +227,8 @@ impl Idempotency {
     /// The first message has no producer, or a producer has duplicate or too many iids.
     pub(super) fn deserialize(
         reader: &mut ByteReader<'_>,
-    ) -> Result<Idempotency, DeserializeError> {
-        let mut idempotency = Idempotency::new(IdempotencyWindow {
+    ) -> Result<IdempotencyState, DeserializeError> {
+        let mut idempotency = IdempotencyState::new(IdempotencyWindow {
             duration_s: reader.u32()?,
             messages_max: reader.u32()?,
         });

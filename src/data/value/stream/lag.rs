@@ -53,7 +53,7 @@ impl Stream {
 
     /// Advances a group's `entries-read` for a delivery replicated from a Redis 7.0 or 7.2 primary. Those versions do
     /// not replicate `entries-read`, so this repeats their calculation.
-    pub fn count_replicated_read(&mut self, name: &[u8], id: StreamId) {
+    pub fn advance_entries_read_like_redis_7(&mut self, name: &[u8], id: StreamId) {
         if let Some(group) = self.group(name).filter(|group| id > group.last_id) {
             let read = self.entries_read_after_delivery(group, &[id], StreamRules::V1);
             self.update_group(name, |group| group.entries_read = read);

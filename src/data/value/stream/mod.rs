@@ -33,17 +33,17 @@ use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::field::{ByteReader, DeserializeError, put_count, put_field};
-use super::{Value, ValueKind};
+use super::{Value, ValueVariant};
 
 use block::Block;
 use packed::encoded_string_len;
 
 pub use block::StreamEntry;
 pub use group::{Consumer, ConsumerGroup, PendingEntry};
-pub use groups::{Claim, ClaimResult, StreamRules};
+pub use groups::{ClaimParameters, ClaimResult, StreamRules};
 pub use id::StreamId;
-pub use idempotency::Idempotency;
-pub use trim::{ReferencePolicy, Trim, TrimPlan, TrimThreshold};
+pub use idempotency::IdempotencyState;
+pub use trim::{ReferencePolicy, TrimOptions, TrimPlan, TrimThreshold};
 
 /// A stream with its consumer groups.
 #[derive(Debug, Clone, Default)]
@@ -60,35 +60,35 @@ pub struct Stream {
     group_bytes: usize,
     /// The deduplication state for `XADD .. IDMP`. `None` while the stream has the default idempotency window and has
     /// never had an idempotent producer.
-    idempotency: Option<Box<Idempotency>>,
+    idempotency: Option<Box<IdempotencyState>>,
 }
 
 impl Stream {
     /// An empty stream with the currently configured idempotency window.
     pub fn new(limits: &EncodingLimits) -> Stream {
         let mut stream = Stream::default();
-        stream.set_idempotency(Idempotency::new(limits.stream_window));
+        stream.set_idempotency(IdempotencyState::new(limits.stream_idempotency_window));
         stream
     }
 
-    pub fn idempotency(&self) -> Option<&Idempotency> {
+    pub fn idempotency(&self) -> Option<&IdempotencyState> {
         self.idempotency.as_deref()
     }
 
     /// Borrows the idempotency state mutably, creating it if absent.
-    pub fn idempotency_mut(&mut self) -> &mut Idempotency {
-        let default = || Box::new(Idempotency::new(IdempotencyWindow::DEFAULT));
+    pub fn idempotency_mut(&mut self) -> &mut IdempotencyState {
+        let default = || Box::new(IdempotencyState::new(IdempotencyWindow::DEFAULT));
         self.idempotency.get_or_insert_with(default)
     }
 
-    pub fn set_idempotency(&mut self, idempotency: Idempotency) {
+    pub fn set_idempotency(&mut self, idempotency: IdempotencyState) {
         self.idempotency = (!idempotency.is_default()).then(|| Box::new(idempotency));
     }
 
     /// Frees the idempotent producers' messages that have expired by `now_ms`, the timestamp of the Raft log entry
     /// being applied.
     #[inline]
-    pub fn expire_messages(&mut self, now_ms: u64) {
+    pub fn expire_idempotent_messages(&mut self, now_ms: u64) {
         if let Some(idempotency) = &mut self.idempotency {
             idempotency.expire(now_ms);
         }
@@ -160,7 +160,9 @@ impl Stream {
         let mut capacity = 0;
         if let Some(last) = self.blocks.len().checked_sub(1) {
             // The new block will probably reach the same size.
-            capacity = self.blocks[last].byte_len().min(block::block_bytes_max(limits));
+            capacity = self.blocks[last]
+                .byte_len()
+                .min(block::block_bytes_max(limits));
             self.update_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
@@ -195,7 +197,7 @@ impl Stream {
     }
 
     /// Like `range`, in reverse order.
-    pub fn range_back(
+    pub fn reverse_range(
         &self,
         from: StreamId,
         to: StreamId,
@@ -211,7 +213,7 @@ impl Stream {
 
     /// Sets the last id, the highest deleted id and the count of added entries, as `XSETID` does. `last_id` must not be
     /// below the id of any existing entry.
-    pub fn set_ids(
+    pub fn set_id_metadata(
         &mut self,
         last_id: StreamId,
         max_deleted_id: Option<StreamId>,
@@ -310,7 +312,7 @@ impl Stream {
         reader: &mut ByteReader<'_>,
     ) -> Result<Stream, DeserializeError> {
         let mut stream = Stream::deserialize(reader)?;
-        stream.idempotency = Some(Box::new(Idempotency::deserialize(reader)?));
+        stream.idempotency = Some(Box::new(IdempotencyState::deserialize(reader)?));
         Ok(stream)
     }
 }
@@ -330,7 +332,7 @@ impl Drop for Stream {
     }
 }
 
-impl ValueKind for Stream {
+impl ValueVariant for Stream {
     fn into_value(self) -> Value {
         Value::Stream(Box::new(self))
     }
@@ -341,6 +343,6 @@ impl ValueKind for Stream {
             + self.entry_bytes
             + self.blocks.back().map_or(0, Block::spare_bytes)
             + self.group_bytes
-            + self.idempotency().map_or(0, Idempotency::heap_bytes)
+            + self.idempotency().map_or(0, IdempotencyState::heap_bytes)
     }
 }

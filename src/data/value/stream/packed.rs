@@ -72,7 +72,11 @@ mod tests {
                 assert_eq!(take_varint(&mut &packed[..]), Some(number));
             }
         }
-        assert_eq!(take_varint(&mut &[0xFF; 20][..]), None, "an unterminated varint is rejected");
+        assert_eq!(
+            take_varint(&mut &[0xFF; 20][..]),
+            None,
+            "an unterminated varint is rejected"
+        );
     }
 
     #[test]

@@ -127,7 +127,7 @@ impl Model {
             true => rng.below(20),
             false => usize::MAX,
         };
-        let trim = Trim {
+        let trim = TrimOptions {
             threshold,
             is_approximate,
             limit,
@@ -179,7 +179,7 @@ impl Model {
         );
         assert!(
             stream
-                .range_back(from, to)
+                .reverse_range(from, to)
                 .map(to_owned_entry)
                 .eq(inside.into_iter().rev())
         );
@@ -192,8 +192,8 @@ fn stream_matches_a_vector_model() {
     for seed in 0..24 {
         let mut rng = TestRng(seed);
         let limits = EncodingLimits {
-            stream_entries: [0, 3, 20, 100][seed as usize % 4],
-            stream_bytes: [4096, 0, 150][seed as usize % 3],
+            stream_node_entries_max: [0, 3, 20, 100][seed as usize % 4],
+            stream_node_bytes_max: [4096, 0, 150][seed as usize % 3],
             ..EncodingLimits::default()
         };
         let (mut model, mut streams) = (Model::default(), [Stream::default(), Stream::default()]);
@@ -207,7 +207,7 @@ fn stream_matches_a_vector_model() {
                     model.last_id = newest.max(id(model.last_id.ms, 0));
                     (model.max_deleted_id, model.entries_added) = (id(0, 1), 5000);
                     for stream in &mut streams {
-                        stream.set_ids(model.last_id, Some(id(0, 1)), Some(5000));
+                        stream.set_id_metadata(model.last_id, Some(id(0, 1)), Some(5000));
                     }
                 }
                 _ => model.append(&mut rng, &mut streams, &limits),
@@ -230,7 +230,7 @@ type PendingModel = BTreeMap<StreamId, (String, u64, u64)>;
 fn pending_model(group: &ConsumerGroup) -> PendingModel {
     let pending = group.pending_from_id(StreamId::MIN);
     let to_item = |pending: PendingEntry| {
-        let name = String::from_utf8_lossy(group.consumer_of(pending)).into_owned();
+        let name = String::from_utf8_lossy(group.pending_owner_name(pending)).into_owned();
         (
             pending.id,
             (name, pending.delivered_ms, pending.delivery_count),
@@ -355,14 +355,18 @@ fn field_names_are_shared_and_trimming_and_deleting_free_memory() {
     let full = stream.heap_bytes();
     // An entry's three values take 9 + 5 + 7 bytes, plus 8 for lengths and other overhead.
     assert!(full / 50_000 <= 30, "{full}");
-    let trim = |length, is_approximate| Trim {
+    let trim = |length, is_approximate| TrimOptions {
         threshold: TrimThreshold::MaxLen(length),
         is_approximate,
         limit: usize::MAX,
         references: ReferencePolicy::Keep,
     };
     let plan = stream.plan_trim(&trim(1050, true));
-    assert_eq!(stream.trim(plan), 48_900, "approximate trimming removes only whole blocks");
+    assert_eq!(
+        stream.trim(plan),
+        48_900,
+        "approximate trimming removes only whole blocks"
+    );
     assert!(stream.heap_bytes() < full / 30);
     let plan = stream.plan_trim(&trim(1050, false));
     assert_eq!(stream.trim(plan), 50);

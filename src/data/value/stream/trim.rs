@@ -40,7 +40,7 @@ pub enum ReferencePolicy {
 
 /// The trimming options of `XTRIM` and `XADD`.
 #[derive(Debug, Clone, Copy)]
-pub struct Trim {
+pub struct TrimOptions {
     pub threshold: TrimThreshold,
     /// Remove only entire blocks, which may leave extra entries. As in Redis, applies only with
     /// [`ReferencePolicy::Keep`].
@@ -71,7 +71,7 @@ impl TrimPlan {
 
     /// Returns the ids whose removal a plain `XTRIM MAXLEN` would not reproduce: entries that `ACKED` removes
     /// individually, and entries whose pending records `DELREF` removes.
-    pub fn into_ids(self) -> Vec<StreamId> {
+    pub fn into_ids_beyond_plain_trim(self) -> Vec<StreamId> {
         let scattered = self.ids_by_block.into_iter().flat_map(|(_, ids)| ids);
         scattered.chain(self.pending_ids).collect()
     }
@@ -80,7 +80,7 @@ impl TrimPlan {
 impl Stream {
     /// Computes what `trim` would remove. O(removed blocks + entries of a block); for `DELREF` and `ACKED`, O(visited
     /// entries) per group.
-    pub fn plan_trim(&self, trim: &Trim) -> TrimPlan {
+    pub fn plan_trim(&self, trim: &TrimOptions) -> TrimPlan {
         match trim.references {
             ReferencePolicy::Acked if !self.groups.is_empty() => self.plan_acknowledged_trim(trim),
             ReferencePolicy::Delete => {
@@ -101,7 +101,9 @@ impl Stream {
             return Vec::new();
         };
         let rest = self.blocks.range(plan.leading_blocks..);
-        let first_kept = rest.flat_map(Block::entries).nth(plan.entries_in_next_block);
+        let first_kept = rest
+            .flat_map(Block::entries)
+            .nth(plan.entries_in_next_block);
         let pending = self.groups.values().flat_map(|group| {
             let ids = group.pending_from_id(first.id).map(|pending| pending.id);
             ids.take_while(|id| first_kept.is_none_or(|first_kept| *id < first_kept.id))
@@ -111,7 +113,7 @@ impl Stream {
 
     /// Plans an `ACKED` trim, which skips entries that some group has not acknowledged. As in Redis, it stops after the
     /// first block that an unconditional trim would not remove entirely.
-    fn plan_acknowledged_trim(&self, trim: &Trim) -> TrimPlan {
+    fn plan_acknowledged_trim(&self, trim: &TrimOptions) -> TrimPlan {
         let read_by_all = self.groups.values().map(|group| group.last_id).min();
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for (block_index, block) in self.blocks.iter().enumerate() {
@@ -128,7 +130,9 @@ impl Stream {
                     .collect(),
                 TrimThreshold::MinId(min) => acknowledged.take_while(|id| *id < min).collect(),
             };
-            let is_last = !trim.threshold.removes_whole_block(block, self.len - removed);
+            let is_last = !trim
+                .threshold
+                .removes_whole_block(block, self.len - removed);
             removed += ids.len();
             if !ids.is_empty() {
                 plan.ids_by_block.push((block_index, ids));
@@ -140,14 +144,17 @@ impl Stream {
         plan
     }
 
-    fn plan_prefix_trim(&self, trim: &Trim) -> TrimPlan {
+    fn plan_prefix_trim(&self, trim: &TrimOptions) -> TrimPlan {
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
         for block in &self.blocks {
             let live = block.live_count as usize;
             if removed + live > trim.limit {
                 break;
             }
-            if trim.threshold.removes_whole_block(block, self.len - removed) {
+            if trim
+                .threshold
+                .removes_whole_block(block, self.len - removed)
+            {
                 plan.leading_blocks += 1;
                 removed += live;
                 continue;
@@ -170,7 +177,7 @@ impl Stream {
     pub fn trim(&mut self, plan: TrimPlan) -> usize {
         let before = self.len;
         for id in plan.pending_ids {
-            self.remove_references(id);
+            self.remove_from_pending_lists(id);
         }
         // Go backwards, since removing a block shifts the later indexes.
         for (block_index, ids) in plan.ids_by_block.iter().rev() {

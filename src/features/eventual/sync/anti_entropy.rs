@@ -10,14 +10,17 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_ANTI_ENTROPY_MS, EVENTUAL_ANTI_ENTROPY_RETRY_MS, EVENTUAL_BYTES_PER_MS,
-    EVENTUAL_RPC_BYTES_SOFT, EVENTUAL_SLICE_KEYS, EVENTUAL_SLICE_PAUSE_MS,
+    EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS, EVENTUAL_ANTI_ENTROPY_MS, EVENTUAL_ANTI_ENTROPY_PAUSE_MS,
+    EVENTUAL_ANTI_ENTROPY_RETRY_MS, EVENTUAL_ANTI_ENTROPY_STEP_KEYS, EVENTUAL_RPC_BYTES_SOFT,
 };
 use crate::data::keyspace::ScanOrderRange;
 use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
 use crate::rt;
 
-use super::exchange::{COMPARE_REQUEST, COMPARE_DONE_REQUEST, FETCH_REQUEST, MERGE_REQUEST, PeerSync, put_scan_position};
+use super::exchange::{
+    COMPARE_DONE_REQUEST, COMPARE_REQUEST, FETCH_REQUEST, MERGE_REQUEST, PeerSync,
+    put_scan_position,
+};
 use super::peer::Peer;
 
 /// The maximum length of the bit prefix that all scan positions in a slice share. It gives the smallest slices: there
@@ -91,16 +94,22 @@ impl PeerSync {
         let since = |ms: u64| now_ms.saturating_sub(ms);
         let is_due = |peer: &&Rc<Peer>| {
             // During the initial sync, only a peer that has the data can help.
-            let may_help = !self.is_loading.get() || !peer.is_loading.get();
+            let may_help =
+                !self.is_initial_sync_pending.get() || !peer.is_initial_sync_pending.get();
             let is_overdue = since(peer.last_comparison_start_ms.get()) >= EVENTUAL_ANTI_ENTROPY_MS;
-            let is_needed = peer.may_have_missed_records.get() || is_overdue || peer.last_comparison_start_ms.get() == 0;
+            let is_needed = peer.may_have_missed_records.get()
+                || is_overdue
+                || peer.last_comparison_start_ms.get() == 0;
             peer.is_reachable(now_ms)
                 && may_help
                 && is_needed
                 && since(peer.last_comparison_attempt_ms.get()) >= EVENTUAL_ANTI_ENTROPY_RETRY_MS
         };
         let next = peers.iter().filter(is_due);
-        let Some(peer) = next.min_by_key(|peer| peer.last_comparison_start_ms.get()).cloned() else {
+        let Some(peer) = next
+            .min_by_key(|peer| peer.last_comparison_start_ms.get())
+            .cloned()
+        else {
             return;
         };
         if self.is_comparing.replace(true) {
@@ -109,7 +118,8 @@ impl PeerSync {
         let exchange = self.clone();
         rt::spawn(async move {
             peer.last_comparison_attempt_ms.set(clock::monotonic_ms());
-            let is_urgent = peer.may_have_missed_records.replace(false) || exchange.is_loading.get();
+            let is_urgent = peer.may_have_missed_records.replace(false)
+                || exchange.is_initial_sync_pending.get();
             if exchange.compare_all_keys(&peer, is_urgent).await.is_none() {
                 peer.may_have_missed_records.set(true);
             }
@@ -120,22 +130,22 @@ impl PeerSync {
     /// Compares all keys with a peer and exchanges those that differ. Unless `is_urgent`, it pauses between slices.
     /// Returns `None` if the comparison did not complete.
     async fn compare_all_keys(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
-        let (started_ms, theirs) = (clock::monotonic_ms(), peer.purged_up_to.get());
-        let since = self.purged_up_to.get().max(theirs);
+        let (started_ms, theirs) = (clock::monotonic_ms(), peer.purge_watermark.get());
+        let since = self.purge_watermark.get().max(theirs);
         // Start with the smallest slices, and adapt their size to the key counts found.
         let (mut start, mut prefix_bits) = (Some(0), SLICE_PREFIX_BITS_MAX);
         while let Some(scan_position) = start {
             let slice = ScanOrderRange::starting_at(scan_position, prefix_bits);
             let (keys, bytes) = self.compare_slice(peer, slice, since).await?;
             start = slice.end();
-            if keys > 2 * EVENTUAL_SLICE_KEYS {
+            if keys > 2 * EVENTUAL_ANTI_ENTROPY_STEP_KEYS {
                 prefix_bits = (prefix_bits + 1).min(SLICE_PREFIX_BITS_MAX);
-            } else if keys < EVENTUAL_SLICE_KEYS / 2 {
+            } else if keys < EVENTUAL_ANTI_ENTROPY_STEP_KEYS / 2 {
                 prefix_bits = prefix_bits.saturating_sub(1);
             }
             let pause_ms = match is_urgent {
                 true => 0,
-                false => EVENTUAL_SLICE_PAUSE_MS,
+                false => EVENTUAL_ANTI_ENTROPY_PAUSE_MS,
             };
             throttle(pause_ms, bytes).await;
         }
@@ -145,8 +155,9 @@ impl PeerSync {
         peer.last_comparison_start_ms.set(started_ms);
         // This node now has all of the peer's data, so it can adopt the timestamp up to which the peer has purged
         // tombstones.
-        self.purged_up_to.set(self.purged_up_to.get().max(theirs));
-        if self.is_loading.replace(false) {
+        self.purge_watermark
+            .set(self.purge_watermark.get().max(theirs));
+        if self.is_initial_sync_pending.replace(false) {
             tracing::info!(
                 "eventual databases: initial sync from node {} complete",
                 peer.id
@@ -163,10 +174,13 @@ impl PeerSync {
         slice: ScanOrderRange,
         since: Stamp,
     ) -> Option<(usize, usize)> {
-        let (ours, digest) =
-            sort_and_digest(&self.query_cores(SyncRequest::ListSummaries(slice, since)).await?);
+        let (ours, digest) = sort_and_digest(
+            &self
+                .query_cores(SyncRequest::ListSummaries(slice, since))
+                .await?,
+        );
         let mut request = Vec::new();
-        for number in [slice.to_code(), since.0, digest] {
+        for number in [slice.to_u64(), since.0, digest] {
             request.extend_from_slice(&number.to_le_bytes());
         }
         let response = self.call_peer(peer, COMPARE_REQUEST, &request).await?;
@@ -198,10 +212,12 @@ impl PeerSync {
     /// Serves `COMPARE_REQUEST`: responds with this node's key summaries for the requested slice, if their digest
     /// differs from the peer's.
     pub(super) async fn serve_compare(&self, mut request: Bytes) -> Option<Vec<u8>> {
-        let slice = ScanOrderRange::from_code(request.try_get_u64_le().ok()?)?;
+        let slice = ScanOrderRange::from_u64(request.try_get_u64_le().ok()?)?;
         let since = Stamp(request.try_get_u64_le().ok()?);
         let theirs = request.try_get_u64_le().ok()?;
-        let lists = self.query_cores(SyncRequest::ListSummaries(slice, since)).await?;
+        let lists = self
+            .query_cores(SyncRequest::ListSummaries(slice, since))
+            .await?;
         let (_, digest) = sort_and_digest(&lists);
         if digest == theirs {
             return Some(vec![0]);
@@ -218,7 +234,8 @@ impl PeerSync {
         let elapsed_ms = u64::from_le_bytes(*took.first_chunk()?);
         if let Some(peer) = peer {
             let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
-            peer.last_comparison_start_ms.set(peer.last_comparison_start_ms.get().max(started_ms));
+            peer.last_comparison_start_ms
+                .set(peer.last_comparison_start_ms.get().max(started_ms));
         }
         Some(Vec::new())
     }
@@ -226,7 +243,7 @@ impl PeerSync {
 
 /// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`.
 async fn throttle(pause_ms: u64, bytes: usize) {
-    let ms = pause_ms + (bytes / EVENTUAL_BYTES_PER_MS) as u64;
+    let ms = pause_ms + (bytes / EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS) as u64;
     if ms > 0 {
         rt::sleep(Duration::from_millis(ms)).await;
     }
@@ -248,8 +265,12 @@ mod tests {
         let ours = [item(1, 1, 1), item(2, 1, 1), item(3, 5, 2), item(4, 5, 1)];
         let theirs = [item(2, 1, 1), item(3, 4, 1), item(4, 5, 2), item(9, 1, 1)];
         let (to_fetch, to_send) = diff_summaries(&ours, &theirs);
-        let positions =
-            |items: &[KeySummary]| items.iter().map(|local| local.scan_position).collect::<Vec<_>>();
+        let positions = |items: &[KeySummary]| {
+            items
+                .iter()
+                .map(|local| local.scan_position)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(
             (positions(&to_fetch), positions(&to_send)),
             (vec![4, 9], vec![1, 3, 4])

@@ -37,13 +37,13 @@ pub struct SyncStatus {
     pub clock_offset_ms: ClockOffset,
     pub has_peers: bool,
     /// This node has not yet fetched the existing data from a peer.
-    pub is_loading: bool,
+    pub is_initial_sync_pending: bool,
     /// A peer is out of memory.
     pub is_peer_memory_full: bool,
     /// The timestamp up to which this node has purged tombstones.
-    pub purged_up_to: Stamp,
+    pub purge_watermark: Stamp,
     /// The highest timestamp up to which any node has purged tombstones.
-    pub purge_horizon: Stamp,
+    pub cluster_purge_watermark: Stamp,
     /// Tombstones created before this monotonic time may be purged.
     pub purge_before_ms: u64,
 }
@@ -60,9 +60,9 @@ pub struct PeerSync {
     is_enabled: Cell<bool>,
     /// When `is_enabled` last changed, on the monotonic clock.
     enabled_changed_at_ms: Cell<u64>,
-    pub(super) is_loading: Cell<bool>,
+    pub(super) is_initial_sync_pending: Cell<bool>,
     pub(super) is_comparing: Cell<bool>,
-    pub(super) purged_up_to: Cell<Stamp>,
+    pub(super) purge_watermark: Cell<Stamp>,
     /// For each core: its tombstone count, and whether it is out of memory.
     core_stats: RefCell<BTreeMap<usize, (usize, bool)>>,
     /// Tombstones created before this monotonic time are purged even if a peer has not received them. This cutoff
@@ -82,9 +82,9 @@ impl PeerSync {
             pending_core_requests: RefCell::default(),
             is_enabled: Cell::new(false),
             enabled_changed_at_ms: Cell::new(0),
-            is_loading: Cell::new(true),
+            is_initial_sync_pending: Cell::new(true),
             is_comparing: Cell::new(false),
-            purged_up_to: Cell::default(),
+            purge_watermark: Cell::default(),
             core_stats: RefCell::default(),
             forced_purge_cutoff_ms: Cell::new(0),
             skew_logged: Cell::new(false),
@@ -95,7 +95,7 @@ impl PeerSync {
     pub fn set_enabled(&self, is_enabled: bool) {
         if self.is_enabled.replace(is_enabled) != is_enabled {
             self.enabled_changed_at_ms.set(clock::monotonic_ms());
-            self.is_loading.set(true);
+            self.is_initial_sync_pending.set(true);
         }
     }
 
@@ -111,16 +111,18 @@ impl PeerSync {
     /// Sends a request to every core and returns their responses, or `None` if the node is shutting down.
     pub(super) async fn query_cores(&self, request: SyncRequest) -> Option<Vec<Vec<u8>>> {
         let (sender, receiver) = oneshot::channel();
-        self.pending_core_requests.borrow_mut().push((request, sender));
+        self.pending_core_requests
+            .borrow_mut()
+            .push((request, sender));
         self.parker.notify();
         receiver.await.ok()
     }
 
     /// Records the timestamp up to which a core has purged tombstones, and its `stats`: tombstone count and whether it
     /// is out of memory.
-    pub fn record_core_status(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
-        self.purged_up_to
-            .set(self.purged_up_to.get().max(purged_up_to));
+    pub fn record_core_status(&self, core: usize, purge_watermark: Stamp, stats: (usize, bool)) {
+        self.purge_watermark
+            .set(self.purge_watermark.get().max(purge_watermark));
         self.core_stats.borrow_mut().insert(core, stats);
     }
 
@@ -150,7 +152,7 @@ impl PeerSync {
     }
 
     /// Queues encoded key records for every peer, and starts sending them.
-    pub fn push(self: &Rc<Self>, records: &Bytes) {
+    pub fn push_to_peers(self: &Rc<Self>, records: &Bytes) {
         for peer in self.peer_list() {
             peer.enqueue(records.clone());
             self.start_sender(&peer);
@@ -182,8 +184,8 @@ impl PeerSync {
         SyncHeader {
             kind,
             now_ms: clock::now_ms(),
-            purged_up_to: self.purged_up_to.get(),
-            is_loading: self.is_loading.get(),
+            purge_watermark: self.purge_watermark.get(),
+            is_initial_sync_pending: self.is_initial_sync_pending.get(),
             is_memory_full: self
                 .core_stats
                 .borrow()
@@ -194,12 +196,12 @@ impl PeerSync {
 
     /// Sends a request to a peer. Returns `None` if it fails or is rejected.
     pub(super) async fn call_peer(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
-        let mut request = vec![PeerCall::Eventual as u8];
+        let mut request = vec![PeerCall::EventualConsistencySync as u8];
         self.build_header(kind).encode(&mut request);
         request.extend_from_slice(payload);
         let response = self
             .transport
-            .call_on_eventual_connection(&peer.address, request.into());
+            .call_on_eventual_consistency_connection(&peer.address, request.into());
         let response = response.await.inspect_err(|error| {
             tracing::debug!("eventual databases: {}: {error}", peer.address);
         });
@@ -226,9 +228,8 @@ impl PeerSync {
                     merged.map(|_| Vec::new())
                 }
                 Some(COMPARE_REQUEST) => self.serve_compare(call).await,
-                Some(FETCH_REQUEST) => {
-                    { self.query_cores(SyncRequest::FetchRecords(call)).await }.map(|all| all.concat())
-                }
+                Some(FETCH_REQUEST) => { self.query_cores(SyncRequest::FetchRecords(call)).await }
+                    .map(|all| all.concat()),
                 Some(COMPARE_DONE_REQUEST) => self.serve_compare_done(peer.as_deref(), &call),
                 _ => None,
             };
@@ -257,16 +258,16 @@ impl PeerSync {
         }
         self.end_initial_sync_if_no_source(&peers, now_ms);
         self.start_anti_entropy_if_due(&peers, now_ms);
-        let purge_stamps = peers.iter().map(|peer| peer.purged_up_to.get());
+        let purge_stamps = peers.iter().map(|peer| peer.purge_watermark.get());
         SyncStatus {
             clock_offset_ms: self.median_clock_offset(&peers, now_ms),
             has_peers: !self.group.status().is_single_node,
-            is_loading: self.is_loading.get(),
+            is_initial_sync_pending: self.is_initial_sync_pending.get(),
             is_peer_memory_full: peers
                 .iter()
                 .any(|peer| peer.is_memory_full.get() && peer.is_reachable(now_ms)),
-            purged_up_to: self.purged_up_to.get(),
-            purge_horizon: purge_stamps.fold(self.purged_up_to.get(), Stamp::max),
+            purge_watermark: self.purge_watermark.get(),
+            cluster_purge_watermark: purge_stamps.fold(self.purge_watermark.get(), Stamp::max),
             purge_before_ms: self.purge_before_ms(&peers, now_ms),
         }
     }
@@ -301,25 +302,29 @@ impl PeerSync {
     /// timeout. Otherwise the first completed anti-entropy comparison ends it
     /// ([`PeerSync::start_anti_entropy_if_due`]).
     fn end_initial_sync_if_no_source(&self, peers: &[Rc<Peer>], now_ms: u64) {
-        if !self.is_loading.get() {
+        if !self.is_initial_sync_pending.get() {
             return;
         }
         let waited_ms = now_ms.saturating_sub(self.enabled_changed_at_ms.get());
-        let has_no_data = |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_loading.get();
+        let has_no_data =
+            |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_initial_sync_pending.get();
         let all_loading = !peers.is_empty() && peers.iter().all(has_no_data);
         let has_timed_out =
             waited_ms > EVENTUAL_INITIAL_SYNC_TIMEOUT_MS && !self.is_comparing.get();
         if self.group.status().is_single_node || all_loading || has_timed_out {
-            self.is_loading.set(false);
+            self.is_initial_sync_pending.set(false);
         }
     }
 
     /// Returns a monotonic time such that all tombstones created before it may be purged.
     fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
-        if self.is_loading.get() {
+        if self.is_initial_sync_pending.get() {
             return 0;
         }
-        let compared = peers.iter().map(|peer| peer.last_comparison_start_ms.get()).min();
+        let compared = peers
+            .iter()
+            .map(|peer| peer.last_comparison_start_ms.get())
+            .min();
         let all_synced_ms = compared.unwrap_or(now_ms);
         if !self.group.status().has_quorum {
             return all_synced_ms;
@@ -356,7 +361,7 @@ impl PeerSync {
         let mut fields = vec![
             (
                 "eventual_loading".into(),
-                u8::from(self.is_loading.get()).to_string(),
+                u8::from(self.is_initial_sync_pending.get()).to_string(),
             ),
             ("eventual_clock_off_ms".into(), (local - offset).to_string()),
         ];

@@ -23,8 +23,8 @@ pub struct SyncHeader {
     /// The sender's wall clock, in Unix ms.
     pub now_ms: u64,
     /// The timestamp up to which the sender has purged tombstones.
-    pub purged_up_to: Stamp,
-    pub is_loading: bool,
+    pub purge_watermark: Stamp,
+    pub is_initial_sync_pending: bool,
     /// The sender is out of memory and can evict nothing.
     pub is_memory_full: bool,
 }
@@ -33,20 +33,20 @@ impl SyncHeader {
     pub fn encode(self, out: &mut Vec<u8>) {
         out.put_u8(self.kind);
         out.put_u64_le(self.now_ms);
-        out.put_u64_le(self.purged_up_to.0);
-        out.put_u8(u8::from(self.is_loading) | u8::from(self.is_memory_full) << 1);
+        out.put_u64_le(self.purge_watermark.0);
+        out.put_u8(u8::from(self.is_initial_sync_pending) | u8::from(self.is_memory_full) << 1);
     }
 
     /// Consumes a header from the front of `bytes`.
     pub fn decode(bytes: &mut Bytes) -> Option<SyncHeader> {
         let (kind, now_ms) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
-        let purged_up_to = Stamp(bytes.try_get_u64_le().ok()?);
+        let purge_watermark = Stamp(bytes.try_get_u64_le().ok()?);
         let flags = bytes.try_get_u8().ok()?;
-        (purged_up_to < Stamp::INFINITY).then_some(SyncHeader {
+        (purge_watermark < Stamp::INFINITY).then_some(SyncHeader {
             kind,
             now_ms,
-            purged_up_to,
-            is_loading: flags & 1 != 0,
+            purge_watermark,
+            is_initial_sync_pending: flags & 1 != 0,
             is_memory_full: flags & 2 != 0,
         })
     }
@@ -67,9 +67,9 @@ pub struct Peer {
     pub clock_offset: Cell<Option<ClockOffset>>,
     pub skew_logged: Cell<bool>,
     /// The timestamp up to which the peer has purged tombstones.
-    pub purged_up_to: Cell<Stamp>,
+    pub purge_watermark: Cell<Stamp>,
     /// The peer has not yet fetched the existing data from another node.
-    pub is_loading: Cell<bool>,
+    pub is_initial_sync_pending: Cell<bool>,
     pub is_memory_full: Cell<bool>,
     /// The start time of the last completed anti-entropy comparison with the peer.
     pub last_comparison_start_ms: Cell<u64>,
@@ -89,8 +89,8 @@ impl Peer {
             last_seen_ms: Cell::new(0),
             clock_offset: Cell::new(None),
             skew_logged: Cell::new(false),
-            purged_up_to: Cell::default(),
-            is_loading: Cell::new(true),
+            purge_watermark: Cell::default(),
+            is_initial_sync_pending: Cell::new(true),
             is_memory_full: Cell::new(false),
             last_comparison_start_ms: Cell::new(0),
             last_comparison_attempt_ms: Cell::new(0),
@@ -102,8 +102,9 @@ impl Peer {
         let now_ms = clock::monotonic_ms();
         self.last_seen_ms.set(now_ms);
         self.update_clock_offset(header.now_ms as ClockOffset - now_ms as ClockOffset);
-        self.purged_up_to.set(header.purged_up_to);
-        self.is_loading.set(header.is_loading);
+        self.purge_watermark.set(header.purge_watermark);
+        self.is_initial_sync_pending
+            .set(header.is_initial_sync_pending);
         self.is_memory_full.set(header.is_memory_full);
     }
 

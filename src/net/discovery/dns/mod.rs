@@ -75,7 +75,9 @@ impl DnsSource {
         targets.sort();
         let (mut found, mut unresolved, mut failure) = (Vec::new(), Vec::new(), None);
         for chunk in targets.chunks(PARALLEL_LOOKUPS) {
-            for ((host, port), result) in chunk.iter().zip(self.resolve_srv_targets(&resolver, chunk)) {
+            for ((host, port), result) in
+                chunk.iter().zip(self.resolve_srv_targets(&resolver, chunk))
+            {
                 let addresses = result.unwrap_or_else(|reason| {
                     failure.get_or_insert(reason);
                     Vec::new()

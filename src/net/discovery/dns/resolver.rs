@@ -65,7 +65,9 @@ impl Resolver {
         }
         resolver.servers.truncate(SERVERS_MAX);
         if resolver.servers.is_empty() {
-            resolver.servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
+            resolver
+                .servers
+                .push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
         }
         resolver
     }

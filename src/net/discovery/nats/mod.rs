@@ -79,7 +79,8 @@ impl NatsSource {
 
 impl Discover for NatsSource {
     fn look(&mut self) -> Result<Vec<String>, String> {
-        self.exchange_addresses().map_err(|error| error.to_string())?;
+        self.exchange_addresses()
+            .map_err(|error| error.to_string())?;
         self.last_seen
             .retain(|_, last_seen| last_seen.elapsed() < ADDRESS_TTL);
         Ok(self.last_seen.keys().cloned().collect())

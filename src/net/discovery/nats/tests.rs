@@ -44,7 +44,8 @@ fn start_nats_server(folder: &Path, config: &str) -> TestServer {
     })
 }
 
-const SERVER_TLS_OPTIONS: &str = "timeout: 60, cert_file: server.pem, key_file: server.key, ca_file: ca.pem";
+const SERVER_TLS_OPTIONS: &str =
+    "timeout: 60, cert_file: server.pem, key_file: server.key, ca_file: ca.pem";
 
 fn nats_source(url: &str, local_address: &str) -> NatsSource {
     NatsSource::new(url, &local_address.parse().unwrap()).unwrap()

@@ -12,7 +12,9 @@ use crate::base::error::Unavailable;
 use crate::base::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::command::Rng;
 use crate::node::order::entry::{self, RESERVED_HEADER_BYTES};
-use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
+use crate::node::order::forward::{
+    ForwardCall, ForwardCallResult, ForwardResponder, ForwardedBatch,
+};
 use crate::node::order::remote::Outcome;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -236,9 +238,10 @@ impl ModelCluster {
                 node.superseded_tags.push(tag);
             }
         }
-        if let Some(forward) = node.state.take_forward() {
+        if let Some(forward) = node.state.take_forward_call() {
             let leader = forward.leader as usize - 1;
-            self.forward_messages.push(ForwardMessage::Request(node_index, leader, forward));
+            self.forward_messages
+                .push(ForwardMessage::Request(node_index, leader, forward));
         }
         if let Some(round) = node.state.start_read_round(self.now_ms) {
             self.read_rounds.push((node_index, round));
@@ -256,15 +259,18 @@ impl ModelCluster {
                     let index = delivery.index as usize;
                     applied_now.extend(locals.map(|local| (local.core, Ok(index))));
                 }
-                Outgoing::Release(..) => panic!("the model does not use durability `all`"),
-                Outgoing::Replies(..) => panic!("the model does not proxy batches"),
-                Outgoing::Refuse(local, reason) => applied_now.push((local.core, Err(reason))),
+                Outgoing::ReleaseReplies(..) => panic!("the model does not use durability `all`"),
+                Outgoing::RepliesFromLeader(..) => panic!("the model does not proxy batches"),
+                Outgoing::FailBatch(local, reason) => applied_now.push((local.core, Err(reason))),
             }
         }
         for (origin, outcome) in applied_now {
             let submitted = &mut self.submitted_batches[origin];
             assert_eq!(submitted.node, node_index);
-            assert!(submitted.outcome.is_none(), "batch {origin} was answered twice");
+            assert!(
+                submitted.outcome.is_none(),
+                "batch {origin} was answered twice"
+            );
             submitted.outcome = Some(outcome);
         }
     }
@@ -307,7 +313,7 @@ impl ModelCluster {
                     Outcome::Unknown
                 };
                 let state = &mut self.nodes[from].state;
-                state.on_forward_done(forward.call, result, self.now_ms);
+                state.on_forward_done(forward.call_id, result, self.now_ms);
             }
             ForwardMessage::Request(from, to, forward) => {
                 let leads = matches!(
@@ -316,14 +322,14 @@ impl ModelCluster {
                 );
                 if !leads {
                     let state = &mut self.nodes[from].state;
-                    state.on_forward_done(forward.call, Outcome::Refused, self.now_ms);
+                    state.on_forward_done(forward.call_id, Outcome::Refused, self.now_ms);
                     return;
                 }
-                let parts = entry::decode_parts(&forward.batches).unwrap();
+                let parts = entry::decode_batches(&forward.batches).unwrap();
                 let (sender, receiver) = oneshot::channel();
                 let responder = ForwardResponder::new(sender, parts.len());
                 for (id, range) in parts {
-                    self.nodes[to].state.submit_forwarded(ForwardedBatch {
+                    self.nodes[to].state.submit_forwarded_batch(ForwardedBatch {
                         id,
                         commands: forward.batches.slice(range),
                         sync: false,
@@ -331,14 +337,21 @@ impl ModelCluster {
                         responder: responder.clone(),
                     });
                 }
-                self.forward_messages
-                    .push(ForwardMessage::Response(from, forward.call, receiver));
+                self.forward_messages.push(ForwardMessage::Response(
+                    from,
+                    forward.call_id,
+                    receiver,
+                ));
             }
             ForwardMessage::Response(from, call, mut receiver) => {
                 let result = match receiver.try_recv() {
                     _ if lost == 0 => Outcome::Unknown,
-                    Ok(None) => return self.forward_messages.push(ForwardMessage::Response(from, call, receiver)),
-                    Ok(Some(Ok(()))) => Outcome::Done(ForwardReply::Applied),
+                    Ok(None) => {
+                        return self
+                            .forward_messages
+                            .push(ForwardMessage::Response(from, call, receiver));
+                    }
+                    Ok(Some(Ok(()))) => Outcome::Done(ForwardCallResult::Applied),
                     Ok(Some(Err(reason))) if reason.had_no_effect() => Outcome::Refused,
                     _ => Outcome::Unknown,
                 };
@@ -421,8 +434,11 @@ impl ModelCluster {
         let mut order = vec![Vec::new(); NODES];
         let mut names = HashSet::new();
         for (index, entry) in self.log.iter().enumerate() {
-            for (name, range) in entry::decode_parts(&entry.payload).unwrap_or_default() {
-                assert!(names.insert((name.node, name.number)), "a batch was logged twice");
+            for (name, range) in entry::decode_batches(&entry.payload).unwrap_or_default() {
+                assert!(
+                    names.insert((name.node, name.number)),
+                    "a batch was logged twice"
+                );
                 let bytes = entry.payload[range][..8].try_into().unwrap();
                 let origin = u64::from_le_bytes(bytes) as usize;
                 log_indexes.insert(origin, index + 1);
@@ -430,7 +446,10 @@ impl ModelCluster {
             }
         }
         for origins in order {
-            assert!(origins.is_sorted(), "a node's batches were logged out of order: {origins:?}");
+            assert!(
+                origins.is_sorted(),
+                "a node's batches were logged out of order: {origins:?}"
+            );
         }
         let mut before = [0; NODES];
         for (origin, submitted) in self.submitted_batches.iter().enumerate() {
@@ -446,7 +465,10 @@ impl ModelCluster {
                     );
                     before[submitted.node] = *index;
                     if submitted.is_read_only {
-                        assert!(*index >= submitted.committed_log_len, "batch {origin} was a stale read");
+                        assert!(
+                            *index >= submitted.committed_log_len,
+                            "batch {origin} was a stale read"
+                        );
                     } else {
                         assert!(
                             *index > submitted.committed_log_len,

@@ -8,16 +8,16 @@ use futures::channel::oneshot;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, UNSYNCED_GRACE_MS,
+    DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS,
 };
 use crate::command::{by_name, mutation};
 use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::Protocol;
 use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{ForwardResponder, ForwardedBatch};
-use crate::node::order::proxied::REMOTE_ORIGIN;
+use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
 use crate::node::order::proxy::ProxyReplies;
-use crate::node::order::queue::{Queue, SendTarget};
+use crate::node::order::queue::{BatchQueue, SendTarget};
 use crate::node::order::remote::{Outcome, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -93,7 +93,7 @@ fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
         let (mut read, mut answered, mut index) = (Vec::new(), Vec::new(), 0);
         while state.propose(&group) {
             for (tag, payload) in group.0.take() {
-                let entry_batches = entry::decode_parts(&payload).unwrap();
+                let entry_batches = entry::decode_batches(&payload).unwrap();
                 assert!(entry_batches.len() <= ENTRY_BATCHES_MAX);
                 read.extend(
                     entry_batches
@@ -148,7 +148,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
         .queued()
         .drain(..)
         .map(|outgoing| match outgoing {
-            Outgoing::Refuse(local, reason) => (local.core, reason),
+            Outgoing::FailBatch(local, reason) => (local.core, reason),
             _ => panic!("expected only rejections"),
         });
     let refused: Vec<(usize, Unavailable)> = refused.collect();
@@ -160,7 +160,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     let [(_, payload)] = &sent[..] else {
         panic!("expected exactly one entry");
     };
-    let entry_batches = entry::decode_parts(payload).unwrap();
+    let entry_batches = entry::decode_batches(payload).unwrap();
     assert!(
         entry_batches
             .iter()
@@ -181,13 +181,13 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     state.set_raft_status(follower(1, 8));
     state.submit(numbered_batch(8), 1);
     state.prepare_call_to_leader(1);
-    let hung = state.take_forward().unwrap();
+    let hung = state.take_forward_call().unwrap();
     state.submit(numbered_batch(1), 1);
     let old_round = state.start_read_round(1).unwrap();
     state.set_raft_status(follower(2, 9));
     // The batch is not resent yet: it may be in the log.
     state.prepare_call_to_leader(2);
-    assert!(state.take_forward().is_none());
+    assert!(state.take_forward_call().is_none());
     assert!(
         state
             .start_read_round(2)
@@ -199,14 +199,14 @@ fn new_term_abandons_calls_to_a_hung_leader() {
         index: 1,
     });
     state.prepare_call_to_leader(3);
-    let resent = state.take_forward().unwrap();
+    let resent = state.take_forward_call().unwrap();
     assert_eq!((resent.leader, resent.term), (9, 2));
-    assert_eq!(entry::decode_parts(&resent.batches).unwrap().len(), 1);
+    assert_eq!(entry::decode_batches(&resent.batches).unwrap().len(), 1);
     // Late responses from the hung leader are ignored.
-    state.on_forward_done(hung.call, Outcome::Unknown, 4);
+    state.on_forward_done(hung.call_id, Outcome::Unknown, 4);
     state.on_read_round_done(old_round, Some(1), 4);
     state.prepare_call_to_leader(100);
-    assert!(state.take_forward().is_none());
+    assert!(state.take_forward_call().is_none());
     assert!(state.output.queued().is_empty());
 }
 
@@ -246,18 +246,21 @@ fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
     });
     state.submit(numbered_batch(8), 1);
     state.prepare_call_to_leader(1);
-    let lost = state.take_forward().unwrap();
-    state.on_forward_done(lost.call, Outcome::Unknown, 2);
+    let lost = state.take_forward_call().unwrap();
+    state.on_forward_done(lost.call_id, Outcome::Unknown, 2);
     state.submit(numbered_batch(16), 2);
     let now_ms = 2 * crate::base::limits::BATCH_TIMEOUT_MS;
     state.timeouts.on_fragment(now_ms);
     state.check_timeouts(now_ms);
     assert!(matches!(
         state.output.queued().make_contiguous(),
-        [Outgoing::Refuse(_, Unavailable::Uncertain)]
+        [Outgoing::FailBatch(_, Unavailable::Uncertain)]
     ));
     state.prepare_call_to_leader(now_ms);
-    assert!(state.take_forward().is_some(), "the next write is sent");
+    assert!(
+        state.take_forward_call().is_some(),
+        "the next write is sent"
+    );
 }
 
 /// Node ids of the leader and its follower.
@@ -271,7 +274,10 @@ fn build_entries_under_load(
     other: (usize, usize),
     entries: usize,
 ) -> Vec<Vec<NodeAndBatchSize>> {
-    let (mut state, group) = (SequencerState::without_pipelining(LEADER_ID), FakeGroup::default());
+    let (mut state, group) = (
+        SequencerState::without_pipelining(LEADER_ID),
+        FakeGroup::default(),
+    );
     let role = RaftRole::Leader { has_quorum: true };
     state.set_raft_status(RaftStatus { term: 1, role });
     let (mut numbers, mut built) = (0, Vec::new());
@@ -288,7 +294,7 @@ fn build_entries_under_load(
         }
         for _ in remote_waiting..other.1 {
             numbers += 1;
-            state.submit_forwarded(ForwardedBatch {
+            state.submit_forwarded_batch(ForwardedBatch {
                 id: BatchId {
                     node: FOLLOWER_ID,
                     number: numbers,
@@ -302,12 +308,15 @@ fn build_entries_under_load(
         (local_waiting, remote_waiting) = (own.1, other.1);
         assert!(state.propose(&group));
         for (tag, payload) in group.0.take() {
-            let entry_batches = entry::decode_parts(&payload).unwrap();
+            let entry_batches = entry::decode_batches(&payload).unwrap();
             let entry_batches: Vec<NodeAndBatchSize> = entry_batches
                 .into_iter()
                 .map(|(name, range)| (name.node, range.len()))
                 .collect();
-            local_waiting -= entry_batches.iter().filter(|(node, _)| *node == LEADER_ID).count();
+            local_waiting -= entry_batches
+                .iter()
+                .filter(|(node, _)| *node == LEADER_ID)
+                .count();
             remote_waiting -= entry_batches
                 .iter()
                 .filter(|(node, _)| *node == FOLLOWER_ID)
@@ -348,18 +357,32 @@ fn local_and_forwarded_batches_do_not_starve_each_other() {
         let built = build_entries_under_load(own, other, 12);
         for entry_batches in &built {
             let bytes: usize = entry_batches.iter().map(|(_, bytes)| bytes).sum();
-            assert!(bytes <= ENTRY_BYTES || entry_batches.len() == 1, "{own:?} {other:?}");
-            assert!(entry_batches.len() <= ENTRY_BATCHES_MAX, "{own:?} {other:?}");
+            assert!(
+                bytes <= ENTRY_BYTES || entry_batches.len() == 1,
+                "{own:?} {other:?}"
+            );
+            assert!(
+                entry_batches.len() <= ENTRY_BATCHES_MAX,
+                "{own:?} {other:?}"
+            );
         }
         for node in [LEADER_ID, FOLLOWER_ID] {
-            let has_batch = |entry_batches: &Vec<NodeAndBatchSize>| entry_batches.iter().any(|(of, _)| *of == node);
+            let has_batch = |entry_batches: &Vec<NodeAndBatchSize>| {
+                entry_batches.iter().any(|(of, _)| *of == node)
+            };
             let is_fair = built.windows(2).all(|two| two.iter().any(has_batch));
-            assert!(is_fair, "{own:?} {other:?}: the batches of node {node} are starved");
+            assert!(
+                is_fair,
+                "{own:?} {other:?}: the batches of node {node} are starved"
+            );
         }
     }
     // Forwarded batches may also use the space that local batches leave unused in their half of the entry.
     let built = build_entries_under_load((8, 1), (100 << 10, 20), 12);
-    assert!(built.iter().all(|entry_batches| entry_batches.len() == 11), "{built:?}");
+    assert!(
+        built.iter().all(|entry_batches| entry_batches.len() == 11),
+        "{built:?}"
+    );
 }
 
 /// A batch of `SET`, `BLPOP` and `GET` for connection `client`.
@@ -388,8 +411,9 @@ fn proxy_call_to_a_deposed_leader_is_abandoned_early_and_unblocks_the_queue() {
     let follower = |leader| RaftRole::Follower { leader };
     for next in [follower(8), RaftRole::Leader { has_quorum: true }] {
         let mut state = SequencerState::without_pipelining(7);
-        let set_status =
-            |state: &mut SequencerState, term, role| state.set_raft_status(RaftStatus { term, role });
+        let set_status = |state: &mut SequencerState, term, role| {
+            state.set_raft_status(RaftStatus { term, role })
+        };
         state.degraded_reason = Some(Unavailable::DiskFull("full".to_string()));
         set_status(&mut state, 1, follower(9));
         state.submit(set_blpop_get_batch(1), 0);
@@ -405,7 +429,7 @@ fn proxy_call_to_a_deposed_leader_is_abandoned_early_and_unblocks_the_queue() {
         state.check_timeouts(2001 + DEPOSED_LEADER_TIMEOUT_MS);
         assert!(matches!(
             state.output.queued().make_contiguous(),
-            [Outgoing::Refuse(local, Unavailable::Uncertain)] if local.callers[0].client == 1
+            [Outgoing::FailBatch(local, Unavailable::Uncertain)] if local.callers[0].client == 1
         ));
         assert_eq!(
             state
@@ -445,7 +469,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         }
         let response = [&6u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(2)].concat();
         state.on_proxy_done(
-            call.call,
+            call.call_id,
             Outcome::Done(decode_replies(response.into()).unwrap()),
             3,
         );
@@ -455,7 +479,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         state.deliver_reads();
         assert!(matches!(
             state.output.queued().make_contiguous(),
-            [Outgoing::Replies(..)]
+            [Outgoing::RepliesFromLeader(..)]
         ));
 
         let late = state.start_read_round(5).unwrap();
@@ -488,7 +512,7 @@ fn outcome_of_a_proxied_batch_overtakes_entries_of_other_nodes_but_not_local_bat
                 index,
                 ..Position::default()
             };
-            state.on_committed(position, None, writer.seal(0, 0));
+            state.on_committed(position, None, writer.finish(0, 0));
         };
         commit_remote_batch(&mut state, 1);
         let mut stale_read = numbered_batch(1);
@@ -500,14 +524,14 @@ fn outcome_of_a_proxied_batch_overtakes_entries_of_other_nodes_but_not_local_bat
         state.submit(set_blpop_get_batch(3), 0);
         state.prepare_call_to_leader(0);
         let call = state.proxy.take_call().unwrap();
-        state.on_proxy_done(call.call, end, 1);
+        state.on_proxy_done(call.call_id, end, 1);
 
         let order = state.output.queued().iter().map(|outgoing| match outgoing {
             Outgoing::Deliver(read) if read.payload.is_empty() => "read".into(),
             Outgoing::Deliver(entry) => format!("entry {}", entry.index),
-            Outgoing::Replies(local, _)
-            | Outgoing::Refuse(local, _)
-            | Outgoing::Release(local, _) => {
+            Outgoing::RepliesFromLeader(local, _)
+            | Outgoing::FailBatch(local, _)
+            | Outgoing::ReleaseReplies(local, _) => {
                 format!("client {}", local.callers[0].client)
             }
         });
@@ -538,16 +562,16 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     state.prepare_call_to_leader(3);
 
     // The leader gets one batch, without the blocking commands.
-    let mut response = leader.submit_proxied(request.clone()).unwrap();
-    let local = leader.state.borrow_mut().queue.pop().unwrap().local;
-    assert_eq!((local.core, local.callers.len()), (REMOTE_ORIGIN, 4));
+    let mut response = leader.submit_proxied_request(request.clone()).unwrap();
+    let local = leader.state.borrow_mut().queue.pop().unwrap().origin;
+    assert_eq!((local.core, local.callers.len()), (REMOTE_ORIGIN_CORE, 4));
     for caller in local.callers.iter().rev() {
         assert_eq!(response.try_recv(), Ok(None));
         leader.on_proxied_reply(caller, vec![b'0' + caller.seq as u8]);
     }
     let response = response.try_recv().unwrap().flatten().unwrap();
     state.on_proxy_done(
-        call.call,
+        call.call_id,
         Outcome::Done(decode_replies(response).unwrap()),
         4,
     );
@@ -556,7 +580,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
         .queued()
         .drain(..)
         .map(|outgoing| match outgoing {
-            Outgoing::Replies(local, proxy_replies) => {
+            Outgoing::RepliesFromLeader(local, proxy_replies) => {
                 let replies = proxy_replies.replies.iter();
                 let replies = replies.map(|reply| reply.as_ref().map_or(b'-', |reply| reply[0]));
                 (local.callers[0].client, replies.collect())
@@ -571,9 +595,10 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
         state.prepare_call_to_leader(1000);
         let call = state.proxy.take_call().unwrap();
         assert!(state.output.queued().is_empty());
-        state.on_proxy_done(call.call, end, 4);
+        state.on_proxy_done(call.call_id, end, 4);
     }
-    let Some(Outgoing::Refuse(local, Unavailable::Uncertain)) = state.output.queued().pop_front()
+    let Some(Outgoing::FailBatch(local, Unavailable::Uncertain)) =
+        state.output.queued().pop_front()
     else {
         panic!("expected an uncertain outcome");
     };
@@ -581,14 +606,14 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     assert!(state.queue.is_empty() && state.proxy.is_idle());
 
     // A deposed leader passes the requests that were proxied to it on to the new leader.
-    let mut response = leader.submit_proxied(request.clone()).unwrap();
-    let local = leader.state.borrow_mut().queue.pop().unwrap().local;
+    let mut response = leader.submit_proxied_request(request.clone()).unwrap();
+    let local = leader.state.borrow_mut().queue.pop().unwrap().origin;
     let proxy_replies = ProxyReplies {
         index: 1,
         replies: vec![Some(Bytes::from_static(b"+")), None, None, None],
         reason: Unavailable::Loading,
     };
-    leader.on_proxied_relay(&local, &proxy_replies);
+    leader.on_proxied_batch_relayed(&local, &proxy_replies);
     let response = response.try_recv().unwrap().flatten().unwrap();
     assert_eq!(response[..8], proxy_replies.index.to_le_bytes());
     assert!(response[8..].starts_with(b"\x01\0\0\0+"));
@@ -596,7 +621,11 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
 
     // Truncated requests are rejected.
     for len in 0..request.len() {
-        assert!(leader.submit_proxied(request.slice(..len)).is_none());
+        assert!(
+            leader
+                .submit_proxied_request(request.slice(..len))
+                .is_none()
+        );
     }
 }
 
@@ -613,19 +642,19 @@ fn internal_entries_are_synced_unless_a_client_recently_wrote_without_fsync() {
     let mut state = SequencerState::without_pipelining(7);
     // Builds an entry with a write of `client`, or with only a digest request if that is `None`.
     let mut is_synced = |client: Option<u64>, now_ms| {
-        state.queue = Queue::new(7);
+        state.queue = BatchQueue::new(7);
         state.schedule.polled_ms = now_ms;
         match client {
             Some(client) => state.submit(write(client), now_ms),
             None => state
                 .batcher
-                .request_digest(ScanOrderRange::from_code(0).unwrap()),
+                .request_digest(ScanOrderRange::from_u64(0).unwrap()),
         }
         state.build_entry(0).unwrap().sync
     };
     assert!(is_synced(Some(INTERNAL_CLIENT), 1) && is_synced(None, 1));
     assert!(!is_synced(Some(5), 10));
-    let end_ms = 10 + UNSYNCED_GRACE_MS;
+    let end_ms = 10 + INTERNAL_ENTRY_NO_FSYNC_MS;
     assert!(!is_synced(Some(INTERNAL_CLIENT), end_ms - 1) && !is_synced(None, end_ms - 1));
     assert!(is_synced(Some(INTERNAL_CLIENT), end_ms) && is_synced(None, end_ms));
 }

@@ -33,7 +33,7 @@ use crate::storage::log::Position;
 use crate::storage::log::fault::{self, DiskAccess, FaultHook};
 use crate::storage::log::queue::Operation;
 use crate::storage::log::space::Priority;
-use crate::storage::lsm::{reopen_error, to_io_error};
+use crate::storage::lsm::{fatal_to_io_error, to_io_error};
 
 /// Log operations that are written in one fjall commit (group commit). If they are all empty appends, the commit only
 /// syncs.
@@ -79,7 +79,7 @@ impl Committer {
     pub(super) fn start(
         directory: &Path,
         recovered: RecoveredRows,
-        faults: Option<FaultHook>,
+        fault_hook: Option<FaultHook>,
     ) -> io::Result<Self> {
         // A capacity of 1 suffices: the log's writer task awaits each commit before it sends the next.
         let (group_sender, inbox) = bounded(1);
@@ -94,7 +94,7 @@ impl Committer {
             row_sizes: recovered.row_sizes,
             row_summary: recovered.row_summary,
             background_failures: (0, Instant::now()),
-            faults,
+            fault_hook,
         };
         let thread = std::thread::Builder::new()
             .name("log-rows".to_owned())
@@ -146,7 +146,7 @@ struct Worker {
     /// The number of recent fjall flush or compaction failures that were not due to a lack of disk space or file
     /// descriptors, and the time of the last one.
     background_failures: (u32, Instant),
-    faults: Option<FaultHook>,
+    fault_hook: Option<FaultHook>,
 }
 
 impl Worker {
@@ -158,7 +158,7 @@ impl Worker {
                 (false, true) => DiskAccess::WriteDurable,
                 (false, false) => DiskAccess::Write,
             };
-            let result = fault::run_hook(&self.faults, access).map_err(CommitError::Failure);
+            let result = fault::run_hook(&self.fault_hook, access).map_err(CommitError::Failure);
             let result = result.and_then(|()| match self.commit(&group) {
                 Ok(()) => Ok(self.row_summary),
                 Err(error) if disk::is_shortage(&error) => Err(CommitError::Shortage(error)),
@@ -251,7 +251,7 @@ impl Worker {
 
     /// Reopens the database with `open`. Fails if committed rows are missing, and removes any uncommitted ones.
     fn reopen(&mut self, open: fn(&Path) -> Result<FjallEngine, Fatal>) -> io::Result<FjallEngine> {
-        let engine = open(&self.path).map_err(reopen_error)?;
+        let engine = open(&self.path).map_err(fatal_to_io_error)?;
         let purged = engine.state.get(PURGED_KEY).map_err(to_io_error)?;
         let purged = purged.and_then(|row| decode_position(&row));
         let last = engine.rows.last_key_value().map(fjall::Guard::key);
@@ -266,7 +266,10 @@ impl Worker {
         }
         // The commit that failed may have reached the journal.
         let mut batch = engine.database.batch();
-        for row in engine.rows.range(self.row_summary.end_index.to_be_bytes()..) {
+        for row in engine
+            .rows
+            .range(self.row_summary.end_index.to_be_bytes()..)
+        {
             batch.remove(&engine.rows, row.key().map_err(to_io_error)?);
         }
         batch.commit().map_err(to_io_error)?;
@@ -306,7 +309,9 @@ impl Worker {
     /// live rows occupy.
     fn is_worth_compacting(&self, engine: &FjallEngine, free_bytes: u64) -> bool {
         let live_bytes = self.row_summary.bytes;
-        self.has_uncompacted_purge && live_bytes < free_bytes && 2 * live_bytes < engine.disk_bytes()
+        self.has_uncompacted_purge
+            && live_bytes < free_bytes
+            && 2 * live_bytes < engine.disk_bytes()
     }
 
     /// Compacts after a purge if disk space is low. Otherwise fjall's own compactions suffice.

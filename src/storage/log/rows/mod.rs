@@ -51,11 +51,13 @@ use super::cache::LogCache;
 use super::directory::DirectoryLock;
 use super::failure_marker;
 use super::fault::Poison;
-use super::queue::{self, QueuedOperation, Operation};
+use super::queue::{self, Operation, QueuedOperation};
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::WakeSignal;
 use super::space::{Priority, Shortage, Throttle};
-use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, DiskSpace};
+use super::{
+    AppendCallback, DiskSpace, Log, Options, Position, Record, Recovery, RecoveryProgress,
+};
 
 pub(super) use self::recovery::exists_in;
 
@@ -96,18 +98,18 @@ impl RowLog {
         let has_failed = failure_marker::drop_cache_and_detect_failure(directory)?;
         let (mut shutdown_marker, mut last_shutdown) =
             ShutdownMarker::read(directory, options.boot_id.as_deref())?;
-        last_shutdown.boot_changed |= has_failed;
+        last_shutdown.rebooted_or_write_failed |= has_failed;
         let recovered = recovery::recover(directory, last_shutdown, progress)?;
         let recovery = recovered.to_recovery_report(last_shutdown);
         shutdown_marker
-            .mark_open(recovery.acknowledged_may_be_lost)
+            .mark_open(recovery.acked_records_may_be_lost)
             .and_then(|()| failure_marker::clear(directory))
             .map_err(|error| Fatal::io("writing to", directory, error))?;
         let cache = LogCache::new(
             recovered.purged,
             recovered.last,
             recovered.first_index,
-            options.recent_bytes_max,
+            options.cached_bytes_max,
         );
         let signal = Rc::new(WakeSignal::default());
         let shared = Rc::new(Shared {
@@ -122,7 +124,7 @@ impl RowLog {
                 throttle: Throttle::new(directory),
             }),
             signal: signal.clone(),
-            committer: Committer::start(directory, recovered, options.faults)
+            committer: Committer::start(directory, recovered, options.fault_hook)
                 .map_err(|error| Fatal::io("starting a thread for", directory, error))?,
             _lock: lock,
         });
@@ -144,12 +146,16 @@ impl RowLog {
 
     /// Reads records from the database. Waits while the database is being reopened, or while no file descriptor is
     /// available to open a table file.
-    async fn read_from_database(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+    async fn read_from_database(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Record>> {
         loop {
             let (rows, range) = (self.shared.committer.rows.clone(), range.clone());
             let read = move || Some(recovery::read(rows.lock().as_ref()?, range, bytes_max));
             match rt::file::blocking(read).await {
-                Some(Err(error)) if disk::lacks_descriptors(&error) => {}
+                Some(Err(error)) if disk::is_out_of_descriptors(&error) => {}
                 Some(result) => return result,
                 // Only a commit reopens the database, so trigger one if the log is idle.
                 None if self.shared.state.borrow().queue.is_empty() => drop(self.sync()),
@@ -229,8 +235,11 @@ impl Shared {
     /// Writes the next queued operations in one commit. Returns false if the queue is empty.
     async fn commit_next_group(&self) -> bool {
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64;
-        let (operations, bytes) =
-            queue::dequeue_for_next_write(&mut self.state.borrow_mut().queue, payload_bytes, bytes_max);
+        let (operations, bytes) = queue::dequeue_for_next_write(
+            &mut self.state.borrow_mut().queue,
+            payload_bytes,
+            bytes_max,
+        );
         if operations.is_empty() {
             return false;
         }
@@ -251,11 +260,19 @@ impl Shared {
     }
 
     /// Commits `operations`, or returns the lack of disk space or file descriptors that prevents it.
-    async fn commit(&self, operations: &[QueuedOperation], bytes: u64) -> io::Result<Option<Shortage>> {
+    async fn commit(
+        &self,
+        operations: &[QueuedOperation],
+        bytes: u64,
+    ) -> io::Result<Option<Shortage>> {
         let sync = operations.iter().any(|queued| queued.sync);
         let priority = queue::lowest_priority(operations);
-        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().shutdown_marker.allow_unsynced_acks())
-            && let Err(error) = marking.await
+        if let Some(Some(marking)) = (!sync).then(|| {
+            self.state
+                .borrow_mut()
+                .shutdown_marker
+                .allow_unsynced_acks()
+        }) && let Err(error) = marking.await
         {
             return Err(set_poison(&mut self.state.borrow_mut(), &error));
         }
@@ -384,11 +401,11 @@ impl Log for RowLog {
         self.shared.state.borrow().cache.last()
     }
 
-    fn purged(&self) -> Option<Position> {
+    fn last_purged(&self) -> Option<Position> {
         self.shared.state.borrow().cache.purged()
     }
 
-    fn synced(&self) -> u64 {
+    fn synced_index(&self) -> u64 {
         self.shared.state.borrow().synced_index
     }
 
@@ -400,7 +417,7 @@ impl Log for RowLog {
         self.shared.state.borrow().throttle.disk_full_reason()
     }
 
-    fn space(&self) -> Option<DiskSpace> {
+    fn disk_space(&self) -> Option<DiskSpace> {
         Some(self.shared.state.borrow().throttle.space())
     }
 
@@ -408,7 +425,7 @@ impl Log for RowLog {
         self.shared.state.borrow_mut().throttle.set_allowance(bytes);
     }
 
-    fn report_synced(&self) {
+    fn on_sync_tick(&self) {
         let mut state = self.shared.state.borrow_mut();
         let last = state.cache.last().map_or(0, |last| last.index);
         if state.poison.is_none() && state.truncations_queued == 0 && state.synced_index >= last {
@@ -429,15 +446,19 @@ impl Log for RowLog {
     }
 
     fn acknowledge_loss(&self) -> io::Result<()> {
-        self.shared.state.borrow_mut().shutdown_marker.clear_loss_flag()
+        self.shared
+            .state
+            .borrow_mut()
+            .shutdown_marker
+            .clear_loss_flag()
     }
 
-    fn bytes(&self) -> u64 {
+    fn disk_bytes(&self) -> u64 {
         self.shared.state.borrow().row_summary.bytes
     }
 
-    fn recent_bytes(&self) -> usize {
-        self.shared.state.borrow().cache.recent_bytes()
+    fn cached_bytes(&self) -> usize {
+        self.shared.state.borrow().cache.cached_bytes()
     }
 
     fn set_cache_limit(&self, bytes_max: usize) {

@@ -52,9 +52,9 @@ impl RecoveredRows {
         Recovery {
             record_count: self.row_sizes.len() as u64,
             was_clean_shutdown: last_shutdown.clean_shutdown_end.is_some(),
-            boot_changed: last_shutdown.boot_changed,
+            rebooted_or_write_failed: last_shutdown.rebooted_or_write_failed,
             truncated_tail: self.truncated_tail.clone(),
-            acknowledged_may_be_lost: last_shutdown.acknowledged_may_be_lost(self.is_new),
+            acked_records_may_be_lost: last_shutdown.acked_records_may_be_lost(self.is_new),
         }
     }
 }
@@ -169,10 +169,12 @@ impl RecoveredRows {
         last_shutdown: PreviousShutdown,
     ) -> Result<(), Fatal> {
         let end = self.row_summary.end_index;
-        let closed = last_shutdown.clean_shutdown_end.filter(|&closed| closed > 1);
+        let closed = last_shutdown
+            .clean_shutdown_end
+            .filter(|&closed| closed > 1);
         let lost = match () {
             () if end < expected.synced => Some((expected.synced, "synced")),
-            () if end < expected.committed && !last_shutdown.boot_changed => {
+            () if end < expected.committed && !last_shutdown.rebooted_or_write_failed => {
                 Some((expected.committed, "written"))
             }
             () => closed

@@ -72,7 +72,7 @@ fn a_missing_unsynced_tail_is_accepted_only_after_a_reboot() {
         };
         let (log, recovery) = open_log(&directory, Backend::Fjall, options).expect("open");
         assert!(recovery.record_count > 10 && recovery.record_count < 21);
-        assert!(recovery.acknowledged_may_be_lost);
+        assert!(recovery.acked_records_may_be_lost);
         assert!(
             recovery
                 .truncated_tail

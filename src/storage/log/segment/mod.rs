@@ -101,7 +101,9 @@ use super::failure_marker;
 use super::queue::Operation;
 use super::shutdown_marker::ShutdownMarker;
 use super::signal::WakeSignal;
-use super::{AppendCallback, Log, Options, Position, Record, Recovery, RecoveryProgress, DiskSpace};
+use super::{
+    AppendCallback, DiskSpace, Log, Options, Position, Record, Recovery, RecoveryProgress,
+};
 
 /// The segment log. See the module documentation.
 pub struct SegmentLog {
@@ -130,7 +132,7 @@ impl SegmentLog {
         let has_failed = failure_marker::drop_cache_and_detect_failure(directory)?;
         let (mut marker, mut last_shutdown) =
             ShutdownMarker::read(directory, options.boot_id.as_deref())?;
-        last_shutdown.boot_changed |= has_failed;
+        last_shutdown.rebooted_or_write_failed |= has_failed;
         let mut recovered = recovery::recover(directory, last_shutdown, progress)?;
         let write_error = |error| Fatal::io("writing to", directory, error);
 
@@ -142,7 +144,7 @@ impl SegmentLog {
                 std::mem::take(&mut recovered.spares),
                 options.segment_bytes,
             ),
-            faults: options.faults.clone(),
+            fault_hook: options.fault_hook.clone(),
         };
         finish_recovery(&mut recovered, &mut pool).map_err(write_error)?;
         let is_new = recovered.segments.is_empty();
@@ -156,16 +158,18 @@ impl SegmentLog {
         for segment in &recovered.segments {
             segment.sync().map_err(write_error)?;
         }
-        let acknowledged_may_be_lost = last_shutdown.acknowledged_may_be_lost(is_new);
-        marker.mark_open(acknowledged_may_be_lost).map_err(write_error)?;
+        let acked_records_may_be_lost = last_shutdown.acked_records_may_be_lost(is_new);
+        marker
+            .mark_open(acked_records_may_be_lost)
+            .map_err(write_error)?;
         failure_marker::clear(directory).map_err(write_error)?;
 
         let recovery = Recovery {
             record_count: recovered.index.len(),
             was_clean_shutdown: last_shutdown.clean_shutdown_end.is_some(),
-            boot_changed: last_shutdown.boot_changed,
+            rebooted_or_write_failed: last_shutdown.rebooted_or_write_failed,
             truncated_tail: recovered.truncated_tail.take(),
-            acknowledged_may_be_lost,
+            acked_records_may_be_lost,
         };
         let signal = Rc::new(WakeSignal::default());
         let shared = Rc::new(Shared {
@@ -266,7 +270,9 @@ impl Log for SegmentLog {
     }
 
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
-        Box::pin(await_result(self.enqueue_durable(Operation::Truncate(last))))
+        Box::pin(await_result(
+            self.enqueue_durable(Operation::Truncate(last)),
+        ))
     }
 
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
@@ -293,11 +299,11 @@ impl Log for SegmentLog {
         self.shared.state.borrow().cache.last()
     }
 
-    fn purged(&self) -> Option<Position> {
+    fn last_purged(&self) -> Option<Position> {
         self.shared.state.borrow().cache.purged()
     }
 
-    fn synced(&self) -> u64 {
+    fn synced_index(&self) -> u64 {
         self.shared.state.borrow().synced_index()
     }
 
@@ -307,7 +313,7 @@ impl Log for SegmentLog {
         Box::pin(await_result(receiver))
     }
 
-    fn report_synced(&self) {
+    fn on_sync_tick(&self) {
         self.shared.state.borrow_mut().tick_quiet_period_if_synced();
     }
 
@@ -315,7 +321,7 @@ impl Log for SegmentLog {
         self.shared.state.borrow().throttle.disk_full_reason()
     }
 
-    fn space(&self) -> Option<DiskSpace> {
+    fn disk_space(&self) -> Option<DiskSpace> {
         Some(self.shared.state.borrow().throttle.space())
     }
 
@@ -347,12 +353,12 @@ impl Log for SegmentLog {
         self.shared.state.borrow_mut().clear_loss_flag()
     }
 
-    fn bytes(&self) -> u64 {
+    fn disk_bytes(&self) -> u64 {
         self.shared.state.borrow().used_bytes()
     }
 
-    fn recent_bytes(&self) -> usize {
-        self.shared.state.borrow().cache.recent_bytes()
+    fn cached_bytes(&self) -> usize {
+        self.shared.state.borrow().cache.cached_bytes()
     }
 
     fn set_cache_limit(&self, bytes_max: usize) {

@@ -44,7 +44,7 @@ pub(super) struct SegmentPool {
     pub(super) directory_file: File,
     pub(super) segment_bytes: u64,
     pub(super) spares: VecDeque<PathBuf>,
-    pub(super) faults: Option<FaultHook>,
+    pub(super) fault_hook: Option<FaultHook>,
 }
 
 impl SegmentPool {
@@ -56,7 +56,7 @@ impl SegmentPool {
         mode: Preallocation,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> io::Result<Arc<SegmentFile>> {
-        fault::run_hook(&self.faults, DiskAccess::Preallocate)?;
+        fault::run_hook(&self.fault_hook, DiskAccess::Preallocate)?;
         let bytes = match self.spares.is_empty() {
             true => self.new_segment_bytes(),
             false => self.segment_bytes,
@@ -88,7 +88,7 @@ impl SegmentPool {
 
     /// The size of a new segment: the configured one, or less if disk space is low.
     fn new_segment_bytes(&self) -> u64 {
-        let share = disk::free_bytes(&self.directory) / limits::SEGMENT_FREE_DIVISOR;
+        let share = disk::free_bytes(&self.directory) / limits::SEGMENT_FREE_SPACE_DIVISOR;
         let share = share - share % BLOCK_BYTES as u64;
         share.max(limits::SEGMENT_BYTES_MIN).min(self.segment_bytes)
     }

@@ -309,7 +309,10 @@ impl RecoveryScan<'_> {
     }
 
     /// Searches for valid frame headers after `end`.
-    fn find_trailing_frames(&mut self, end: &ValidPrefixEnd) -> Result<Option<TrailingFrames>, Fatal> {
+    fn find_trailing_frames(
+        &mut self,
+        end: &ValidPrefixEnd,
+    ) -> Result<Option<TrailingFrames>, Fatal> {
         let finder = Finder::new(&FRAME_MAGIC);
         let after = self.expected_frame.map_or(0, |next| next.saturating_sub(1));
         let mut trailing: Option<TrailingFrames> = None;
@@ -379,7 +382,7 @@ impl RecoveryScan<'_> {
             let frame = self
                 .expected_frame
                 .unwrap_or(first.sequence.saturating_sub(1));
-            if trailing.last_synced_frame >= frame || !last_shutdown.boot_changed {
+            if trailing.last_synced_frame >= frame || !last_shutdown.rebooted_or_write_failed {
                 return Err(Fatal::Corrupt {
                     what: format!(
                         "{}, but the later frame {} in {} at byte {} is intact",
@@ -413,7 +416,12 @@ impl RecoveryScan<'_> {
     }
 
     /// Describes the location of an unreadable frame, for an error message.
-    fn describe_unreadable_frame(&self, end: &ValidPrefixEnd, frame: u64, later: Option<LaterFrame>) -> String {
+    fn describe_unreadable_frame(
+        &self,
+        end: &ValidPrefixEnd,
+        frame: u64,
+        later: Option<LaterFrame>,
+    ) -> String {
         let (segment_index, offset, ordinal) = match (end.torn_frame, later) {
             (Some((offset, ordinal)), _) => (end.segment_index, offset, ordinal),
             // A later segment has frames, but none at its start, so the unreadable frame is that segment's first frame.

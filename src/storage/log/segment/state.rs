@@ -10,7 +10,7 @@ use futures::channel::oneshot;
 
 use crate::base::limits;
 use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
-use crate::storage::log::queue::{self, QueuedOperation, Operation};
+use crate::storage::log::queue::{self, Operation, QueuedOperation};
 use crate::storage::log::shutdown_marker::ShutdownMarker;
 use crate::storage::log::space::{Priority, Throttle};
 
@@ -84,7 +84,7 @@ pub(super) struct State {
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
     shutdown_marker: ShutdownMarker,
-    pub(super) faults: Option<FaultHook>,
+    pub(super) fault_hook: Option<FaultHook>,
     pub(super) throttle: Throttle,
 }
 
@@ -115,7 +115,7 @@ impl State {
                 index.purged(),
                 index.last(),
                 index.first_index(),
-                options.recent_bytes_max,
+                options.cached_bytes_max,
             ),
             synced_index: index.last().map_or(0, |last| last.index),
             index,
@@ -136,7 +136,7 @@ impl State {
             sync_waiters: Vec::new(),
             buffer: AlignedBuffer::new(),
             shutdown_marker,
-            faults: options.faults.clone(),
+            fault_hook: options.fault_hook.clone(),
             throttle: Throttle::new(directory),
         }
     }
@@ -207,7 +207,8 @@ impl State {
     pub(super) fn dequeue_for_next_frame(&mut self) -> (Vec<QueuedOperation>, u64) {
         let header_bytes = FRAME_HEADER_BYTES as u64;
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
-        let (operations, bytes) = queue::dequeue_for_next_write(&mut self.queue, operation_bytes, bytes_max);
+        let (operations, bytes) =
+            queue::dequeue_for_next_write(&mut self.queue, operation_bytes, bytes_max);
         self.truncations_queued -= queue::count_truncations(&operations);
         (operations, header_bytes + bytes)
     }
@@ -242,7 +243,9 @@ impl State {
             return false;
         }
         let bytes = FRAME_HEADER_BYTES as u64 + total_record_bytes(records);
-        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 || !self.throttle.allows_write(Priority::Data) {
+        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64
+            || !self.throttle.allows_write(Priority::Data)
+        {
             return false;
         }
         self.preallocate_if_half_full(preallocator);
@@ -290,7 +293,11 @@ impl State {
     }
 
     /// Encodes `operations` as the next frame and updates the index. The buffer must come from [`State::take_buffer`].
-    pub(super) fn encode_operations(&mut self, buffer: &mut AlignedBuffer, operations: &[QueuedOperation]) {
+    pub(super) fn encode_operations(
+        &mut self,
+        buffer: &mut AlignedBuffer,
+        operations: &[QueuedOperation],
+    ) {
         let tail = self.tail().clone();
         let mut encoder = FrameEncoder::new(buffer, tail.checksum_seed, self.write_offset);
         for queued in operations {
@@ -330,7 +337,7 @@ impl State {
     }
 
     pub(super) fn return_buffer(&mut self, mut buffer: AlignedBuffer) {
-        buffer.shrink(limits::LOG_FRAME_BYTES_LARGE);
+        buffer.free_if_larger_than(limits::LOG_FRAME_BYTES_LARGE);
         self.buffer = buffer;
     }
 
@@ -341,7 +348,7 @@ impl State {
         frame: &[u8],
         zero_copy_payloads: &[ZeroCopyPayload<'_>],
     ) -> io::Result<()> {
-        fault::run_hook(&self.faults, DiskAccess::Write)?;
+        fault::run_hook(&self.fault_hook, DiskAccess::Write)?;
         let bytes = self
             .tail()
             .write_vectored_at(frame, zero_copy_payloads, self.write_offset)?;
@@ -506,7 +513,9 @@ impl State {
     /// Chooses how to preallocate the next segment, based on how often writes to the last segment were synced.
     /// Zero-filling doubles the bytes written, but saves a file system journal commit for each durable frame.
     fn preallocation_mode(&self) -> Preallocation {
-        match self.tail_durable_frame_count * limits::LOG_ZERO_FILL_BYTES_PER_SYNC_MAX > self.write_offset {
+        match self.tail_durable_frame_count * limits::LOG_ZERO_FILL_BYTES_PER_SYNC_MAX
+            > self.write_offset
+        {
             true => Preallocation::WriteZeros,
             false => Preallocation::Fallocate,
         }

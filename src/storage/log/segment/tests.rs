@@ -220,7 +220,7 @@ fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
         expect_corrupt(open(&target));
         let (log, recovery) = open_after_reboot(&target).expect("opens");
         assert_eq!(recovery.record_count, 14);
-        assert!(recovery.acknowledged_may_be_lost);
+        assert!(recovery.acked_records_may_be_lost);
         assert!(
             recovery
                 .truncated_tail
@@ -242,15 +242,15 @@ fn a_reboot_after_synced_writes_or_a_clean_shutdown_reports_no_loss() {
         let directory = ScratchDir::new("synced");
         write_and_kill(&directory, 5, |_| true).await;
         let (log, recovery) = open_after_reboot(&directory).expect("opens");
-        assert!(recovery.boot_changed && !recovery.acknowledged_may_be_lost);
+        assert!(recovery.rebooted_or_write_failed && !recovery.acked_records_may_be_lost);
         append_and_wait(&*log, vec![record(1, 6, b"low", false)]).await;
         log.close().await.expect("close");
         kill(log).await;
         let (_, recovery) = open(&directory).expect("opens");
         assert!(
-            recovery.boot_changed
+            recovery.rebooted_or_write_failed
                 && recovery.was_clean_shutdown
-                && !recovery.acknowledged_may_be_lost
+                && !recovery.acked_records_may_be_lost
         );
     });
 }
@@ -315,7 +315,10 @@ fn recovery_ignores_stale_frames_in_recycled_segments() {
             let through = record(1, next - 1 - random.below(10), b"", true).position;
             log.purge(through).await.expect("purge");
             first = through.index + 1;
-            assert!(log.bytes() < 6 * (64 << 10), "purged segments are dropped");
+            assert!(
+                log.disk_bytes() < 6 * (64 << 10),
+                "purged segments are dropped"
+            );
             kill(log).await;
         }
         let recycled = segment_paths(&directory).iter().any(|path| {

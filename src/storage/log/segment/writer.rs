@@ -137,22 +137,22 @@ impl Shared {
 
     /// Writes an encoded frame with direct I/O. All earlier frames must be synced.
     async fn write_direct(&self, mut buffer: AlignedBuffer) -> io::Result<()> {
-        let (segment, offset, faults) = {
+        let (segment, offset, fault_hook) = {
             let state = self.state.borrow();
             (
                 state.tail().clone(),
                 state.write_offset(),
-                state.faults.clone(),
+                state.fault_hook.clone(),
             )
         };
-        fault::run_hook(&faults, DiskAccess::WriteDurable)?;
+        fault::run_hook(&fault_hook, DiskAccess::WriteDurable)?;
         let Some(fd) = segment.direct_fd() else {
             return Err(io::Error::other("the segment has no direct descriptor"));
         };
         let write_syncs =
             segment.has_write_through() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
         let is_short = buffer.len() <= limits::INLINE_SYNC_BYTES_MAX;
-        let is_blocking = !write_syncs && is_short && blocking::is_allowed();
+        let is_blocking = !write_syncs && is_short && blocking::should_sync_inline();
         buffer.pad_to(BLOCK_BYTES);
         let (bytes, started) = (buffer.len(), Instant::now());
         let (written, buffer) = match is_blocking {
@@ -168,7 +168,7 @@ impl Shared {
             ));
         }
         // Inject sync faults even if the write needs no separate fsync.
-        fault::run_hook(&faults, DiskAccess::Sync)?;
+        fault::run_hook(&fault_hook, DiskAccess::Sync)?;
         if !write_syncs && !is_blocking {
             file::fdatasync(fd).await?;
         }
@@ -189,15 +189,15 @@ impl Shared {
             state.return_buffer(buffer);
             return result;
         }
-        let (segment, offset, faults) = {
+        let (segment, offset, fault_hook) = {
             let state = self.state.borrow();
             (
                 state.tail().clone(),
                 state.write_offset(),
-                state.faults.clone(),
+                state.fault_hook.clone(),
             )
         };
-        fault::run_hook(&faults, DiskAccess::Write)?;
+        fault::run_hook(&fault_hook, DiskAccess::Write)?;
         let (result, buffer) = file::blocking(move || {
             let result = segment.write_at(&buffer, offset);
             (result, buffer)
@@ -262,7 +262,11 @@ impl Shared {
     }
 
     /// Requeues `operations` and sleeps until the next attempt.
-    async fn requeue_and_wait(&self, operations: Vec<QueuedOperation>, shortage: Shortage) -> io::Result<()> {
+    async fn requeue_and_wait(
+        &self,
+        operations: Vec<QueuedOperation>,
+        shortage: Shortage,
+    ) -> io::Result<()> {
         let (delay, (segments, point)) = {
             let mut state = self.state.borrow_mut();
             let is_overtaken = state.requeue(operations);
@@ -315,9 +319,9 @@ impl Shared {
     }
 
     async fn sync_segments(&self, segments: &[Arc<SegmentFile>]) -> io::Result<()> {
-        let faults = self.state.borrow().faults.clone();
+        let fault_hook = self.state.borrow().fault_hook.clone();
         for segment in segments {
-            fault::run_hook(&faults, DiskAccess::Sync)?;
+            fault::run_hook(&fault_hook, DiskAccess::Sync)?;
             file::fdatasync(segment.buffered_fd()).await?;
         }
         Ok(())

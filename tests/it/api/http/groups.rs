@@ -37,11 +37,12 @@ impl NodePair {
         };
         let args = [&role[..], &["--http-port", &port]].concat();
         self.cluster.start(node, &args);
-        self.cluster.await_some("the node answers reads", |cluster| {
-            cluster
-                .try_run(node, "DBSIZE")
-                .filter(|reply| !reply.is_error(""))
-        });
+        self.cluster
+            .poll_until_some("the node answers reads", |cluster| {
+                cluster
+                    .try_run(node, "DBSIZE")
+                    .filter(|reply| !reply.is_error(""))
+            });
     }
 
     fn set_key(&self, key: &str) {

@@ -46,7 +46,7 @@ fn probes_report_leadership_and_quorum_loss() {
             ],
         );
     }
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let client = |node: usize| HttpClient::in_namespace_of(&cluster.endpoint(node), ports[node]);
@@ -96,11 +96,13 @@ fn probes_report_leadership_and_quorum_loss() {
 
 #[test]
 fn a_restarted_node_is_ready_only_once_its_eventually_consistent_databases_are_loaded() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let (mut writer, follower) = (cluster.connect(cluster.leader()), cluster.follower());
     assert_eq!(writer.run("CONFIG SET eventual-databases 15"), ok());
     assert_eq!(writer.run("SELECT 15"), ok());
-    eventually("the eventually consistent database accepts writes", || writer.run("SET k v") == ok());
+    eventually("the eventually consistent database accepts writes", || {
+        writer.run("SET k v") == ok()
+    });
     // Write enough keys that the initial sync of this database takes longer than catching up with the Raft log.
     let fill = (0..5000).map(|key| format!("SET {key} {key:0200}"));
     writer.pipeline(&fill.collect::<Vec<_>>()).unwrap();

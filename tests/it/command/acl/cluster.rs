@@ -6,12 +6,12 @@ use crate::kit::{Cluster, Value, bulk, error, integer, ok};
 
 #[test]
 fn setuser_and_deluser_apply_on_every_node() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let rules = "ACL SETUSER alice on >foo ~a:* &* +@all";
     assert_eq!(cluster.connect(0).run(rules), ok());
     let mut connections: Vec<_> = (0..3)
         .map(|node| {
-            cluster.await_some("the user is known", |cluster| {
+            cluster.poll_until_some("the user is known", |cluster| {
                 let mut connection = cluster.connect(node);
                 (connection.run("AUTH alice foo") == ok()).then_some(connection)
             })
@@ -36,7 +36,7 @@ fn setuser_and_deluser_apply_on_every_node() {
     let other = cluster.leader();
     assert_eq!(cluster.connect(other).run("AUTH alice foo"), ok());
     cluster.start(leader, &[]);
-    cluster.wait_for_all(3);
+    cluster.await_writable_voters(3);
     assert_eq!(cluster.connect(leader).run("AUTH alice foo"), ok());
     connections.remove(leader);
     assert_eq!(cluster.connect(leader).run("ACL DELUSER alice"), integer(1));
@@ -56,7 +56,7 @@ fn requirepass_is_enforced_throughout_bootstrap() {
         cluster.start(node, &["--cluster-peers", &peers, "--expect", "3"]);
     }
     for node in 0..3 {
-        cluster.await_some("the node has loaded its users", |cluster| {
+        cluster.poll_until_some("the node has loaded its users", |cluster| {
             let mut connection = cluster.endpoint(node).open(Duration::from_secs(10)).ok()?;
             let reply = connection.call(&["SET", "a", "1"]).ok()?;
             let is_loading = matches!(&reply, Value::Error(text) if text.starts_with("LOADING"));

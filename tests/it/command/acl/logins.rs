@@ -35,9 +35,18 @@ fn a_wrong_password_delays_only_its_own_connection() {
             );
         }
         assert!(started.elapsed() >= Duration::from_millis(450));
-        assert_eq!(newest_acl_log_field(&mut connection, "reason"), bulk("auth"));
-        assert_eq!(newest_acl_log_field(&mut connection, "object"), bulk("AUTH"));
-        assert_eq!(newest_acl_log_field(&mut connection, "username"), bulk("alice"));
+        assert_eq!(
+            newest_acl_log_field(&mut connection, "reason"),
+            bulk("auth")
+        );
+        assert_eq!(
+            newest_acl_log_field(&mut connection, "object"),
+            bulk("AUTH")
+        );
+        assert_eq!(
+            newest_acl_log_field(&mut connection, "username"),
+            bulk("alice")
+        );
         assert_eq!(newest_acl_log_field(&mut connection, "count"), integer(4));
         let client = newest_acl_log_field(&mut connection, "client-info").text();
         assert!(client.contains("addr=127.0.0.1:") && client.contains(" user=default "));

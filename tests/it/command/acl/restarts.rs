@@ -3,13 +3,13 @@
 use crate::kit::{Cluster, Connection, TEST_TIMEOUT, Value, bulk, eventually, integer, ok};
 
 fn await_connection(cluster: &Cluster, node: usize) -> Connection {
-    cluster.await_some("the node accepts connections", |cluster| {
+    cluster.poll_until_some("the node accepts connections", |cluster| {
         cluster.endpoint(node).open(TEST_TIMEOUT).ok()
     })
 }
 
 fn log_in(cluster: &Cluster, node: usize, password: &str) -> Connection {
-    cluster.await_some("the password works", |cluster| {
+    cluster.poll_until_some("the password works", |cluster| {
         let mut connection = await_connection(cluster, node);
         (connection.run(&format!("AUTH {password}")) == ok()).then_some(connection)
     })
@@ -89,7 +89,7 @@ fn a_restarted_member_with_a_password_never_replies_with_the_protected_mode_erro
         .endpoint(1)
         .with_address(cluster.address(0).parse().unwrap());
     let auth = |cluster: &Cluster| {
-        cluster.await_some("a reply", |_| {
+        cluster.poll_until_some("a reply", |_| {
             remote.open(TEST_TIMEOUT).ok()?.call(&["AUTH", "pw"]).ok()
         })
     };
@@ -100,7 +100,11 @@ fn a_restarted_member_with_a_password_never_replies_with_the_protected_mode_erro
     std::fs::write(cluster.directory(0).join("users"), "damaged").unwrap();
     cluster.start(0, &[]);
     assert!(auth(&cluster).is_error("LOADING"));
-    assert!(await_connection(&cluster, 0).run("INFO").is_error("LOADING"));
+    assert!(
+        await_connection(&cluster, 0)
+            .run("INFO")
+            .is_error("LOADING")
+    );
     cluster.start(1, &[]);
     eventually("the node has loaded its users", || auth(&cluster) == ok());
 }
@@ -112,12 +116,12 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);
     let peers = cluster.peers(2);
     cluster.start(0, &["--cluster-peers", &peers]);
-    cluster.start_with(
+    cluster.start_with_env_var(
         1,
         &["--cluster-peers", &peers],
         Some(("QUORATE_SPEAKS", "2")),
     );
-    cluster.wait_for_all(2);
+    cluster.await_writable_voters(2);
     let mut admin = cluster.connect(0);
     eventually("cluster version 2", || {
         cluster.raft_number(0, "raft_cluster_version") == 2

@@ -35,7 +35,7 @@ fn blocking_commands_return_nil_on_timeout() {
         // RESP3 has a single null type.
         control.run("HELLO 3");
         control.send("BLPOP a 0.001\r\n");
-        assert_eq!(control.try_line().as_deref(), Some("_"));
+        assert_eq!(control.try_read_line().as_deref(), Some("_"));
     });
 }
 

@@ -27,9 +27,24 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
                 control.run(&format!("XGROUP CREATE {key} {group} $ MKSTREAM"));
             }
         }
-        let mut first = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "one"), 1);
-        let mut second = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "two"), 2);
-        let mut other_group = blocked_client(&server, &mut control, &blocking_xreadgroup_request("h", "one"), 3);
+        let mut first = blocked_client(
+            &server,
+            &mut control,
+            &blocking_xreadgroup_request("g", "one"),
+            1,
+        );
+        let mut second = blocked_client(
+            &server,
+            &mut control,
+            &blocking_xreadgroup_request("g", "two"),
+            2,
+        );
+        let mut other_group = blocked_client(
+            &server,
+            &mut control,
+            &blocking_xreadgroup_request("h", "one"),
+            3,
+        );
         let mut plain = blocked_client(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 4);
         control.run("XADD s 1 n 1");
         assert_eq!(first.reply(), entry_reply("s", "1-0", "1"));
@@ -52,8 +67,18 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
         let again = first.run("XREADGROUP GROUP g one BLOCK 0 STREAMS s 0");
         assert_eq!(again, entry_reply("s", "2-0", "2"));
         // Entries added together all go to the first consumer; the others stay blocked.
-        let mut third = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "three"), 1);
-        let mut fourth = blocked_client(&server, &mut control, &blocking_xreadgroup_request("g", "four"), 2);
+        let mut third = blocked_client(
+            &server,
+            &mut control,
+            &blocking_xreadgroup_request("g", "three"),
+            1,
+        );
+        let mut fourth = blocked_client(
+            &server,
+            &mut control,
+            &blocking_xreadgroup_request("g", "four"),
+            2,
+        );
         for line in ["MULTI", "XADD s 3 n 3", "XADD s 4 n 4", "EXEC"] {
             control.run(line);
         }

@@ -5,7 +5,12 @@ use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 use super::{await_blocked, blocked_client, clients_stat, pop_reply};
 
 /// Runs the commands in `lines`, and asserts that `waiter` then gets `reply`.
-fn run_and_expect_unblocked(control: &mut TestClient, lines: &str, waiter: &mut TestClient, reply: Value) {
+fn run_and_expect_unblocked(
+    control: &mut TestClient,
+    lines: &str,
+    waiter: &mut TestClient,
+    reply: Value,
+) {
     for line in lines.split("; ") {
         let result = control.run(line);
         assert!(!matches!(result, Value::Error(_)), "{line}: {result:?}");

@@ -16,7 +16,8 @@ mod users;
 use crate::kit::{CORE_COUNTS, Redis, SeededRng, Server};
 
 use grammar::{
-    BLOCKING_CONSUMER_GROUP_TEMPLATES, BLOCKING_TEMPLATES, CONSUMER_GROUP_TEMPLATES, EVENTUALLY_CONSISTENT_TEMPLATES, PUBSUB_TEMPLATES, Step, WRITE_TEMPLATES,
+    BLOCKING_CONSUMER_GROUP_TEMPLATES, BLOCKING_TEMPLATES, CONSUMER_GROUP_TEMPLATES,
+    EVENTUALLY_CONSISTENT_TEMPLATES, PUBSUB_TEMPLATES, Step, WRITE_TEMPLATES,
 };
 use server::{ComparedServer, StepBarrier};
 
@@ -149,7 +150,10 @@ fn compare_blocking_pops(count: u64) {
 }
 
 fn compare_consumer_groups(count: u64) {
-    compare_blocking(count, &[CONSUMER_GROUP_TEMPLATES, BLOCKING_CONSUMER_GROUP_TEMPLATES]);
+    compare_blocking(
+        count,
+        &[CONSUMER_GROUP_TEMPLATES, BLOCKING_CONSUMER_GROUP_TEMPLATES],
+    );
 }
 
 fn compare_pubsub(count: u64) {

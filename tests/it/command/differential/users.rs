@@ -2,7 +2,7 @@
 
 use crate::kit::{Connection, Redis, SeededRng, TEST_TIMEOUT, Value, for_each_core_count};
 
-use super::{CASES_PER_TEST, CASES_PER_LONG_TEST, env_number};
+use super::{CASES_PER_LONG_TEST, CASES_PER_TEST, env_number};
 
 /// Space-separated rules for `ACL SETUSER`; `_` stands for a space inside a rule. A few rules are invalid.
 const RULES: &[&str] = &[

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{KeepOnFailure, SEED_VARIABLE};
-use crate::kit::{Connection, Node, SMALL_LOG, SeededRng, Value, eventually, ok, seed_from_env};
+use crate::kit::{
+    Connection, Node, SMALL_LOG_ARGS, SeededRng, Value, eventually, ok, seed_from_env,
+};
 
 const CONSUMER_COUNT: usize = 4;
 const ROUNDS: u64 = 4;
@@ -128,7 +130,11 @@ fn each_stream_entry_is_delivered_to_only_one_consumer_across_crashes() {
     let mut rng = SeededRng::new(seed);
     for cores in ["1", "4"] {
         let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
-        let args = [&SMALL_LOG[..], &["--cores", cores, "--durability", "high"]].concat();
+        let args = [
+            &SMALL_LOG_ARGS[..],
+            &["--cores", cores, "--durability", "high"],
+        ]
+        .concat();
         let confirmed = Mutex::new(ConfirmedState::default());
         let mut node = Node::start(directory.path(), &args);
         assert_eq!(node.connect().run("XGROUP CREATE jobs g 0 MKSTREAM"), ok());

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::kit::{Node, SMALL_LOG, SeededRng, Value, ok, seed_from_env};
+use crate::kit::{Node, SMALL_LOG_ARGS, SeededRng, Value, ok, seed_from_env};
 use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
 use writer::Writer;
@@ -35,12 +35,12 @@ fn low_durability_writes_survive_kills_with_the_segment_log() {
 }
 
 #[test]
-fn writes_at_medium_survive_kills_on_segments() {
+fn medium_durability_writes_survive_kills_with_the_segment_log() {
     run_crash_rounds("medium", "segment", 5);
 }
 
 #[test]
-fn writes_at_high_survive_kills_on_segments() {
+fn high_durability_writes_survive_kills_with_the_segment_log() {
     run_crash_rounds("high", "segment", 5);
 }
 
@@ -65,7 +65,11 @@ fn a_node_killed_while_creating_its_files_starts_again() {
     eprintln!("first starts: {SEED_VARIABLE}={seed}");
     let mut rng = SeededRng::new(seed);
     for backend in ["segment", "fjall"] {
-        let args = [&SMALL_LOG[..], &["--cores", "1", "--log-backend", backend]].concat();
+        let args = [
+            &SMALL_LOG_ARGS[..],
+            &["--cores", "1", "--log-backend", backend],
+        ]
+        .concat();
         for _ in 0..6 {
             let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
             for _ in 0..4 {
@@ -125,7 +129,11 @@ fn run_crash_rounds(durability: &str, backend: &str, rounds: u64) {
             name: format!("c{number}"),
             database: *database,
             model: Model::default(),
-            generator: CommandGenerator::new(rng.next(), number, number == CONNECTION_DATABASES.len() - 1),
+            generator: CommandGenerator::new(
+                rng.next(),
+                number,
+                number == CONNECTION_DATABASES.len() - 1,
+            ),
             in_flight: Vec::new(),
             sent_ms: 0,
             acknowledged_steps: 0,
@@ -139,7 +147,7 @@ fn run_crash_rounds(durability: &str, backend: &str, rounds: u64) {
             (..) => &["--cores", "4", "--raft-core", "shared"],
         };
         let levels = ["--durability", durability, "--log-backend", backend];
-        let args = [&levels[..], &SMALL_LOG, cores].concat();
+        let args = [&levels[..], &SMALL_LOG_ARGS, cores].concat();
         let result = run_crash_round(directory.path(), &args, &mut writers, &mut rng);
         if let Err(reason) = result {
             panic!(

@@ -253,7 +253,9 @@ impl Model {
                 *deadline = Deadline::At(*at_ms as u64);
                 Ok(())
             }
-            (deadline, reply) => Err(format!("expected the expiry time {deadline:?}, but the reply is {reply:?}")),
+            (deadline, reply) => Err(format!(
+                "expected the expiry time {deadline:?}, but the reply is {reply:?}"
+            )),
         }
     }
 
@@ -279,7 +281,8 @@ impl Model {
     /// Sets a key without an expiry. An empty collection removes the key.
     fn put_without_expiry(&mut self, key: &[u8], content: Content) {
         let deadline = Deadline::Never;
-        self.keys.insert(key.to_vec(), KeyState { content, deadline });
+        self.keys
+            .insert(key.to_vec(), KeyState { content, deadline });
         self.remove_if_empty(key);
     }
 }

@@ -113,7 +113,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
 /// `INCREX` without bounds is a counter: increments on different nodes add up.
 #[test]
 fn conditional_commands_work_and_increx_adds_up_across_nodes() {
-    let cluster = Cluster::start_three(&EVENTUAL_ARGS);
+    let cluster = Cluster::start_three_nodes(&EVENTUAL_ARGS);
     let mut connections = [0, 1, 2].map(|node| select_eventual_database(cluster.connect(node)));
     for (line, expected) in [
         ("MSETEX 2 {k}a hello {k}b 2 NX EX 1000", ":1"),
@@ -290,7 +290,7 @@ fn application_path(script: &str) -> PathBuf {
 
 /// Runs a web application against one of three nodes, kills the other two, and checks that the application still works.
 fn check_application_survives_quorum_loss(interpreter: &Path, script: &str) {
-    let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
+    let mut cluster = Cluster::start_three_nodes(&EVENTUAL_ARGS);
     select_eventual_database(cluster.connect(0));
     let mut command = timed_command(interpreter);
     command

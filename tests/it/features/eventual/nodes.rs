@@ -78,7 +78,7 @@ fn writes_on_any_node_reach_the_others() {
 /// writes if a peer has them.
 #[test]
 fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
-    let mut cluster = Cluster::start_three(&EVENTUAL_ARGS);
+    let mut cluster = Cluster::start_three_nodes(&EVENTUAL_ARGS);
     let mut one = select_eventual_database(cluster.connect(0));
     for n in 0..3000 {
         one.run(&format!("SET key:{n} old"));

@@ -187,7 +187,9 @@ fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
 
 #[test]
 fn cross_shard_list_appends_and_reads_are_strictly_serializable() {
-    for_each_core_layout(&[], |server| check_list_append_workload(server, Duration::from_secs(3)));
+    for_each_core_layout(&[], |server| {
+        check_list_append_workload(server, Duration::from_secs(3))
+    });
 }
 
 fn check_list_append_workload(server: &Server, duration: Duration) {

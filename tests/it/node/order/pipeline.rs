@@ -1,7 +1,7 @@
 //! Compares the replies to deep random pipelines on one connection with a sequential model.
 
-use super::model::Model;
 use super::for_each_core_layout;
+use super::model::Model;
 use crate::kit::{SeededRng, Server, Value, command};
 
 /// Request templates: `k` is a key, `j` a destination key, `v` a value. There are few keys, so requests conflict.

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use porcupine_rs::{CheckResult, Operation};
 
+use super::for_each_core_layout;
 use super::key::{
     KeyId, KeyModel, KeyOp, check, expect_linearizable, random_op, with_a_stale_read, with_result,
 };
-use super::for_each_core_layout;
 use crate::kit::{SeededRng, Server};
 
 const CONNECTIONS: u64 = 6;
@@ -88,6 +88,9 @@ fn single_key_operations_are_linearizable() {
 #[ignore = "takes minutes"]
 fn single_key_operations_are_linearizable_in_a_long_run() {
     for durability in ["low", "high"] {
-        check_linearizability_on_each_layout(&["--durability", durability], Duration::from_secs(20));
+        check_linearizability_on_each_layout(
+            &["--durability", durability],
+            Duration::from_secs(20),
+        );
     }
 }

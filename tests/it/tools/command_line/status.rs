@@ -31,7 +31,7 @@ fn await_status_report(
     code: i32,
     is_awaited: impl Fn(&Value) -> bool,
 ) -> Value {
-    cluster.await_some(&format!("status exits with {code}"), |cluster| {
+    cluster.poll_until_some(&format!("status exits with {code}"), |cluster| {
         let outcome = run_status_on_node(cluster, node, "--json");
         Some(parse_json(&outcome)).filter(|report| outcome.code == code && is_awaited(report))
     })
@@ -109,17 +109,20 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     );
 
     // A joining node does not reply to `AUTH` yet.
-    cluster.await_some("status reports on the joining node although a password is given", |cluster| {
-        (run_status_on_node(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
-    });
+    cluster.poll_until_some(
+        "status reports on the joining node although a password is given",
+        |cluster| {
+            (run_status_on_node(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
+        },
+    );
 
     let folder = backups.path().to_str().unwrap();
     cluster.start(0, &["--cluster-peers", &peers]);
     cluster.start(1, &["--cluster-peers", &peers]);
     cluster.start(2, &["--cluster-peers", &peers, "--witness", "yes"]);
-    cluster.wait_for_all(4);
+    cluster.await_writable_voters(4);
     let learner = format!("RAFT DEMOTE {}", cluster.address(3));
-    cluster.await_some("node 3 is demoted to a learner", |cluster| {
+    cluster.poll_until_some("node 3 is demoted to a learner", |cluster| {
         (cluster.try_run(0, &learner) == Some(ok())).then_some(())
     });
     for node in 0..4 {
@@ -154,11 +157,14 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     assert_eq!(member(&report, &cluster, 1)["reachable"], false);
     // A suspended process accepts connections, but never replies.
     cluster.pause(3);
-    cluster.await_some("status reports that the suspended learner does not reply", |cluster| {
-        let outcome = run_status_on_node(cluster, 0, "--timeout 0.3");
-        let late = format!("cannot ask {}: no answer within", cluster.address(3));
-        (outcome.code == 4 && outcome.stdout.contains(&late)).then_some(())
-    });
+    cluster.poll_until_some(
+        "status reports that the suspended learner does not reply",
+        |cluster| {
+            let outcome = run_status_on_node(cluster, 0, "--timeout 0.3");
+            let late = format!("cannot ask {}: no answer within", cluster.address(3));
+            (outcome.code == 4 && outcome.stdout.contains(&late)).then_some(())
+        },
+    );
 }
 
 #[test]

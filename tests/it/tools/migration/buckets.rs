@@ -104,7 +104,7 @@ fn an_s3_certificate_from_an_unknown_ca_is_rejected() {
 #[ignore = "for --long: it uploads 180 MB"]
 fn multipart_uploads_use_equal_sized_parts() {
     let (bucket, temp_dir) = (MockBucket::start(), tempfile::tempdir().unwrap());
-    let redis = Redis::start_on(temp_dir.path(), &["--rdbcompression", "no"]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &["--rdbcompression", "no"]);
     run_all(&mut redis.connect(), &["DEBUG POPULATE 180 key 1000000"]);
     let from = format!("127.0.0.1:{}", redis.port());
     let backup = ["backup", "--from", &from, "s3://bucket/large"];

@@ -43,7 +43,7 @@ fn verify_and_parse_error_offset(file: &Path, bytes: &[u8]) -> u64 {
 #[test]
 fn corruption_is_reported_with_its_offset() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &[]);
     let (mut redis_client, mut rng) = (redis.connect(), SeededRng::new(9));
     fill_randomly(&mut redis_client, &mut rng, 200);
     redis_client.run("SAVE");

@@ -125,7 +125,7 @@ fn cutover_refuses_a_wrong_source_or_a_down_link_even_with_allow_partial() {
 #[test]
 fn cutover_needs_allow_partial_if_the_target_dropped_writes() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &["--databases", "32"]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &["--databases", "32"]);
     let target = start_replica_of(redis.port(), 1, &[]);
     TestClient::connect(redis.port()).expect(&[("SELECT 20", "OK"), ("SET k v", "OK")]);
     eventually("the dropped write is counted", || {
@@ -145,7 +145,7 @@ fn cutover_from_one_master_of_a_redis_cluster_needs_allow_partial() {
     let temp_dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let buses = [(); 2].map(|()| free_port().to_string());
     let [first, second] = [0, 1].map(|index| {
-        Redis::start_on(
+        Redis::start_in_directory(
             temp_dirs[index].path(),
             &["--cluster-enabled", "yes", "--cluster-port", &buses[index]],
         )
@@ -354,10 +354,11 @@ fn cutover_reports_problems_during_the_promotion_and_leaves_the_source_paused() 
 
 #[test]
 fn cutover_uses_the_follower_if_its_leader_is_unreachable() {
-    let (outcome, _) = run_cutover_on_mock_servers("60", |all, reply| match &all[all.len() - 1][..] {
-        "target INFO raft" => "raft_role:follower\nraft_leader_address:no-address\n".into(),
-        _ => reply.replace("quorate_source_link:up\n", ""),
-    });
+    let (outcome, _) =
+        run_cutover_on_mock_servers("60", |all, reply| match &all[all.len() - 1][..] {
+            "target INFO raft" => "raft_role:follower\nraft_leader_address:no-address\n".into(),
+            _ => reply.replace("quorate_source_link:up\n", ""),
+        });
     let output = outcome.expect_success();
     assert!(output.contains("through the follower"), "{output}");
 }

@@ -95,7 +95,12 @@ fn random_score(rng: &mut SeededRng) -> Vec<u8> {
 
 /// Appends the commands that create a stream. Half of the streams also get a consumer group with a consumer and pending
 /// entries.
-fn push_stream_commands(rng: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<CommandArgs>) {
+fn push_stream_commands(
+    rng: &mut SeededRng,
+    key: &str,
+    count: u64,
+    commands: &mut Vec<CommandArgs>,
+) {
     for number in 1..=count {
         let id = format!("{number}-{}", rng.below(5_u64));
         let mut command = words(&["XADD", key, &id, "field"]);

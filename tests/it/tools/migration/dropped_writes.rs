@@ -23,7 +23,11 @@ fn replicate_from_mock_source(server: &Server) -> (TcpListener, MockSource) {
 }
 
 /// Has the source set the key `marker`, and waits until the replica has applied it. Returns the number of bytes sent.
-fn replicate_marker_key(source: &mut MockSource, quorate_client: &mut TestClient, marker: &str) -> usize {
+fn replicate_marker_key(
+    source: &mut MockSource,
+    quorate_client: &mut TestClient,
+    marker: &str,
+) -> usize {
     let bytes = source.send_commands(&["SELECT 0", &format!("SET marker {marker}")]);
     eventually("the marker key is replicated", || {
         quorate_client.run("GET marker") == bulk(marker)
@@ -142,7 +146,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
 #[test]
 fn the_dropped_write_count_survives_a_failover() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let (redis, endpoint) =
         Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
             cluster.set_namespace(0, command);
@@ -201,8 +205,8 @@ fn the_dropped_write_count_is_unknown_below_cluster_version_2() {
     let mut cluster = Cluster::on_loopback(1, 1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
-    cluster.start_with(0, &args, Some(("QUORATE_SPEAKS", "1")));
-    cluster.wait_for_all(1);
+    cluster.start_with_env_var(0, &args, Some(("QUORATE_SPEAKS", "1")));
+    cluster.await_writable_voters(1);
     let temp_dir = tempfile::tempdir().unwrap();
     let (redis, endpoint) =
         Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {

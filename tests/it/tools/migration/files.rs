@@ -26,7 +26,7 @@ fn expect_same_data(one: u16, other: u16) {
 
 /// Starts a `redis-server` with random data, saved to `dump.rdb` in `directory`.
 fn start_populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
-    let redis = Redis::start_on(directory, &[]);
+    let redis = Redis::start_in_directory(directory, &[]);
     let mut redis_client = redis.connect();
     fill_randomly(&mut redis_client, &mut SeededRng::new(seed), KEY_COUNT);
     assert_eq!(redis_client.run("SAVE"), ok());
@@ -56,7 +56,7 @@ fn an_rdb_file_round_trips() {
         let args = ["-p", &port, "--rdb", path_str(&fetched)].map(String::from);
         run_program(Path::new("redis-cli"), &args, None);
         run_quorate(&["verify", path_str(&fetched)]).expect_success();
-        let reloaded = Redis::start_on(export_dir.path(), &[]);
+        let reloaded = Redis::start_in_directory(export_dir.path(), &[]);
         assert_eq!(reloaded.connect().run("DEBUG DIGEST"), digest);
         expect_same_data(redis.port(), reloaded.port());
     });
@@ -118,7 +118,7 @@ fn an_interrupted_import_starts_over_if_the_target_changed() {
 /// all the data, and returns the output of the second import.
 fn import_with_interruption(between: &str) -> String {
     let temp_dir = tempfile::tempdir().unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &[]);
     let (mut redis_client, mut rng) = (redis.connect(), SeededRng::new(5));
     for number in 0..80 {
         let text: Vec<u8> = (0..1 << 14)
@@ -190,7 +190,7 @@ fn import_and_restore_create_a_data_directory() {
 #[test]
 fn a_redis_aof_is_imported() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let redis = Redis::start_on(
+    let redis = Redis::start_in_directory(
         temp_dir.path(),
         &["--appendonly", "yes", "--appendfsync", "no"],
     );

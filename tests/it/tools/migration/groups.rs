@@ -10,7 +10,8 @@ use crate::kit::{
 use super::s3_mock::MockBucket;
 use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
-const FUNCTION_LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+const FUNCTION_LIBRARY: &str =
+    "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 
 /// The number of keys that [`write_test_data`] writes.
 const KEY_COUNT: usize = 302;
@@ -108,10 +109,15 @@ fn backup_restore_import_export_and_compare_cover_all_raft_groups() {
     );
     let folder = temp_dir.path().join("backups");
     let compare = || run_tool_in_cluster_namespace(&cluster, &["compare", &from, &to]);
-    let expect_same =
-        || assert_contains(compare().expect_success(), &format!("{KEY_COUNT} keys compared"));
+    let expect_same = || {
+        assert_contains(
+            compare().expect_success(),
+            &format!("{KEY_COUNT} keys compared"),
+        )
+    };
 
-    run_tool_in_cluster_namespace(&cluster, &["backup", "--from", &from, path_str(&folder)]).expect_success();
+    run_tool_in_cluster_namespace(&cluster, &["backup", "--from", &from, path_str(&folder)])
+        .expect_success();
     let restore = ["restore", path_str(&folder), "--to", &to];
     run_tool_in_cluster_namespace(&cluster, &restore).expect_success();
     expect_same();
@@ -127,7 +133,10 @@ fn backup_restore_import_export_and_compare_cover_all_raft_groups() {
     for (format, filter) in [("rdb", &[][..]), ("jsonl", &["--match", "*"])] {
         let flush = ["import", path_str(&aof), "--flush", "--to", &to];
         run_tool_in_cluster_namespace(&cluster, &[&flush, filter].concat()).expect_success();
-        assert_contains(compare().expect_failure(), &format!("{KEY_COUNT} differences"));
+        assert_contains(
+            compare().expect_failure(),
+            &format!("{KEY_COUNT} differences"),
+        );
         let file = temp_dir.path().join(format);
         let export = [
             "export",
@@ -141,7 +150,8 @@ fn backup_restore_import_export_and_compare_cover_all_raft_groups() {
             run_tool_in_cluster_namespace(&cluster, &export).expect_success(),
             &format!("{KEY_COUNT} keys"),
         );
-        run_tool_in_cluster_namespace(&cluster, &["import", path_str(&file), "--to", &to]).expect_success();
+        run_tool_in_cluster_namespace(&cluster, &["import", path_str(&file), "--to", &to])
+            .expect_success();
         expect_same();
     }
 
@@ -159,13 +169,16 @@ fn backup_restore_import_export_and_compare_cover_all_raft_groups() {
         Some(ok())
     );
     let source = format!("redis://reader:x@{from}");
-    let output = run_tool_in_cluster_namespace(&cluster, &["import", &source, "--to", &to]).expect_failure();
+    let output =
+        run_tool_in_cluster_namespace(&cluster, &["import", &source, "--to", &to]).expect_failure();
     assert_contains(output, "CLUSTER SLOTS");
 
     cluster.kill(0);
     let lost = temp_dir.path().join("lost");
     for name in ["backup", "export"] {
-        let output = run_tool_in_cluster_namespace(&cluster, &[name, "--from", &from, path_str(&lost)]).expect_failure();
+        let output =
+            run_tool_in_cluster_namespace(&cluster, &[name, "--from", &from, path_str(&lost)])
+                .expect_failure();
         assert_contains(output, "the group of slots");
         assert!(!lost.exists());
     }
@@ -272,7 +285,9 @@ fn backups_from_before_a_split_are_pruned_from_a_bucket() {
     };
     let mut first = start(0, &["--cluster-peers", &from, "--expect", "1"]);
     let mut connection = first.connect();
-    eventually("a leader accepts writes", || connection.run("SET key value") == ok());
+    eventually("a leader accepts writes", || {
+        connection.run("SET key value") == ok()
+    });
     let back_up = || {
         let args = ["backup", "--from", &from, "s3://bucket/all", "--keep", "2"];
         super::buckets::run_against_bucket(&bucket, "http", &[], &args).expect_success();
@@ -387,10 +402,12 @@ fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
     let (from, folder) = (cluster.address(1), path("backups"));
     let backup = ["backup", "--from", &from, path_str(&folder), "--keep", "1"];
     run_tool_in_cluster_namespace(&cluster, &backup).expect_success();
-    let stored = || ["slots-0-4999", "slots-5000-16383"].map(|name| backup_files(&folder.join(name)));
+    let stored =
+        || ["slots-0-4999", "slots-5000-16383"].map(|name| backup_files(&folder.join(name)));
     let before = stored();
     let partial = |cluster: &Cluster, args: &[&str]| {
-        let output = run_tool_in_cluster_namespace(cluster, &[args, &["--allow-partial"]].concat()).expect_success();
+        let output = run_tool_in_cluster_namespace(cluster, &[args, &["--allow-partial"]].concat())
+            .expect_success();
         assert_contains(output, "left out: 1 x the group of slots 0-4999");
     };
 
@@ -481,7 +498,10 @@ fn the_backups_of_a_group_without_a_quorum_are_not_pruned() {
         "the group of slots 0-4999",
     );
     assert!(last.exists());
-    assert_eq!(backup_files(&temp_dir.path().join("slots-5000-16383")).len(), 1);
+    assert_eq!(
+        backup_files(&temp_dir.path().join("slots-5000-16383")).len(),
+        1
+    );
 }
 
 #[test]
@@ -490,7 +510,7 @@ fn a_redis_cluster_is_imported_into_a_cluster_with_two_raft_groups() {
     let buses = [(); 2].map(|()| free_port().to_string());
     let masters = [0, 1].map(|index| {
         let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[index]];
-        Redis::start_on(temp_dirs[index].path(), &options)
+        Redis::start_in_directory(temp_dirs[index].path(), &options)
     });
     let mut sources = [0, 1].map(|index| masters[index].connect());
     assert_eq!(sources[0].run("CLUSTER ADDSLOTSRANGE 0 3000"), ok());
@@ -559,6 +579,6 @@ fn a_redis_cluster_is_imported_into_a_cluster_with_two_raft_groups() {
         path_str(&temp_dir.path().join("dump.rdb")),
     ])
     .expect_success();
-    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &[]);
     assert_eq!(redis.connect().run("DBSIZE"), integer(300));
 }

@@ -8,7 +8,8 @@ use crate::kit::{Redis, Server, TestClient, encode, eventually, ok};
 
 use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
-const FUNCTION_LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+const FUNCTION_LIBRARY: &str =
+    "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
 fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
@@ -129,7 +130,10 @@ fn import_filters_apply_to_the_final_state_of_an_aof_and_leave_other_keys_unchan
         "MOVE shop:moved 0",
         "SET shop:two 6",
     ]);
-    encode(&["FUNCTION", "LOAD", &FUNCTION_LIBRARY.replace('1', "2")], &mut log);
+    encode(
+        &["FUNCTION", "LOAD", &FUNCTION_LIBRARY.replace('1', "2")],
+        &mut log,
+    );
     let options = ["--match", "shop:*", "--db", "0", "--flush"];
     target.import(&log, &options).expect_success();
     target.client.expect(&[
@@ -255,7 +259,8 @@ fn data_that_cannot_be_imported_is_reported_with_exit_status_3() {
 #[test]
 fn keys_that_the_target_refuses_or_evicts_are_reported_as_not_imported() {
     let target = ImportTarget::start(&[]);
-    let redis = Redis::start_on(target.temp_dir.path(), &["--rename-command", "RESTORE", ""]);
+    let redis =
+        Redis::start_in_directory(target.temp_dir.path(), &["--rename-command", "RESTORE", ""]);
     let (mut redis_client, to) = (TestClient::connect(redis.port()), address(redis.port()));
     let import =
         |log: &[u8]| run_quorate(&["import", path_str(&target.write("log", log)), "--to", &to]);
@@ -364,7 +369,7 @@ fn a_multi_part_aof_is_imported_through_its_manifest_unless_that_is_truncated() 
         "--appendfilename",
         "my log",
     ];
-    let redis = Redis::start_on(target.temp_dir.path(), &options);
+    let redis = Redis::start_in_directory(target.temp_dir.path(), &options);
     let mut redis_client = TestClient::connect(redis.port());
     redis_client.run("RPUSH list a");
     redis_client.run("BGREWRITEAOF");

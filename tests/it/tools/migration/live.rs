@@ -44,7 +44,7 @@ pub(super) fn replicate_from(quorate_client: &mut Connection, port: u16) {
 #[test]
 fn replicaof_replicates_from_redis_until_replicaof_no_one() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &[]);
     fill_randomly(&mut redis.connect(), &mut SeededRng::new(7), KEY_COUNT);
     for_each_core_count(|server| {
         let mut redis_client = redis.connect();
@@ -89,7 +89,7 @@ fn replicaof_supports_tls_and_authentication() {
     let (temp_dir, certificates) = (tempfile::tempdir().unwrap(), Certificates::new());
     let port = free_port();
     let args = certificates.server_args(port);
-    let redis = Redis::start_on(
+    let redis = Redis::start_in_directory(
         temp_dir.path(),
         &args.iter().map(String::as_str).collect::<Vec<_>>(),
     );
@@ -205,7 +205,7 @@ fn append_number(redis: &mut Connection, list: &str, number: u64, stopped: &Atom
 /// Cuts over from Redis while clients write, and checks that the cluster has every acknowledged write.
 fn cut_over_under_load(rounds: usize) {
     let temp_dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let (redis, redis_endpoint) =
         Redis::start_in_namespace(&cluster.endpoint(0), temp_dir.path(), |command| {
             cluster.set_namespace(0, command);
@@ -289,7 +289,7 @@ fn full_sync_count(redis_endpoint: &NodeEndpoint) -> String {
 }
 
 pub(super) fn await_replication_phase(cluster: &Cluster, expected: &str) {
-    cluster.await_some(&format!("the replication phase is {expected}"), |cluster| {
+    cluster.poll_until_some(&format!("the replication phase is {expected}"), |cluster| {
         let is = |node| cluster.info_field(node, "replication", "quorate_source_phase") == expected;
         (0..cluster.node_count()).all(is).then_some(())
     });

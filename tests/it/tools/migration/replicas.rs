@@ -180,10 +180,12 @@ fn a_redis_replica_matches_its_quorate_master_under_random_commands() {
     for_each_core_count(|server| {
         let mut primary = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         fill_randomly(&mut primary, &mut SeededRng::new(9), KEY_COUNT);
-        let loaded = primary.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]).unwrap();
+        let loaded = primary
+            .call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY])
+            .unwrap();
         assert_eq!(loaded, bulk("cards"));
         let temp_dir = tempfile::tempdir().unwrap();
-        let redis = Redis::start_on(temp_dir.path(), &[]);
+        let redis = Redis::start_in_directory(temp_dir.path(), &[]);
         let mut replica = redis.connect();
         std::thread::scope(|scope| {
             scope.spawn(|| run_random_clients(server.port(), 1));
@@ -297,7 +299,7 @@ fn a_slow_replica_is_disconnected() {
 
 #[test]
 fn a_redis_replicates_from_any_node_of_a_cluster() {
-    let mut cluster = Cluster::start_three(&[]);
+    let mut cluster = Cluster::start_three_nodes(&[]);
     let temp_dir = tempfile::tempdir().unwrap();
     let node = cluster.follower();
     // Redis replicates through a proxy with a fixed address, which switches to another node once `node` is killed.

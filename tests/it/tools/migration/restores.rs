@@ -32,7 +32,10 @@ const STATE_QUERIES: &[&str] = &[
 ];
 
 fn run_state_queries(connection: &mut Connection) -> Vec<Value> {
-    STATE_QUERIES.iter().map(|line| connection.run(line)).collect()
+    STATE_QUERIES
+        .iter()
+        .map(|line| connection.run(line))
+        .collect()
 }
 
 fn backup(port: u16, folder: &Path, options: &[&str]) -> ToolOutput {
@@ -103,7 +106,7 @@ fn a_backup_restores_users_and_settings() {
     let file = newest_backup(&manual).unwrap();
     expect_restored(&file, &expected);
     std::fs::rename(file, path("dump.rdb")).unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &[]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &[]);
     assert_eq!(redis.connect().run("GET key"), bulk("value"));
 
     // The next backup may have started before `SETUP_COMMANDS` ran, so wait for two.
@@ -190,7 +193,7 @@ fn a_backup_omits_settings_newer_than_the_cluster_version_and_the_script_memory_
         let temp_dir = tempfile::tempdir().unwrap();
         let [data, folder, restored] =
             ["data", "backups", "restored"].map(|name| temp_dir.path().join(name));
-        let mut node = Node::start_prepared(program(), &data, &[], |command| {
+        let mut node = Node::start_with_command_hook(program(), &data, &[], |command| {
             command.env("QUORATE_SPEAKS", version);
         });
         assert_eq!(node.connect().run("SET key value"), ok());

@@ -6,7 +6,8 @@ use crate::kit::{Certificates, Redis, SeededRng, Server, TestClient, eventually,
 use super::data::fill_randomly;
 use super::{path_str, run_quorate};
 
-const FUNCTION_LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+const FUNCTION_LIBRARY: &str =
+    "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
 #[test]
 fn a_server_without_psync_is_imported_over_tls() {
@@ -16,7 +17,7 @@ fn a_server_without_psync_is_imported_over_tls() {
         free_port(),
     );
     let tls = certificates.server_args(port);
-    let redis = Redis::start_on(
+    let redis = Redis::start_in_directory(
         temp_dir.path(),
         &tls.iter().map(String::as_str).collect::<Vec<_>>(),
     );
@@ -85,7 +86,7 @@ fn import_and_compare_cover_all_masters_of_a_redis_cluster() {
     let buses = [(); 2].map(|()| free_port().to_string());
     let masters = [0, 1].map(|index| {
         let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[index]];
-        Redis::start_on(temp_dirs[index].path(), &options)
+        Redis::start_in_directory(temp_dirs[index].path(), &options)
     });
     let mut clients = [0, 1].map(|index| TestClient::connect(masters[index].port()));
     assert_eq!(clients[0].run("CLUSTER ADDSLOTSRANGE 0 8000"), ok());
@@ -146,7 +147,7 @@ fn import_and_compare_cover_all_masters_of_a_redis_cluster() {
 #[test]
 fn data_hidden_by_acls_is_reported_as_omitted() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &["--rename-command", "FUNCTION", ""]);
+    let redis = Redis::start_in_directory(temp_dir.path(), &["--rename-command", "FUNCTION", ""]);
     TestClient::connect(redis.port()).expect(&[
         ("SET zero 1", "OK"),
         ("SELECT 3", "OK"),

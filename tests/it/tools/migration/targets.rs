@@ -19,7 +19,8 @@ const HASH_FIELD_COUNT: i64 = 1200;
 /// The size of a hash field's value in units of 16 bytes, large enough that the hash is read in several chunks.
 const LARGE_FIELD_SIZE_UNITS: usize = 64;
 
-const FUNCTION_LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
+const FUNCTION_LIBRARY: &str =
+    "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
 
 /// Creates a stream with counters that cannot be derived from its entries, and a consumer that was never active.
 const STREAM_SETUP: &[&str] = &[
@@ -59,7 +60,9 @@ fn write_version_dependent_data(connection: &mut Connection, field_size_units: u
     );
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
     run_all(connection, &[&expire, "SADD set a b", "XADD plain 1-1 a 1"]);
-    let loaded = connection.call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]).unwrap();
+    let loaded = connection
+        .call(&["FUNCTION", "LOAD", FUNCTION_LIBRARY])
+        .unwrap();
     assert_eq!(loaded, bulk("answers"));
 }
 
@@ -115,7 +118,7 @@ fn expect_data(server: &mut Connection, [stream, hash]: [&str; 2], feature_level
 /// `redis-server`.
 fn start_named_server(name: &str, directory: &Path) -> Option<Redis> {
     match name {
-        "redis-7.0" => Some(Redis::start_on(directory, &[])),
+        "redis-7.0" => Some(Redis::start_in_directory(directory, &[])),
         _ => Redis::start_pinned(name, directory, &[]),
     }
 }
@@ -135,8 +138,14 @@ fn export_and_load(port: u16, target: Option<&str>, loader: &str, feature_level:
         _ => exported.expect_incomplete(),
     };
     for (since, message) in [
-        (FeatureLevel::FunctionsAndStreamCounters, "#!lua name=answers"),
-        (FeatureLevel::FunctionsAndStreamCounters, "1 x entries-added"),
+        (
+            FeatureLevel::FunctionsAndStreamCounters,
+            "#!lua name=answers",
+        ),
+        (
+            FeatureLevel::FunctionsAndStreamCounters,
+            "1 x entries-added",
+        ),
         (FeatureLevel::ConsumerActiveTime, "1 x active time"),
         (FeatureLevel::HashFieldExpiry, "database 0: 'hash'"),
     ] {
@@ -157,8 +166,16 @@ fn an_export_loads_in_the_targeted_server_version() {
     write_version_dependent_data(&mut connect(server.port()), 1);
     for (target, loader, feature_level) in [
         (Some("redis-5"), "redis-7.0", FeatureLevel::ValuesOnly),
-        (Some("redis-7.0"), "redis-7.0", FeatureLevel::FunctionsAndStreamCounters),
-        (Some("valkey-8"), "redis-7.2", FeatureLevel::ConsumerActiveTime),
+        (
+            Some("redis-7.0"),
+            "redis-7.0",
+            FeatureLevel::FunctionsAndStreamCounters,
+        ),
+        (
+            Some("valkey-8"),
+            "redis-7.2",
+            FeatureLevel::ConsumerActiveTime,
+        ),
         (Some("redis-8"), "redis-8", FeatureLevel::HashFieldExpiry),
         (Some("valkey-9"), "valkey-9", FeatureLevel::HashFieldExpiry),
     ] {
@@ -180,8 +197,12 @@ fn a_backup_with_stream_consumers_is_lossless_and_loads_in_redis_7_0() {
     let backup = std::fs::read_dir(temp_dir.path()).unwrap().next().unwrap();
     let file = temp_dir.path().join("dump.rdb");
     std::fs::rename(backup.unwrap().path(), &file).unwrap();
-    let redis = Redis::start_on(temp_dir.path(), &[]);
-    expect_data(&mut redis.connect(), ["stream", "hash"], FeatureLevel::FunctionsAndStreamCounters);
+    let redis = Redis::start_in_directory(temp_dir.path(), &[]);
+    expect_data(
+        &mut redis.connect(),
+        ["stream", "hash"],
+        FeatureLevel::FunctionsAndStreamCounters,
+    );
     let output = run_quorate(&["import", path_str(&file), "--to", &to]).expect_success();
     assert!(
         output.contains("only `quorate restore` applies"),
@@ -199,7 +220,12 @@ fn an_export_from_redis_loads_in_valkey_and_vice_versa() {
             continue;
         };
         write_version_dependent_data(&mut source.connect(), LARGE_FIELD_SIZE_UNITS);
-        export_and_load(source.port(), Some(other), other, FeatureLevel::HashFieldExpiry);
+        export_and_load(
+            source.port(),
+            Some(other),
+            other,
+            FeatureLevel::HashFieldExpiry,
+        );
         export_and_load(source.port(), None, name, FeatureLevel::HashFieldExpiry);
         export_and_load(
             source.port(),
@@ -271,7 +297,11 @@ fn replicas_of_different_versions_sync_concurrently() {
     run_all(&mut quorate_client, &["HPERSIST hash FIELDS 1 f7"]);
     let (old, _temp_dir) = start_replica("redis-7.0").unwrap();
     assert!(await_replica(&mut quorate_client, old.port()).ends_with("omitted=1"));
-    expect_data(&mut old.connect(), ["stream", "hash"], FeatureLevel::FunctionsAndStreamCounters);
+    expect_data(
+        &mut old.connect(),
+        ["stream", "hash"],
+        FeatureLevel::FunctionsAndStreamCounters,
+    );
 
     let expire = format!("HPEXPIREAT hash {EXPIRES_AT_MS} FIELDS 1 f7");
     let copies = ["MULTI", "COPY stream s2", "COPY hash h2", "EXEC"];
@@ -279,10 +309,18 @@ fn replicas_of_different_versions_sync_concurrently() {
     run_all(&mut quorate_client, &copies);
     for (redis, _) in newer.iter().flatten() {
         assert!(!await_replica(&mut quorate_client, redis.port()).contains("omitted"));
-        expect_data(&mut redis.connect(), ["s2", "h2"], FeatureLevel::HashFieldExpiry);
+        expect_data(
+            &mut redis.connect(),
+            ["s2", "h2"],
+            FeatureLevel::HashFieldExpiry,
+        );
     }
     assert!(await_replica(&mut quorate_client, old.port()).ends_with("omitted=2"));
-    expect_data(&mut old.connect(), ["s2", "h2"], FeatureLevel::FunctionsAndStreamCounters);
+    expect_data(
+        &mut old.connect(),
+        ["s2", "h2"],
+        FeatureLevel::FunctionsAndStreamCounters,
+    );
     assert!(server.output().contains("active time of stream consumers"));
 }
 
@@ -421,7 +459,7 @@ fn exporting_one_master_of_a_redis_cluster_is_reported_as_incomplete() {
     let masters = temp_dirs.each_ref().map(|temp_dir| {
         let bus = crate::kit::free_port().to_string();
         let args = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-        (Redis::start_on(temp_dir.path(), &args), bus)
+        (Redis::start_in_directory(temp_dir.path(), &args), bus)
     });
     let [(first, _), (second, bus)] = &masters;
     let mut one = first.connect();
@@ -444,7 +482,7 @@ fn exporting_one_master_of_a_redis_cluster_is_reported_as_incomplete() {
 
 #[test]
 fn an_export_through_a_follower_has_every_acknowledged_write() {
-    let cluster = Cluster::start_three(&[]);
+    let cluster = Cluster::start_three_nodes(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     run_all(&mut cluster.connect(leader), &["SET last written"]);
     let from = cluster.info_field(follower, "server", "tcp_port");

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
-    Bytes, Content, Deadline, KeyState, ExpectedReply, Model, CommandResult, WrongType, parse_number,
+    Bytes, CommandResult, Content, Deadline, ExpectedReply, KeyState, Model, WrongType,
+    parse_number,
 };
 use crate::kit::{Value, bulk, ok};
 
@@ -106,7 +107,7 @@ impl Model {
             }
             ("SPOP", [key]) => {
                 self.set_mut(key)?;
-                ExpectedReply::MemberOf(key.to_vec())
+                ExpectedReply::RandomSetMember(key.to_vec())
             }
             ("SMOVE", [from, to, member]) => {
                 let moved = self.set_mut(from)?.remove(*member);

@@ -1,8 +1,8 @@
 //! The string commands of the reference model that the crash tests compare the node with.
 
 use super::{
-    Bytes, Content, Deadline, KeyState, ExpectedReply, Model, CommandResult, WrongType, is_short_lived,
-    parse_number,
+    Bytes, CommandResult, Content, Deadline, ExpectedReply, KeyState, Model, WrongType,
+    is_short_lived, parse_number,
 };
 use crate::kit::{Value, ok};
 
@@ -83,7 +83,8 @@ impl Model {
             },
             [b"PXAT", at_ms] => {
                 let deadline = Deadline::At(parse_number(at_ms) as u64);
-                self.keys.insert(key.to_vec(), KeyState { content, deadline });
+                self.keys
+                    .insert(key.to_vec(), KeyState { content, deadline });
             }
             _ => unreachable!("options of SET"),
         }
