@@ -100,9 +100,10 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
-/// Whether `spec` is one of the internal commands of this file or of `handover.rs`, other than `__recovered`.
+/// Whether `spec` is one of the internal commands of this file or of `handover.rs`.
 pub(super) fn is_partitioning_command(spec: &Spec) -> bool {
-    (RELEASE_SLOTS_ID..=super::handover::BUMP_REVISION_ID).contains(&spec.id)
+    let mut specs = SPECS.iter().chain(super::handover::SPECS);
+    specs.any(|known| known.id == spec.id)
 }
 
 /// Parses argument 1 as an integer.

@@ -91,6 +91,29 @@ fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
 }
 
 #[test]
+fn recovering_a_group_other_than_the_first_causes_a_feed_gap_and_invalidates_etags() {
+    let mut cluster = Cluster::on_loopback(3, 1, &FEED_ARGS).with_cores(&[1, 1, 4]);
+    cluster.bootstrap(1);
+    split_off(&mut cluster, 1..2, 8192);
+    cluster.stop(1);
+    let client = start_with_http(&mut cluster, 1, &[]);
+    let leader = cluster.address(1);
+    start_with_http(
+        &mut cluster,
+        2,
+        &["--join", &leader, "--join-as", "learner"],
+    );
+    cluster.stop(2);
+    let lost = write_key_versions(&client, &mut open_feed(&client, 0));
+
+    kill_and_wipe(&mut cluster, &[1]);
+    expect_exit(&recover(&mut cluster, 2, "--yes"), 0, &[]);
+    let client = start_with_http(&mut cluster, 2, &[]);
+    await_groups(&cluster, 2);
+    write_and_expect_new_positions_and_etags(&client, &lost);
+}
+
+#[test]
 fn a_restored_group_reports_a_feed_gap_and_invalidates_watches_made_through_other_groups() {
     let mut cluster = Cluster::on_loopback(3, 1, &FEED_ARGS).with_cores(&[1, 4, 1]);
     let folder = tempfile::tempdir().unwrap();
