@@ -24,7 +24,7 @@ use crate::command::{
 };
 use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionProgress, EvictionPool, Keyspace, PREFETCH_BATCH_LEN,
-    PropagationBuffer, ScanOrderRange, Victims,
+    PropagationBuffer, ScanOrderRange, VictimSearch, Victims,
 };
 use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
@@ -340,9 +340,9 @@ impl Shard {
         self.sink.read_sample.take()
     }
 
-    /// Selects keys to evict according to the eviction policy, enough to free `bytes` bytes. Selects none while the
-    /// keyspace is lent or a snapshot is being installed.
-    pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
+    /// Selects keys to evict according to the eviction policy. Selects none while the keyspace is lent or a snapshot is
+    /// being installed.
+    pub fn find_victims(&mut self, search: VictimSearch, now_ms: u64) -> Victims {
         if self.is_keyspace_lent() || self.is_installing_snapshot {
             return Victims::default();
         }
@@ -350,7 +350,7 @@ impl Shard {
         let rng = &mut self.rng;
         let next_seed = || rng.next_u64();
         self.keyspace
-            .find_victims(&mut self.eviction_pool, eviction, bytes, now_ms, next_seed)
+            .find_victims(&mut self.eviction_pool, eviction, search, now_ms, next_seed)
     }
 
     /// Defragments memory by moving keys out of sparsely used allocator pages. `work_units` sets the amount of work, in

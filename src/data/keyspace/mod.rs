@@ -48,7 +48,7 @@ pub use propagation::PropagationBuffer;
 pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, Table};
 pub use unowned_keys::UnownedKeysCursor;
-pub use victims::{EvictionPool, Victim, Victims};
+pub use victims::{EvictionPool, Victim, VictimSearch, Victims};
 pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 
 use crate::base::limits::DATABASES;

@@ -34,6 +34,15 @@ pub struct Victims {
     pub no_evictable_keys: bool,
 }
 
+/// The leader's request to a shard for victims.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct VictimSearch {
+    /// The memory that evicting the victims should free.
+    pub bytes: u64,
+    /// The leader has discarded victims of earlier searches without evicting them, so they may be selected again.
+    pub reselects: bool,
+}
+
 /// The state that is kept from one search for victims to the next.
 #[derive(Debug, Default)]
 pub struct EvictionPool {
@@ -77,13 +86,13 @@ impl EvictionPool {
 }
 
 impl Keyspace {
-    /// Selects keys whose eviction frees `bytes` bytes. Gives up after sampling about [`EVICTION_SCAN_KEYS`] keys.
+    /// Selects keys whose eviction frees `search.bytes`. Gives up after sampling about [`EVICTION_SCAN_KEYS`] keys.
     /// `next_seed` supplies random numbers.
     pub fn find_victims(
         &self,
         pool: &mut EvictionPool,
         eviction: &Eviction,
-        bytes: u64,
+        search: VictimSearch,
         now_ms: u64,
         mut next_seed: impl FnMut() -> u64,
     ) -> Victims {
@@ -91,6 +100,9 @@ impl Keyspace {
         let Some(policy) = eviction.policy else {
             return victims;
         };
+        if search.reselects {
+            pool.pending_evictions.clear();
+        }
         pool.pending_evictions.retain(|(db, hash), pending| {
             let entry = self.entry_by_hash(*db, *hash);
             let is_same = entry.is_some_and(|entry| entry.version() == pending.version);
@@ -105,7 +117,7 @@ impl Keyspace {
         victims.no_evictable_keys = all == 0;
         let samples = eviction.samples as usize;
         let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
-        while freed < bytes && budget > 0 && all > 0 {
+        while freed < search.bytes && budget > 0 && all > 0 {
             budget = budget.saturating_sub(samples);
             // Pick a database with probability proportional to its key count.
             let (index, seed) = (next_seed() as usize % all, next_seed());

@@ -20,6 +20,7 @@ use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
 use crate::client::DirectCommands;
 use crate::data::acl::Users;
+use crate::data::keyspace::VictimSearch;
 use crate::features::eventual::{EventualRunner, EventualState};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
@@ -99,9 +100,9 @@ pub struct DeferredWork {
     /// connection's requests in flight bounds the length of this list.
     pub reads: Vec<(usize, DirectCommands)>,
     pub expiry: ActiveExpiry,
-    /// The number of bytes for which the Raft core has requested eviction candidates. The request is deferred while
-    /// this core's keyspace is lent to another shard for a multi-shard command.
-    pub eviction_bytes: Option<u64>,
+    /// The Raft core's request for eviction candidates. It is deferred while this core's keyspace is lent to another
+    /// shard for a multi-shard command.
+    pub victim_search: Option<VictimSearch>,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,
     /// A task is waiting for the next chunk of the checkpoint that this core's shard is installing.

@@ -14,7 +14,7 @@ use crate::base::metrics::SlowLogEntry;
 use crate::catalog::Catalog;
 use crate::client::{DirectCommands, WaitHandle};
 use crate::data::acl::User;
-use crate::data::keyspace::Victims;
+use crate::data::keyspace::{VictimSearch, Victims};
 use crate::features::eventual;
 use crate::features::pubsub;
 use crate::features::tracking;
@@ -81,8 +81,8 @@ pub enum Message {
     Shard(ShardMessage),
     /// One of the receiver's clients is now blocked on a key.
     Blocked(Caller, WaitHandle),
-    /// To a shard of the leader: choose keys whose eviction frees this many bytes.
-    FindEvictionVictims(u64),
+    /// To a shard of the leader: choose keys to evict.
+    FindEvictionVictims(VictimSearch),
     /// To the Raft core: the keys chosen for eviction.
     Victims(Box<Victims>),
     /// To the Raft core of a follower: the keys that local clients have read, encoded as internal `__touch` commands,

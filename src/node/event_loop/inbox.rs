@@ -304,7 +304,7 @@ impl Engine {
                 self.on_core_response(request_id, *response, clients)
             }
             Message::Shard(message) => self.on_shard_message(message, clients),
-            Message::FindEvictionVictims(bytes) => self.find_victims(bytes),
+            Message::FindEvictionVictims(search) => self.find_victims(search),
             Message::AccessReport(commands) => self.send_access_report(&commands),
             Message::Victims(victims) => self.queue_victims(*victims),
             Message::Blocked(caller, wait) => match clients.client(caller.client) {

@@ -8,7 +8,7 @@ use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::DirectCommands;
 use crate::command::{EXPIRE_ID, TOUCH_ID, mutation};
-use crate::data::keyspace::Victims;
+use crate::data::keyspace::{VictimSearch, Victims};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::order::submission::internal_caller;
@@ -29,10 +29,9 @@ impl Engine {
             return;
         };
         let shards = self.layout.shards;
-        raft.sequencer.start_victim_search(shards);
+        let search = raft.sequencer.start_victim_search(bytes, shards);
         for shard in 0..shards {
-            let wanted = bytes.div_ceil(shards as u64);
-            let message = Message::FindEvictionVictims(wanted);
+            let message = Message::FindEvictionVictims(search);
             self.outbox.send(self.layout.core_of(shard), message);
         }
     }
@@ -53,8 +52,8 @@ impl Engine {
     /// command. It must run now, because the next such command may borrow the keyspace again at once.
     pub(super) fn run_postponed_maintenance(&mut self) {
         self.publish_memory_usage();
-        if let Some(bytes) = self.deferred.eviction_bytes.take() {
-            self.find_victims(bytes);
+        if let Some(search) = self.deferred.victim_search.take() {
+            self.find_victims(search);
         }
         self.expire_replicated_keys();
         self.poll_slot_scan();
@@ -62,10 +61,11 @@ impl Engine {
         self.defragment(1);
     }
 
-    /// Chooses eviction candidates that would free about `bytes` bytes, and sends them to the Raft core.
-    pub(super) fn find_victims(&mut self, bytes: u64) {
+    /// Chooses eviction candidates, and sends them to the Raft core.
+    pub(super) fn find_victims(&mut self, search: VictimSearch) {
         if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {
-            *self.deferred.eviction_bytes.get_or_insert(0) += bytes;
+            // The Raft core starts no other search until every shard has responded.
+            self.deferred.victim_search = Some(search);
             return;
         }
         // Publish the memory usage first: the Raft core must see the effect of earlier evictions before it gets more
@@ -74,7 +74,7 @@ impl Engine {
         let found = self
             .shard
             .as_mut()
-            .map(|shard| shard.find_victims(bytes, self.now_ms));
+            .map(|shard| shard.find_victims(search, self.now_ms));
         let message = Message::Victims(found.unwrap_or_default().into());
         self.outbox.send(self.layout.raft_core, message);
     }

@@ -17,7 +17,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::slot_of;
 use crate::command::{EVICT_ID, mutation};
-use crate::data::keyspace::{Victim, Victims};
+use crate::data::keyspace::{Victim, VictimSearch, Victims};
 use crate::rt::memory;
 
 use super::memory_usage::MemoryUsage;
@@ -48,6 +48,9 @@ pub struct Eviction {
     candidates: Vec<Victim>,
     candidate_bytes: u64,
     candidates_since_ms: u64,
+    /// Candidates were discarded since the last search began. The shards still count them as pending, and would not
+    /// select them again even if they are the last evictable keys.
+    has_discarded_candidates: bool,
     /// The proposal id (tag) of each entry in flight, and the bytes that its evictions will free.
     evictions_in_flight: Vec<(u64, u64)>,
     /// The size of the last entry's writes.
@@ -120,13 +123,17 @@ impl Eviction {
         (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
     }
 
-    /// Records that `shards` shards were asked for candidates.
-    pub fn start_search(&mut self, shards: usize) {
+    /// Starts a search for `bytes` of candidates, and returns the request for each of the `shards` shards.
+    pub fn start_search(&mut self, bytes: u64, shards: usize) -> VictimSearch {
         (
             self.pending_shards,
             self.no_evictable_keys_found,
             self.no_candidates_found,
         ) = (shards, true, true);
+        VictimSearch {
+            bytes: bytes.div_ceil(shards as u64),
+            reselects: std::mem::take(&mut self.has_discarded_candidates),
+        }
     }
 
     /// Adds one shard's candidates.
@@ -181,6 +188,7 @@ impl Eviction {
     }
 
     pub fn clear_candidates(&mut self) {
+        self.has_discarded_candidates |= !self.candidates.is_empty();
         self.candidates.clear();
         self.candidate_bytes = 0;
     }
@@ -210,7 +218,41 @@ impl Sequencer {
 
 #[cfg(test)]
 mod tests {
+    use crate::base::config;
+    use crate::data::keyspace::{ChangeSink, EvictionPool, Keyspace, WriteHandle};
+
     use super::*;
+
+    /// Writes are admitted beyond the limit while evictable keys exist, so the leader must always be able to get them.
+    #[test]
+    fn discarded_candidates_are_selected_again_at_once() {
+        let mut keyspace = Keyspace::new(1);
+        let mut sink = ChangeSink::default();
+        WriteHandle::new(keyspace.db_mut(0), &mut sink, 0, 0, 1).set_string(b"key", b"value");
+        let policy = config::Eviction {
+            policy: Some(config::Policy {
+                volatile: false,
+                order: config::EvictionOrder::Random,
+            }),
+            ..config::Eviction::default()
+        };
+        let mut pool = EvictionPool::default();
+        let mut eviction = Eviction {
+            limit_bytes: 1,
+            is_eviction_allowed: true,
+            ..Eviction::default()
+        };
+        let mut count_after_search = |now_ms| {
+            let bytes = eviction.candidate_bytes_wanted(|| now_ms).unwrap();
+            let search = eviction.start_search(bytes, 1);
+            let victims = keyspace.find_victims(&mut pool, &policy, search, now_ms, rand::random);
+            eviction.add_candidates(victims, now_ms);
+            eviction.candidates.len()
+        };
+        assert_eq!(count_after_search(1000), 1);
+        assert_eq!(count_after_search(1001), 1, "a duplicate candidate");
+        assert_eq!(count_after_search(1001 + EVICTION_CANDIDATE_TTL_MS), 1);
+    }
 
     #[test]
     fn empty_victim_search_is_retried_after_a_delay() {
@@ -220,7 +262,7 @@ mod tests {
             ..Eviction::default()
         };
         assert!(eviction.candidate_bytes_wanted(|| 1000).is_some());
-        eviction.start_search(1);
+        eviction.start_search(1, 1);
         assert!(
             eviction.candidate_bytes_wanted(|| 1000).is_none(),
             "no second search may start while one is running"

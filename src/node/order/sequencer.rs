@@ -51,7 +51,7 @@ use crate::command::group_split::{ACQUIRE_SLOTS_ID, RELEASE_SLOTS_ID};
 use crate::command::handover::{AWAIT_SLOTS_ID, FREEZE_SLOTS_ID};
 use crate::command::lua;
 use crate::command::{Rng, mutation};
-use crate::data::keyspace::{ScanOrderRange, Victims};
+use crate::data::keyspace::{ScanOrderRange, VictimSearch, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{SplitStep, group_of};
 use crate::rt::Parker;
@@ -437,9 +437,9 @@ impl Sequencer {
         state.eviction.candidate_bytes_wanted(clock::monotonic_ms)
     }
 
-    /// Records that `shards` shards were asked for eviction candidates.
-    pub fn start_victim_search(&self, shards: usize) {
-        self.state.borrow_mut().eviction.start_search(shards);
+    /// Starts a search for `bytes` of eviction candidates, and returns the request for each of the `shards` shards.
+    pub fn start_victim_search(&self, bytes: u64, shards: usize) -> VictimSearch {
+        self.state.borrow_mut().eviction.start_search(bytes, shards)
     }
 
     /// Adds a shard's eviction candidates, which the next entries evict as needed.
