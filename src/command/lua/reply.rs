@@ -99,7 +99,8 @@ impl ReplyConverter {
     /// The bytes of `table[name]`, or `None` if that is not a string.
     fn string_field<'s>(&mut self, table: i32, name: &str) -> Option<&'s [u8]> {
         let is_text = push_special_field(self.lua, table, name) == LuaType::String;
-        let text = self.lua.bytes(-1).filter(|_| is_text);
+        // Converting a number would allocate, and this runs outside a protected call.
+        let text = is_text.then(|| self.lua.bytes(-1)).flatten();
         self.lua.pop(1);
         text
     }
