@@ -7,7 +7,7 @@ use std::sync::Once;
 use quorate::{Consistency, Node, Reply, State};
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{Server, TestClient, bulk, eventually, field, free_port, integer, ok};
+use crate::kit::{Server, TestClient, Value, bulk, eventually, field, free_port, integer, ok};
 
 /// A custom type for the tests: a list of strings.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
@@ -242,7 +242,7 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         assert!(node.execute(["SET", "k1", "other"]).wait().is_ok());
         raw_client.run("MULTI");
         raw_client.run("SET k1 lost");
-        assert!(raw_client.run("EXEC") != ok());
+        assert_eq!(raw_client.run("EXEC"), Value::Nil);
         assert_eq!(raw_client.run("GET k1"), bulk("other"));
         // In-process sessions and network connections have distinct client ids, and CLIENT KILL ends a session too.
         let session = node.session();
