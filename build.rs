@@ -6,8 +6,11 @@ use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    build_mimalloc();
-    build_lua();
+    // Clippy runs this script again for each feature set, and links nothing.
+    if !cfg!(clippy) {
+        build_mimalloc();
+        build_lua();
+    }
     println!("cargo:rerun-if-env-changed=QUORATE_COMMIT");
     let commit = env::var("QUORATE_COMMIT")
         .ok()
