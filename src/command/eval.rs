@@ -73,11 +73,7 @@ pub(super) fn run(
     inner: &mut dyn RunNested,
 ) -> Outcome<'static> {
     let index = Version(context.version).index();
-    if index != 0 && index == SKIPPED_ENTRY_INDEX.load(Ordering::Relaxed) {
-        return Err(Error::from_static(
-            "ERR script skipped: skip-scripts-of-entry names its log entry",
-        ));
-    }
+    check_not_skipped(index)?;
     if let Some(outcome) = custom::run(spec, context, args, inner) {
         return outcome;
     }
@@ -158,6 +154,16 @@ pub(super) fn run(
         ScriptCallHandler::new(context, inner, args, allowed, no_writes, allows_full_memory);
     calls.enable_data_growth_limit(catalog);
     into_outcome(lua::run(sha.as_str(), body, &input, &mut calls))
+}
+
+/// Fails if the operator has asked to skip the scripts of the log entry at `index`.
+fn check_not_skipped(index: u64) -> Result<(), Error> {
+    if index != 0 && index == SKIPPED_ENTRY_INDEX.load(Ordering::Relaxed) {
+        return Err(Error::from_static(
+            "ERR script skipped: skip-scripts-of-entry names its log entry",
+        ));
+    }
+    Ok(())
 }
 
 /// Adds a script to the replicated script cache in the catalog, which may evict other scripts.

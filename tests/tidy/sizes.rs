@@ -10,7 +10,8 @@ const FUNCTION_LINES_MAX: usize = 90;
 
 /// Functions that may exceed the limit, by file and name. Each must be a single table, or a `match` with one arm per
 /// command, that would be harder to read if it were divided.
-const ALLOWED_LONG_FUNCTIONS: &[(&str, &str)] = &[];
+const ALLOWED_LONG_FUNCTIONS: &[(&str, &str)] =
+    &[("src/node/request/report.rs", "handle_core_request")];
 
 #[test]
 fn files_are_within_the_line_limit() {
@@ -72,14 +73,10 @@ fn functions_are_within_the_line_limit() {
 /// The name of the function that begins on this line.
 fn function_name(line: &str) -> Option<&str> {
     let mut rest = line.trim_start();
-    for word in [
-        "pub ",
-        "pub(crate) ",
-        "pub(super) ",
-        "const ",
-        "async ",
-        "unsafe ",
-    ] {
+    if rest.starts_with("pub(") {
+        rest = rest.split_once(") ")?.1;
+    }
+    for word in ["pub ", "const ", "async ", "unsafe ", "extern \"C\" "] {
         rest = rest.strip_prefix(word).unwrap_or(rest);
     }
     let rest = rest.strip_prefix("fn ")?;

@@ -256,15 +256,7 @@ fn watch_aborts_and_keyspace_hit_counts_match_redis_for_random_commands() {
             let watched = pick(&mut rng, if named.is_empty() { KEY_NAMES } else { &named });
             watcher.run_line(&format!("SELECT {}", fixture.db));
             watcher.run_line(&format!("WATCH {watched}"));
-            let theirs_before = redis_lookup_counts(&mut watcher);
-            let their_reply = render::reply(&with_args(&words, |args| redis.run(args)));
-            let theirs_after = redis_lookup_counts(&mut watcher);
-            watcher.run_line("MULTI");
-            let theirs = (
-                watcher.run_line("EXEC") == b"*-1\r\n",
-                theirs_after.0 - theirs_before.0,
-                theirs_after.1 - theirs_before.1,
-            );
+            let (their_reply, theirs) = run_under_watch(&mut redis, &mut watcher, &words);
             let (db, before) = (fixture.db, lookup_counts(&fixture));
             let version = |fixture: &Fixture| {
                 let database = fixture.keyspace.db(db);
@@ -315,6 +307,21 @@ fn watch_aborts_and_keyspace_hit_counts_match_redis_for_random_commands() {
     }
     let report: Vec<String> = differing.into_values().collect();
     assert!(report.is_empty(), "{}", report.join("\n"));
+}
+
+/// Runs a command on Redis while `watcher` watches a key. Returns the reply, and then whether the command aborted the
+/// watcher's transaction, and its keyspace hits and misses.
+fn run_under_watch(
+    redis: &mut Redis,
+    watcher: &mut Connection,
+    words: &[String],
+) -> (String, (bool, u64, u64)) {
+    let before = redis_lookup_counts(watcher);
+    let reply = render::reply(&with_args(words, |args| redis.run(args)));
+    let after = redis_lookup_counts(watcher);
+    watcher.run_line("MULTI");
+    let is_aborted = watcher.run_line("EXEC") == b"*-1\r\n";
+    (reply, (is_aborted, after.0 - before.0, after.1 - before.1))
 }
 
 /// Keyspace hits and misses, as `INFO` reports them.

@@ -172,29 +172,7 @@ impl Engine {
         };
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
-                // Announce the end of the replay only once the sequencer's output is drained: no read may see a shard
-                // before it has applied every acknowledged write.
-                if self
-                    .raft
-                    .as_ref()
-                    .is_some_and(|raft| raft.is_replay_done.take())
-                {
-                    did_work = true;
-                    for shard in 0..self.layout.shards {
-                        self.outbox
-                            .send(self.layout.core_of(shard), Message::ReplayDelivered);
-                    }
-                }
-                let index = sequencer.position().index;
-                if { self.raft.as_ref() }
-                    .is_some_and(|raft| raft.health.take_caught_up_event(index))
-                {
-                    did_work = true;
-                    for shard in 0..self.layout.shards {
-                        self.outbox
-                            .send(self.layout.core_of(shard), Message::CaughtUp);
-                    }
-                }
+                did_work |= self.announce_progress();
                 break;
             };
             did_work = true;
@@ -250,6 +228,32 @@ impl Engine {
             self.handle_message(self.core, Message::from(&outgoing), clients);
         }
         did_work
+    }
+
+    /// Notifies the shards when the log replay has ended, and when this node has caught up. Returns whether it did.
+    ///
+    /// Call it only once the sequencer's output is drained: no read may see a shard before it has applied every
+    /// acknowledged write.
+    fn announce_progress(&mut self) -> bool {
+        let Some(raft) = &self.raft else {
+            return false;
+        };
+        let is_replay_done = raft.is_replay_done.take();
+        let has_caught_up = raft
+            .health
+            .take_caught_up_event(raft.sequencer.position().index);
+        let cores = (0..self.layout.shards).map(|shard| self.layout.core_of(shard));
+        if is_replay_done {
+            for core in cores.clone() {
+                self.outbox.send(core, Message::ReplayDelivered);
+            }
+        }
+        if has_caught_up {
+            for core in cores {
+                self.outbox.send(core, Message::CaughtUp);
+            }
+        }
+        is_replay_done || has_caught_up
     }
 
     fn handle_message(&mut self, from: usize, message: Message, clients: &mut impl Clients) {

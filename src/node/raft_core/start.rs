@@ -210,33 +210,26 @@ pub async fn start_raft_with_storage(
     let local = membership::local_member(&meta, config, address.as_ref()).await?;
     let sequencer = Rc::new(Sequencer::new(local.id, parker.clone()));
     let timers = Rc::new(StageTimers::default());
-    let (log, shared_timers) = (with_timers(log, timers.clone()), timers.clone());
+    let log = with_timers(log, timers.clone());
+    let shards = layout.shards;
     let machine = StateMachine::new(
         sequencer.clone(),
         store,
-        layout.shards,
+        shards,
         KEY_HASH_SEED,
-        shared_timers,
+        timers.clone(),
     );
     let state_machine = Rc::new(machine.with_log(&log, local.is_witness));
     state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
-    let transport = listen(
-        config,
-        local.id,
-        address.is_some(),
-        raft_core_serves_clients(layout),
-    )
-    .await?;
+    let is_core_shared = raft_core_serves_clients(layout);
+    let transport = listen(config, local.id, address.is_some(), is_core_shared).await?;
     let votes = Rc::new(MetaVoteStore(meta.clone()));
     let (entries, network) = (log.clone(), transport.clone());
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
-    let acks = Rc::new(AckWaiters::new(
-        group.clone(),
-        log.clone(),
-        transport.clone(),
-    ));
+    let acks = AckWaiters::new(group.clone(), log.clone(), transport.clone());
+    let acks = Rc::new(acks);
     let discovery = start_discovery(config, &address)?;
     let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
     let digests = Rc::new(DigestChecker::new(layout.shards));
