@@ -196,12 +196,12 @@ impl BatchForwarder {
             return;
         }
         for batch in queue.iter_mut() {
-            if let BatchState::Forwarded { call_id: one, term } = batch.state
+            if let BatchState::Forwarded { call_id: one, term } = batch.state()
                 && one == call_id
             {
                 match outcome {
                     Outcome::Refused => batch.requeue(),
-                    _ => batch.state = BatchState::InDoubt { term },
+                    _ => batch.mark_in_doubt(term),
                 }
             }
         }
@@ -214,10 +214,10 @@ impl BatchForwarder {
             ForwardState::Idle | ForwardState::Sent(_) => None,
         };
         for batch in queue.iter_mut() {
-            if let BatchState::Forwarded { call_id, term } = batch.state {
+            if let BatchState::Forwarded { call_id, term } = batch.state() {
                 match unsent == Some(call_id) {
                     true => batch.requeue(),
-                    false => batch.state = BatchState::InDoubt { term },
+                    false => batch.mark_in_doubt(term),
                 }
             }
         }

@@ -117,7 +117,7 @@ impl Proxy {
             });
             batches.push((batch.number, sent.collect()));
             unsent_call.batches.push((writes, batch.origin.clone()));
-            batch.state = BatchState::Proxied { call_id };
+            batch.mark_proxied(call_id);
         }
         if batches.is_empty() {
             return None;
@@ -164,7 +164,7 @@ impl Proxy {
             let state = BatchState::Proxied {
                 call_id: pending.call_id,
             };
-            !queue.iter_mut().any(|batch| batch.state == state)
+            !queue.iter_mut().any(|batch| batch.state() == state)
         };
         self.pending_call.take_if(is_orphaned).is_some()
     }

@@ -15,12 +15,13 @@ use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
+use super::submission::Submission;
 
 /// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
 /// reads.
 pub struct Batch {
     pub number: u64,
-    pub data: BatchData,
+    data: BatchData,
     /// The core and the clients that submitted the batch, and the batch's reads.
     pub origin: Arc<BatchOrigin>,
     pub sync: bool,
@@ -28,11 +29,11 @@ pub struct Batch {
     pub submitted_ms: u64,
     /// Time spent waiting for long scripts, which does not count towards the timeout.
     pub script_wait_ms: u64,
-    pub state: BatchState,
+    state: BatchState,
 }
 
 /// Where the encoded writes of a batch are stored.
-pub enum BatchData {
+enum BatchData {
     /// A buffer that starts with [`RESERVED_HEADER_BYTES`] reserved bytes.
     OwnedBuffer(Vec<u8>),
     /// A range of the payload in which the batch was sent.
@@ -83,6 +84,29 @@ pub struct BatchQueue {
 }
 
 impl Batch {
+    pub fn new(number: u64, submission: Submission, now_ms: u64) -> Batch {
+        let state = match submission.commands.is_empty() {
+            true => BatchState::ReadOnly {
+                round: None,
+                index: None,
+            },
+            false => BatchState::Waiting,
+        };
+        Batch {
+            number,
+            data: BatchData::OwnedBuffer(submission.commands),
+            origin: Arc::new(submission.local),
+            sync: submission.sync,
+            submitted_ms: now_ms,
+            script_wait_ms: 0,
+            state,
+        }
+    }
+
+    pub fn state(&self) -> BatchState {
+        self.state
+    }
+
     pub fn commands(&self) -> &[u8] {
         match &self.data {
             BatchData::OwnedBuffer(commands) => {
@@ -127,6 +151,24 @@ impl Batch {
         );
         self.data = BatchData::SharedPayload(payload, range);
         self.state = state;
+    }
+
+    /// Records that the batch is in the proxy call `call_id`.
+    pub fn mark_proxied(&mut self, call_id: u64) {
+        assert!(self.is_unsent(), "a batch must not be sent twice");
+        self.state = BatchState::Proxied { call_id };
+    }
+
+    /// Records that the batch may or may not have been logged in `term`.
+    pub fn mark_in_doubt(&mut self, term: u64) {
+        assert!(
+            matches!(
+                self.state,
+                BatchState::Proposed(_) | BatchState::Forwarded { .. }
+            ),
+            "only a batch that was proposed or forwarded can be in doubt"
+        );
+        self.state = BatchState::InDoubt { term };
     }
 
     /// Makes a batch that was certainly not logged eligible for sending again.

@@ -70,7 +70,7 @@ use super::output::Output;
 use super::proposals::{Proposal, Proposals};
 use super::proxied::ProxiedClients;
 use super::proxy::{Proxy, ProxyCall, must_proxy};
-use super::queue::{Batch, BatchData, BatchQueue, BatchState};
+use super::queue::{Batch, BatchQueue, BatchState};
 use super::read_index::ReadRounds;
 use super::remote::{Outcome, RemoteReplies};
 use super::submission::Submission;
@@ -506,24 +506,8 @@ impl SequencerState {
             return self.deliver_without_entry(vec![read_only_batch(Arc::new(submission.local))]);
         }
         let number = self.queue.allocate_number();
-        let state = if submission.commands.is_empty() {
-            BatchState::ReadOnly {
-                round: None,
-                index: None,
-            }
-        } else {
-            BatchState::Waiting
-        };
         self.batcher.decide_fsync(&mut submission, now_ms);
-        self.queue.push(Batch {
-            number,
-            data: BatchData::OwnedBuffer(submission.commands),
-            origin: Arc::new(submission.local),
-            sync: submission.sync,
-            submitted_ms: now_ms,
-            script_wait_ms: 0,
-            state,
-        });
+        self.queue.push(Batch::new(number, submission, now_ms));
         self.schedule.needs_poll = true;
     }
 
@@ -729,13 +713,9 @@ impl SequencerState {
         let stopped =
             is_unresolvable || matches!(reason, Unavailable::Poisoned(_) | Unavailable::Stopping);
         for batch in self.queue.iter_mut() {
-            if batch.state == BatchState::Proposed(tag) {
+            if batch.state() == BatchState::Proposed(tag) {
                 match reason {
-                    Unavailable::Uncertain => {
-                        batch.state = BatchState::InDoubt {
-                            term: proposal.term,
-                        }
-                    }
+                    Unavailable::Uncertain => batch.mark_in_doubt(proposal.term),
                     _ => batch.requeue(),
                 }
             }
@@ -882,7 +862,7 @@ impl SequencerState {
     /// Fails every queued batch: unsent ones with `reason`, and sent ones with `-UNCERTAIN`.
     fn fail_all_batches(&mut self, reason: &Unavailable) {
         while let Some(batch) = self.queue.pop() {
-            let reason = match batch.state {
+            let reason = match batch.state() {
                 BatchState::Waiting | BatchState::ReadOnly { .. } => reason.clone(),
                 _ => Unavailable::Uncertain,
             };

@@ -108,14 +108,14 @@ impl Timeouts {
         };
         let since_ms = self.last_fragment_ms;
         let is_due = |batch: &Batch| {
-            let timeout_ms = match batch.state {
+            let timeout_ms = match batch.state() {
                 BatchState::Waiting | BatchState::ReadOnly { .. } => unsent_timeout_ms,
                 BatchState::Proxied { .. } => BATCH_TIMEOUT_MS,
                 _ => sent_timeout_ms,
             };
             // A batch in doubt may never appear in the log, and it blocks the batches queued after it. So other nodes'
             // large writes must not extend its timeout.
-            let since_ms = match batch.state {
+            let since_ms = match batch.state() {
                 BatchState::InDoubt { .. } => {
                     batch.submitted_ms + batch.script_wait_ms.min(SCRIPT_IN_DOUBT_GRACE_MS_MAX)
                 }
