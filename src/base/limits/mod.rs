@@ -461,9 +461,6 @@ const _: () = assert!(ENTRY_BYTES_SOFT <= LOG_FRAME_BYTES_SOFT);
 const _: () = assert!(LOG_FRAME_BYTES_SOFT < LOG_FRAME_BYTES_LARGE);
 const _: () = assert!((LOG_FRAME_BYTES_LARGE as u64) < SEGMENT_BYTES);
 
-/// The bytes that a shard serializes for a checkpoint before it returns to other work: 0.1 to 0.2 ms of its time.
-pub const SNAPSHOT_SLICE_BYTES: usize = 64 * 1024;
-
 /// Limit on buffered pre-images, which are keys serialized for a checkpoint just before they change. Above the limit, a
 /// shard stops applying writes until the pre-images are flushed.
 pub const SNAPSHOT_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -552,7 +549,6 @@ pub const REPLICA_TIMEOUT_MS: u64 = 60_000;
 pub const CHECKPOINT_EXPORT_MESSAGES: usize = 4;
 
 const _: () = assert!(CHECKPOINT_READ_BYTES < CHECKPOINT_MESSAGE_BYTES);
-const _: () = assert!(SNAPSHOT_SLICE_BYTES * 8 <= CHECKPOINT_QUEUE_BYTES);
 
 /// How long a follower waits for the leader to report which members are reachable: about as long as an election takes.
 pub const REACHABILITY_QUERY_TIMEOUT_MS: u64 = 300;

@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use crate::base::limits::{CHECKPOINT_SORT_BYTES_MIN, SNAPSHOT_SLICE_BYTES};
+use crate::base::limits::CHECKPOINT_SORT_BYTES_MIN;
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::sync::block_on;
 use crate::data::keyspace::{Keyspace, SnapshotProgress};
@@ -49,7 +49,7 @@ fn write_snapshot(keyspace: &mut Keyspace, sink: &ChunkSink) {
     let mut version = 20_000;
     loop {
         let mut chunk = Vec::new();
-        let slice = keyspace.next_snapshot_chunk(SNAPSHOT_SLICE_BYTES, &mut chunk);
+        let slice = keyspace.next_snapshot_chunk(64 * 1024, &mut chunk);
         block_on(sink.put(chunk)).unwrap();
         if slice == SnapshotProgress::Done {
             break;
