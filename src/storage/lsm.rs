@@ -73,7 +73,7 @@ pub fn to_io_error(error: fjall::Error) -> io::Error {
 /// Converts a failure to reopen a database to an I/O error. A shortage of space or descriptors keeps its errno.
 pub fn fatal_to_io_error(error: Fatal) -> io::Error {
     match error {
-        Fatal::Io { source, .. } if disk::is_shortage(&source) => source,
+        Fatal::Io { source, .. } if disk::is_resource_exhausted(&source) => source,
         other => io::Error::other(other),
     }
 }

@@ -46,7 +46,7 @@ pub enum Fault {
     /// A node loses power just after it has voted, while the candidates are partitioned from each other.
     ForgottenVote,
     /// A follower loses acknowledged entries in a power failure, and restarts repeatedly before it has caught up.
-    ForgottenTail,
+    LostLogTail,
     /// With durability `high`, two or all three machines lose power, and one of them stays down. The other two must
     /// elect a leader.
     PowerLoss,
@@ -103,7 +103,7 @@ pub const BASIC_FAULTS: &[Fault] = &[
 /// Scripted multi-step faults for three nodes, which have their own tests.
 pub const SCRIPTED_SCENARIOS: &[Fault] = &[
     Fault::ForgottenVote,
-    Fault::ForgottenTail,
+    Fault::LostLogTail,
     Fault::PowerLoss,
     Fault::LateResponse,
     Fault::LostMajority,
@@ -145,7 +145,7 @@ pub async fn inject_faults(
             Fault::OneWayCut => outages::cut_one_way(cluster),
             Fault::OutOfDescriptors => outages::exhaust_file_descriptors(cluster),
             Fault::BadDisk => count(bad_disk::scenario(cluster, &reader).await),
-            Fault::ForgottenTail => count(scenarios::forgotten_tail(cluster).await),
+            Fault::LostLogTail => count(scenarios::lost_log_tail(cluster).await),
             Fault::ForgottenVote => count(scenarios::forgotten_vote(cluster).await),
             Fault::PowerLoss => count(scenarios::power_loss(cluster).await),
             Fault::LateResponse => count(scenarios::late_response(cluster, &reader).await),

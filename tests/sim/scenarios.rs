@@ -56,7 +56,7 @@ pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
 
 /// The leader and one follower acknowledge entries that the third node lacks. That follower loses power and restarts
 /// three times while the leader is isolated. The follower must not help elect the third node.
-pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
+pub async fn lost_log_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let holder = cluster.machine(1 + leader.number % 3).clone();
     let third = cluster.machine(1 + holder.number % 3).clone();
@@ -70,7 +70,8 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let completed = holder.disk.may_have_lost_acked_entries().then_some(());
     heal_between(holder.number, third.number);
     for _ in 0..3 {
-        // The very short delay kills the restarted node just as it records that it may have lost entries.
+        // After a very short delay, the `kill` below can hit the node that was just restarted while it is still
+        // recording that it may have lost entries.
         match sim::below(2) {
             0 => rt::sleep(Duration::from_micros(sim::below(3000))).await,
             _ => sleep_random_ms(20, 100).await,

@@ -219,7 +219,7 @@ fn a_deposed_leader_does_not_confirm_a_read_with_a_delayed_response() {
 #[test]
 fn a_node_remembers_across_restarts_that_it_lost_acknowledged_entries() {
     for seed in 0..20 {
-        let mut plan = Plan::three_nodes(seed, &[Fault::ForgottenTail]);
+        let mut plan = Plan::three_nodes(seed, &[Fault::LostLogTail]);
         plan.setup.durability = "low";
         expect_scenario_passes(&plan);
     }

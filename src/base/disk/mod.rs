@@ -83,7 +83,7 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
 }
 
 /// Whether the error is a shortage of space or descriptors, which may end without a restart.
-pub fn is_shortage(error: &io::Error) -> bool {
+pub fn is_resource_exhausted(error: &io::Error) -> bool {
     is_full(error) || is_out_of_descriptors(error)
 }
 

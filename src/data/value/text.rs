@@ -151,7 +151,7 @@ impl Text {
         }
     }
 
-    /// Bytes on the heap.
+    /// The heap memory used, in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {

@@ -21,7 +21,8 @@ pub struct WriteBatcher {
     core: usize,
     /// The current batch: writes, and the reads that must run after them.
     batch: Submission,
-    /// Reads that must run in log order but follow no write of their connection, so they need not wait for the batch.
+    /// Reads that must run in log order but depend on no earlier write of the same connection, so they need not wait
+    /// for the batch.
     immediate_reads: Submission,
     batch_number: u64,
     /// The size of the last batch's writes, capped at the soft size limit of a log entry.
@@ -100,8 +101,8 @@ impl WriteBatcher {
         self.has_writes() && self.batch.commands.len() + bytes > ENTRY_BYTES_SOFT
     }
 
-    /// Adds a write, which `write` appends in the format of `command::mutation`. With `sync`, the write must be on disk
-    /// before it is acknowledged.
+    /// Adds a write command. The closure `write` encodes it into the buffer, in the format of `command::mutation`. With
+    /// `sync`, the write must be on disk before it is acknowledged.
     #[inline]
     pub fn push(&mut self, caller: Caller, sync: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let commands = &mut self.batch.commands;
@@ -199,7 +200,7 @@ impl WriteBatcher {
         self.submitted_bytes = self.submitted_bytes.saturating_sub(bytes);
     }
 
-    /// Records that the leader executed a batch of this core on this node's behalf, at log index `index` or earlier.
+    /// Records that a batch which this core proxied to the leader was executed there, at log index `index` or earlier.
     pub fn on_executed_by_leader(&mut self, local: &BatchOrigin, index: u64) {
         self.on_rejected(local.bytes);
         if index > 0 {

@@ -206,7 +206,7 @@ async fn save_version(directory: PathBuf, unsaved: Rc<Cell<Option<u16>>>) {
             if !std::mem::replace(&mut has_failed, true) {
                 tracing::error!("cannot persist the cluster version: {error}");
             }
-            if disk::is_shortage(&error) {
+            if disk::is_resource_exhausted(&error) {
                 rt::sleep(Duration::from_millis(VERSION_SAVE_RETRY_MS)).await;
                 continue;
             }

@@ -22,7 +22,7 @@ use super::*;
 /// Maps a database and key to the serialized value, the expiry time and the key version.
 pub(super) type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
-pub(super) fn origin(index: u64) -> CheckpointPosition {
+pub(super) fn position_at(index: u64) -> CheckpointPosition {
     CheckpointPosition {
         term: 2,
         leader: 1,
@@ -61,7 +61,8 @@ pub(super) fn generate_model(seed: u64, entries: u64) -> Model {
     model
 }
 
-/// The previous checkpoint's content, and a bitmask of the databases in which an incremental checkpoint inherits it.
+/// The base of an incremental checkpoint: the previous checkpoint's data, and a bitmask of the databases that are
+/// written as a delta against it.
 #[derive(Clone, Copy)]
 pub(super) struct PreviousCheckpoint<'m> {
     pub model: &'m Model,
@@ -158,7 +159,7 @@ fn put_inherited_ranges_and_removals(
 /// Starts a checkpoint once the previous one is cleaned up.
 pub(super) fn start_checkpoint(store: &Store, index: u64) -> Writer {
     loop {
-        match store.start(origin(index)) {
+        match store.start(position_at(index)) {
             Ok(writer) => return writer,
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
         }
@@ -296,12 +297,12 @@ fn a_checkpoint_loads_with_any_number_of_shards() {
         assert!(load(&store, 2).unwrap().is_none());
         write_checkpoint(&store, 5, &first, 1);
         let meta = write_checkpoint(&store, 77, &second, 3);
-        assert_eq!(meta.origin, origin(77));
+        assert_eq!(meta.origin, position_at(77));
         assert_eq!(store.newest(), Some(meta));
     }
     assert_eq!(layer_keyspace_names(dir.path()), ["image-2"]);
     let store = Store::open(dir.path()).unwrap();
-    assert_eq!(store.newest().unwrap().origin, origin(77));
+    assert_eq!(store.newest().unwrap().origin, position_at(77));
     for shards in [1, 2, 3, 5, 128] {
         let (loaded, all) = load(&store, shards).unwrap().unwrap();
         assert!(all == second, "{shards} shards");
@@ -317,7 +318,7 @@ fn an_unfinished_checkpoint_keeps_the_previous_one() {
     write_checkpoint(&store, 5, &first, 2);
     let writer = start_checkpoint(&store, 6);
     assert!(
-        store.start(origin(7)).is_err(),
+        store.start(position_at(7)).is_err(),
         "only one checkpoint at a time"
     );
     write_model(&writer, &second, None, 2);

@@ -177,7 +177,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes and syncs `requests`. After an error for which [`disk::is_shortage`] holds, it may be called again.
+    /// Writes and syncs `requests`. After an error for which [`disk::is_resource_exhausted`] holds, it may be called
+    /// again.
     fn write(&mut self, requests: &[PutRequest]) -> io::Result<()> {
         if !self.reserve.release_for_write() {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
@@ -226,7 +227,7 @@ impl Writer {
         let mut is_logged = false;
         loop {
             let error = match self.write(requests) {
-                Err(error) if disk::is_shortage(&error) => error,
+                Err(error) if disk::is_resource_exhausted(&error) => error,
                 result => return Some(result),
             };
             match (

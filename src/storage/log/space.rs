@@ -22,7 +22,7 @@ use super::{DiskSpace, Record};
 pub(super) enum Shortage {
     /// The log has used up the growth allowance set by [`Log::limit_growth`](super::Log::limit_growth).
     GrowthLimit,
-    /// The OS reported a lack of disk space or file descriptors; see [`disk::is_shortage`].
+    /// The OS reported a lack of disk space or file descriptors; see [`disk::is_resource_exhausted`].
     OsError(io::Error),
 }
 

@@ -233,8 +233,8 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
     }
 }
 
-/// If each command moved its keys to one shard and back, it would cost two inter-core messages for every other shard
-/// involved.
+/// Pipelined cross-shard writes must share their inter-core messages. Coordinating each command separately would cost
+/// two messages for every other shard involved.
 #[test]
 fn cross_shard_writes_send_inter_core_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;

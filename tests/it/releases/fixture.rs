@@ -25,7 +25,7 @@ pub struct Member {
     /// `host:port@peerport`.
     pub address: String,
     settings: Vec<String>,
-    /// In a partitioned cluster, the queries whose replies depend on the node's group.
+    /// In a cluster of several Raft groups, the queries whose replies depend on the node's group.
     #[serde(default)]
     queries: Vec<Query>,
 }
@@ -107,7 +107,7 @@ impl Fixture {
         self.verify_queries(&self.expected.queries, client);
     }
 
-    /// Checks that a node of a partitioned cluster holds the keys of its group, and no others.
+    /// Checks that a node of a multi-group cluster holds the keys of its group, and no others.
     pub fn verify_group_keys(&self, node: usize, client: &mut Connection) {
         let queries = &self.expected.nodes[node].queries;
         assert!(!queries.is_empty());

@@ -318,7 +318,7 @@ impl Entry {
         let is_match = self.view().shape().type_tag == LIST + K::TYPE as u8;
         // SAFETY: the type tag shows that the value is a `K`. The entry owns it, and the result borrows the entry
         // mutably.
-        is_match.then(|| unsafe { &mut *self.view().structure_ptr::<K>() })
+        is_match.then(|| unsafe { &mut *self.view().non_string_value_ptr::<K>() })
     }
 
     /// Calls `visit` with the key and the value, which is temporarily presented as a [`Value`].
@@ -371,10 +371,10 @@ impl Entry {
         // SAFETY: the type tag identifies the type. Streams and custom values come from `Box::into_raw`.
         unsafe {
             match entry.shape().type_tag {
-                LIST => Value::List(ptr::read(entry.structure_ptr())),
-                SET => Value::Set(ptr::read(entry.structure_ptr())),
-                HASH => Value::Hash(ptr::read(entry.structure_ptr())),
-                SORTED_SET => Value::SortedSet(ptr::read(entry.structure_ptr())),
+                LIST => Value::List(ptr::read(entry.non_string_value_ptr())),
+                SET => Value::Set(ptr::read(entry.non_string_value_ptr())),
+                HASH => Value::Hash(ptr::read(entry.non_string_value_ptr())),
+                SORTED_SET => Value::SortedSet(ptr::read(entry.non_string_value_ptr())),
                 CUSTOM => Value::Custom(Box::from_raw(entry.heap_ptr())),
                 _ => Value::Stream(Box::from_raw(entry.heap_ptr())),
             }

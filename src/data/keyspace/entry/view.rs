@@ -124,7 +124,7 @@ impl<'e> EntryRef<'e> {
 
     /// A pointer to the entry's value, which must be a `K`.
     #[inline]
-    pub(super) fn structure_ptr<K: NonStringValue>(self) -> *mut K {
+    pub(super) fn non_string_value_ptr<K: NonStringValue>(self) -> *mut K {
         match is_stored_inline::<K>() {
             // SAFETY: the offset comes from the entry's shape.
             true => unsafe { self.0.add(self.shape().value_offset()) }
@@ -164,7 +164,7 @@ impl<'e> EntryRef<'e> {
         )
     }
 
-    /// Unix time in ms from which the key is absent; 0 = never.
+    /// The expiry time in Unix ms, or 0 if the key has no TTL.
     #[inline]
     pub fn expires_at_ms(self) -> u64 {
         let shape = self.shape();
@@ -200,7 +200,7 @@ impl<'e> EntryRef<'e> {
         }
     }
 
-    /// Whether the key counts as absent at `now_ms`.
+    /// Whether the key has expired by `now_ms`.
     #[inline]
     pub fn is_expired(self, now_ms: u64) -> bool {
         if !EntryShape::has_expiry(self.header_word()) {
@@ -243,7 +243,7 @@ impl<'e> EntryRef<'e> {
     pub fn read<K: NonStringValue>(self) -> Option<&'e K> {
         let is_match = self.shape().type_tag == LIST + K::TYPE as u8;
         // SAFETY: the type tag shows that the value is a `K`, which lives as long as the entry is borrowed.
-        is_match.then(|| unsafe { &*self.structure_ptr::<K>() })
+        is_match.then(|| unsafe { &*self.non_string_value_ptr::<K>() })
     }
 
     pub fn value(self) -> ValueRef<'e> {
@@ -253,12 +253,12 @@ impl<'e> EntryRef<'e> {
                 INLINE_STRING => ValueRef::String(StringRef::Bytes(self.value_bytes())),
                 INTEGER => ValueRef::String(StringRef::Int(self.integer())),
                 HEAP_STRING => ValueRef::String((*self.heap_ptr::<Text>()).view()),
-                LIST => ValueRef::List(&*self.structure_ptr()),
-                SET => ValueRef::Set(&*self.structure_ptr()),
-                HASH => ValueRef::Hash(&*self.structure_ptr()),
-                SORTED_SET => ValueRef::SortedSet(&*self.structure_ptr()),
-                CUSTOM => ValueRef::Custom(&*self.structure_ptr()),
-                _ => ValueRef::Stream(&*self.structure_ptr()),
+                LIST => ValueRef::List(&*self.non_string_value_ptr()),
+                SET => ValueRef::Set(&*self.non_string_value_ptr()),
+                HASH => ValueRef::Hash(&*self.non_string_value_ptr()),
+                SORTED_SET => ValueRef::SortedSet(&*self.non_string_value_ptr()),
+                CUSTOM => ValueRef::Custom(&*self.non_string_value_ptr()),
+                _ => ValueRef::Stream(&*self.non_string_value_ptr()),
             }
         }
     }

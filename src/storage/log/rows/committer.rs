@@ -57,7 +57,7 @@ pub(super) struct RowSummary {
 /// Why a [`CommitGroup`] was not committed.
 pub(super) enum CommitError {
     /// Space or descriptors ran out. Nothing has changed, and the commit may be retried.
-    Shortage(io::Error),
+    ResourceExhausted(io::Error),
     /// Any other error. The commit must not be retried.
     Failure(io::Error),
 }
@@ -161,11 +161,13 @@ impl Worker {
             let result = fault::run_hook(&self.fault_hook, access).map_err(CommitError::Failure);
             let result = result.and_then(|()| match self.commit(&group) {
                 Ok(()) => Ok(self.row_summary),
-                Err(error) if disk::is_shortage(&error) => Err(CommitError::Shortage(error)),
+                Err(error) if disk::is_resource_exhausted(&error) => {
+                    Err(CommitError::ResourceExhausted(error))
+                }
                 Err(error) => Err(CommitError::Failure(error)),
             });
-            // The receiver is gone if the log is being dropped.
             let is_committed = result.is_ok();
+            // The receiver is gone if the log is being dropped.
             let _ = reply.send(result);
             let is_purge = |operation| matches!(operation, &Operation::Purge(_));
             if is_committed
@@ -221,7 +223,7 @@ impl Worker {
         let is_full = disk::free_bytes(&self.path) < engine.disk_bytes();
         let probe = File::open(&self.path).map(drop);
         let error = to_io_error(error);
-        if !is_poisoned && !disk::is_shortage(&error) {
+        if !is_poisoned && !disk::is_resource_exhausted(&error) {
             // Keep the database open for reads.
             self.engine = Some(engine);
             return Err(error);
@@ -285,7 +287,7 @@ impl Worker {
                 None => self.reopen(FjallEngine::open)?,
             };
             let free_bytes = disk::free_bytes(&self.path);
-            // A row is written to the journal, and later to a table.
+            // Require twice the payload size: fjall writes each row to its journal, and again to an SSTable.
             let needed_bytes = match group.priority {
                 Priority::Data => 2 * group.bytes + engine.unflushed_bytes() + LOG_RESERVE_BYTES,
                 _ if group.operations.iter().all(is_empty_append) => 0,

@@ -308,7 +308,7 @@ impl Shared {
                 state.on_committed(row_summary, sync, queue::count_truncations(operations));
                 Ok(None)
             }
-            Err(CommitError::Shortage(error)) => Ok(Some(Shortage::OsError(error))),
+            Err(CommitError::ResourceExhausted(error)) => Ok(Some(Shortage::OsError(error))),
             Err(CommitError::Failure(error)) => Err(set_poison(&mut state, &error)),
         }
     }

@@ -230,11 +230,15 @@ impl Shared {
         let allocated = match rotated {
             // If no segment can be created, a frame without payload data (only truncations, purges or empty records)
             // extends the last segment instead.
-            Err(error) if priority == Priority::Data || !disk::is_shortage(&error) => Err(error),
+            Err(error) if priority == Priority::Data || !disk::is_resource_exhausted(&error) => {
+                Err(error)
+            }
             _ => state.allocate(bytes, priority),
         };
         match allocated {
-            Err(error) if disk::is_shortage(&error) => return Ok(Some(Shortage::OsError(error))),
+            Err(error) if disk::is_resource_exhausted(&error) => {
+                return Ok(Some(Shortage::OsError(error)));
+            }
             allocated => allocated?,
         }
         if priority == Priority::Data || !state.has_queued_operations() {

@@ -159,7 +159,7 @@ pub const PUBSUB_TEMPLATES: &[&str] = &[
     "RESET",
 ];
 
-/// Scripts that write to a list and a sorted set, in either order, and so may unblock clients.
+/// Scripts that push to a list, some also to a sorted set, and so may unblock clients.
 const PUSH_SCRIPTS: [&str; 3] = [
     "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('ZADD', KEYS[2], 1, 'x', 2, 'y')",
     "redis.call('RPUSH', KEYS[1], 1) return redis.call('LPOP', KEYS[1])",
