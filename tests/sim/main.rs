@@ -21,7 +21,7 @@
 //! `cargo test --features sim --test sim` runs the default seeds. For a long run, starting at `QUORATE_SIM_SEED`:
 //! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored long_run`.
 //! For one seed with the nodes' logs:
-//! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored one_seed`.
+//! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored replay_one_seed`.
 //! Add `QUORATE_SIM_SWARM=1`, `QUORATE_SIM_SPLITS=1` or `QUORATE_SIM_DISASTERS=1` to run the seed as the module
 //! `swarm`, `splits` or `disasters` does.
 //!

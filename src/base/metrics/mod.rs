@@ -7,8 +7,7 @@
 //! - `INFO` reports only accurate values, and omits Redis fields that do not apply.
 //!
 //! This module does not read `/proc` or the Raft state: `node/` does, and fills in the [`MetricsSnapshot`]. The replies
-//! of
-//! `LATENCY` are built in `command/families/latency.rs`.
+//! of `LATENCY` are built in `command/families/latency.rs`.
 
 mod acl_log;
 mod commands;

@@ -295,8 +295,8 @@ impl PeerMessageQueue {
         };
         let has_responded = matches!(result, RpcOutcome::Response(_));
         match (rpc, result) {
-            // Even an error response completes an `AfterScript` or `Gap` RPC, since an older release rejects both as
-            // unknown.
+            // Even an error response completes an `WaitForScriptMessages` or `PubSubMessagesDropped` RPC, since an
+            // older release rejects both as unknown.
             (PeerRpc::AfterScript(index), RpcOutcome::Response(_)) => self.script_log_index = index,
             (PeerRpc::Gap(Some(gap)), RpcOutcome::NotSent | RpcOutcome::NoResponse) => {
                 self.add_gap(gap)

@@ -10,7 +10,7 @@
 //! promise again. Nothing else frees a node from its promise, because an unreachable candidate may have bootstrapped
 //! its cluster.
 //!
-//! The `Promise` RPC:
+//! The `BootstrapPromise` RPC:
 //! - Request: the byte 42 (`PeerCall::BootstrapPromise`), then the candidate's id (u64). Id 0 only queries the node's
 //!   state.
 //! - Response: the byte 0, for success; 1 if the node is a cluster member, else 0 (u8); the id of the candidate that it

@@ -6,14 +6,14 @@
 //! - `Hello` (3) has no payload. The response has the node's id (u64), whether it is a cluster member, its cluster id
 //!   (u64, 0 if unknown), its newest supported cluster version (u16), whether it is a witness (a voter that stores no
 //!   keys), and its availability zone.
-//! - `Admit` (4) is a join request: node id (u64), flags (u8), length of the zone (u8), zone, and address. The flag
-//!   bits say that the node started without data (1), is a witness (2), was directed to this Raft group with `--join`
-//!   (4), keeps its current role of voter or learner (8), or retries a join that it has not seen committed (16).
-//!   Success means that the node is a member.
-//! - `AdmitLearner` (17) is like `Admit`, for a node that stays a learner. It has its own code rather than a flag,
-//!   because a leader that runs an older version would ignore an unknown flag and promote the node.
+//! - `AdmitMember` (4) is a join request: node id (u64), flags (u8), length of the zone (u8), zone, and address. The
+//!   flag bits say that the node started without data (1), is a witness (2), was directed to this Raft group with
+//!   `--join` (4), keeps its current role of voter or learner (8), or retries a join that it has not seen committed
+//!   (16). Success means that the node is a member.
+//! - `AdmitLearner` (17) is like `AdmitMember`, for a node that stays a learner. It has its own code rather than a
+//!   flag, because a leader that runs an older version would ignore an unknown flag and promote the node.
 //! - `ChangeMembership` (5) carries the arguments of a `RAFT` command as text.
-//! - `Promise` (42) asks for a node's vote on which node bootstraps the cluster. See `bootstrap`.
+//! - `BootstrapPromise` (42) asks for a node's vote on which node bootstraps the cluster. See `bootstrap`.
 //! - `LogEnd` (9) asks where a node's log ends. The request has one boolean: whether the caller withholds its vote
 //!   after a crash (see `withheld_vote`). The response has the term, leader id and index of the node's last entry (u64
 //!   each, omitted if its log is empty), and whether the node withholds its vote. Older versions omit both booleans.

@@ -4,24 +4,24 @@
 //! A request starts with its `PeerCall` code. A successful response starts with the status byte 0, followed by the
 //! fields described below.
 //!
-//! - `Forward` (1): a follower passes its clients' writes to the leader. The request has the term (u64); flags (u8: 1
-//!   if the writes must be synced to disk, 2 if every voter must have synced them); then the batches of writes, encoded
-//!   like a log entry's payload. The response is empty.
+//! - `ForwardWrites` (1): a follower passes its clients' writes to the leader. The request has the term (u64); flags
+//!   (u8: 1 if the writes must be synced to disk, 2 if every voter must have synced them); then the batches of writes,
+//!   encoded like a log entry's payload. The response is empty.
 //! - `ReadIndex` (2): the term and id of the caller's leader (u64 each), if it knows one; then the byte 1 to request
 //!   the leader's time. Older versions omit either field. The response has the read index (u64) and, if requested, the
 //!   leader's Unix time in ms (u64).
-//! - `Digests` (6): the leader collects digests (checksums of a range of the keys) to detect diverging replicas. The
-//!   request has the digest format version (u8), the last log index at which all digests agreed (u64), and the
-//!   description of a mismatch, if any. The response has the digest format version, then for each digest its log index
-//!   (u64), the range of key hashes that it covers (u64) and its value.
-//! - `Acks` (7): waits until followers have acknowledged writes. The request has the long-poll timeout in ms (u16);
-//!   then for each awaited write its log index (u64) and the required number of followers (u8; 255 for all voters). The
-//!   response has the leader's synced index (u64), then for each follower flags (u8: 1 if it is a voter, 2 if its match
-//!   index is known) and its match index (u64).
-//! - `SyncUpTo` (8): a log index (u64). The empty response means that the log is applied and on disk up to that index.
-//! - `Busy` (16) has no payload. The response is 1 if a long script is running on the node, else 0.
-//! - `Proxy` (24): client requests that a node cannot execute itself, for the leader to execute. The response has the
-//!   replies. See `order::remote`.
+//! - `KeyspaceDigests` (6): the leader collects digests (checksums of a range of the keys) to detect diverging
+//!   replicas. The request has the digest format version (u8), the last log index at which all digests agreed (u64),
+//!   and the description of a mismatch, if any. The response has the digest format version, then for each digest its
+//!   log index (u64), the range of key hashes that it covers (u64) and its value.
+//! - `ReplicationProgress` (7): waits until followers have acknowledged writes. The request has the long-poll timeout
+//!   in ms (u16); then for each awaited write its log index (u64) and the required number of followers (u8; 255 for all
+//!   voters). The response has the leader's synced index (u64), then for each follower flags (u8: 1 if it is a voter, 2
+//!   if its match index is known) and its match index (u64).
+//! - `SyncLog` (8): a log index (u64). The empty response means that the log is applied and on disk up to that index.
+//! - `IsBusyWithScript` (16) has no payload. The response is 1 if a long script is running on the node, else 0.
+//! - `RunOnLeader` (24): client requests that a node cannot execute itself, for the leader to execute. The response has
+//!   the replies. See `order::remote`.
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
@@ -66,7 +66,7 @@ use super::digests::{self, DigestChecker, PeerDigests};
 const NOT_LEADER: u8 = STATUS_REFUSED;
 const VOTER_UNREACHABLE: u8 = 4;
 
-/// Flags of a `Forward` request: the writes must be synced to disk; every voter must have synced them.
+/// Flags of a `ForwardWrites` request: the writes must be synced to disk; every voter must have synced them.
 const FLAG_SYNC: u8 = 1;
 const FLAG_ALL_VOTERS: u8 = 2;
 
@@ -98,7 +98,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Sends the `Forward`, `Proxy` and `ReadIndex` requests that the sequencer has queued.
+    /// Sends the `ForwardWrites`, `RunOnLeader` and `ReadIndex` requests that the sequencer has queued.
     pub fn send_pending(self: &Rc<Self>) {
         if let Some(forward) = self.sequencer.take_forward_call() {
             let rpc = self.clone();
@@ -355,8 +355,8 @@ impl Rpc {
         }
     }
 
-    /// Handles a `Forward` request. The batches are submitted to the sequencer before the future is returned, which
-    /// keeps them in arrival order.
+    /// Handles a `ForwardWrites` request. The batches are submitted to the sequencer before the future is returned,
+    /// which keeps them in arrival order.
     pub fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let header = request.get(1..FORWARD_HEADER_BYTES);
         let term = header.and_then(|header| header.first_chunk::<8>());

@@ -32,17 +32,18 @@
 //!
 //! - `GroupReports` (80): whether to return the whole map, then the sender's identity (see `caller`). The response has
 //!   the groups' reports (see `group_map`).
-//! - `GroupRun` (81): the target group (u16), whether the commands change the shared catalog, then the commands (see
-//!   `order::remote`). For the response, see `serve`.
-//! - `GroupAcks` (82): the group (u16), a log index (u64), the required number of replicas (u8), whether the entry must
-//!   be on their disks, and a timeout in ms (u16). The response is the number of replicas that have the entry (u8).
+//! - `RunForwardedCommands` (81): the target group (u16), whether the commands change the shared catalog, then the
+//!   commands (see `order::remote`). For the response, see `serve`.
+//! - `WaitForForwardedWriteAcks` (82): the group (u16), a log index (u64), the required number of replicas (u8),
+//!   whether the entry must be on their disks, and a timeout in ms (u16). The response is the number of replicas that
+//!   have the entry (u8).
 //! - `CatalogDifference` (83): the hashes of the caller's shared catalog rows. The response is the catalog change that
 //!   brings the caller up to date.
-//! - `MirrorCatalog` (84): a revision of the shared catalog (u64). The empty response is sent once the node has applied
-//!   it.
+//! - `UpdateSharedCatalog` (84): a revision of the shared catalog (u64). The empty response is sent once the node has
+//!   applied it.
 //! - `SplitObjections` (85) has no payload. The response is a text that says why a split needs `FORCE`, or is empty.
-//! - `CleanSlots` (86) has no payload. The response is the start and end of the node's slot range (u16 each), or is
-//!   empty while the node still has keys outside that range.
+//! - `SlotsIfNoUnownedKeys` (86) has no payload. The response is the start and end of the node's slot range (u16 each),
+//!   or is empty while the node still has keys outside that range.
 //! - `DecideSplit` (87): the old group (u16), the new group (u16), the new group's epoch (u32), and whether the new
 //!   group has committed its first entry. The response is 1 if the slots are handed over, 2 if the split was aborted, 3
 //!   if the old group has no handover but may have lost it in a forced recovery, and empty if the split is undecided.
