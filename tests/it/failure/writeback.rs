@@ -45,7 +45,8 @@ impl FlakyDisk {
     }
 
     /// Makes writes to all free blocks fail. Finds those blocks by filling them with a pattern, and then punches holes
-    /// in the image where the pattern is.
+    /// in the image where the pattern is. ext4 reserves 2 % of the blocks (650 KiB), which no file can fill, so those
+    /// stay writable.
     fn fail_writes_to_free_blocks(&self) {
         let (pattern, path) = (
             [0xa5; BLOCK_BYTES],
@@ -123,9 +124,11 @@ fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
 /// Makes an fsync fail: sends an unsynced write that needs new blocks, and then a synced write.
 fn cause_fsync_failure(node: &mut Node) {
     let mut connection = node.connect();
-    let large = "x".repeat(1_500_000);
-    connection.run(&format!("WITH DURABILITY low SET large {large}"));
-    assert_ne!(connection.run("SET synced 1"), ok());
+    // More than the preallocated segment (1 MiB) and the blocks that stay writable together.
+    let large = "x".repeat(3_000_000);
+    let reply = connection.run(&format!("WITH DURABILITY low SET large {large}"));
+    let synced = connection.run("SET synced 1");
+    assert_ne!(synced, ok(), "after {reply:?}:\n{}", node.output());
 }
 
 #[test]
