@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use crate::base::clock;
-use crate::base::config::Durability;
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
 use crate::command::{Context, Group, Rng, Route, mutation, read_only_error};
@@ -15,7 +14,7 @@ use crate::data::keyspace::Keyspace;
 use crate::data::value::Stream;
 use crate::net::resp::{Args, Reply, encode_error};
 
-use super::delivery::{BatchOrigin, Caller, CommandId, WaiterId};
+use super::delivery::{Caller, CommandId, WaiterId};
 use super::execute::{Command, ExecResources, Host, finish_command};
 use super::recording_host::RecordingHost;
 use super::waiting::{
@@ -186,7 +185,7 @@ impl Shard {
             min_idle_ms: request.min_idle_ms,
             started_on_primary: !self.catalog.has_active_source(),
             durability: match command.local_batch {
-                Some(local) if !request.caller.is_read => Some(batch_durability(local)),
+                Some(local) if !request.caller.is_read => Some(local.durability()),
                 _ => None,
             },
             deadline_ms: (request.timeout_ms > 0).then_some(deadline_ms),
@@ -396,15 +395,6 @@ impl Shard {
         if let Some(held_reply) = held_reply {
             self.set_action_and_release_hold(id, OnRelease::Reply(held_reply), host);
         }
-    }
-}
-
-/// The durability level of a batch of writes.
-pub(super) fn batch_durability(local: &BatchOrigin) -> Durability {
-    match (local.needs_all_voters, local.sync) {
-        (true, _) => Durability::All,
-        (false, true) => Durability::High,
-        (false, false) => Durability::Low,
     }
 }
 

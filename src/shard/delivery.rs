@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use crate::base::config::Durability;
 use crate::base::limits::CORES_MAX;
 use crate::command::{EXEC_ID, Group, KEY_VERSION_ID, Spec};
 use crate::data::keyspace::ScanOrderRange;
@@ -96,6 +97,15 @@ pub struct BatchOrigin {
 }
 
 impl BatchOrigin {
+    /// The durability level of the batch's writes.
+    pub fn durability(&self) -> Durability {
+        match (self.needs_all_voters, self.sync) {
+            (true, _) => Durability::All,
+            (false, true) => Durability::High,
+            (false, false) => Durability::Low,
+        }
+    }
+
     /// Returns a copy that has only the batch's reads and their callers.
     pub fn without_writes(&self) -> BatchOrigin {
         BatchOrigin {

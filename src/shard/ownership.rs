@@ -10,8 +10,7 @@ use crate::base::slot::{Placement, SlotRange, slot_of};
 use crate::command::{mutation, placement, placement_error};
 use crate::net::resp::encode_error;
 
-use super::blocking::batch_durability;
-use super::delivery::{Caller, INTERNAL_CLIENT};
+use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT};
 use super::execute::{Command, Host};
 use super::waiting::{UnblockReason, Waiter};
 use super::worker::Shard;
@@ -95,7 +94,7 @@ impl Shard {
                 command: command.bytes[..command.header.length].to_vec(),
                 durability: command
                     .local_batch
-                    .map_or(Durability::Low, batch_durability),
+                    .map_or(Durability::Low, BatchOrigin::durability),
                 returned_by_group: self
                     .catalog
                     .undecided_split()

@@ -169,12 +169,11 @@ impl Rpc {
 
     /// Sends client requests to the leader for execution.
     async fn proxy(&self, call: ProxyCall) -> Outcome<RemoteReplies> {
-        let leader = call.leader;
-        let encode = move |out: &mut Vec<u8>| {
+        let encode = |out: &mut Vec<u8>| {
             out.put_u8(PeerCall::RunOnLeader as u8);
-            call.request().encode(out);
+            self.sequencer.encode_proxy_call(call.call_id, out);
         };
-        self.call_leader(leader, encode, Outcome::decode).await
+        self.call_leader(call.leader, encode, Outcome::decode).await
     }
 
     /// Sends commands to this group's leader. `decode` gets the response's status byte and the bytes after it. The

@@ -1,4 +1,5 @@
-//! Queues, orders and retries the commands that this node forwards to other Raft groups. `calls.rs` does the I/O.
+//! Queues and orders the commands that this node forwards to other Raft groups. `order::sender` tracks the calls, and
+//! `calls.rs` does the I/O.
 //!
 //! Each target group has a queue. A *call* is one RPC to a group's leader. It carries all queued commands, except those
 //! of client connections that have another call in flight for the same slots. So a connection's commands on a slot stay
@@ -12,12 +13,13 @@ use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
-    FORWARD_BYTES_PER_MS, FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS,
+    BATCH_TIMEOUT_MS, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
+    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::order::remote::{DeposedLeaderTimer, Outcome, RemoteReplies, RemoteRequest};
+use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
+use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::shard::{Caller, ForwardedCommand};
 
 const SPLIT_ABORTED_ERROR: &str =
@@ -45,7 +47,7 @@ pub struct Forwarder {
     queues: BTreeMap<u16, GroupQueue>,
     /// [`GroupMap::version`] when the commands were last assigned to queues.
     map_version: u64,
-    in_flight: Vec<InFlightCall>,
+    sender: Sender<CallTarget, QueuedCommand>,
     next_sequence: u64,
     /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
@@ -69,39 +71,39 @@ struct QueuedCommand {
     forwarded_command: ForwardedCommand,
 }
 
-struct InFlightCall {
-    id: u64,
+/// The leader that a call goes to, and the slots of its group.
+struct CallTarget {
     slots: SlotRange,
     leader: u64,
-    items: Vec<QueuedCommand>,
-    connections: HashSet<ConnectionId>,
-    deadline_ms: u64,
-    deposed_timer: DeposedLeaderTimer,
 }
 
-/// Identifies a client connection by its core and its id on that core.
-type ConnectionId = (usize, u64);
+impl CallItem for QueuedCommand {
+    fn callers(&self) -> &[Caller] {
+        std::slice::from_ref(&self.forwarded_command.caller)
+    }
+
+    fn commands(&self) -> impl Iterator<Item = (&Caller, &[u8])> {
+        let forwarded = &self.forwarded_command;
+        std::iter::once((&forwarded.caller, &forwarded.command[..]))
+    }
+
+    fn bytes(&self) -> usize {
+        self.forwarded_command.command.len()
+    }
+
+    fn durability(&self) -> Durability {
+        self.forwarded_command.durability
+    }
+}
 
 impl QueuedCommand {
     fn slot(&self) -> u16 {
         self.forwarded_command.placement.slot().unwrap_or(0)
     }
 
-    fn connection(&self) -> ConnectionId {
-        (
-            self.forwarded_command.caller.origin(),
-            self.forwarded_command.caller.client,
-        )
-    }
-
-    /// Whether the command changes the shared catalog (settings, users, scripts), and whether it has durability `all`.
-    /// Only commands that agree on both may be sent in the same call.
-    fn batch_key(&self) -> (bool, bool) {
-        let is_shared = self.forwarded_command.placement == Placement::FirstGroup;
-        (
-            is_shared,
-            self.forwarded_command.durability == Durability::All,
-        )
+    /// Whether the command changes settings, users or scripts. Such commands share no call with others.
+    fn changes_shared_catalog(&self) -> bool {
+        self.forwarded_command.placement == Placement::FirstGroup
     }
 
     fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
@@ -203,30 +205,27 @@ impl Forwarder {
         leader: &(u64, NodeAddress),
         now_ms: u64,
     ) -> Option<GroupCall> {
-        let busy: Vec<&InFlightCall> = self
-            .in_flight
-            .iter()
-            .filter(|call| call.slots.overlaps(slots))
-            .collect();
+        let calls = self.sender.calls();
+        let busy = Vec::from_iter(calls.filter(|call| call.target().slots.overlaps(slots)));
         if busy.len() >= FORWARD_RPCS_IN_FLIGHT_MAX {
             return None;
         }
-        let (mut items, mut held) = (Vec::<QueuedCommand>::new(), Vec::new());
-        let (mut bytes, mut connections) = (0, HashSet::new());
+        let mut call = Call::new(CallTarget {
+            slots,
+            leader: leader.0,
+        });
+        let (mut held, mut changes_shared_catalog) = (Vec::new(), None);
         while let Some(item) = queue.items.pop_front() {
-            let connection = item.connection();
-            if busy
-                .iter()
-                .any(|call| call.connections.contains(&connection))
-            {
-                held.push(item);
-                continue;
-            }
             let ForwardedCommand {
+                caller,
                 command,
                 returned_by_group,
                 ..
             } = &item.forwarded_command;
+            if busy.iter().any(|call| call.has_connection(caller)) {
+                held.push(item);
+                continue;
+            }
             if *returned_by_group == Some(slots.start) {
                 self.replies
                     .push(item.into_error_reply(&SPLIT_ABORTED_ERROR));
@@ -237,111 +236,62 @@ impl Forwarder {
                 self.replies.push(item.into_error_reply(&moved));
                 continue;
             }
-            let is_full = bytes + command.len() > ENTRY_BYTES_SOFT;
-            if items
-                .first()
-                .is_some_and(|first| is_full || first.batch_key() != item.batch_key())
+            let is_shared = item.changes_shared_catalog();
+            if *changes_shared_catalog.get_or_insert(is_shared) != is_shared || !call.accepts(&item)
             {
                 queue.items.push_front(item);
                 break;
             }
-            bytes += command.len();
-            connections.insert(connection);
-            items.push(item);
+            call.push(item);
         }
         held.into_iter()
             .rev()
             .for_each(|item| queue.items.push_front(item));
-        let (changes_shared_catalog, _) = items.first()?.batch_key();
-        self.next_sequence += 1;
-        self.in_flight.push(InFlightCall {
-            id: self.next_sequence,
-            slots,
-            leader: leader.0,
-            items,
-            connections,
-            deadline_ms: now_ms + FORWARD_TIMEOUT_MS + bytes as u64 / FORWARD_BYTES_PER_MS,
-            deposed_timer: DeposedLeaderTimer::default(),
-        });
+        let changes_shared_catalog = changes_shared_catalog?;
+        let deadline_ms = now_ms + FORWARD_TIMEOUT_MS + call.bytes() as u64 / FORWARD_BYTES_PER_MS;
         Some(GroupCall {
-            id: self.next_sequence,
+            id: self.sender.start(call, Some(deadline_ms)),
             group: slots.start,
             leader: leader.clone(),
             changes_shared_catalog,
         })
     }
 
-    /// Builds the request with the commands of in-flight call `id`. The request is empty if that call has ended.
+    /// The request of call `id`. It is empty if that call has ended.
     pub fn request(&self, id: u64) -> RemoteRequest<'_> {
-        let call = self.in_flight.iter().rfind(|one| one.id == id);
-        let mut request = RemoteRequest::default();
-        for item in call.iter().flat_map(|call| &call.items) {
-            let ForwardedCommand {
-                caller,
-                command,
-                durability,
-                ..
-            } = &item.forwarded_command;
-            request.push(command, caller.is_read, caller.protocol);
-            if !caller.is_read {
-                request.raise_durability(*durability);
-            }
-        }
-        request
+        self.sender.request(id)
     }
 
     /// Handles the outcome of a call, unless the call has already timed out.
     pub fn on_call_done(&mut self, id: u64, outcome: Outcome<RemoteReplies>, map: &GroupMap) {
-        let Some(position) = self.in_flight.iter().position(|call| call.id == id) else {
+        let mut retries = Vec::new();
+        let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
+            let caller = item.forwarded_command.caller;
+            match result {
+                ItemResult::Replied {
+                    index,
+                    replies: [reply],
+                } if !reply.is_empty() => self.replies.push(ForwardedCommandReply {
+                    caller,
+                    reply: std::mem::take(reply),
+                    write_position: (!caller.is_read).then_some((target.slots.start, index)),
+                }),
+                ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),
+                ItemResult::Uncertain => self
+                    .replies
+                    .push(item.into_error_reply(&Unavailable::Uncertain)),
+            }
+        };
+        let Some((target, has_replied)) = self.sender.finish(id, outcome, on_command) else {
             return;
         };
-        let InFlightCall { slots, items, .. } = self.in_flight.swap_remove(position);
-        let mut retries = Vec::new();
-        let has_failed = match outcome {
-            Outcome::Done(RemoteReplies { index, replies }) if replies.len() == items.len() => {
-                for (item, reply) in items.into_iter().zip(replies) {
-                    let caller = item.forwarded_command.caller;
-                    let write_position = (!caller.is_read).then_some((slots.start, index));
-                    match reply.is_empty() {
-                        true => retries.push(item),
-                        false => self.replies.push(ForwardedCommandReply {
-                            caller,
-                            reply,
-                            write_position,
-                        }),
-                    }
-                }
-                retries
-                    .iter()
-                    .any(|item| map.route(item.slot()).start == slots.start)
-            }
-            Outcome::Refused => {
-                retries = items;
-                true
-            }
-            Outcome::Done(..) | Outcome::Unknown => {
-                // Retry only the reads of connections without a write in this call. Any other retried read might see a
-                // later write of its own connection.
-                let writes = items
-                    .iter()
-                    .filter(|item| !item.forwarded_command.caller.is_read);
-                let writers: HashSet<ConnectionId> =
-                    writes.map(QueuedCommand::connection).collect();
-                for item in items {
-                    match writers.contains(&item.connection()) {
-                        true => self
-                            .replies
-                            .push(item.into_error_reply(&Unavailable::Uncertain)),
-                        false => retries.push(item),
-                    }
-                }
-                true
-            }
-        };
-        let queue = self.queues.entry(slots.start).or_default();
-        match has_failed {
-            true => queue.must_find_leader = true,
-            false => queue.backoff_ms = 0,
+        let group = target.slots.start;
+        // If the group has declined a slot that the map still assigns to it, the map is outdated.
+        let mut declined = retries.iter().map(|item| map.route(item.slot()).start);
+        let queue = self.queues.entry(group).or_default();
+        match has_replied && !declined.any(|owner| owner == group) {
+            true => queue.backoff_ms = 0,
+            false => queue.must_find_leader = true,
         }
         if !retries.is_empty() {
             self.requeue(retries, map);
@@ -351,15 +301,10 @@ impl Forwarder {
 
     /// Times out calls and queued commands. Called about ten times a second.
     pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
-        let mut lost = Vec::new();
-        for call in &mut self.in_flight {
-            let is_deposed = leader_of(call.slots.start) != Some(call.leader);
-            if call.deposed_timer.tick(is_deposed, now_ms) || now_ms > call.deadline_ms {
-                lost.push(call.id);
-            }
+        let is_deposed = |target: &CallTarget| leader_of(target.slots.start) != Some(target.leader);
+        for id in self.sender.overdue_calls(is_deposed, now_ms) {
+            self.on_call_done(id, Outcome::Unknown, map);
         }
-        lost.into_iter()
-            .for_each(|id| self.on_call_done(id, Outcome::Unknown, map));
         for (id, queue) in &mut self.queues {
             queue.expire(map.route(*id), now_ms, &mut self.replies);
         }

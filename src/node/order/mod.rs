@@ -27,6 +27,7 @@ pub mod proxy;
 mod queue;
 mod read_index;
 pub mod remote;
+pub mod sender;
 pub mod sequencer;
 pub mod submission;
 mod timeouts;

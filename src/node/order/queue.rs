@@ -50,8 +50,8 @@ pub enum BatchState {
     Forwarded { call_id: u64, term: u64 },
     /// The batch may or may not have been logged in `term`.
     InDoubt { term: u64 },
-    /// The batch is in a proxy call to the leader.
-    Proxied { call_id: u64 },
+    /// The batch is in the proxy call to the leader.
+    Proxied,
     /// The batch has only reads. Holds its ReadIndex round once that has started, and the read index once it is known.
     ReadOnly {
         round: Option<u64>,
@@ -153,10 +153,10 @@ impl Batch {
         self.state = state;
     }
 
-    /// Records that the batch is in the proxy call `call_id`.
-    pub fn mark_proxied(&mut self, call_id: u64) {
+    /// Records that the batch is in the proxy call.
+    pub fn mark_proxied(&mut self) {
         assert!(self.is_unsent(), "a batch must not be sent twice");
-        self.state = BatchState::Proxied { call_id };
+        self.state = BatchState::Proxied;
     }
 
     /// Records that the batch may or may not have been logged in `term`.
@@ -262,8 +262,20 @@ impl BatchQueue {
         self.batches.remove(index)
     }
 
+    /// Makes the batch with this number eligible for sending again, unless it has left the queue.
+    pub fn requeue(&mut self, number: u64) {
+        if let Some(batch) = self.iter_mut().find(|batch| batch.number == number) {
+            batch.requeue();
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
+    }
+
+    pub fn has_proxied_batches(&self) -> bool {
+        let mut batches = self.batches.iter();
+        batches.any(|batch| batch.state == BatchState::Proxied)
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Batch> {
@@ -344,7 +356,7 @@ impl BatchQueue {
         for (index, batch) in self.batches.iter().enumerate().take(selection.range.end) {
             let is_overtaken = match batch.state {
                 BatchState::Waiting => index < selection.range.start,
-                BatchState::InDoubt { .. } | BatchState::Proxied { .. } => true,
+                BatchState::InDoubt { .. } | BatchState::Proxied => true,
                 _ => false,
             };
             assert!(!is_overtaken, "batches must be sent in queue order");
@@ -527,7 +539,7 @@ impl BatchQueue {
     pub fn take_sent_batches(&mut self, mut sent: impl FnMut(Batch)) {
         for batch in std::mem::take(&mut self.batches) {
             match batch.state {
-                BatchState::Waiting | BatchState::ReadOnly { .. } | BatchState::Proxied { .. } => {
+                BatchState::Waiting | BatchState::ReadOnly { .. } | BatchState::Proxied => {
                     self.batches.push_back(batch)
                 }
                 BatchState::Proposed(_)

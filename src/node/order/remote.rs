@@ -1,9 +1,7 @@
 //! Remote execution of commands: the wire formats of the request and the response, and the outcome of the RPC (*call*).
 //!
-//! A follower that cannot apply its log (`proxy`) and a node of another Raft group (`groups::forwarder`) both send this
-//! request, each after its own header. They share no queueing code, because they guarantee different orders: the
-//! follower keeps all commands of the node in order, including those that it has already sent to the log, while the
-//! forwarder keeps only the commands of each client connection in order.
+//! The module `sender` builds this request for a follower that cannot apply its log, and for a node of another Raft
+//! group. Each puts its own header before it.
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
@@ -24,7 +22,6 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::base::config::Durability;
-use crate::base::limits::DEPOSED_LEADER_TIMEOUT_MS;
 use crate::command::mutation;
 use crate::net::resp::Protocol;
 use crate::raft::CallError;
@@ -80,21 +77,6 @@ impl Outcome<RemoteReplies> {
     }
 }
 
-/// Limits how long a call waits for a leader that has been replaced.
-#[derive(Default)]
-pub struct DeposedLeaderTimer {
-    since_ms: Option<u64>,
-}
-
-impl DeposedLeaderTimer {
-    /// Records whether the leader that the call was sent to has been replaced. Returns whether to abandon the call.
-    pub fn tick(&mut self, is_deposed: bool, now_ms: u64) -> bool {
-        self.since_ms = is_deposed.then(|| self.since_ms.unwrap_or(now_ms));
-        self.since_ms
-            .is_some_and(|since_ms| now_ms > since_ms + DEPOSED_LEADER_TIMEOUT_MS)
-    }
-}
-
 /// A request under construction. It borrows its commands, so they are copied only once, when it is encoded.
 #[derive(Default)]
 pub struct RemoteRequest<'a> {
@@ -106,13 +88,6 @@ pub struct RemoteRequest<'a> {
 }
 
 impl<'a> RemoteRequest<'a> {
-    pub(super) fn with_flags(flags: u8) -> Self {
-        RemoteRequest {
-            flags,
-            ..RemoteRequest::default()
-        }
-    }
-
     /// An empty request whose writes have this durability.
     pub fn with_durability(level: Durability) -> Self {
         let mut request = RemoteRequest::default();

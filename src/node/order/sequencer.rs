@@ -393,6 +393,11 @@ impl Sequencer {
         self.state.borrow_mut().proxy.take_call()
     }
 
+    /// Appends the request of a proxy call to `out`.
+    pub fn encode_proxy_call(&self, call: u64, out: &mut Vec<u8>) {
+        self.state.borrow().proxy.request(call).encode(out);
+    }
+
     pub fn on_proxy_done(&self, call: u64, outcome: Outcome<RemoteReplies>) {
         let now_ms = clock::monotonic_ms();
         self.state.borrow_mut().on_proxy_done(call, outcome, now_ms);
@@ -791,23 +796,15 @@ impl SequencerState {
     }
 
     fn on_proxy_done(&mut self, call: u64, outcome: Outcome<RemoteReplies>, now_ms: u64) {
-        let Some(call) = self.proxy.finish(call) else {
+        let reason = self.degraded_reason.as_ref();
+        let reason = reason.unwrap_or(&Unavailable::Loading);
+        let (queue, output) = (&mut self.queue, &mut self.output);
+        let Some(has_replied) = self.proxy.finish(call, outcome, reason, queue, output) else {
             return;
         };
         self.schedule.needs_poll = true;
-        match outcome {
-            Outcome::Done(executed) if executed.replies.len() == call.commands_sent() => {
-                let reason = self
-                    .degraded_reason
-                    .as_ref()
-                    .unwrap_or(&Unavailable::Loading);
-                call.push_replies(executed, reason, &mut self.queue, &mut self.output);
-            }
-            _ => {
-                self.schedule.send_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
-                let is_refused = matches!(outcome, Outcome::Refused);
-                call.retry_or_fail(is_refused, &mut self.queue, &mut self.output);
-            }
+        if !has_replied {
+            self.schedule.send_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
         }
     }
 
@@ -855,7 +852,7 @@ impl SequencerState {
             degraded_reason,
             now_ms,
         );
-        self.schedule.needs_poll |= self.proxy.drop_orphaned_call(&mut self.queue);
+        self.schedule.needs_poll |= self.proxy.drop_orphaned_call(&self.queue);
         self.deliver_reads();
     }
 

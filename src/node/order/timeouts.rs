@@ -110,7 +110,7 @@ impl Timeouts {
         let is_due = |batch: &Batch| {
             let timeout_ms = match batch.state() {
                 BatchState::Waiting | BatchState::ReadOnly { .. } => unsent_timeout_ms,
-                BatchState::Proxied { .. } => BATCH_TIMEOUT_MS,
+                BatchState::Proxied => BATCH_TIMEOUT_MS,
                 _ => sent_timeout_ms,
             };
             // A batch in doubt may never appear in the log, and it blocks the batches queued after it. So other nodes'

@@ -557,7 +557,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     state.prepare_call_to_leader(2);
     let call = state.proxy.take_call().unwrap();
     assert_eq!(call.leader, 9);
-    let request = call.request().to_bytes();
+    let request = state.proxy.request(call.call_id).to_bytes();
     state.submit(set_blpop_get_batch(3), 3);
     state.prepare_call_to_leader(3);
 

@@ -1,0 +1,381 @@
+//! The sender of commands that another node runs and answers: those that a degraded follower proxies to its leader
+//! (`proxy`), and those for the slots of another Raft group (`groups::forwarder`).
+//!
+//! It packs commands into RPCs (*calls*), tracks the calls in flight, gives up on unresponsive leaders, and decides
+//! which commands may be sent again. Its users only choose what to send next, because they guarantee different orders:
+//! a follower keeps all commands of its node in order, and the forwarder only those of each connection.
+//!
+//! Invariants
+//! - A write is retried only if its call was refused.
+//! - A read is not retried if it could then see a later write of its own connection.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+
+use crate::base::config::Durability;
+use crate::base::limits::{DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BYTES_SOFT};
+use crate::shard::Caller;
+
+use super::remote::{Outcome, RemoteReplies, RemoteRequest};
+
+/// One or more commands that are sent, retried and failed together.
+pub trait CallItem {
+    /// The client of each command, including the commands that are not sent.
+    fn callers(&self) -> &[Caller];
+
+    /// The commands to send, as encoded by `command::mutation`, each with its client.
+    fn commands(&self) -> impl Iterator<Item = (&Caller, &[u8])>;
+
+    /// An upper bound on the size of the commands.
+    fn bytes(&self) -> usize;
+
+    fn durability(&self) -> Durability;
+}
+
+/// What became of an item when its call ended.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ItemResult<'a> {
+    /// One reply for each command that was sent. An empty reply says that another group serves the command's slot.
+    /// `index` is the log index of the writes, or a later one.
+    Replied {
+        index: u64,
+        replies: &'a mut [Bytes],
+    },
+    /// The item may be sent again.
+    Retry,
+    /// The item's clients must get `-UNCERTAIN`.
+    Uncertain,
+}
+
+/// Identifies a client connection by its core and its id on that core.
+type ConnectionId = (usize, u64);
+
+fn connection(caller: &Caller) -> ConnectionId {
+    (caller.origin(), caller.client)
+}
+
+/// The items of one RPC. `Target` identifies the leader that it goes to.
+pub struct Call<Target, Item> {
+    target: Target,
+    items: Vec<Item>,
+    connections: HashSet<ConnectionId>,
+    command_count: usize,
+    bytes: usize,
+    needs_all_voters: bool,
+}
+
+impl<Target, Item: CallItem> Call<Target, Item> {
+    pub fn new(target: Target) -> Self {
+        Call {
+            target,
+            items: Vec::new(),
+            connections: HashSet::new(),
+            command_count: 0,
+            bytes: 0,
+            needs_all_voters: false,
+        }
+    }
+
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
+    pub fn items(&self) -> &[Item] {
+        &self.items
+    }
+
+    pub fn has_commands(&self) -> bool {
+        self.command_count > 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the call has a command from the connection of `caller`.
+    pub fn has_connection(&self, caller: &Caller) -> bool {
+        self.connections.contains(&connection(caller))
+    }
+
+    /// Whether `item` fits into the call. An oversized item gets a call to itself. The leader accepts or rejects a call
+    /// as a whole, so durability `all` is not mixed with other levels.
+    pub fn accepts(&self, item: &Item) -> bool {
+        let fits = self.bytes + item.bytes() <= ENTRY_BYTES_SOFT;
+        let same_durability = self.needs_all_voters == (item.durability() == Durability::All);
+        !self.has_commands() || fits && same_durability
+    }
+
+    pub fn push(&mut self, item: Item) {
+        assert!(self.accepts(&item), "the item does not fit into the call");
+        self.needs_all_voters = item.durability() == Durability::All;
+        for (caller, command) in item.commands() {
+            self.connections.insert(connection(caller));
+            self.command_count += 1;
+            self.bytes += command.len();
+        }
+        self.items.push(item);
+    }
+
+    fn request(&self) -> RemoteRequest<'_> {
+        let mut request = RemoteRequest::default();
+        for item in &self.items {
+            for (caller, command) in item.commands() {
+                request.push(command, caller.is_read, caller.protocol);
+                if !caller.is_read {
+                    request.raise_durability(item.durability());
+                }
+            }
+        }
+        request
+    }
+
+    /// For each item, whether it may be sent again although the call may have run.
+    fn retryable_items(&self) -> Vec<bool> {
+        let mut later_writers = HashSet::new();
+        let mut retryable = vec![false; self.items.len()];
+        for (item, is_retryable) in self.items.iter().zip(&mut retryable).rev() {
+            let callers = item.callers().iter();
+            let writers = callers.clone().filter(|caller| !caller.is_read);
+            later_writers.extend(writers.map(connection));
+            *is_retryable = !callers
+                .map(connection)
+                .any(|id| later_writers.contains(&id));
+        }
+        retryable
+    }
+}
+
+struct CallInFlight<Target, Item> {
+    id: u64,
+    call: Call<Target, Item>,
+    deadline_ms: Option<u64>,
+    /// Since when the leader that the call was sent to has been replaced.
+    deposed_since_ms: Option<u64>,
+}
+
+/// The calls in flight. The user does the I/O: it sends [`Sender::request`], and passes the outcome to
+/// [`Sender::finish`].
+pub struct Sender<Target, Item> {
+    in_flight: Vec<CallInFlight<Target, Item>>,
+    last_id: u64,
+}
+
+impl<Target, Item> Default for Sender<Target, Item> {
+    fn default() -> Self {
+        Sender {
+            in_flight: Vec::new(),
+            last_id: 0,
+        }
+    }
+}
+
+impl<Target, Item: CallItem> Sender<Target, Item> {
+    /// Records that `call` is in flight, and returns its id.
+    pub fn start(&mut self, call: Call<Target, Item>, deadline_ms: Option<u64>) -> u64 {
+        self.last_id += 1;
+        self.in_flight.push(CallInFlight {
+            id: self.last_id,
+            call,
+            deadline_ms,
+            deposed_since_ms: None,
+        });
+        self.last_id
+    }
+
+    pub fn calls(&self) -> impl Iterator<Item = &Call<Target, Item>> {
+        self.in_flight.iter().map(|sent| &sent.call)
+    }
+
+    /// The request of call `id`. It is empty if that call has ended.
+    pub fn request(&self, id: u64) -> RemoteRequest<'_> {
+        let sent = self.in_flight.iter().rfind(|sent| sent.id == id);
+        sent.map(|sent| sent.call.request()).unwrap_or_default()
+    }
+
+    /// Returns the ids of the calls that are past their deadline, or whose leader was replaced more than
+    /// [`DEPOSED_LEADER_TIMEOUT_MS`] ago. The user ends them with [`Outcome::Unknown`]. Called about ten times a
+    /// second.
+    pub fn overdue_calls(&mut self, is_deposed: impl Fn(&Target) -> bool, now_ms: u64) -> Vec<u64> {
+        let overdue = self.in_flight.iter_mut().filter_map(|sent| {
+            let since_ms = sent.deposed_since_ms.unwrap_or(now_ms);
+            sent.deposed_since_ms = is_deposed(&sent.call.target).then_some(since_ms);
+            let deposed_deadline_ms = sent
+                .deposed_since_ms
+                .map(|since_ms| since_ms + DEPOSED_LEADER_TIMEOUT_MS);
+            let mut deadlines = deposed_deadline_ms.into_iter().chain(sent.deadline_ms);
+            deadlines.any(|ms| now_ms > ms).then_some(sent.id)
+        });
+        overdue.collect()
+    }
+
+    /// Ends call `id`, and passes each of its items to `on_item`, in order. Returns the call's target and whether the
+    /// leader replied, or `None` if the call has already ended.
+    pub fn finish(
+        &mut self,
+        id: u64,
+        outcome: Outcome<RemoteReplies>,
+        mut on_item: impl FnMut(&Target, Item, ItemResult<'_>),
+    ) -> Option<(Target, bool)> {
+        let position = self.in_flight.iter().position(|sent| sent.id == id)?;
+        let call = self.in_flight.swap_remove(position).call;
+        let retryable = match outcome {
+            Outcome::Done(mut done) if done.replies.len() == call.command_count => {
+                let (index, mut rest) = (done.index, &mut done.replies[..]);
+                for item in call.items {
+                    let replies;
+                    (replies, rest) = rest.split_at_mut(item.commands().count());
+                    on_item(&call.target, item, ItemResult::Replied { index, replies });
+                }
+                return Some((call.target, true));
+            }
+            Outcome::Refused => vec![true; call.items.len()],
+            Outcome::Done(_) | Outcome::Unknown => call.retryable_items(),
+        };
+        for (item, is_retryable) in call.items.into_iter().zip(retryable) {
+            let result = match is_retryable {
+                true => ItemResult::Retry,
+                false => ItemResult::Uncertain,
+            };
+            on_item(&call.target, item, result);
+        }
+        Some((call.target, false))
+    }
+
+    /// Forgets all calls. Their outcomes are ignored.
+    pub fn clear(&mut self) {
+        self.in_flight.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::submission::internal_caller;
+    use super::*;
+
+    struct FakeItem {
+        callers: Vec<Caller>,
+        command: Vec<u8>,
+        durability: Durability,
+    }
+
+    impl CallItem for FakeItem {
+        fn callers(&self) -> &[Caller] {
+            &self.callers
+        }
+
+        fn commands(&self) -> impl Iterator<Item = (&Caller, &[u8])> {
+            let callers = self.callers.iter();
+            callers.map(|caller| (caller, &self.command[..]))
+        }
+
+        fn bytes(&self) -> usize {
+            self.callers.len() * self.command.len()
+        }
+
+        fn durability(&self) -> Durability {
+            self.durability
+        }
+    }
+
+    /// Each letter is a command from the connection of that name: a read in lower case, a write in upper case.
+    fn item(letters: &str) -> FakeItem {
+        let callers = letters.chars().map(|letter| Caller {
+            client: letter.to_ascii_lowercase().into(),
+            is_read: letter.is_lowercase(),
+            ..internal_caller(0)
+        });
+        FakeItem {
+            callers: callers.collect(),
+            command: vec![0],
+            durability: Durability::High,
+        }
+    }
+
+    fn call(items: &str) -> Call<(), FakeItem> {
+        let mut call = Call::new(());
+        items.split(' ').for_each(|one| call.push(item(one)));
+        call
+    }
+
+    fn done(replies: &str) -> Outcome<RemoteReplies> {
+        let replies = replies.bytes().map(|reply| vec![reply].into()).collect();
+        Outcome::Done(RemoteReplies { index: 7, replies })
+    }
+
+    /// Sends `items` in one call, and renders their results after `outcome`.
+    fn results(items: &str, outcome: Outcome<RemoteReplies>) -> String {
+        let (mut sender, mut results) = (Sender::default(), Vec::new());
+        let id = sender.start(call(items), None);
+        sender.finish(id, outcome, |(), _, result| {
+            results.push(match result {
+                ItemResult::Replied { replies, .. } => String::from_utf8(replies.concat()).unwrap(),
+                ItemResult::Retry => "retry".into(),
+                ItemResult::Uncertain => "uncertain".into(),
+            })
+        });
+        let late = sender.finish(id, Outcome::Refused, |(), _, _| panic!("a second result"));
+        assert_eq!(late, None);
+        results.join(" ")
+    }
+
+    #[test]
+    fn each_item_gets_the_replies_to_its_commands() {
+        assert_eq!(results("Ab c DEf", done("123456")), "12 3 456");
+    }
+
+    #[test]
+    fn refused_call_is_retried_as_a_whole() {
+        assert_eq!(results("a A b", Outcome::Refused), "retry retry retry");
+    }
+
+    #[test]
+    fn unknown_outcome_retries_only_reads_that_no_write_of_their_connection_follows() {
+        assert_eq!(
+            results("a ab b A a cD", Outcome::Unknown),
+            "uncertain uncertain retry uncertain retry uncertain"
+        );
+    }
+
+    #[test]
+    fn wrong_number_of_replies_is_an_unknown_outcome() {
+        for replies in ["1", "123"] {
+            assert_eq!(results("A b", done(replies)), "uncertain retry");
+        }
+    }
+
+    #[test]
+    fn call_is_limited_in_size_and_does_not_mix_durability_all_with_other_levels() {
+        let large = FakeItem {
+            command: vec![0; ENTRY_BYTES_SOFT],
+            ..item("B")
+        };
+        let on_all_voters = FakeItem {
+            durability: Durability::All,
+            ..item("B")
+        };
+        for other in [large, on_all_voters] {
+            assert!(!call("A").accepts(&other));
+            let mut alone = Call::new(());
+            alone.push(other);
+            assert!(!alone.accepts(&item("A")));
+        }
+    }
+
+    #[test]
+    fn call_is_overdue_at_its_deadline_or_when_its_leader_stays_deposed() {
+        let mut sender = Sender::default();
+        let (first, second) = (
+            sender.start(call("A"), Some(10)),
+            sender.start(call("B"), None),
+        );
+        assert!(sender.overdue_calls(|()| true, 10).is_empty());
+        assert_eq!(sender.overdue_calls(|()| false, 11), [first]);
+        let deposed_ms = 100_000;
+        for now_ms in [deposed_ms, deposed_ms + DEPOSED_LEADER_TIMEOUT_MS] {
+            assert_eq!(sender.overdue_calls(|()| true, now_ms), [first]);
+        }
+        let now_ms = deposed_ms + DEPOSED_LEADER_TIMEOUT_MS + 1;
+        assert_eq!(sender.overdue_calls(|()| true, now_ms), [first, second]);
+    }
+}
