@@ -71,7 +71,7 @@ fn shards_match_the_reference_after_a_checkpoint_install() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn shards_match_the_reference_after_a_checkpoint_install_at_length() {
+fn shards_match_the_reference_after_a_checkpoint_install_in_a_long_run() {
     run_seeds(1000..3000, [1, 2, 4], run_seed);
 }
 

@@ -205,7 +205,7 @@ fn interleaved_shards_match_a_single_shard() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn interleaved_shards_match_a_single_shard_at_length() {
+fn interleaved_shards_match_a_single_shard_in_a_long_run() {
     run_seeds(1000..20_000, [2, 4, 8], run_seed);
 }
 
