@@ -81,6 +81,8 @@ pub struct BatchQueue {
     node: u64,
     batches: VecDeque<Batch>,
     last_number: u64,
+    /// The read indexes of rounds up to this number are outdated.
+    reads_restarted_at: u64,
 }
 
 impl Batch {
@@ -223,6 +225,7 @@ impl BatchQueue {
             batches: VecDeque::new(),
             // A random start avoids the numbers used before a restart, without relying on the clock.
             last_number: rand::random::<u64>() >> 1,
+            reads_restarted_at: 0,
         }
     }
 
@@ -473,11 +476,17 @@ impl BatchQueue {
         is_standalone: bool,
         applied: u64,
     ) -> Option<Arc<BatchOrigin>> {
-        let BatchState::ReadOnly { index, .. } = self.batches.front()?.state else {
+        let front = self.batches.front()?;
+        let BatchState::ReadOnly { round, index } = front.state else {
             return None;
         };
-        if !is_standalone && index.is_none_or(|index| index > applied) {
-            return None;
+        if !is_standalone {
+            index.filter(|index| *index <= applied)?;
+            // Batches and rounds are numbered by the same counter.
+            assert!(
+                round > Some(front.number.max(self.reads_restarted_at)),
+                "a read index must be requested after its reads arrive, and after reads are restarted"
+            );
         }
         self.batches.pop_front().map(Batch::into_read_only_origin)
     }
@@ -513,6 +522,7 @@ impl BatchQueue {
     /// Makes all reads wait for a new round, even those that already have a read index. That index may belong to an
     /// uncommitted entry, and the next leader's log may never grow that far.
     pub fn restart_reads(&mut self) {
+        self.reads_restarted_at = self.last_number;
         for batch in &mut self.batches {
             if let BatchState::ReadOnly { round, index } = &mut batch.state {
                 (*round, *index) = (None, None);

@@ -28,8 +28,9 @@
 //!   state is recent enough. Reads after a proxied batch use a read index that was requested after its response.
 //! - Timeouts use the monotonic clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
-//! The module `queue` asserts the order of sending, the rule for batches in doubt, and that no write bypasses the log.
-//! The order of committed entries is not asserted, because they come from the disk and from peers.
+//! The module `queue` asserts the order of sending, the rule for batches in doubt, that no read uses an outdated read
+//! index, and that no write bypasses the log. The order of committed entries is not asserted, because they come from
+//! the disk and from peers.
 //!
 //! This file passes events between modules that keep their state private: `batching` builds entries, `proposals` paces
 //! them, `forward` and `proxy` prepare calls to the leader, `read_index` tracks ReadIndex requests, `timeouts` fails
