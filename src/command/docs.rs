@@ -1,9 +1,9 @@
-//! A command's summary and complexity at a cluster version.
+//! A command's summary, complexity and replacement at a cluster version.
 //!
 //! Scripts can read these texts through `COMMAND DOCS` and `COMMAND HELP`, so replaying a script from the Raft log must
 //! show it the texts of the cluster version at which it first ran. `docs_v2.txt` has the texts of versions 1 and 2,
 //! most of which come from Redis' command reference. That file must never change. A line holds a name, a summary and a
-//! complexity, separated by tabs.
+//! complexity, separated by tabs. The same goes for `replacements_v2.txt`, whose lines hold a name and a replacement.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -48,6 +48,42 @@ impl Docs {
             complexity: spec.complexity,
         }
     }
+}
+
+/// Commands that Redis deprecates: the name, the Redis version that deprecated it, and what to use instead.
+#[rustfmt::skip]
+const DEPRECATED: &[(&str, &str, &str)] = &[
+    ("getset", "6.2.0", "`SET .. GET`"),
+    ("psetex", "2.6.12", "`SET .. PX`"),
+    ("setex", "2.6.12", "`SET .. EX`"),
+    ("setnx", "2.6.12", "`SET .. NX`"),
+    ("substr", "2.0.0", "`GETRANGE`"),
+    ("rpoplpush", "6.2.0", "`LMOVE .. RIGHT LEFT`"),
+    ("brpoplpush", "6.2.0", "`BLMOVE .. RIGHT LEFT`"),
+    ("hmset", "4.0.0", "`HSET`"),
+    ("zrevrange", "6.2.0", "`ZRANGE .. REV`"),
+    ("zrangebyscore", "6.2.0", "`ZRANGE .. BYSCORE`"),
+    ("zrevrangebyscore", "6.2.0", "`ZRANGE .. BYSCORE REV`"),
+    ("zrangebylex", "6.2.0", "`ZRANGE .. BYLEX`"),
+    ("zrevrangebylex", "6.2.0", "`ZRANGE .. BYLEX REV`"),
+    ("georadius", "6.2.0", "`GEOSEARCH .. FROMLONLAT .. BYRADIUS` or `GEOSEARCHSTORE`"),
+    ("georadius_ro", "6.2.0", "`GEOSEARCH .. FROMLONLAT .. BYRADIUS`"),
+    ("georadiusbymember", "6.2.0", "`GEOSEARCH .. FROMMEMBER .. BYRADIUS` or `GEOSEARCHSTORE`"),
+    ("georadiusbymember_ro", "6.2.0", "`GEOSEARCH .. FROMMEMBER .. BYRADIUS`"),
+    ("quit", "7.2.0", "disconnecting"),
+    ("cluster|slots", "7.0.0", "`CLUSTER SHARDS`"),
+    ("cluster|slaves", "5.0.0", "`CLUSTER REPLICAS`"),
+    ("slaveof", "5.0.0", "`REPLICAOF`"),
+];
+
+/// For a deprecated command, the Redis version that deprecated it and what to use instead.
+pub(super) fn deprecation(spec: &Spec, version: u16) -> Option<(&'static str, &'static str)> {
+    let (_, since, current) = DEPRECATED.iter().find(|entry| entry.0 == spec.name)?;
+    let released = include_str!("replacements_v2.txt")
+        .lines()
+        .find_map(|line| line.strip_prefix(spec.name)?.strip_prefix('\t'))
+        .filter(|_| version < version::THIRD);
+    Some((since, released.unwrap_or(current)))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::catalog::version;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;
-use super::docs::Docs;
+use super::docs::{Docs, deprecation};
 use super::help::help_at_version;
 use super::resolve::{by_full_name, resolve};
 use super::spec::{Category, Flags, Group, Keys, Spec};
@@ -55,32 +55,6 @@ pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'
         _ => return Err(Error::SYNTAX),
     })
 }
-
-/// Commands that Redis deprecates: the name, the Redis version that deprecated it, and what to use instead.
-#[rustfmt::skip]
-const DEPRECATED: &[(&str, &str, &str)] = &[
-    ("getset", "6.2.0", "`SET` with the `!GET` argument"),
-    ("psetex", "2.6.12", "`SET` with the `PX` argument"),
-    ("setex", "2.6.12", "`SET` with the `EX` argument"),
-    ("setnx", "2.6.12", "`SET` with the `NX` argument"),
-    ("substr", "2.0.0", "`GETRANGE`"),
-    ("rpoplpush", "6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
-    ("brpoplpush", "6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"),
-    ("hmset", "4.0.0", "`HSET` with multiple field-value pairs"),
-    ("zrevrange", "6.2.0", "`ZRANGE` with the `REV` argument"),
-    ("zrangebyscore", "6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
-    ("zrevrangebyscore", "6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments"),
-    ("zrangebylex", "6.2.0", "`ZRANGE` with the `BYLEX` argument"),
-    ("zrevrangebylex", "6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments"),
-    ("georadius", "6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument"),
-    ("georadius_ro", "6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
-    ("georadiusbymember", "6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments"),
-    ("georadiusbymember_ro", "6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
-    ("quit", "7.2.0", "just closing the connection"),
-    ("cluster|slots", "7.0.0", "`CLUSTER SHARDS`"),
-    ("cluster|slaves", "5.0.0", "`CLUSTER REPLICAS`"),
-    ("slaveof", "5.0.0", "`REPLICAOF`"),
-];
 
 /// Commands with the doc flag `syscmd`.
 const SYSTEM_COMMANDS: &[&str] = &[
@@ -322,7 +296,7 @@ fn docs_reply(spec: &'static Spec, version: u16) -> Reply<'static> {
         bulk("complexity"),
         bulk(docs.complexity),
     ];
-    if let Some((_, since, instead)) = DEPRECATED.iter().find(|entry| entry.0 == spec.name) {
+    if let Some((since, instead)) = deprecation(spec, version) {
         let flags = Reply::Set(vec![Reply::Simple("deprecated")]);
         map.extend([bulk("doc_flags"), flags]);
         map.extend([bulk("deprecated_since"), bulk(since)]);

@@ -254,6 +254,12 @@ fn command_docs_match_redis() {
                             tree.without_argument(argument)
                         }))
                     }
+                    // The wording is our own, so compare only the first command that it names.
+                    "replaced_by" => {
+                        let text = tree.text();
+                        let command = text.split('`').nth(1).and_then(|one| one.split(' ').next());
+                        Some(ReplyTree::Text(command.unwrap_or_default().into()))
+                    }
                     _ => Some(tree.clone()),
                 }
             };
