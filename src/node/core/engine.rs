@@ -392,7 +392,7 @@ impl Engine {
     pub(in crate::node) fn submit_batch(&mut self) {
         for mut submission in self.writes.take().into_iter().flatten() {
             submission.plan(self.plan_options());
-            submission.sync |= self.may_not_know_min_durability();
+            submission.local.sync |= self.may_not_know_min_durability();
             match &self.raft {
                 Some(raft) => raft.sequencer.submit(submission),
                 None => {

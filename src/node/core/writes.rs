@@ -114,7 +114,7 @@ impl WriteBatcher {
             self.first_write_at = Some(Instant::now());
         }
         write(commands);
-        self.batch.sync |= sync;
+        self.batch.local.sync |= sync;
         self.batch.local.callers.push(caller);
     }
 
@@ -161,7 +161,6 @@ impl WriteBatcher {
             }
         }
         submission.local.bytes = submission.bytes();
-        submission.local.sync = submission.sync;
         submission.local.core = self.core;
         self.on_submitted(submission.local.bytes);
         if !submission.is_immediate {

@@ -173,9 +173,9 @@ impl TestNode {
             let before = sequencer.position();
             let mut submission = Submission {
                 commands: vec![0; RESERVED_HEADER_BYTES],
-                sync: true,
                 ..Submission::default()
             };
+            submission.local.sync = true;
             let set = by_name(b"set").unwrap().id;
             for n in keys {
                 let key = format!("key:{n}");

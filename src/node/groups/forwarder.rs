@@ -101,7 +101,7 @@ impl QueuedCommand {
         self.forwarded_command.placement.slot().unwrap_or(0)
     }
 
-    /// Whether the command changes settings, users or scripts. Such commands share no call with others.
+    /// Whether the command changes settings, users or scripts. A call has only such commands, or none.
     fn changes_shared_catalog(&self) -> bool {
         self.forwarded_command.placement == Placement::FirstGroup
     }

@@ -87,12 +87,11 @@ impl Batcher {
     /// Requests an fsync for a batch of internal writes, such as expiry, unless a client has recently written without
     /// one.
     pub fn decide_fsync(&mut self, submission: &mut Submission, now_ms: u64) {
-        if !submission.sync && !submission.commands.is_empty() {
+        if !submission.local.sync && !submission.commands.is_empty() {
             match submission.is_internal() {
-                true => submission.sync = self.should_sync_internal_entry(now_ms),
+                true => submission.local.sync = self.should_sync_internal_entry(now_ms),
                 false => self.unsynced_until_ms = now_ms + INTERNAL_ENTRY_NO_FSYNC_MS,
             }
-            submission.local.sync = submission.sync;
         }
     }
 

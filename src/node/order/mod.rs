@@ -7,7 +7,7 @@
 //! ```text
 //! submission -> queue -> batching -> entry -> Raft -> sequencer -> delivery
 //!                  \--> forward: on a follower, sends the writes for the leader to log
-//!                  \--> proxy: on a follower that cannot apply its log, has the leader run the commands
+//!                  \--> proxy -> sender: on a follower that cannot apply its log, has the leader run the commands
 //! ```
 //!
 //! Outside this module: the RPCs between nodes (`cluster`), and executing a delivery (`crate::shard`).

@@ -1,4 +1,4 @@
-//! The leader's side of *proxying*: it runs the commands of another node's clients. The module `proxy` is the sender's
+//! The leader's side of *proxying*: it runs the commands of another node's clients. The module `proxy` is that node's
 //! side. A *call* is one RPC with such commands.
 //!
 //! The commands of a call are queued as one batch, whose originating core is `REMOTE_ORIGIN_CORE` instead of a real
@@ -273,7 +273,6 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
         return None;
     }
     let mut batch = Submission {
-        sync: flags & REQUEST_FLAG_FSYNC != 0,
         local: BatchOrigin {
             core: REMOTE_ORIGIN_CORE,
             needs_all_voters: flags & REQUEST_FLAG_ALL_VOTERS != 0,
@@ -317,7 +316,7 @@ mod tests {
             let batch =
                 decode_submission(request.to_bytes(), PROXIED_CLIENT_ID_BIT, minimum).unwrap();
             assert_eq!(
-                (batch.sync, batch.local.needs_all_voters),
+                (batch.local.sync, batch.local.needs_all_voters),
                 sync_and_all,
                 "{id} {minimum}"
             );

@@ -24,7 +24,6 @@ pub struct Batch {
     data: BatchData,
     /// The core and the clients that submitted the batch, and the batch's reads.
     pub origin: Arc<BatchOrigin>,
-    pub sync: bool,
     /// When the batch was submitted.
     pub submitted_ms: u64,
     /// Time spent waiting for long scripts, which does not count towards the timeout.
@@ -98,7 +97,6 @@ impl Batch {
             number,
             data: BatchData::OwnedBuffer(submission.commands),
             origin: Arc::new(submission.local),
-            sync: submission.sync,
             submitted_ms: now_ms,
             script_wait_ms: 0,
             state,
@@ -383,7 +381,7 @@ impl BatchQueue {
         let payload = entry::build_single_batch_entry(batch.take_commands(), id, now_ms, seed);
         let commands = RESERVED_HEADER_BYTES..payload.len();
         batch.mark_sent(payload.clone(), commands, BatchState::Proposed(tag));
-        Some((payload, batch.sync))
+        Some((payload, batch.origin.sync))
     }
 
     /// Appends the batches in `selection` to `writer`. Returns whether any needs an fsync, and whether any must be
@@ -399,7 +397,7 @@ impl BatchQueue {
         for batch in self.waiting_batches(selection) {
             let number = batch.number;
             writer.push(BatchId { node, number }, batch.commands());
-            sync |= batch.sync;
+            sync |= batch.origin.sync;
             needs_all_voters |= batch.origin.needs_all_voters;
         }
         (sync, needs_all_voters)

@@ -6,8 +6,9 @@
 //! a follower keeps all commands of its node in order, and the forwarder only those of each connection.
 //!
 //! Invariants
-//! - A write is retried only if its call was refused.
-//! - A read is not retried if it could then see a later write of its own connection.
+//! - A write is retried only if it has certainly not run.
+//! - A read is not retried if it could then see a later write of its own connection. It fails instead, with the other
+//!   commands of its [`CallItem`].
 
 use std::collections::HashSet;
 
@@ -135,12 +136,10 @@ impl<Target, Item: CallItem> Call<Target, Item> {
         let mut later_writers = HashSet::new();
         let mut retryable = vec![false; self.items.len()];
         for (item, is_retryable) in self.items.iter().zip(&mut retryable).rev() {
-            let callers = item.callers().iter();
-            let writers = callers.clone().filter(|caller| !caller.is_read);
+            let writers = item.callers().iter().filter(|caller| !caller.is_read);
             later_writers.extend(writers.map(connection));
-            *is_retryable = !callers
-                .map(connection)
-                .any(|id| later_writers.contains(&id));
+            let mut connections = item.callers().iter().map(connection);
+            *is_retryable = !connections.any(|id| later_writers.contains(&id));
         }
         retryable
     }

@@ -12,10 +12,8 @@ pub struct Submission {
     /// Space for the log entry's header (`entry::RESERVED_HEADER_BYTES`), then the encoded writes. Empty if there are
     /// no writes.
     pub commands: Vec<u8>,
-    /// The data that is not replicated: the reads, and the recipients of the replies.
+    /// The data that is not replicated: the reads, the recipients of the replies, and the durability of the writes.
     pub local: BatchOrigin,
-    /// Whether the writes must be on disk before they are acknowledged.
-    pub sync: bool,
     /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
     /// current log position.
     pub is_immediate: bool,

@@ -155,9 +155,9 @@ impl TestNode {
         let before = self.sequencer.position().index;
         let mut submission = Submission {
             commands: vec![0; RESERVED_HEADER_BYTES],
-            sync: true,
             ..Submission::default()
         };
+        submission.local.sync = true;
         let id = by_name(name.as_bytes()).unwrap().id;
         for n in keys {
             let key = format!("key:{n}");

@@ -18,7 +18,7 @@ use crate::node::order::forward::{ForwardResponder, ForwardedBatch};
 use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::queue::{BatchQueue, SendTarget};
-use crate::node::order::remote::{Outcome, decode_replies};
+use crate::node::order::remote::{Outcome, REQUEST_FLAG_FSYNC, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::rt::{Doorbell, Parker};
@@ -539,6 +539,27 @@ fn outcome_of_a_proxied_batch_overtakes_entries_of_other_nodes_but_not_local_bat
             Vec::from_iter(order).join(", "),
             "entry 1, read, client 2, client 3, entry 2, entry 3"
         );
+    }
+}
+
+#[test]
+fn proxy_call_requests_the_fsync_that_any_of_its_batches_needs() {
+    for needs_fsync in [[false, false], [true, false], [false, true]] {
+        let mut state = SequencerState::without_pipelining(7);
+        state.degraded_reason = Some(Unavailable::Loading);
+        state.set_raft_status(RaftStatus {
+            term: 1,
+            role: RaftRole::Follower { leader: 9 },
+        });
+        for sync in needs_fsync {
+            let mut batch = set_blpop_get_batch(1);
+            batch.local.sync = sync;
+            state.submit(batch, 0);
+        }
+        state.prepare_call_to_leader(0);
+        let call = state.proxy.take_call().unwrap();
+        let flags = state.proxy.request(call.call_id).to_bytes()[0];
+        assert_eq!(flags & REQUEST_FLAG_FSYNC != 0, needs_fsync.contains(&true));
     }
 }
 
