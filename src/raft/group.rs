@@ -3,6 +3,7 @@
 
 mod apply_lag;
 mod confirm_leader;
+mod failure_detector;
 mod followers;
 mod install;
 mod membership;

@@ -113,8 +113,8 @@ impl Config {
         self.duration_from_ms(Name::ClusterElectionMs)
     }
 
-    /// The maximum election timeout: 1.5 times the minimum. It is also the length of the leader lease, so a dead leader
-    /// is replaced after the lease plus one random timeout: 0.75 to 0.9 s by default.
+    /// The maximum election timeout: 1.5 times the minimum. It is also the length of the leader lease, after which a
+    /// silent leader is replaced.
     pub fn cluster_election_max(&self) -> Duration {
         self.cluster_election() * 3 / 2
     }

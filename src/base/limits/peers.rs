@@ -115,6 +115,10 @@ pub const PEER_TIMEOUT_CHECK_MS: u64 = 200;
 
 const _: () = assert!(PEER_TIMEOUT_CHECK_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
+/// For how long after a leader has paused for half a lease period its followers do not hold an early election on
+/// silence alone. Pauses under overload or from a noisy neighbour come in bursts.
+pub const LEADER_PAUSE_MEMORY_MS: u64 = 30_000;
+
 /// How long a reachable voter may lack a log entry before it counts as out of sync. Until then, writes that need this
 /// voter wait. Afterwards, a witness (a voter that stores no data) can take its place in the quorum, and writes no
 /// longer need an acknowledgement from its zone (failure domain). The time is longer than a disk stall.

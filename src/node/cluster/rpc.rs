@@ -43,6 +43,7 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::error::Unavailable;
+use crate::catalog::version;
 use crate::command::lua;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
@@ -290,6 +291,13 @@ impl Rpc {
             response.put_u64_le(clock::now_ms());
         }
         response.freeze()
+    }
+
+    /// Lets the followers elect a successor without waiting for the lease, unless this node serves reads from it.
+    pub fn update_lease_waiver(&self) {
+        let is_supported = self.transport.cluster_version() >= version::THIRD;
+        self.group
+            .set_waives_lease(is_supported && !self.reads_by_lease.get());
     }
 
     async fn leader_read_index(

@@ -236,6 +236,7 @@ impl RaftCore {
         }
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
+            cluster.rpc.update_lease_waiver();
         }
         // A simulated disk has no version file.
         if !cfg!(feature = "sim") && proposer.unsaved_version.replace(Some(version)).is_none() {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
 use openraft::{AsyncRuntime, ReadPolicy};
 
 use crate::base::clock::moving_average;
@@ -23,7 +24,7 @@ use crate::base::limits::{
 };
 use crate::raft::peers::{MemberAddresses, Peer, RaftTransport};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::Vote;
+use crate::raft::types::{TypeConfig, Vote};
 
 use super::Group;
 
@@ -80,12 +81,11 @@ impl VoterClient {
 
     /// Whether `id` confirms within `timeout` that it follows the leader of `vote`.
     async fn confirm(&self, id: u64, vote: Vote, timeout: Duration) -> bool {
-        let peers = self.peers.borrow().clone();
-        let (Some(peers), Some(address)) = (peers, self.addresses.get(id)) else {
+        let Some((peers, voter)) = self.transport_to(id) else {
             return false;
         };
         let started = Instant::now();
-        let request = peers.confirm_leader(&Peer { id, address }, vote);
+        let request = peers.confirm_leader(&voter, vote);
         let response = Glommio::timeout(timeout, request).await;
         let mut stats = self.stats.borrow_mut();
         let voter = stats.entry(id).or_default();
@@ -96,12 +96,46 @@ impl VoterClient {
 
     /// Whether `id` confirms within `timeout` that it would accept a leadership transfer.
     pub(super) async fn would_accept_leadership(&self, id: u64, timeout: Duration) -> bool {
-        let peers = self.peers.borrow().clone();
-        let (Some(peers), Some(address)) = (peers, self.addresses.get(id)) else {
+        let Some((peers, voter)) = self.transport_to(id) else {
             return false;
         };
-        let request = peers.would_accept_transfer(&Peer { id, address });
+        let request = peers.would_accept_transfer(&voter);
         matches!(Glommio::timeout(timeout, request).await, Ok(Ok(true)))
+    }
+
+    /// Whether `id` grants a pre-vote within `timeout`.
+    pub(super) async fn pre_vote(
+        &self,
+        id: u64,
+        request: VoteRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> bool {
+        let Some((peers, voter)) = self.transport_to(id) else {
+            return false;
+        };
+        let response = Glommio::timeout(timeout, peers.pre_vote(&voter, request)).await;
+        matches!(response, Ok(Ok(response)) if response.vote_granted)
+    }
+
+    /// See [`RaftTransport::refuses_connection`].
+    pub(super) async fn refuses_connection(&self, id: u64) -> bool {
+        match self.transport_to(id) {
+            Some((peers, voter)) => peers.refuses_connection(&voter).await,
+            None => false,
+        }
+    }
+
+    /// See [`RaftTransport::set_waives_lease`].
+    pub(super) fn set_waives_lease(&self, waives: bool) {
+        if let Some(peers) = &*self.peers.borrow() {
+            peers.set_waives_lease(waives);
+        }
+    }
+
+    /// The transport and the address of member `id`; `None` if it is unknown or the group has stopped.
+    fn transport_to(&self, id: u64) -> Option<(Rc<dyn RaftTransport>, Peer)> {
+        let address = self.addresses.get(id)?;
+        Some((self.peers.borrow().clone()?, Peer { id, address }))
     }
 
     /// The `count` voters with the lowest round-trip times, and the highest of their round-trip times. Voters that

@@ -35,7 +35,7 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
-    /// Options for a cluster member with the default timeouts, which give a failover in 0.5 to 1 second.
+    /// Options for a cluster member, with timeouts for a local network.
     pub fn member(node_id: u64, initial_voters: Vec<Member>) -> Self {
         GroupOptions {
             node_id,

@@ -108,11 +108,24 @@ impl Group {
 
     /// Whether a quorum is still bound by its promise not to vote for another node.
     fn holds_lease(&self) -> bool {
-        let acks = &self.vote_state.acks;
+        let (state, acks) = (&self.vote_state, &self.vote_state.acks);
+        let Some(mark) = state.asks_for_lease_since.get() else {
+            return false;
+        };
         self.is_quorum(|voter| {
-            self.vote_state
-                .is_lease_valid(acks.last_acked_send_time(voter))
+            acks.has_acked_after(voter, mark)
+                && state.is_lease_valid(acks.last_acked_send_time(voter))
         })
+    }
+
+    /// Sets whether this node does without lease reads. Its followers may then elect a successor as soon as it fails.
+    /// All members must support cluster version 3.
+    pub fn set_waives_lease(&self, waives: bool) {
+        let since = &self.vote_state.asks_for_lease_since;
+        if waives == since.get().is_some() {
+            since.set((!waives).then(|| self.vote_state.acks.send_watermark()));
+            self.voter_client.set_waives_lease(waives);
+        }
     }
 
     /// Confirms leadership with a quorum. openraft sends the heartbeats, but may consider the confirmation complete too
@@ -165,7 +178,7 @@ impl Group {
     }
 
     /// Whether this node and the voters that satisfy `counts` form a quorum.
-    fn is_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
+    pub(super) fn is_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
         let counts = |voter: &&u64| **voter == server.id || counts(**voter);

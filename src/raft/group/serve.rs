@@ -112,7 +112,7 @@ impl Group {
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::inject_vote_bug(request);
         let candidate = request.vote;
-        let response = self.raft.vote(request).await.map_err(to_io_error)?;
+        let response = self.answer_vote(request).await?;
         check_may_reveal_vote(candidate, response.vote)?;
         #[cfg(feature = "sim")]
         if response.vote_granted {
@@ -134,7 +134,7 @@ impl Group {
         #[cfg(feature = "sim")]
         let request = crate::raft::probe::inject_vote_bug(request);
         let candidate = request.vote;
-        let response = self.raft.pre_vote(request).await.map_err(to_io_error)?;
+        let response = self.answer_pre_vote(request).await?;
         check_may_reveal_vote(candidate, response.vote)?;
         Ok(response)
     }

@@ -71,7 +71,7 @@ impl Group {
             let has = matched_log_id(current, to).map(|at| at.index);
             (has >= current.last_log_index || !current.state.is_leader()).then_some(())
         };
-        let deadline = Instant::now() + self.vote_state.transfer_timeout;
+        let deadline = Instant::now() + self.vote_state.election_timeout_min;
         if self.wait_for_metrics(deadline, complete).await?.is_none() {
             let reason = format!("node {to} is lagging");
             return Err(MembershipChangeError::Timeout(reason));

@@ -9,10 +9,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::base::limits::CLOCK_DRIFT_PERMILLE;
-use crate::raft::peers::{AckTracker, InSyncVoters};
+use crate::raft::peers::{AckTracker, InSyncVoters, SendWatermark};
 use crate::raft::types::{LogId, Vote};
 
 use super::GroupOptions;
+use super::failure_detector::FailureDetector;
 use super::retention::Retention;
 use super::split::SplitState;
 
@@ -23,8 +24,11 @@ pub(super) struct VoteState {
     pub lease: Duration,
     /// The part of `lease` that a leader may rely on, allowing for its clock running slow and the follower's fast.
     safe_lease: Duration,
-    /// How long a leadership transfer waits for the successor to catch up.
-    pub transfer_timeout: Duration,
+    /// The mark after which this node's appends ask for a lease; `None` while it waives the lease.
+    pub asks_for_lease_since: Cell<Option<SendWatermark>>,
+    /// The shortest election timeout. Also how long a leadership transfer waits for the successor to catch up.
+    pub election_timeout_min: Duration,
+    pub failure_detector: FailureDetector,
     /// The term at the time when this process started the member.
     pub term_at_start: u64,
     /// Whether this member is a witness: a voter that stores no data and never becomes leader.
@@ -66,11 +70,13 @@ pub(super) struct VoteState {
 
 impl VoteState {
     pub fn new(options: &GroupOptions, abstain: bool, term_at_start: u64) -> Rc<Self> {
-        let lease = options.lease();
+        let (lease, acks) = (options.lease(), AckTracker::default());
         Rc::new(VoteState {
             lease,
             safe_lease: lease - 2 * lease * CLOCK_DRIFT_PERMILLE / 1000,
-            transfer_timeout: Duration::from_millis(options.election_ms_min),
+            asks_for_lease_since: Cell::new(Some(acks.send_watermark())),
+            election_timeout_min: Duration::from_millis(options.election_ms_min),
+            failure_detector: FailureDetector::default(),
             term_at_start,
             is_witness: options.is_witness,
             may_vote: Cell::new(options.may_vote),
@@ -85,7 +91,7 @@ impl VoteState {
             is_transferring: Cell::new(false),
             is_shutting_down: Cell::new(false),
             declines_leadership: Cell::new(false),
-            acks: AckTracker::default(),
+            acks,
             in_sync: InSyncVoters::new(Duration::from_millis(options.heartbeat_ms), lease),
             last_transfer_term: Cell::new(0),
         })

@@ -41,6 +41,9 @@ pub(super) enum RequestKind {
     InstallCheckpoint = 9,
     /// Asks whether the receiver still accepts the sender as leader, for ReadIndex.
     ConfirmLeader = 10,
+    /// An append or heartbeat of a leader that serves no lease reads. Sent from cluster version 3 on.
+    AppendWithoutLease = 11,
+    HeartbeatWithoutLease = 12,
     /// Asks whether the receiver would accept a leadership transfer.
     WouldAcceptLeadership = 30,
 }
@@ -82,11 +85,12 @@ impl ConnectionClass {
                 RequestKind::ConfirmLeader,
                 RequestKind::WouldAcceptLeadership,
                 RequestKind::Heartbeat,
+                RequestKind::HeartbeatWithoutLease,
                 RequestKind::Vote,
                 RequestKind::PreVote,
                 RequestKind::TransferLeader,
             ],
-            ConnectionClass::Entries => &[RequestKind::Append],
+            ConnectionClass::Entries => &[RequestKind::Append, RequestKind::AppendWithoutLease],
             ConnectionClass::CheckpointTransfer => &[
                 RequestKind::StartCheckpoint,
                 RequestKind::CheckpointChunk,

@@ -160,6 +160,8 @@ struct PeerSession {
     peer_id: u64,
     class: ConnectionClass,
     outbox: Rc<Outbox>,
+    /// The peer has sent appends or heartbeats, so it is or was the leader.
+    has_carried_appends: Cell<bool>,
     /// The number of requests being served.
     in_flight_requests: Cell<usize>,
     in_flight_bytes: Cell<usize>,
@@ -181,6 +183,7 @@ async fn serve(
         peer_id: hello.from,
         class: hello.class,
         outbox,
+        has_carried_appends: Cell::new(false),
         in_flight_requests: Cell::new(0),
         in_flight_bytes: Cell::new(0),
         capacity_waker: RefCell::new(None),
@@ -198,6 +201,10 @@ async fn serve(
         tracing::warn!("dropped a connection ({class:?}) from node {from}: {violation}");
     }
     session.outbox.close();
+    let handlers = shared.handlers.borrow().clone();
+    if let Some(handlers) = handlers.filter(|_| session.has_carried_appends.get()) {
+        handlers.group.on_peer_disconnected(hello.from);
+    }
 }
 
 impl PeerSession {
@@ -270,18 +277,12 @@ impl PeerSession {
             );
         };
         Ok(match kind {
-            RequestKind::Append => {
+            RequestKind::Append
+            | RequestKind::AppendWithoutLease
+            | RequestKind::Heartbeat
+            | RequestKind::HeartbeatWithoutLease => {
                 let request = wire::decode_append_request(&payload).map_err(malformed)?;
-                self.check_sender(request.vote)?;
-                handle_append(handlers, request).boxed_local()
-            }
-            RequestKind::Heartbeat => {
-                let request = wire::decode_append_request(&payload).map_err(malformed)?;
-                self.check_sender(request.vote)?;
-                if !request.entries.is_empty() {
-                    return Err(FrameError::MalformedPayload(kind as u8));
-                }
-                handle_heartbeat(handlers, request).boxed_local()
+                self.dispatch_append(handlers, kind, request)?
             }
             RequestKind::ConfirmLeader => {
                 let vote = wire::decode_leader_query(&payload).map_err(malformed)?;
@@ -336,6 +337,31 @@ impl PeerSession {
                 receiver.handle_install(handlers.group, self.connection_id, payload)
             }
         })
+    }
+
+    fn dispatch_append(
+        &self,
+        handlers: RequestHandlers,
+        kind: RequestKind,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<ResponseFuture, FrameError> {
+        self.check_sender(request.vote)?;
+        let is_heartbeat = self.class == ConnectionClass::Votes;
+        if is_heartbeat && !request.entries.is_empty() {
+            return Err(FrameError::MalformedPayload(kind as u8));
+        }
+        self.has_carried_appends.set(true);
+        let asks_for_lease = matches!(kind, RequestKind::Append | RequestKind::Heartbeat);
+        Ok(
+            match handlers
+                .group
+                .on_append_received(request.vote, asks_for_lease)
+            {
+                Err(error) => reject(&error.to_string()),
+                Ok(()) if is_heartbeat => handle_heartbeat(handlers, request).boxed_local(),
+                Ok(()) => handle_append(handlers, request).boxed_local(),
+            },
+        )
     }
 
     /// Checks that `vote` names the authenticated peer as leader or candidate: no node may act for another.

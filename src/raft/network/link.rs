@@ -152,7 +152,12 @@ impl Link {
             frame_offset,
             queued_at: now,
             no_timeout: kind == RequestKind::InstallCheckpoint,
-            measures_rtt: matches!(kind, RequestKind::Heartbeat | RequestKind::ConfirmLeader),
+            measures_rtt: matches!(
+                kind,
+                RequestKind::Heartbeat
+                    | RequestKind::HeartbeatWithoutLease
+                    | RequestKind::ConfirmLeader
+            ),
             response_sender,
         };
         self.pending_requests.borrow_mut().insert(id, pending);

@@ -3,20 +3,21 @@
 use std::io;
 use std::time::Duration;
 
-use futures::future::FutureExt;
+use futures::future::{FutureExt, LocalBoxFuture};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::connection_class::{ConnectionClass, RequestKind};
-use super::link::{LinkTarget, await_response};
+use super::link::{Link, LinkTarget, await_response};
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
-use crate::base::limits::PEER_EAGER_COMMIT_WINDOW_MS;
+use crate::base::limits::{PEER_CONNECT_TIMEOUT_MS, PEER_EAGER_COMMIT_WINDOW_MS};
 use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
 use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
+use crate::rt::net;
 
 impl From<CallError> for io::Error {
     fn from(error: CallError) -> Self {
@@ -64,10 +65,14 @@ impl RaftTransport for Transport {
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append_request(out, &request);
+        let kind = match self.0.waives_lease.get() {
+            true => RequestKind::AppendWithoutLease,
+            false => RequestKind::Append,
+        };
         self.send_rpc(
             to,
             ConnectionClass::Entries,
-            RequestKind::Append,
+            kind,
             write,
             wire::decode_append_response,
         )
@@ -80,10 +85,14 @@ impl RaftTransport for Transport {
     ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append_request(out, &request);
+        let kind = match self.0.waives_lease.get() {
+            true => RequestKind::HeartbeatWithoutLease,
+            false => RequestKind::Heartbeat,
+        };
         self.send_rpc(
             to,
             ConnectionClass::Votes,
-            RequestKind::Heartbeat,
+            kind,
             write,
             wire::decode_append_response,
         )
@@ -118,6 +127,25 @@ impl RaftTransport for Transport {
 
     fn is_connected(&self, id: u64) -> bool {
         Transport::is_connected(self, id)
+    }
+
+    fn refuses_connection(&self, to: &Peer) -> LocalBoxFuture<'static, bool> {
+        let target = self.target(to, ConnectionClass::Votes).ok();
+        // The usual link would fail at once, because it is backing off.
+        let link = target.map(|target| Link::new(self.0.local.clone(), target));
+        let link = link.filter(|_| !self.0.is_stopping());
+        Box::pin(async move {
+            let Some(link) = link else {
+                return false;
+            };
+            let timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
+            let connected = net::with_timeout(timeout, link.connect()).await;
+            connected.is_some_and(|connected| connected.is_err())
+        })
+    }
+
+    fn set_waives_lease(&self, waives: bool) {
+        self.0.waives_lease.set(waives);
     }
 
     fn vote(

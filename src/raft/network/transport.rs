@@ -93,6 +93,8 @@ pub(super) struct TransportState {
     /// Sends a leader's heartbeats from a separate thread while this event loop is busy.
     pub repeater: HeartbeatRepeater,
     pub checkpoint_bytes_per_second: Cell<u64>,
+    /// See [`RaftTransport::set_waives_lease`].
+    pub waives_lease: Cell<bool>,
     stopping: Cell<bool>,
     /// The number of tasks that own a listener or an inbound connection. `stop_waker` is woken when it reaches zero.
     running_tasks: Cell<usize>,
@@ -189,6 +191,7 @@ impl Transport {
             next_connection_id: Cell::new(0),
             repeater: HeartbeatRepeater::default(),
             checkpoint_bytes_per_second: Cell::new(0),
+            waives_lease: Cell::new(false),
             stopping: Cell::new(false),
             running_tasks: Cell::new(0),
             stop_waker: RefCell::new(None),
@@ -226,6 +229,10 @@ impl Transport {
             cluster_version,
             ..versions.get()
         });
+    }
+
+    pub fn cluster_version(&self) -> u16 {
+        self.0.local.compatibility.get().cluster_version
     }
 
     /// Starts passing Raft requests to `group`, and other nodes' calls to `handler`.

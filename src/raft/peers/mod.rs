@@ -87,6 +87,14 @@ pub(super) trait RaftTransport {
         true
     }
 
+    /// Whether a new connection to a node fails. False if the attempt times out, because the node may only be busy.
+    fn refuses_connection(&self, _to: &Peer) -> LocalBoxFuture<'static, bool> {
+        Box::pin(async { false })
+    }
+
+    /// Sets whether appends and heartbeats tell the followers that the leader does without a lease.
+    fn set_waives_lease(&self, _waives: bool) {}
+
     fn vote(
         &self,
         to: &Peer,

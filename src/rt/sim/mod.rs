@@ -90,6 +90,8 @@ pub enum Bug {
     CheckpointAheadOfLog,
     /// A witness (a voter that stores no data) is sent entries that no data node has synced.
     WitnessAheadOfDataNodes,
+    /// A follower that cannot reach its leader votes for another node while the leader's lease is valid.
+    VoteEarlyDespiteLease,
 }
 
 /// All state of one simulation.
