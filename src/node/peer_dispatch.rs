@@ -54,7 +54,7 @@ impl PeerDispatcher {
         };
         let (cluster, rpc) = (&self.cluster, &self.cluster.rpc);
         match call {
-            PeerCall::ForwardWrites => rpc.handle_forward(from, &request),
+            PeerCall::ForwardWrites | PeerCall::FenceWrites => rpc.handle_forward(from, &request),
             PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
             PeerCall::KeyspaceDigests => ready(rpc.handle_digests(&request[1..])),
             PeerCall::ReplicationProgress => {
@@ -62,7 +62,11 @@ impl PeerDispatcher {
             }
             PeerCall::SyncLog => Box::pin(rpc.acks.clone().handle_sync_request(request)),
             PeerCall::IsBusyWithScript => ready(rpc::handle_script_busy_query()),
-            PeerCall::RunOnLeader => rpc.handle_proxy(request.slice(1..)),
+            PeerCall::RunOnLeader => rpc.handle_proxy(request.slice(1..), None),
+            PeerCall::RunOnLeaderWithId => {
+                rpc.with_call_id(request.slice(1..), |rest, id| rpc.handle_proxy(rest, id))
+            }
+            PeerCall::CallOutcome => ready(rpc.handle_outcome_query(&request[1..])),
 
             PeerCall::Hello => ready(cluster.handle_hello()),
             PeerCall::AdmitMember | PeerCall::AdmitLearner => {
@@ -95,8 +99,13 @@ impl PeerDispatcher {
                 ready(groups.serve_gossip(&request, &body))
             }),
             PeerCall::RunForwardedCommands => self.dispatch_group_call(&request, |groups, body| {
-                groups.serve_forwarded_commands(&body)
+                groups.serve_forwarded_commands(&body, None)
             }),
+            PeerCall::RunForwardedCommandsWithId => {
+                self.dispatch_group_call(&request, |groups, body| {
+                    rpc.with_call_id(body, |rest, id| groups.serve_forwarded_commands(&rest, id))
+                })
+            }
             PeerCall::WaitForForwardedWriteAcks => self
                 .dispatch_group_call(&request, |groups, body| {
                     Box::pin(groups.serve_replica_acks(body))

@@ -155,6 +155,9 @@ pub const INTERNAL_CLIENT: u64 = u64::MAX;
 /// Set in client ids that hold a [`WaiterId`] instead of a connection's id.
 const WAITER_BIT: u64 = 1 << 62;
 
+/// Set in the client ids of [shadow](Caller::is_shadow) callers.
+pub const SHADOW_CLIENT_BITS: u64 = 3 << 62;
+
 /// Set in the `core` field if the connection has `CLIENT TRACKING` on.
 const TRACKING_BIT: u8 = 1 << 7;
 
@@ -197,6 +200,13 @@ impl Caller {
     #[inline]
     pub fn waiter(&self) -> Option<WaiterId> {
         (self.client >> 62 == 1).then_some((self.client & !WAITER_BIT, self.seq))
+    }
+
+    /// Whether another node answers the client, and the reply is only a copy in case that node fails. The command then
+    /// has none of the effects that occur only on the client's node.
+    #[inline]
+    pub fn is_shadow(&self) -> bool {
+        self.client & SHADOW_CLIENT_BITS == SHADOW_CLIENT_BITS && self.client != INTERNAL_CLIENT
     }
 
     /// The core that owns the client's connection.

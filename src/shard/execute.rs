@@ -188,7 +188,7 @@ impl<H: Host> Listener for CallerListener<'_, H> {
 
     fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         // Every replica runs the script, but only the client's node shows it in MONITOR.
-        if self.caller.is_some() {
+        if self.caller.is_some_and(|caller| !caller.is_shadow()) {
             self.host.on_script_call(db, spec, args);
         }
     }
@@ -295,7 +295,7 @@ impl<'d> Command<'d> {
                 .is_some_and(|caller| caller.protocol == Protocol::Resp3),
             is_memory_full: self.header.is_memory_full,
             is_legacy: self.is_legacy,
-            is_origin: self.caller.is_some(),
+            is_origin: self.caller.is_some_and(|caller| !caller.is_shadow()),
             in_script: false,
             reply_bytes_max: None,
             subscriber_counts: mutation::trailer(

@@ -47,7 +47,8 @@ mod worklist;
 mod tests;
 
 pub use delivery::{
-    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, WaiterId,
+    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, SHADOW_CLIENT_BITS,
+    WaiterId,
 };
 pub use execute::Host;
 pub use install::InstallStep;

@@ -20,7 +20,7 @@ use super::outcome::{ALLOW_PARTIAL, Omissions};
 /// Read timeout. It is long because an older quorate release sends nothing while it writes its checkpoint.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Read timeout for a group's node until its snapshot is requested. A node without a quorum replies after 5 s.
+/// Read timeout for a group's node until its snapshot is requested. A node without a quorum replies within 4 s.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The error when `--allow-partial` has skipped every Raft group.

@@ -23,7 +23,7 @@ pub enum Fault {
     Partition,
     /// A link becomes slow or lossy.
     SlowLink,
-    /// The TCP connections between two machines are reset.
+    /// The TCP connections between two machines are reset, at one or both ends.
     ConnectionReset,
     /// `kill -9` of one node, the leaders, or all nodes.
     Kill,
@@ -254,7 +254,10 @@ fn reset_random_connections(cluster: &Cluster) {
         cluster.random_machine().number,
         cluster.random_machine().number,
     );
-    net::reset_connections_between(first, second);
+    match sim::below(2) {
+        0 => net::reset_connections_between(first, second),
+        _ => net::reset_connections_at(first, second),
+    }
 }
 
 /// After a random delay of up to `ms_max`, restores the machine's power and disk, and starts its node if it is still

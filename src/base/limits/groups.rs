@@ -5,8 +5,6 @@
 //! it does not bootstrap a second cluster after losing its disk. A *forced recovery* (`--cluster-recover`) rebuilds a
 //! group that has lost its quorum for good.
 
-use super::BATCH_TIMEOUT_MS;
-
 /// The gossip interval: how often a node refreshes its map of the groups, their slots and their leaders.
 pub const GOSSIP_INTERVAL_MS: u64 = 1000;
 
@@ -32,12 +30,12 @@ pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
 
 /// The base timeout of a forwarding RPC. It is long enough that the receiving group's own request timeout expires
 /// first, unless that group is running a long script.
-pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_TIMEOUT_MS;
+pub const FORWARD_TIMEOUT_MS: u64 = 30_000;
 /// The assumed throughput of forwarding: an RPC's timeout is extended by 1 ms for every this many bytes.
 pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
 
-/// How long a node still waits for the response to a request that it sent to a leader, once that leader has been
-/// deposed. A leader that transfers its leadership responds within this time.
+/// Below cluster version 3: how long a node still waits for the response to a request that it sent to a leader, once
+/// that leader has been deposed. A leader that transfers its leadership responds within this time.
 pub const DEPOSED_LEADER_TIMEOUT_MS: u64 = 1000;
 
 /// How long a command that changes the *shared catalog* (the settings, ACL users, functions and loaded scripts, which

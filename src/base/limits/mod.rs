@@ -32,6 +32,7 @@ mod descriptors;
 mod disk;
 mod eventual;
 mod eviction;
+mod failover;
 mod groups;
 mod peers;
 mod pubsub;
@@ -44,6 +45,7 @@ pub use descriptors::*;
 pub use disk::*;
 pub use eventual::*;
 pub use eviction::*;
+pub use failover::*;
 pub use groups::*;
 pub use peers::*;
 pub use pubsub::*;
@@ -151,10 +153,6 @@ pub const LARGE_VALUE_BYTES_PER_MS: u64 = 4096;
 /// Maximum number of batches in one entry. The log stores the count in 16 bits, and far more can accumulate while a
 /// disk stalls for seconds.
 pub const ENTRY_BATCHES_MAX: usize = 4096;
-
-/// How long a batch or read waits for a leader, a quorum or its outcome before its clients get an error. It is long
-/// enough for several elections.
-pub const BATCH_TIMEOUT_MS: u64 = 5000;
 
 /// The timeout that replaces [`BATCH_TIMEOUT_MS`] on a degraded node: one that is out of disk space or lags far behind.
 /// Long enough for a slightly lagging follower to still reply.

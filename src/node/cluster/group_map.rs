@@ -187,6 +187,19 @@ impl GroupMap {
         group.leader().filter(|_| age_ms < GROUP_DOWN_AFTER_MS)
     }
 
+    /// The term of a group's latest report, and the highest log index in it.
+    pub fn term_and_index(&self, id: u16) -> Option<(u64, u64)> {
+        let (group, _) = self.groups.get(&id)?;
+        let indexes = group
+            .members
+            .iter()
+            .filter_map(|member| member.matched_index);
+        Some((
+            encode_term(id, group.epoch, group.term),
+            indexes.max().unwrap_or(0),
+        ))
+    }
+
     /// Whether a group was ever reported with a leader. If so, the first entry in which its log differs from that of
     /// the group it split from is committed.
     pub fn has_had_leader(&self, id: u16) -> bool {

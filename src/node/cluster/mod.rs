@@ -25,6 +25,7 @@ mod removal;
 pub mod reply;
 pub mod rpc;
 pub mod sentinel;
+pub mod settle;
 pub mod topology;
 pub mod view;
 pub mod withheld_vote;

@@ -22,6 +22,8 @@
 //! - `IsBusyWithScript` (16) has no payload. The response is 1 if a long script is running on the node, else 0.
 //! - `RunOnLeader` (24): client requests that a node cannot execute itself, for the leader to execute. The response has
 //!   the replies. See `order::remote`.
+//! - `FenceWrites` (25): as `ForwardWrites`, with one empty batch. See `order::forward`.
+//! - `RunOnLeaderWithId` (26): as `RunOnLeader`, with a call id (`order::call_id`) before the requests.
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
@@ -47,6 +49,7 @@ use crate::catalog::version;
 use crate::command::lua;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
+use crate::node::order::call_id::CallId;
 use crate::node::order::entry;
 use crate::node::order::forward::{
     ForwardCall, ForwardCallResult, ForwardResponder, ForwardedBatch,
@@ -55,7 +58,7 @@ use crate::node::order::proxy::ProxyCall;
 use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
-use crate::raft::response::OK;
+use crate::raft::response::{ERROR, OK, unsupported};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
 use crate::raft::{CurrentVote, Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::{self, net};
@@ -63,6 +66,7 @@ use crate::rt::{self, net};
 use super::access_reports::AccessReports;
 use super::acks::AckWaiters;
 use super::digests::{self, DigestChecker, PeerDigests};
+use super::settle::SentCall;
 
 const NOT_LEADER: u8 = STATUS_REFUSED;
 const VOTER_UNREACHABLE: u8 = 4;
@@ -109,7 +113,8 @@ impl Rpc {
                 rpc.sequencer.on_forward_done(call, result);
             });
         }
-        if let Some(call) = self.sequencer.take_proxy_call() {
+        let proxy_call = self.sequencer.proxy().take_call();
+        if let Some(call) = proxy_call {
             let rpc = self.clone();
             rt::spawn(async move {
                 let call_id = call.call_id;
@@ -149,7 +154,10 @@ impl Rpc {
 
     async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardCallResult> {
         let encode = |out: &mut Vec<u8>| {
-            out.put_u8(PeerCall::ForwardWrites as u8);
+            out.put_u8(match forward.is_fence {
+                true => PeerCall::FenceWrites as u8,
+                false => PeerCall::ForwardWrites as u8,
+            });
             out.put_u64_le(forward.term);
             let all = if forward.needs_all_voters {
                 FLAG_ALL_VOTERS
@@ -170,11 +178,60 @@ impl Rpc {
 
     /// Sends client requests to the leader for execution.
     async fn proxy(&self, call: ProxyCall) -> Outcome<RemoteReplies> {
+        let Some(address) = self.group.address_of(call.leader) else {
+            return Outcome::Refused;
+        };
+        if self.supports_call_ids() {
+            let applied_index = self.sequencer.position().index;
+            let id = self.sequencer.proxy().assign_call_id(&call, applied_index);
+            let encode = |out: &mut Vec<u8>| {
+                out.put_u8(PeerCall::RunOnLeaderWithId as u8);
+                id.encode(out);
+                self.sequencer.proxy().request(call.call_id).encode(out);
+            };
+            let is_unsupported = Cell::new(false);
+            let decode = |status, rest: Bytes| {
+                is_unsupported.set(status == ERROR && rest == unsupported()[1..]);
+                Outcome::decode(status, rest)
+            };
+            let response = self.call_leader(call.leader, encode, decode);
+            let sent = SentCall {
+                id,
+                leader: (call.leader, address),
+                since_ms: clock::monotonic_ms(),
+            };
+            let is_wanted = || self.sequencer.proxy().is_in_flight(call.call_id);
+            let outcome = self
+                .settle(sent, response, || self.members(), is_wanted)
+                .await;
+            if !is_unsupported.get() {
+                return outcome;
+            }
+            self.sequencer.proxy().clear_call_id(call.call_id);
+        }
         let encode = |out: &mut Vec<u8>| {
             out.put_u8(PeerCall::RunOnLeader as u8);
-            self.sequencer.encode_proxy_call(call.call_id, out);
+            self.sequencer.proxy().request(call.call_id).encode(out);
         };
         self.call_leader(call.leader, encode, Outcome::decode).await
+    }
+
+    /// Whether all members of this node's group can read a call id in the log.
+    pub fn supports_call_ids(&self) -> bool {
+        self.transport.cluster_version() >= version::THIRD
+    }
+
+    /// The id and address of each member of this node's group.
+    pub fn members(&self) -> Vec<(u64, NodeAddress)> {
+        let members = self
+            .group
+            .state()
+            .members
+            .into_iter()
+            .map(|state| state.member);
+        members
+            .filter_map(|member| Some((member.id, member.address.parse().ok()?)))
+            .collect()
     }
 
     /// Sends commands to this group's leader. `decode` gets the response's status byte and the bytes after it. The
@@ -202,12 +259,29 @@ impl Rpc {
         }
     }
 
+    /// Passes the id at the start of `request`, and the rest of it, to `handler`.
+    pub fn with_call_id(
+        &self,
+        mut request: Bytes,
+        handler: impl FnOnce(Bytes, Option<CallId>) -> LocalBoxFuture<'static, Bytes>,
+    ) -> LocalBoxFuture<'static, Bytes> {
+        match CallId::decode(&mut request) {
+            _ if !self.supports_call_ids() => ready_response(unsupported()),
+            Some(id) => handler(request, Some(id)),
+            None => ready_response(error("truncated request")),
+        }
+    }
+
     /// Executes client requests that another node proxies.
-    pub fn handle_proxy(&self, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
-        if !self.group.status().is_leader {
+    pub fn handle_proxy(
+        &self,
+        request: Bytes,
+        id: Option<CallId>,
+    ) -> LocalBoxFuture<'static, Bytes> {
+        if !self.group.status().is_leader || id.is_some_and(|id| !self.may_accept_call(&id)) {
             return ready_response(not_leader(None));
         }
-        let Some(served) = self.sequencer.submit_proxied_request(request) else {
+        let Some(served) = self.sequencer.submit_proxied_request(request, id) else {
             return ready_response(error("cannot serve this proxied request"));
         };
         Box::pin(async move {
@@ -362,8 +436,8 @@ impl Rpc {
         }
     }
 
-    /// Handles a `ForwardWrites` request. The batches are submitted to the sequencer before the future is returned,
-    /// which keeps them in arrival order.
+    /// Handles a `ForwardWrites` or `FenceWrites` request. The batches are submitted to the sequencer before the future
+    /// is returned, which keeps them in arrival order.
     pub fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let header = request.get(1..FORWARD_HEADER_BYTES);
         let term = header.and_then(|header| header.first_chunk::<8>());

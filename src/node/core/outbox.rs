@@ -478,7 +478,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         args: Args<'_>,
     ) {
         // Every replica runs the script, but only the client's node logs the denial.
-        let Some(caller) = caller else {
+        let Some(caller) = caller.filter(|caller| !caller.is_shadow()) else {
             return;
         };
         let client = match caller.origin() == self.outbox.core {
@@ -722,6 +722,9 @@ impl<C: Clients> Host for ShardHost<'_, C> {
 impl<C: Clients> ShardHost<'_, C> {
     #[cold]
     fn record_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, elapsed_us: u64) {
+        if caller.is_shadow() {
+            return;
+        }
         if caller.origin() != self.outbox.core {
             let client = (caller.origin(), caller.client);
             return self.outbox.record_slow_on_client_core(

@@ -1,22 +1,32 @@
 //! Sends the RPCs (*calls*) that forward local clients' commands to the Raft groups that own their slots.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
 
+use crate::base::address::NodeAddress;
 use crate::base::clock;
-use crate::base::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
+use crate::base::limits::{GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS};
+use crate::command::group_split::CATALOG_REVISION_ID;
+use crate::command::mutation;
+use crate::net::resp::Protocol;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::remote::{Outcome, RemoteReplies};
+use crate::node::cluster::settle::SentCall;
+use crate::node::order::call_id::CallId;
+use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
+use crate::raft::response::unsupported;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;
 
 use super::Groups;
 use super::forwarder::{ForwardedCommandReply, GroupCall};
+
+type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
 impl Groups {
     /// Queues commands for other groups. [`Groups::send_pending_calls`] sends them.
@@ -82,52 +92,179 @@ impl Groups {
     }
 
     fn spawn_call(self: &Rc<Self>, call: GroupCall) {
-        let GroupCall {
-            id,
-            group,
-            leader,
-            changes_shared_catalog,
-        } = call;
-        let header = self.request_header(PeerCall::RunForwardedCommands);
-        let response = self.call_node_with_encoder(&leader.1, |out| {
-            out.put_slice(&header);
-            out.put_u16_le(group);
-            out.put_u8(changes_shared_catalog.into());
-            self.forwarder.borrow().request(id).encode(out);
-        });
+        let id = self.assign_call_id(&call);
+        let response = self.send_call(&call, id);
         let groups = self.clone();
         rt::spawn(async move {
-            let (outcome, reports, revision) = match response.await {
-                Ok(response) => {
-                    decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
-                }
-                // The node does not accept RPCs yet, so none of the commands has run.
-                Err(CallError::Refused(_)) => (Outcome::Refused, Bytes::new(), 0),
-                Err(error) => (Outcome::from_error(&error), Bytes::new(), 0),
-            };
-            if !matches!(outcome, Outcome::Done(..)) {
-                groups
-                    .cluster
-                    .group_map
-                    .borrow_mut()
-                    .invalidate_leader(group, leader.0);
-            }
-            if !reports.is_empty() {
-                groups.merge_reports(&reports);
-            }
+            let (outcome, revision) = groups.await_outcome(&call, id, response).await;
             // If the commands changed the shared catalog (settings, users, scripts), wait until the change reaches this
             // node: the client's next command, such as `AUTH`, may depend on it.
-            let has_arrived = || groups.catalog.borrow().revision() >= revision;
-            if changes_shared_catalog && groups.group().has_quorum() {
-                groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
+            if call.changes_shared_catalog && matches!(outcome, Outcome::Done(_)) {
+                let revision = match revision {
+                    Some(revision) => revision,
+                    None => groups.request_catalog_propagation().await.unwrap_or(0),
+                };
+                let has_arrived = || groups.catalog.borrow().revision() >= revision;
+                if groups.group().has_quorum() {
+                    groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
+                }
             }
             let map = groups.cluster.group_map.borrow();
             groups
                 .forwarder
                 .borrow_mut()
-                .on_call_done(id, outcome, &map);
+                .on_call_done(call.id, outcome, &map);
             groups.rpc().sequencer.parker().notify();
         });
+    }
+
+    /// The id by which the target group can tell the outcome of `call`; `None` below cluster version 3.
+    fn assign_call_id(&self, call: &GroupCall) -> Option<CallId> {
+        let (term, index) = match call.group == self.group().id() {
+            _ if !self.rpc().supports_call_ids() => return None,
+            true => (
+                self.group().status().term,
+                self.group().applied_index().unwrap_or(0),
+            ),
+            false => self.cluster.group_map.borrow().term_and_index(call.group)?,
+        };
+        Some(
+            self.forwarder
+                .borrow_mut()
+                .assign_call_id(call.id, term, index),
+        )
+    }
+
+    fn send_call(self: &Rc<Self>, call: &GroupCall, id: Option<CallId>) -> ResponseFuture {
+        let header = self.request_header(match id {
+            Some(_) => PeerCall::RunForwardedCommandsWithId,
+            None => PeerCall::RunForwardedCommands,
+        });
+        self.call_node_with_encoder(&call.leader.1, |out| {
+            out.put_slice(&header);
+            id.inspect(|id| id.encode(out));
+            out.put_u16_le(call.group);
+            out.put_u8(call.changes_shared_catalog.into());
+            self.forwarder.borrow().request(call.id).encode(out);
+        })
+    }
+
+    /// Returns the outcome of `call` and, if it is from the leader's response, the revision of the shared catalog.
+    async fn await_outcome(
+        self: &Rc<Self>,
+        call: &GroupCall,
+        id: Option<CallId>,
+        mut response: ResponseFuture,
+    ) -> (Outcome<RemoteReplies>, Option<u64>) {
+        if let Some(id) = id {
+            let (revision, is_unsupported, has_responded) =
+                (Cell::new(None), Cell::new(false), Cell::new(false));
+            let direct = async {
+                let response = response.await;
+                has_responded.set(!matches!(response, Err(CallError::NoResponse(_))));
+                is_unsupported.set(response.as_ref().is_ok_and(|bytes| *bytes == unsupported()));
+                if is_unsupported.get() {
+                    return Outcome::Refused;
+                }
+                let (outcome, changed) = self.on_response(call, response);
+                revision.set(changed);
+                outcome
+            };
+            let sent = SentCall {
+                id,
+                leader: call.leader.clone(),
+                since_ms: call.since_ms,
+            };
+            let is_wanted = || self.forwarder.borrow().is_in_flight(call.id) && !self.has_stopped();
+            let members = || self.members_of(call.group);
+            let outcome = self.rpc().settle(sent, direct, members, is_wanted).await;
+            if !is_unsupported.get() {
+                if !has_responded.get() {
+                    self.find_leader_again(call).await;
+                }
+                return (outcome, revision.get());
+            }
+            self.forwarder.borrow_mut().clear_call_id(call.id);
+            response = self.send_call(call, None);
+        }
+        self.on_response(call, response.await)
+    }
+
+    /// Updates the group map from the leader's response. Returns the outcome and, if the commands have run, the revision
+    /// of the shared catalog.
+    fn on_response(
+        self: &Rc<Self>,
+        call: &GroupCall,
+        response: Result<Bytes, CallError>,
+    ) -> (Outcome<RemoteReplies>, Option<u64>) {
+        let (outcome, reports, revision) = match response {
+            Ok(response) => {
+                decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
+            }
+            // The node does not accept RPCs yet, so none of the commands has run.
+            Err(CallError::Refused(_)) => (Outcome::Refused, Bytes::new(), 0),
+            Err(error) => (Outcome::from_error(&error), Bytes::new(), 0),
+        };
+        let has_run = matches!(outcome, Outcome::Done(..));
+        if !has_run {
+            self.cluster
+                .group_map
+                .borrow_mut()
+                .invalidate_leader(call.group, call.leader.0);
+        }
+        if !reports.is_empty() {
+            self.merge_reports(&reports);
+        }
+        (outcome, has_run.then_some(revision))
+    }
+
+    /// Asks the other members who leads their group, after its leader has not responded to `call`. Otherwise the next
+    /// call would wait for a silent leader again.
+    async fn find_leader_again(self: &Rc<Self>, call: &GroupCall) {
+        let has_successor = self
+            .leader_of(call.group)
+            .is_some_and(|(leader, _)| leader != call.leader.0);
+        if has_successor || call.group == self.group().id() {
+            return;
+        }
+        let mut others = self.members_of(call.group);
+        others.retain(|(id, _)| *id != call.leader.0);
+        let polls = join_all(others.iter().map(|(_, address)| self.poll_node(address)));
+        net::with_timeout(Duration::from_millis(SETTLE_POLL_MS_MAX), polls).await;
+    }
+
+    /// The id and address of each known member of `group`.
+    fn members_of(&self, group: u16) -> Vec<(u64, NodeAddress)> {
+        if group == self.group().id() {
+            return self.rpc().members();
+        }
+        let map = self.cluster.group_map.borrow();
+        let members = map.members().filter(|(id, _)| *id == group);
+        members
+            .map(|(_, member)| (member.id, member.address.clone()))
+            .collect()
+    }
+
+    /// Makes the first group's leader pass its shared catalog on to all groups, as it does before it responds to a
+    /// change. Returns the catalog's revision.
+    async fn request_catalog_propagation(self: &Rc<Self>) -> Option<u64> {
+        let (mut command, mut commands) = (Vec::new(), RemoteRequest::default());
+        mutation::write_slices(
+            &mut command,
+            CATALOG_REVISION_ID,
+            mutation::NO_SINGLE_SLOT,
+            0,
+            &[],
+        );
+        commands.push(&command, true, Protocol::Resp2);
+        let mut request = self.request_header(PeerCall::RunForwardedCommands);
+        request.put_u16_le(0);
+        request.put_u8(true.into());
+        request.put_slice(&commands.to_bytes());
+        let call = self.call_node(&self.leader_of(0)?.1, request);
+        let response =
+            net::with_timeout(Duration::from_millis(SHARED_CATALOG_WAIT_MS), call).await?;
+        decode_response(response.ok()?).map(|(.., revision)| revision)
     }
 
     /// Implements `WAIT` and `WAITAOF` for writes that ran in other groups. `write_positions` holds the group id and

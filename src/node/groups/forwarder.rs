@@ -13,11 +13,12 @@ use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
-    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS,
+    FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
+    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
+use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
 use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::shard::{Caller, ForwardedCommand};
@@ -40,6 +41,8 @@ pub struct GroupCall {
     pub group: u16,
     pub leader: (u64, NodeAddress),
     pub changes_shared_catalog: bool,
+    /// When the oldest command was queued, plus the time that transferring the commands may take.
+    pub since_ms: u64,
 }
 
 #[derive(Default)]
@@ -119,7 +122,8 @@ impl GroupQueue {
     /// Fails the commands that have timed out, if the group that serves `slots` is unreachable.
     fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardedCommandReply>) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
-        let is_due = |item: &QueuedCommand| is_down && now_ms > item.queued_ms + BATCH_TIMEOUT_MS;
+        let is_due =
+            |item: &QueuedCommand| is_down && now_ms > item.queued_ms + NO_QUORUM_TIMEOUT_MS;
         while self.items.front().is_some_and(is_due)
             && let Some(item) = self.items.pop_front()
         {
@@ -248,8 +252,10 @@ impl Forwarder {
             .rev()
             .for_each(|item| queue.items.push_front(item));
         let changes_shared_catalog = changes_shared_catalog?;
-        let deadline_ms = now_ms + FORWARD_TIMEOUT_MS + call.bytes() as u64 / FORWARD_BYTES_PER_MS;
+        let transfer_ms = call.bytes() as u64 / FORWARD_BYTES_PER_MS;
+        let deadline_ms = now_ms + FORWARD_TIMEOUT_MS + transfer_ms;
         Some(GroupCall {
+            since_ms: call.items().first()?.queued_ms + transfer_ms,
             id: self.sender.start(call, Some(deadline_ms)),
             group: slots.start,
             leader: leader.clone(),
@@ -260,6 +266,20 @@ impl Forwarder {
     /// The request of call `id`. It is empty if that call has ended.
     pub fn request(&self, id: u64) -> RemoteRequest<'_> {
         self.sender.request(id)
+    }
+
+    /// See [`Sender::assign_call_id`].
+    pub fn assign_call_id(&mut self, id: u64, term: u64, after_index: u64) -> CallId {
+        self.sender.assign_call_id(id, term, after_index)
+    }
+
+    /// Records that the call is sent without an id after all.
+    pub fn clear_call_id(&mut self, id: u64) {
+        self.sender.set_has_call_id(id, false);
+    }
+
+    pub fn is_in_flight(&self, id: u64) -> bool {
+        self.sender.is_in_flight(id)
     }
 
     /// Handles the outcome of a call, unless the call has already timed out.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::base::config::Durability;
-use crate::base::limits::{BATCH_TIMEOUT_MS, DEPOSED_LEADER_TIMEOUT_MS};
+use crate::base::limits::{DEPOSED_LEADER_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::Placement;
 use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
@@ -166,7 +166,7 @@ fn commands_for_a_leaderless_group_time_out_or_are_redirected_to_its_next_leader
     harness.push(1, 200, "A");
     harness.push(2, 5, "B");
     assert_eq!(harness.take_calls().1, ["0:B"]);
-    harness.advance_time(BATCH_TIMEOUT_MS);
+    harness.advance_time(NO_QUORUM_TIMEOUT_MS);
     harness.push(3, 300, "");
     harness.advance_time(1);
     assert_eq!(
@@ -188,7 +188,7 @@ fn queued_command_times_out_even_if_no_timer_tick_occurs_during_a_leader_lookup(
         }
         harness.push(1, 200, "A");
         let mut calls = Vec::new();
-        while harness.now_ms <= BATCH_TIMEOUT_MS {
+        while harness.now_ms <= NO_QUORUM_TIMEOUT_MS {
             assert!(harness.take_replies().is_empty());
             harness.forwarder.on_lookup_done(100);
             harness.advance_time(100);

@@ -439,12 +439,15 @@ impl Groups {
         else {
             return false;
         };
+        self.poll_node(&to).await && self.leader_of(id).is_some()
+    }
+
+    /// Requests a report from the node at `address`. Returns whether it responded.
+    pub(super) async fn poll_node(self: &Rc<Self>, address: &NodeAddress) -> bool {
         let full_map = self.cluster.group_map.borrow().has_unmapped_slots();
-        let call = self
-            .rpc()
-            .transport
-            .call(&to, self.build_reports_request(full_map, None));
-        self.receive_reports(call).await && self.leader_of(id).is_some()
+        let request = self.build_reports_request(full_map, None);
+        self.receive_reports(self.rpc().transport.call(address, request))
+            .await
     }
 
     /// Picks a group's members round-robin. The members of a group without a leader may have new addresses, so the

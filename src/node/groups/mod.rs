@@ -48,6 +48,7 @@
 //!   group has committed its first entry. The response is 1 if the slots are handed over, 2 if the split was aborted, 3
 //!   if the old group has no handover but may have lost it in a forced recovery, and empty if the split is undecided.
 //! - `SharedCatalog` (88) has no payload. The response is this node's copy, encoded as a catalog change.
+//! - `RunForwardedCommandsWithId` (90): as `RunForwardedCommands`, with a call id (`order::call_id`) before the group.
 
 mod caller;
 mod calls;
@@ -281,7 +282,7 @@ impl Groups {
         let submitted = self
             .rpc()
             .sequencer
-            .submit_proxied_request(request.to_bytes());
+            .submit_proxied_request(request.to_bytes(), None);
         let response = self
             .unless_stopped(submitted.ok_or(Unavailable::NoLeader)?)
             .await;

@@ -23,6 +23,7 @@ use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued_command, mutat
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
+use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{
     REQUEST_FLAG_ALL_VOTERS, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies, rewrite_request,
 };
@@ -36,18 +37,21 @@ impl Groups {
     pub fn serve_forwarded_commands(
         self: Rc<Self>,
         body: &Bytes,
+        id: Option<CallId>,
     ) -> LocalBoxFuture<'static, Bytes> {
         let header = body.first_chunk::<3>();
         let is_local_group = |header: &&[u8; 3]| header[..2] == self.group().id().to_le_bytes();
         let Some([_, _, is_shared]) = header
             .filter(is_local_group)
             .filter(|_| self.is_leader_with_quorum() && self.awaited_split().is_none())
+            .filter(|_| id.is_none_or(|id| self.rpc().may_accept_call(&id)))
             .copied()
         else {
             return Box::pin(ready(self.build_response(STATUS_REFUSED, 0, true, &[])));
         };
         let request = self.check_admission(body.slice(3..));
-        let Some(served) = request.and_then(|one| self.rpc().sequencer.submit_proxied_request(one))
+        let Some(served) =
+            request.and_then(|one| self.rpc().sequencer.submit_proxied_request(one, id))
         else {
             return Box::pin(ready(rpc::error("cannot parse the forwarded commands")));
         };

@@ -12,7 +12,8 @@
 //! All numbers are little-endian. Node id and batch number identify a batch: the node that accepted it replies to its
 //! clients when it applies the batch. Two node ids are reserved. A batch with node id 0 has no commands, and its batch
 //! number encodes a key hash range that the replicas checksum after applying the entry. A batch with node id 2^64-1
-//! holds the leader's internal commands, such as evictions, and gets no replies.
+//! holds the leader's internal commands, such as evictions, and gets no replies. An empty batch of any other node is a
+//! fence (`forward`). From cluster version 3 on, a batch's commands may start with a marker (`call_id`).
 
 use std::ops::Range;
 

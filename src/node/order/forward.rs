@@ -8,10 +8,11 @@
 //! rejected only if none of its batches was logged, and no batch is proposed after an earlier one of its call has
 //! failed.
 //!
-//! **Loss of the leader.** A batch in flight is then *in doubt*: it may or may not be in the log. No later batch is
-//! sent. Its outcome becomes known when the follower applies an entry of a later term, because terms in a log never
-//! decrease. Either the batch has been applied by then, or it never will be and is sent to the new leader. After
-//! [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS) without an outcome, its clients get `-UNCERTAIN`.
+//! **Loss of the leader or the connection.** A batch in flight is then *in doubt*: it may or may not be in the log. No
+//! later batch is sent. If the leader stays, the follower sends it a *fence*: an empty batch, after which the leader
+//! accepts no earlier call. The outcome is known when the follower applies the fence, or an entry of a later term.
+//! Either the batch has been applied by then, or it never will be and is sent again. If it times out first (`timeouts`),
+//! its clients get `-UNCERTAIN`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -111,6 +112,8 @@ pub struct ForwardCall {
     pub sync: bool,
     /// The batches must reach every voter's disk.
     pub needs_all_voters: bool,
+    /// The call's only batch is a fence.
+    pub is_fence: bool,
     /// The batches, in the payload format of a log entry.
     pub batches: Bytes,
 }
@@ -127,6 +130,7 @@ pub enum ForwardCallResult {
 #[derive(Default)]
 pub(super) struct BatchForwarder {
     state: ForwardState,
+    last_fence: Option<u64>,
 }
 
 impl BatchForwarder {
@@ -134,9 +138,28 @@ impl BatchForwarder {
         matches!(self.state, ForwardState::Idle)
     }
 
-    /// Builds a call from the waiting batches, if there are any.
+    /// Builds a fence if batches are in doubt with this leader, or else a call from the waiting batches, if any.
     pub fn prepare(&mut self, queue: &mut BatchQueue, leader: u64, term: u64) {
         assert!(self.is_idle(), "only one forward call may be in flight");
+        if let Some(number) = queue.start_fence(term) {
+            #[cfg(feature = "sim")]
+            if crate::rt::sim::has_bug(crate::rt::sim::Bug::ResendWithoutFence) {
+                queue.requeue_fenced_batches(number);
+            }
+            self.last_fence = Some(number);
+            let (mut writer, node) = (EntryWriter::new(0, 1), queue.node());
+            writer.push(BatchId { node, number }, &[]);
+            self.state = ForwardState::Ready(ForwardCall {
+                call_id: number,
+                leader,
+                term,
+                sync: true,
+                needs_all_voters: false,
+                is_fence: true,
+                batches: writer.finish(0, 0),
+            });
+            return;
+        }
         let selection =
             queue.select_batches(SendTarget::Leader, ENTRY_BYTES_SOFT, ENTRY_BATCHES_MAX);
         if selection.batches == 0 {
@@ -158,6 +181,7 @@ impl BatchForwarder {
             term,
             sync,
             needs_all_voters,
+            is_fence: false,
             batches,
         });
     }
@@ -174,6 +198,11 @@ impl BatchForwarder {
                 None
             }
         }
+    }
+
+    /// Whether `call_id` is the id of the last fence. Its batches stay in doubt until this node has applied it.
+    pub fn is_fence(&self, call_id: u64) -> bool {
+        self.last_fence == Some(call_id)
     }
 
     /// Ends a call. Its batches are queued again if it was refused, and are in doubt if its outcome is unknown.

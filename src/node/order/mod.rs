@@ -13,6 +13,7 @@
 //! Outside this module: the RPCs between nodes (`cluster`), and executing a delivery (`crate::shard`).
 
 mod batching;
+pub mod call_id;
 pub mod entry;
 mod eviction;
 pub mod forward;
@@ -20,6 +21,7 @@ pub mod gate;
 mod group_commit;
 mod leader_clock;
 pub mod memory_usage;
+pub mod outcomes;
 mod output;
 mod proposals;
 pub mod proxied;

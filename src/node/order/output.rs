@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::DELIVERIES_WAITING_MAX;
-use crate::shard::{BatchOrigin, Delivery};
+use crate::shard::{BatchOrigin, Caller, Delivery};
 
 use super::proxy::ProxyReplies;
 
@@ -50,7 +50,10 @@ impl Output {
     /// applied them all. The outcome never overtakes another batch of this node.
     pub fn push_outcome(&mut self, outcome: Outgoing) {
         let last_local = self.outgoing.iter().rposition(|queued| match queued {
-            Outgoing::Deliver(delivery) => delivery.batches.iter().any(|part| part.local.is_some()),
+            Outgoing::Deliver(delivery) => {
+                let mut origins = delivery.batches.iter().flat_map(|part| &part.local);
+                origins.any(|origin| !origin.callers.first().is_some_and(Caller::is_shadow))
+            }
             Outgoing::FailBatch(..)
             | Outgoing::ReleaseReplies(..)
             | Outgoing::RepliesFromLeader(..) => true,

@@ -3,25 +3,33 @@
 //!
 //! The commands of a call are queued as one batch, whose originating core is `REMOTE_ORIGIN_CORE` instead of a real
 //! core. The shards' replies are collected here and returned together.
+//!
+//! If the call has an id, its batch starts with a marker (`call_id`). Every other replica then *shadows* the call: it
+//! collects the replies in the same way, and keeps them in case the leader's response is lost (`outcomes`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use futures::channel::oneshot;
 
+use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::command::{by_id, durability_floor, mutation};
 use crate::net::resp::{Error, Protocol, encode_error};
-use crate::shard::{BatchOrigin, Caller};
+use crate::shard::{BatchOrigin, Caller, SHADOW_CLIENT_BITS};
+use crate::storage::log::Position;
 
+use super::call_id::{CallId, CallMarker};
 use super::entry::RESERVED_HEADER_BYTES;
+use super::outcomes::{CallOutcome, CallOutcomes};
 use super::proxy::ProxyReplies;
 use super::remote::{
-    COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS, REQUEST_FLAG_FSYNC,
-    durability_flags,
+    COMMAND_FLAG_LOGGED_READ, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS,
+    REQUEST_FLAG_FSYNC, durability_flags,
 };
 use super::sequencer::Sequencer;
 use super::submission::Submission;
@@ -29,16 +37,17 @@ use super::submission::Submission;
 /// The placeholder that a proxied batch has instead of the number of its originating core.
 pub const REMOTE_ORIGIN_CORE: usize = usize::MAX;
 
-/// The commands of a proxied call use the call's id, with this bit set, as their client id. The client ids of real
-/// connections never have this bit.
+/// The commands of a proxied call use its key in [`ProxiedClients`], with this bit set, as their client id. The client
+/// ids of real connections never have this bit.
 const PROXIED_CLIENT_ID_BIT: u64 = 1 << 63;
 
 /// Collects the replies to proxied requests.
 #[derive(Default)]
 pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, ProxiedCall>>,
-    /// Call ids are never reused, because a reply may arrive late.
-    next_call_id: Cell<u64>,
+    /// Keys are never reused, because a reply may arrive late.
+    next_key: Cell<u64>,
+    outcomes: RefCell<CallOutcomes>,
     /// The cluster's `min-durability`. The sending node has already enforced it, but may have used an outdated value if
     /// it cannot apply its log.
     min_durability: Cell<Option<Durability>>,
@@ -55,7 +64,102 @@ struct ProxiedCall {
     /// If this node has lost leadership and passed the commands on to the new leader: the log index in that leader's
     /// response. Otherwise 0.
     new_leader_log_index: u64,
-    sender: oneshot::Sender<Option<Bytes>>,
+    id: Option<CallId>,
+    has_writes: bool,
+    /// `None` if this node shadows the call.
+    sender: Option<oneshot::Sender<Option<Bytes>>>,
+}
+
+impl ProxiedClients {
+    /// Starts collecting the replies to `batch`, whose callers have the client id for `key`.
+    fn start_call(
+        &self,
+        key: u64,
+        batch: &BatchOrigin,
+        id: Option<CallId>,
+        sender: Option<oneshot::Sender<Option<Bytes>>>,
+    ) {
+        let has_writes = batch.callers.iter().any(|caller| !caller.is_read);
+        let call = ProxiedCall {
+            replies: batch.callers.iter().map(|_| None).collect(),
+            missing_replies: batch.callers.len(),
+            reply_bytes: 0,
+            awaits_all_voters: batch.needs_all_voters && has_writes,
+            new_leader_log_index: 0,
+            id,
+            has_writes,
+            sender,
+        };
+        self.calls.borrow_mut().insert(key, call);
+        if let Some(id) = id {
+            self.outcomes.borrow_mut().start(id, key);
+        }
+    }
+
+    fn allocate_key(&self) -> u64 {
+        self.next_key.replace(self.next_key.get() + 1)
+    }
+
+    /// Ends the call with client id `client`, and answers its RPC. Dropping the sender reports an unknown outcome.
+    fn end_call(&self, client: u64, outcome: CallOutcome) {
+        let key = client & !SHADOW_CLIENT_BITS;
+        let Some(call) = self.calls.borrow_mut().remove(&key) else {
+            return;
+        };
+        let response = match &outcome {
+            CallOutcome::Replied(response) => Some(Some(response.clone())),
+            CallOutcome::NotLogged => Some(None),
+            CallOutcome::Pending | CallOutcome::Unknown => None,
+        };
+        if let Some((sender, response)) = call.sender.zip(response) {
+            // Ignore the error: the RPC handler may no longer be waiting.
+            let _ = sender.send(response);
+        }
+        if let Some(id) = call.id {
+            // Reads alone can be sent again.
+            let outcome = if call.has_writes {
+                outcome
+            } else {
+                CallOutcome::NotLogged
+            };
+            self.outcomes
+                .borrow_mut()
+                .finish(id, key, outcome, clock::monotonic_ms());
+        }
+    }
+
+    /// Shadows a committed call that this node is not answering. Returns the origin for its batch, unless the replies
+    /// are of no use.
+    pub(super) fn shadow_call(&self, marker: &CallMarker<'_>) -> Option<Arc<BatchOrigin>> {
+        let key = self.allocate_key();
+        let client = SHADOW_CLIENT_BITS | key;
+        let flags = marker.command_flags.iter().enumerate();
+        let origin = BatchOrigin {
+            core: REMOTE_ORIGIN_CORE,
+            callers: flags
+                .map(|(seq, flags)| caller(client, seq, *flags))
+                .collect(),
+            reads: marker.reads.to_vec(),
+            ..BatchOrigin::default()
+        };
+        self.start_call(key, &origin, Some(marker.id), None);
+        // Only the leader checks that every voter has the writes.
+        if marker.request_flags & REQUEST_FLAG_ALL_VOTERS != 0 {
+            self.end_call(client, CallOutcome::Unknown);
+            return None;
+        }
+        Some(Arc::new(origin))
+    }
+
+    /// See [`CallOutcomes::skip_to`].
+    pub(super) fn skip_to(&self, position: Position) {
+        self.outcomes.borrow_mut().skip_to(position);
+    }
+
+    /// See [`CallOutcomes::expire`].
+    pub(super) fn expire_outcomes(&self, now_ms: u64) {
+        self.outcomes.borrow_mut().expire(now_ms);
+    }
 }
 
 impl ProxiedCall {
@@ -71,16 +175,15 @@ impl ProxiedCall {
         }
     }
 
-    /// Sends the response, in the format that the module `remote` describes.
-    fn respond(self, index: u64) {
+    /// Encodes the response, in the format that the module `remote` describes.
+    fn response(&self, index: u64) -> Bytes {
         let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.reply_bytes);
         response.put_u64_le(index.max(self.new_leader_log_index));
-        for reply in self.replies.into_iter().flatten() {
+        for reply in self.replies.iter().flatten() {
             response.put_u32_le(reply.len() as u32);
-            response.put_slice(&reply);
+            response.put_slice(reply);
         }
-        // Ignore the error: the RPC handler may no longer be waiting.
-        let _ = self.sender.send(Some(response.into()));
+        response.into()
     }
 }
 
@@ -98,40 +201,38 @@ impl Sequencer {
     }
 
     /// Queues a proxied request. The receiver yields the response, or `None` if the request was rejected without
-    /// running any command. Returns `None` if the request is malformed or has a blocking command.
+    /// running any command; it is cancelled if the outcome is unknown. Returns `None` if the request is malformed or
+    /// has a blocking command.
     pub fn submit_proxied_request(
         &self,
         request: Bytes,
+        id: Option<CallId>,
     ) -> Option<oneshot::Receiver<Option<Bytes>>> {
-        let call_id = self.proxied_clients().next_call_id.get();
+        let key = self.proxied_clients().allocate_key();
         let submission = decode_submission(
             request,
-            PROXIED_CLIENT_ID_BIT | call_id,
+            id,
+            PROXIED_CLIENT_ID_BIT | key,
             self.min_durability(),
         )?;
         let (sender, response) = oneshot::channel();
-        let callers = &submission.local.callers;
-        let call = ProxiedCall {
-            replies: callers.iter().map(|_| None).collect(),
-            missing_replies: callers.len(),
-            reply_bytes: 0,
-            awaits_all_voters: submission.local.needs_all_voters && !submission.commands.is_empty(),
-            new_leader_log_index: 0,
-            sender,
-        };
-        self.proxied_clients().next_call_id.set(call_id + 1);
         self.proxied_clients()
-            .calls
-            .borrow_mut()
-            .insert(call_id, call);
+            .start_call(key, &submission.local, id, Some(sender));
         self.submit(submission);
         self.parker().notify();
         Some(response)
     }
 
-    /// Whether any proxied call is pending.
+    /// Whether this node has yet to answer any proxied call.
     pub fn has_proxied_calls(&self) -> bool {
-        !self.proxied_clients().calls.borrow().is_empty()
+        let calls = self.proxied_clients().calls.borrow();
+        calls.values().any(|call| call.sender.is_some())
+    }
+
+    /// See [`CallOutcomes::lookup`].
+    pub fn call_outcome(&self, id: CallId, leader: u64, is_fenced: bool) -> CallOutcome {
+        let outcomes = self.proxied_clients().outcomes.borrow();
+        outcomes.lookup(id, leader, self.position(), is_fenced)
     }
 
     /// Records a shard's reply to a proxied command.
@@ -171,11 +272,19 @@ impl Sequencer {
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         if reason.had_no_effect() && !reads_continue {
-            let mut calls = self.proxied_clients().calls.borrow_mut();
-            if let Some(call) = calls.remove(&(first.client & !PROXIED_CLIENT_ID_BIT)) {
-                let _ = call.sender.send(None);
-            }
-            return;
+            return self
+                .proxied_clients()
+                .end_call(first.client, CallOutcome::NotLogged);
+        }
+        let calls = self.proxied_clients().calls.borrow();
+        let has_id = { calls.get(&(first.client & !SHADOW_CLIENT_BITS)) }
+            .is_some_and(|call| call.id.is_some());
+        drop(calls);
+        if has_id {
+            // Other members may know the outcome.
+            return self
+                .proxied_clients()
+                .end_call(first.client, CallOutcome::Unknown);
         }
         let error = error_bytes(&Error::new(reason.to_string()));
         self.update_call(first.client, |call| {
@@ -204,19 +313,16 @@ impl Sequencer {
 
     /// Applies `change` to the call with client id `client`, and sends the response if the call is then complete.
     fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
-        let (call_id, mut calls) = (
-            client & !PROXIED_CLIENT_ID_BIT,
-            self.proxied_clients().calls.borrow_mut(),
-        );
-        let Some(call) = calls.get_mut(&call_id) else {
+        let mut calls = self.proxied_clients().calls.borrow_mut();
+        let Some(call) = calls.get_mut(&(client & !SHADOW_CLIENT_BITS)) else {
             return;
         };
         change(call);
-        if call.missing_replies == 0
-            && !call.awaits_all_voters
-            && let Some(call) = calls.remove(&call_id)
-        {
-            call.respond(self.position().index);
+        if call.missing_replies == 0 && !call.awaits_all_voters {
+            let response = call.response(self.position().index);
+            drop(calls);
+            self.proxied_clients()
+                .end_call(client, CallOutcome::Replied(response));
         }
     }
 }
@@ -230,8 +336,28 @@ fn error_bytes(error: &Error) -> Vec<u8> {
     bytes
 }
 
+/// The caller of the command at position `seq` of a call, with these command flags.
+fn caller(client: u64, seq: usize, flags: u8) -> Caller {
+    Caller {
+        client,
+        seq: seq as u32,
+        core: 0,
+        is_read: flags & COMMAND_FLAG_READ != 0,
+        is_ordered: true,
+        protocol: match flags & COMMAND_FLAG_RESP3 {
+            0 => Protocol::Resp2,
+            _ => Protocol::Resp3,
+        },
+    }
+}
+
 /// Decodes a request into a batch for `client`. Returns `None` if it is malformed or has a blocking command.
-fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Submission> {
+fn decode_submission(
+    mut request: Bytes,
+    id: Option<CallId>,
+    client: u64,
+    minimum: Durability,
+) -> Option<Submission> {
     let mut flags = request.try_get_u8().ok()?;
     let count = request.try_get_u32_le().ok()? as usize;
     if count == 0 || count > request.len() {
@@ -245,7 +371,7 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
     let writes = request.split_to(length);
     let reads = request;
     let (mut next, mut callers) = ([&writes[..], &reads[..]], Vec::with_capacity(count));
-    let mut spans = Vec::new();
+    let (mut spans, mut logged_flags, mut logged_reads) = (Vec::new(), Vec::new(), Vec::new());
     for (seq, command) in commands.iter().enumerate() {
         let is_read = command & COMMAND_FLAG_READ != 0;
         let rest = &mut next[usize::from(is_read)];
@@ -256,18 +382,12 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
         if !is_read {
             flags |= durability_flags(durability_floor(header.id, minimum));
         }
-        *rest = &rest[header.length..];
-        callers.push(Caller {
-            client,
-            seq: seq as u32,
-            core: 0,
-            is_read,
-            is_ordered: true,
-            protocol: match command & COMMAND_FLAG_RESP3 {
-                0 => Protocol::Resp2,
-                _ => Protocol::Resp3,
-            },
-        });
+        let bytes = rest.split_off(..header.length)?;
+        if id.is_some() && (!is_read || command & COMMAND_FLAG_LOGGED_READ != 0) {
+            logged_flags.push(*command);
+            logged_reads.extend_from_slice(if is_read { bytes } else { &[] });
+        }
+        callers.push(caller(client, seq, *command));
     }
     if !next.iter().all(|rest| rest.is_empty()) {
         return None;
@@ -281,11 +401,21 @@ fn decode_submission(mut request: Bytes, client: u64, minimum: Durability) -> Op
             reads: reads.to_vec(),
             ..BatchOrigin::default()
         },
+        required_term: id.map(|id| id.term),
         ..Submission::default()
     };
     if !writes.is_empty() {
-        batch.commands.reserve(RESERVED_HEADER_BYTES + writes.len());
         batch.commands.resize(RESERVED_HEADER_BYTES, 0);
+        if let Some(id) = id {
+            let marker = CallMarker {
+                id,
+                request_flags: flags,
+                command_flags: &logged_flags,
+                reads: &logged_reads,
+            };
+            marker.encode(&mut batch.commands);
+        }
+        batch.commands.reserve_exact(writes.len());
         batch.commands.extend_from_slice(&writes);
     }
     batch.local.bytes = batch.bytes();
@@ -313,8 +443,8 @@ mod tests {
                 (Vec::new(), RemoteRequest::with_durability(Durability::Low));
             mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &[b"k"]);
             request.push(&command, id == get, Protocol::Resp2);
-            let batch =
-                decode_submission(request.to_bytes(), PROXIED_CLIENT_ID_BIT, minimum).unwrap();
+            let batch = decode_submission(request.to_bytes(), None, PROXIED_CLIENT_ID_BIT, minimum)
+                .unwrap();
             assert_eq!(
                 (batch.local.sync, batch.local.needs_all_voters),
                 sync_and_all,

@@ -19,15 +19,17 @@ use crate::command::{by_id, mutation};
 use crate::node::raft_status::{RaftRole, RaftStatus};
 use crate::shard::{BatchOrigin, Caller};
 
+use super::call_id::CallId;
 use super::output::{Outgoing, Output};
 use super::queue::BatchQueue;
 use super::remote::{Outcome, RemoteReplies, RemoteRequest};
 use super::sender::{Call, CallItem, ItemResult, Sender};
 
-/// A call that is ready to be sent. `Sequencer::encode_proxy_call` writes its request.
+/// A call that is ready to be sent. [`Proxy::request`] returns its commands.
 pub struct ProxyCall {
     pub call_id: u64,
     pub leader: u64,
+    pub term: u64,
 }
 
 /// The leader's replies to a batch, in the order of its commands.
@@ -80,10 +82,12 @@ impl ProxiedBatch {
 
 /// Proxies this node's batches to the leader, one call at a time.
 #[derive(Default)]
-pub(super) struct Proxy {
+pub struct Proxy {
     /// A call's target is the leader's id.
     sender: Sender<u64, ProxiedBatch>,
     unsent_call: Option<ProxyCall>,
+    /// The term of the last call, and the log index in the last response from that term, or 0.
+    leader_position: (u64, u64),
 }
 
 impl Proxy {
@@ -93,7 +97,12 @@ impl Proxy {
 
     /// Builds a call from the waiting batches. If none of their commands can be proxied, returns the call's id: the
     /// call is then complete without being sent.
-    pub fn prepare(&mut self, queue: &mut BatchQueue, leader: u64) -> Option<u64> {
+    pub(super) fn prepare(
+        &mut self,
+        queue: &mut BatchQueue,
+        leader: u64,
+        term: u64,
+    ) -> Option<u64> {
         assert!(self.is_idle(), "only one proxy call may be in flight");
         let mut call = Call::new(leader);
         // Batches that were already proposed or forwarded must complete first.
@@ -115,7 +124,14 @@ impl Proxy {
         let has_commands = call.has_commands();
         // The call needs no deadline, because its batches time out in the queue.
         let call_id = self.sender.start(call, None);
-        self.unsent_call = has_commands.then_some(ProxyCall { call_id, leader });
+        self.unsent_call = has_commands.then_some(ProxyCall {
+            call_id,
+            leader,
+            term,
+        });
+        if self.leader_position.0 != term {
+            self.leader_position = (term, 0);
+        }
         (!has_commands).then_some(call_id)
     }
 
@@ -128,9 +144,25 @@ impl Proxy {
         self.sender.request(call_id)
     }
 
+    /// Returns the id with which `call` is sent. This node has applied the log up to `applied_index`.
+    pub fn assign_call_id(&mut self, call: &ProxyCall, applied_index: u64) -> CallId {
+        let after_index = applied_index.max(self.leader_position.1);
+        self.sender
+            .assign_call_id(call.call_id, call.term, after_index)
+    }
+
+    /// Records that the call is sent without an id after all.
+    pub fn clear_call_id(&mut self, call_id: u64) {
+        self.sender.set_has_call_id(call_id, false);
+    }
+
+    pub fn is_in_flight(&self, call_id: u64) -> bool {
+        self.sender.is_in_flight(call_id)
+    }
+
     /// Ends a call: passes the replies on to the batches' cores, or requeues or fails the batches. Commands that did
     /// not run fail with `reason`. Returns whether the leader replied, or `None` if the call was abandoned.
-    pub fn finish(
+    pub(super) fn finish(
         &mut self,
         call_id: u64,
         outcome: Outcome<RemoteReplies>,
@@ -138,6 +170,10 @@ impl Proxy {
         queue: &mut BatchQueue,
         output: &mut Output,
     ) -> Option<bool> {
+        let index = match &outcome {
+            Outcome::Done(done) => done.index,
+            Outcome::Refused | Outcome::Unknown => 0,
+        };
         let on_batch = |_: &u64, batch: ProxiedBatch, result: ItemResult<'_>| match result {
             ItemResult::Retry => queue.requeue(batch.number),
             // The batch has timed out meanwhile.
@@ -153,6 +189,8 @@ impl Proxy {
             }
         };
         let (_, has_replied) = self.sender.finish(call_id, outcome, on_batch)?;
+        // Forget the index after a failure too: the leader refuses a call if its log ends before that index.
+        self.leader_position.1 = index;
         if has_replied {
             // The leader ran the writes, and this node has not applied them. A read index obtained during the call may
             // precede them, so request a new one.
@@ -173,7 +211,7 @@ impl Proxy {
     }
 
     /// Drops the call if all its batches have timed out. Returns whether it did.
-    pub fn drop_orphaned_call(&mut self, queue: &BatchQueue) -> bool {
+    pub(super) fn drop_orphaned_call(&mut self, queue: &BatchQueue) -> bool {
         let is_orphaned = !self.is_idle() && !queue.has_proxied_batches();
         if is_orphaned {
             self.sender.clear();

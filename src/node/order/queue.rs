@@ -28,6 +28,10 @@ pub struct Batch {
     pub submitted_ms: u64,
     /// Time spent waiting for long scripts, which does not count towards the timeout.
     pub script_wait_ms: u64,
+    /// Time spent waiting while this node saw no quorum.
+    pub no_quorum_ms: u64,
+    /// See [`Submission::required_term`].
+    pub required_term: Option<u64>,
     state: BatchState,
 }
 
@@ -47,8 +51,8 @@ pub enum BatchState {
     Proposed(u64),
     /// The batch is in a forward call to the leader of `term`.
     Forwarded { call_id: u64, term: u64 },
-    /// The batch may or may not have been logged in `term`.
-    InDoubt { term: u64 },
+    /// The batch may or may not have been logged in `term`. Holds the number of the first fence that was sent for it.
+    InDoubt { term: u64, fence: Option<u64> },
     /// The batch is in the proxy call to the leader.
     Proxied,
     /// The batch has only reads. Holds its ReadIndex round once that has started, and the read index once it is known.
@@ -99,6 +103,8 @@ impl Batch {
             origin: Arc::new(submission.local),
             submitted_ms: now_ms,
             script_wait_ms: 0,
+            no_quorum_ms: 0,
+            required_term: submission.required_term,
             state,
         }
     }
@@ -149,6 +155,10 @@ impl Batch {
             self.state == BatchState::Waiting,
             "only a waiting batch may be sent"
         );
+        assert!(
+            self.required_term.is_none() || matches!(state, BatchState::Proposed(_)),
+            "a batch that is bound to this node's term must not be forwarded"
+        );
         self.data = BatchData::SharedPayload(payload, range);
         self.state = state;
     }
@@ -156,6 +166,10 @@ impl Batch {
     /// Records that the batch is in the proxy call.
     pub fn mark_proxied(&mut self) {
         assert!(self.is_unsent(), "a batch must not be sent twice");
+        assert!(
+            self.required_term.is_none(),
+            "a batch that is bound to this node's term must not be proxied"
+        );
         self.state = BatchState::Proxied;
     }
 
@@ -168,14 +182,14 @@ impl Batch {
             ),
             "only a batch that was proposed or forwarded can be in doubt"
         );
-        self.state = BatchState::InDoubt { term };
+        self.state = BatchState::InDoubt { term, fence: None };
     }
 
     /// Makes a batch that was certainly not logged eligible for sending again.
     pub fn requeue(&mut self) {
         assert!(
             !matches!(self.state, BatchState::InDoubt { .. }),
-            "only an entry of a later term may requeue a batch in doubt"
+            "only a fence or an entry of a later term may requeue a batch in doubt"
         );
         self.mark_unsent();
     }
@@ -533,7 +547,9 @@ impl BatchQueue {
     pub fn requeue_batches_in_doubt(&mut self, term: u64) -> bool {
         let mut any = false;
         for batch in &mut self.batches {
-            if let BatchState::InDoubt { term: sent_term } = batch.state
+            if let BatchState::InDoubt {
+                term: sent_term, ..
+            } = batch.state
                 && sent_term < term
             {
                 batch.mark_unsent();
@@ -541,6 +557,38 @@ impl BatchQueue {
             }
         }
         any
+    }
+
+    /// If batches are in doubt in `term`, returns the number for a new fence.
+    pub fn start_fence(&mut self, term: u64) -> Option<u64> {
+        let (number, mut any) = (self.last_number + 1, false);
+        for batch in &mut self.batches {
+            if let BatchState::InDoubt {
+                term: sent_term,
+                fence,
+            } = &mut batch.state
+                && *sent_term == term
+            {
+                fence.get_or_insert(number);
+                any = true;
+            }
+        }
+        any.then(|| self.allocate_number())
+    }
+
+    /// Requeues the batches that were in doubt when the fence `number` was sent. The fence has been applied and they did
+    /// not precede it, so they were never logged.
+    pub fn requeue_fenced_batches(&mut self, number: u64) {
+        for batch in &mut self.batches {
+            // The upper bound excludes a fence from before a restart.
+            if let BatchState::InDoubt {
+                fence: Some(first), ..
+            } = batch.state
+                && (first..=self.last_number).contains(&number)
+            {
+                batch.mark_unsent();
+            }
+        }
     }
 
     /// Removes every batch that is proposed, forwarded or in doubt.
@@ -557,7 +605,7 @@ impl BatchQueue {
         }
     }
 
-    /// Removes the batches that have timed out, and passes them to `expired`.
+    /// Removes the batches that `is_due` selects, and passes them to `expired`.
     pub fn expire(&mut self, is_due: impl Fn(&Batch) -> bool, mut expired: impl FnMut(Batch)) {
         if !self.batches.iter().any(&is_due) {
             return;

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter |
 //! | 4 | the number of commands |
-//! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3 |
+//! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3; 4: log this read |
 //! | 4 | length of the encoded writes in bytes |
 //! | .. | the writes, then the reads, as encoded by `command::mutation` |
 //!
@@ -17,7 +17,7 @@
 //! | .. | the replies in the order of the commands, each preceded by its length (4 bytes) |
 //!
 //! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
-//! slot.
+//! slot. A response that a replica has computed from the log (`outcomes`) omits the reads that were not logged.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -32,6 +32,7 @@ pub const REQUEST_FLAG_ALL_VOTERS: u8 = 2;
 
 pub const COMMAND_FLAG_READ: u8 = 1;
 pub const COMMAND_FLAG_RESP3: u8 = 2;
+pub const COMMAND_FLAG_LOGGED_READ: u8 = 4;
 
 /// The status byte of a response for [`Outcome::Refused`].
 pub const STATUS_REFUSED: u8 = 1;
@@ -112,6 +113,13 @@ impl<'a> RemoteRequest<'a> {
             Protocol::Resp3 => read | COMMAND_FLAG_RESP3,
         };
         self.commands.push((flags, command));
+    }
+
+    /// Asks the leader to log the last command, a read, so that every replica can compute its reply.
+    pub fn log_last_read(&mut self) {
+        if let Some((flags, _)) = self.commands.last_mut() {
+            *flags |= COMMAND_FLAG_LOGGED_READ;
+        }
     }
 
     /// Appends the request to `out`.

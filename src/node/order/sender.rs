@@ -7,8 +7,8 @@
 //!
 //! Invariants
 //! - A write is retried only if it has certainly not run.
-//! - A read is not retried if it could then see a later write of its own connection. It fails instead, with the other
-//!   commands of its [`CallItem`].
+//! - A read is not retried if it could then see a later write of its own connection. The leader logs it instead, with
+//!   the other commands of its [`CallItem`], so that any replica can supply the reply (`outcomes`).
 
 use std::collections::HashSet;
 
@@ -18,6 +18,7 @@ use crate::base::config::Durability;
 use crate::base::limits::{DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::shard::Caller;
 
+use super::call_id::CallId;
 use super::remote::{Outcome, RemoteReplies, RemoteRequest};
 
 /// One or more commands that are sent, retried and failed together.
@@ -62,6 +63,7 @@ pub struct Call<Target, Item> {
     items: Vec<Item>,
     connections: HashSet<ConnectionId>,
     command_count: usize,
+    read_count: usize,
     bytes: usize,
     needs_all_voters: bool,
 }
@@ -73,6 +75,7 @@ impl<Target, Item: CallItem> Call<Target, Item> {
             items: Vec::new(),
             connections: HashSet::new(),
             command_count: 0,
+            read_count: 0,
             bytes: 0,
             needs_all_voters: false,
         }
@@ -113,6 +116,7 @@ impl<Target, Item: CallItem> Call<Target, Item> {
         for (caller, command) in item.commands() {
             self.connections.insert(connection(caller));
             self.command_count += 1;
+            self.read_count += usize::from(caller.is_read);
             self.bytes += command.len();
         }
         self.items.push(item);
@@ -120,11 +124,15 @@ impl<Target, Item: CallItem> Call<Target, Item> {
 
     fn request(&self) -> RemoteRequest<'_> {
         let mut request = RemoteRequest::default();
-        for item in &self.items {
+        let has_reads_and_writes = (1..self.command_count).contains(&self.read_count);
+        let retryable = has_reads_and_writes.then(|| self.retryable_items());
+        for (at, item) in self.items.iter().enumerate() {
             for (caller, command) in item.commands() {
                 request.push(command, caller.is_read, caller.protocol);
                 if !caller.is_read {
                     request.raise_durability(item.durability());
+                } else if retryable.as_ref().is_some_and(|retryable| !retryable[at]) {
+                    request.log_last_read();
                 }
             }
         }
@@ -151,6 +159,8 @@ struct CallInFlight<Target, Item> {
     deadline_ms: Option<u64>,
     /// Since when the leader that the call was sent to has been replaced.
     deposed_since_ms: Option<u64>,
+    /// The call was sent with a [`CallId`], so the successor of a deposed leader can tell its outcome.
+    has_call_id: bool,
 }
 
 /// The calls in flight. The user does the I/O: it sends [`Sender::request`], and passes the outcome to
@@ -158,6 +168,8 @@ struct CallInFlight<Target, Item> {
 pub struct Sender<Target, Item> {
     in_flight: Vec<CallInFlight<Target, Item>>,
     last_id: u64,
+    /// See [`CallId::sender`].
+    random_id: u64,
 }
 
 impl<Target, Item> Default for Sender<Target, Item> {
@@ -165,6 +177,7 @@ impl<Target, Item> Default for Sender<Target, Item> {
         Sender {
             in_flight: Vec::new(),
             last_id: 0,
+            random_id: rand::random(),
         }
     }
 }
@@ -178,6 +191,7 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
             call,
             deadline_ms,
             deposed_since_ms: None,
+            has_call_id: false,
         });
         self.last_id
     }
@@ -192,13 +206,38 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
         sent.map(|sent| sent.call.request()).unwrap_or_default()
     }
 
-    /// Returns the ids of the calls that are past their deadline, or whose leader was replaced more than
-    /// [`DEPOSED_LEADER_TIMEOUT_MS`] ago. The user ends them with [`Outcome::Unknown`]. Called about ten times a
-    /// second.
+    pub fn is_in_flight(&self, id: u64) -> bool {
+        self.in_flight.iter().any(|sent| sent.id == id)
+    }
+
+    /// Returns the [`CallId`] with which call `id` is sent to the leader of `term`, whose log reaches `after_index`.
+    pub fn assign_call_id(&mut self, id: u64, term: u64, after_index: u64) -> CallId {
+        self.set_has_call_id(id, true);
+        let pending = self.in_flight.iter().map(|sent| sent.id);
+        CallId {
+            sender: self.random_id,
+            number: id,
+            oldest_pending: pending.min().unwrap_or(id),
+            term,
+            after_index,
+        }
+    }
+
+    /// Records whether call `id` is sent with a [`CallId`]. A leader below cluster version 3 accepts none.
+    pub fn set_has_call_id(&mut self, id: u64, has_call_id: bool) {
+        if let Some(sent) = self.in_flight.iter_mut().rfind(|sent| sent.id == id) {
+            sent.has_call_id = has_call_id;
+        }
+    }
+
+    /// Returns the ids of the calls that are past their deadline, or that have no [`CallId`] and whose leader was
+    /// replaced more than [`DEPOSED_LEADER_TIMEOUT_MS`] ago. The user ends them with [`Outcome::Unknown`]. Called about
+    /// ten times a second.
     pub fn overdue_calls(&mut self, is_deposed: impl Fn(&Target) -> bool, now_ms: u64) -> Vec<u64> {
         let overdue = self.in_flight.iter_mut().filter_map(|sent| {
             let since_ms = sent.deposed_since_ms.unwrap_or(now_ms);
-            sent.deposed_since_ms = is_deposed(&sent.call.target).then_some(since_ms);
+            let is_lost = !sent.has_call_id && is_deposed(&sent.call.target);
+            sent.deposed_since_ms = is_lost.then_some(since_ms);
             let deposed_deadline_ms = sent
                 .deposed_since_ms
                 .map(|since_ms| since_ms + DEPOSED_LEADER_TIMEOUT_MS);
@@ -218,27 +257,40 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
     ) -> Option<(Target, bool)> {
         let position = self.in_flight.iter().position(|sent| sent.id == id)?;
         let call = self.in_flight.swap_remove(position).call;
-        let retryable = match outcome {
-            Outcome::Done(mut done) if done.replies.len() == call.command_count => {
-                let (index, mut rest) = (done.index, &mut done.replies[..]);
-                for item in call.items {
-                    let replies;
-                    (replies, rest) = rest.split_at_mut(item.commands().count());
-                    on_item(&call.target, item, ItemResult::Replied { index, replies });
-                }
-                return Some((call.target, true));
-            }
+        let retryable = match &outcome {
+            Outcome::Done(done) if done.replies.len() == call.command_count => Vec::new(),
             Outcome::Refused => vec![true; call.items.len()],
             Outcome::Done(_) | Outcome::Unknown => call.retryable_items(),
         };
-        for (item, is_retryable) in call.items.into_iter().zip(retryable) {
-            let result = match is_retryable {
-                true => ItemResult::Retry,
-                false => ItemResult::Uncertain,
+        let is_retried = |at: usize| retryable.get(at) == Some(&true);
+        // A replica replies only to the items that were logged, which are those that cannot be retried.
+        let answered = call
+            .items
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| !is_retried(*at));
+        let reply_count: usize = answered.map(|(_, item)| item.commands().count()).sum();
+        let mut done = match outcome {
+            Outcome::Done(done) if done.replies.len() == reply_count => Some(done),
+            _ => None,
+        };
+        let mut rest = done
+            .as_mut()
+            .map(|done| (done.index, &mut done.replies[..]));
+        for (at, item) in call.items.into_iter().enumerate() {
+            let result = match &mut rest {
+                _ if is_retried(at) => ItemResult::Retry,
+                Some((index, rest)) => ItemResult::Replied {
+                    index: *index,
+                    replies: rest
+                        .split_off_mut(..item.commands().count())
+                        .unwrap_or_default(),
+                },
+                None => ItemResult::Uncertain,
             };
             on_item(&call.target, item, result);
         }
-        Some((call.target, false))
+        Some((call.target, done.is_some()))
     }
 
     /// Forgets all calls. Their outcomes are ignored.
@@ -338,9 +390,30 @@ mod tests {
 
     #[test]
     fn wrong_number_of_replies_is_an_unknown_outcome() {
-        for replies in ["1", "123"] {
+        for replies in ["", "123"] {
             assert_eq!(results("A b", done(replies)), "uncertain retry");
         }
+    }
+
+    #[test]
+    fn reads_that_cannot_be_retried_are_logged_and_a_replica_omits_the_others() {
+        let items = "a ab b A a cD";
+        let request = call(items).request().to_bytes();
+        assert_eq!(request[5..13], [5, 5, 5, 1, 0, 1, 5, 0]);
+        assert_eq!(results(items, done("123456")), "1 23 retry 4 retry 56");
+    }
+
+    #[test]
+    fn call_with_an_id_outlasts_its_leader_and_names_the_oldest_pending_call() {
+        let mut sender = Sender::default();
+        let ids = ["A", "B", "C"].map(|items| sender.start(call(items), None));
+        sender.finish(ids[0], Outcome::Refused, |(), _, _| {});
+        assert_eq!(sender.assign_call_id(ids[2], 1, 0).oldest_pending, ids[1]);
+        sender.overdue_calls(|()| true, 0);
+        assert_eq!(
+            sender.overdue_calls(|()| true, DEPOSED_LEADER_TIMEOUT_MS + 1),
+            [ids[1]]
+        );
     }
 
     #[test]

@@ -21,8 +21,8 @@
 //! Invariants
 //! - Batches of this node enter the log in the order of the queue: an entry is proposed only after the previous one was
 //!   appended, and no batch is sent while an earlier one is in doubt.
-//! - A batch in doubt is sent again only once it cannot be in the log: an entry of a later term has been applied, and
-//!   the batch did not appear before it.
+//! - A batch in doubt is sent again only once it cannot be in the log: its fence or an entry of a later term has been
+//!   applied, and the batch did not appear before it.
 //! - Reads queue after the writes of their connection. They run once they are at the front of the queue and their read
 //!   index is applied, or right before a later write batch: that batch entered the log after the reads arrived, so the
 //!   state is recent enough. Reads after a proxied batch use a read index that was requested after its response.
@@ -39,6 +39,7 @@
 //! Outside this module: sending the RPCs between nodes (`cluster::rpc`).
 
 use std::cell::{RefCell, RefMut};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 use crate::storage::log::Position;
 
 use super::batching::{Batcher, BuiltEntry, EntryContext, count_forward_calls};
+use super::call_id::CallMarker;
 use super::entry;
 use super::eviction::Eviction;
 use super::forward::{BatchForwarder, ForwardCall, ForwardCallResult, ForwardedBatch};
@@ -70,7 +72,7 @@ pub use super::output::Outgoing;
 use super::output::Output;
 use super::proposals::{Proposal, Proposals};
 use super::proxied::ProxiedClients;
-use super::proxy::{Proxy, ProxyCall, must_proxy};
+use super::proxy::{Proxy, must_proxy};
 use super::queue::{Batch, BatchQueue, BatchState};
 use super::read_index::ReadRounds;
 use super::remote::{Outcome, RemoteReplies};
@@ -87,8 +89,8 @@ mod tests;
 pub struct Sequencer {
     state: RefCell<SequencerState>,
     parker: Parker,
-    /// The unanswered calls in which other nodes proxy their clients' commands to this node.
-    proxied_clients: ProxiedClients,
+    /// The calls in which other nodes send their clients' commands to this group.
+    proxied_clients: Rc<ProxiedClients>,
 }
 
 struct SequencerState {
@@ -97,6 +99,7 @@ struct SequencerState {
     proposals: Proposals,
     forwarder: BatchForwarder,
     proxy: Proxy,
+    proxied_clients: Rc<ProxiedClients>,
     read_rounds: ReadRounds,
     timeouts: Timeouts,
     eviction: Eviction,
@@ -150,10 +153,11 @@ pub struct SequencerCounts {
 impl Sequencer {
     /// `node` is this node's id. `parker` wakes the Raft core when there is output.
     pub fn new(node: u64, parker: Parker) -> Self {
+        let state = SequencerState::new(node);
         Sequencer {
-            state: RefCell::new(SequencerState::new(node)),
+            proxied_clients: state.proxied_clients.clone(),
+            state: RefCell::new(state),
             parker,
-            proxied_clients: ProxiedClients::default(),
         }
     }
 
@@ -298,13 +302,14 @@ impl Sequencer {
         let (timeouts, role) = (&mut state.timeouts, state.raft_status.role);
         timeouts.set_votes_withheld(are_votes_withheld);
         let now_ms = clock::monotonic_ms();
-        timeouts.exclude_script_time(
+        timeouts.record_waits(
             &mut state.queue,
             role,
             lua::is_long_script_running(),
             now_ms,
         );
         state.check_timeouts(now_ms);
+        self.proxied_clients.expire_outcomes(now_ms);
     }
 
     /// Takes the next delivery or batch outcome for the event loop to send to the cores.
@@ -345,6 +350,7 @@ impl Sequencer {
     pub fn set_initial_position(&self, position: Position) {
         let mut state = self.state.borrow_mut();
         state.applied.position = position;
+        self.proxied_clients.skip_to(position);
         state.requeue_batches_in_doubt(position.term);
     }
 
@@ -389,14 +395,9 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Takes the proxy call that is ready to be sent.
-    pub fn take_proxy_call(&self) -> Option<ProxyCall> {
-        self.state.borrow_mut().proxy.take_call()
-    }
-
-    /// Appends the request of a proxy call to `out`.
-    pub fn encode_proxy_call(&self, call: u64, out: &mut Vec<u8>) {
-        self.state.borrow().proxy.request(call).encode(out);
+    /// The proxy, whose calls the caller sends. It reports their outcomes with [`Sequencer::on_proxy_done`].
+    pub fn proxy(&self) -> RefMut<'_, Proxy> {
+        RefMut::map(self.state.borrow_mut(), |state| &mut state.proxy)
     }
 
     pub fn on_proxy_done(&self, call: u64, outcome: Outcome<RemoteReplies>) {
@@ -483,6 +484,7 @@ impl SequencerState {
             proposals: Proposals::default(),
             forwarder: BatchForwarder::default(),
             proxy: Proxy::default(),
+            proxied_clients: Rc::default(),
             read_rounds: ReadRounds::default(),
             timeouts: Timeouts::default(),
             eviction: Eviction::default(),
@@ -546,6 +548,7 @@ impl SequencerState {
             return false;
         }
         self.proposals.clear_commit_delay();
+        self.reject_batches_of_other_terms();
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let proposed = if is_standalone
             && matches!(self.degraded_reason, Some(Unavailable::DiskFull(_)))
@@ -561,6 +564,20 @@ impl SequencerState {
         };
         self.deliver_reads();
         proposed
+    }
+
+    /// Rejects the unsent batches that require a term in which this node is not the leader.
+    fn reject_batches_of_other_terms(&mut self) {
+        let RaftStatus { term, role } = self.raft_status;
+        let is_leader = matches!(role, RaftRole::Standalone | RaftRole::Leader { .. });
+        let is_outdated = |required| required != term || !is_leader;
+        self.queue.expire(
+            |batch| batch.required_term.is_some_and(is_outdated) && batch.is_unsent(),
+            |batch| {
+                self.output
+                    .push_failure(batch.origin, Unavailable::NoLeader)
+            },
+        );
     }
 
     /// Builds and proposes entries up to the limit of entries in flight. Returns whether the group accepted any.
@@ -620,12 +637,15 @@ impl SequencerState {
         match entry::decode_batches(&payload) {
             Some(found) => {
                 batches.reserve(found.len());
-                for (id, commands) in found {
+                for (id, mut commands) in found {
                     if id.node == entry::DIGEST_REQUEST_NODE_ID {
                         digest = ScanOrderRange::from_u64(id.number);
                         continue;
                     }
-                    let origin = if id.node == self.queue.node() {
+                    let mut origin = if id.node == self.queue.node() {
+                        if commands.is_empty() {
+                            self.queue.requeue_fenced_batches(id.number);
+                        }
                         let on_reads = |origin| batches.push(read_only_batch(origin));
                         let origin = self.queue.take_committed(id.number, on_reads);
                         answered += origin.as_ref().map_or(0, |origin| origin.callers.len());
@@ -636,6 +656,10 @@ impl SequencerState {
                     } else {
                         None
                     };
+                    if let Some((marker, length)) = CallMarker::decode(&payload[commands.clone()]) {
+                        commands.start += length;
+                        origin = origin.or_else(|| self.proxied_clients.shadow_call(&marker));
+                    }
                     batches.push(DeliveredBatch::new(commands, origin));
                 }
             }
@@ -693,6 +717,7 @@ impl SequencerState {
     /// Skips the entries up to `position`. Batches in flight may be among them, and fail as uncertain.
     fn skip_to_position(&mut self, position: Position) {
         self.applied.position = position;
+        self.proxied_clients.skip_to(position);
         self.queue.take_sent_batches(|batch| {
             self.output
                 .push_failure(batch.origin, Unavailable::Uncertain)
@@ -772,7 +797,7 @@ impl SequencerState {
             self.schedule.needs_poll = false;
         } else if !proxies {
             self.forwarder.prepare(&mut self.queue, leader, term);
-        } else if let Some(empty_call) = self.proxy.prepare(&mut self.queue, leader) {
+        } else if let Some(empty_call) = self.proxy.prepare(&mut self.queue, leader, term) {
             self.on_proxy_done(empty_call, Outcome::Done(RemoteReplies::default()), now_ms);
         }
     }
@@ -790,7 +815,8 @@ impl SequencerState {
         if outcome != Outcome::Done(ForwardCallResult::Applied) {
             self.schedule.status_polled_ms = 0;
         }
-        if !matches!(outcome, Outcome::Done(_)) {
+        // Do not repeat a fence at once, because this node may not have applied it yet.
+        if !matches!(outcome, Outcome::Done(_)) || self.forwarder.is_fence(call) {
             self.schedule.send_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
             self.requeue_batches_in_doubt(self.applied.position.term);
         }

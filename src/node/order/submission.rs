@@ -17,6 +17,8 @@ pub struct Submission {
     /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
     /// current log position.
     pub is_immediate: bool,
+    /// If set, the commands are logged by this node in this term, or rejected.
+    pub required_term: Option<u64>,
 }
 
 impl Submission {

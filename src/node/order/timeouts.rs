@@ -4,8 +4,9 @@
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_IN_DOUBT_GRACE_MS_MAX,
-    SCRIPT_POLL_LEADER_MS, SCRIPT_TIMEOUT_SUSPENSION_MS,
+    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, NO_QUORUM_MS_MIN,
+    NO_QUORUM_TIMEOUT_MS, SCRIPT_IN_DOUBT_GRACE_MS_MAX, SCRIPT_POLL_LEADER_MS,
+    SCRIPT_TIMEOUT_SUSPENSION_MS,
 };
 use crate::node::raft_status::RaftRole;
 
@@ -44,9 +45,10 @@ impl Timeouts {
         self.are_votes_withheld = are_withheld;
     }
 
-    /// Does not count the time since the last call towards the timeouts if a long script ran on this node (`is_busy`)
-    /// or on the leader. Without a quorum, that time is exempt only if the script has blocked this core.
-    pub fn exclude_script_time(
+    /// Records what the batches have waited for since the last call. The time does not count towards the timeouts if a
+    /// long script ran on this node (`is_busy`) or on the leader. Without a quorum, it is exempt only if the script has
+    /// blocked this core.
+    pub fn record_waits(
         &mut self,
         queue: &mut BatchQueue,
         role: RaftRole,
@@ -59,8 +61,18 @@ impl Timeouts {
             RaftRole::Leader { has_quorum: true } => is_busy,
             _ => is_busy && elapsed_ms > CORE_BLOCKED_GAP_MS,
         };
-        for batch in queue.iter_mut().filter(|_| is_script_wait) {
-            batch.script_wait_ms += elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
+        let lacks_quorum = matches!(
+            role,
+            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
+        );
+        for batch in queue.iter_mut() {
+            let waited_ms = elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
+            if is_script_wait {
+                batch.script_wait_ms += waited_ms;
+            } else if lacks_quorum {
+                // A core that was blocked has yet to read its peers' messages, so one check is not conclusive.
+                batch.no_quorum_ms += waited_ms.min(NO_QUORUM_MS_MIN / 2);
+            }
         }
     }
 
@@ -112,6 +124,10 @@ impl Timeouts {
                 BatchState::Waiting | BatchState::ReadOnly { .. } => unsent_timeout_ms,
                 BatchState::Proxied => BATCH_TIMEOUT_MS,
                 _ => sent_timeout_ms,
+            };
+            let timeout_ms = match batch.no_quorum_ms >= NO_QUORUM_MS_MIN {
+                true => timeout_ms.min(NO_QUORUM_TIMEOUT_MS),
+                false => timeout_ms,
             };
             // A batch in doubt may never appear in the log, and it blocks the batches queued after it. So other nodes'
             // large writes must not extend its timeout.

@@ -16,7 +16,7 @@
 
 use crate::base::clock;
 use crate::base::error::{Unavailable, WITHHELD_VOTE_MESSAGE};
-use crate::base::limits::{ARGS_MAX_VERSION_1, BATCH_TIMEOUT_MS};
+use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::slot_of;
 use crate::catalog::{SourcePhase, version};
 use crate::client::{Client, Flow};
@@ -334,7 +334,7 @@ impl Engine {
     }
 
     fn is_within_startup_timeout(&self) -> bool {
-        clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms) < BATCH_TIMEOUT_MS
+        clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms) < NO_QUORUM_TIMEOUT_MS
     }
 
     /// Whether clients can be authenticated: see `user_source`. A standalone node always knows its users.

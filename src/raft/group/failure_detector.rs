@@ -42,6 +42,8 @@ pub(super) struct FailureDetector {
     is_unreachable: Cell<bool>,
     /// When a leader last resumed after a long pause.
     last_pause_at: Cell<Option<Instant>>,
+    /// The last leader that this node has voted to replace early. If it sends again, it had only paused.
+    abandoned_leader: Cell<Option<Vote>>,
     /// When the last append that asks for a lease arrived.
     lease_granted_at: Cell<Option<Instant>>,
     /// The last candidate that this node has supported, and when.
@@ -63,14 +65,17 @@ impl Group {
         asks_for_lease: bool,
     ) -> io::Result<()> {
         let (detector, now) = (&self.vote_state.failure_detector, CoreInstant::now());
-        if let Some((known, at)) = detector.last_append.get() {
-            // A deposed leader that is still sending has only paused.
-            if vote < known || vote == known && now - at > self.lease() / 2 {
-                detector.last_pause_at.set(Some(now.real));
-            }
-            if vote < known {
-                return Ok(());
-            }
+        let last = detector.last_append.get();
+        let is_late = last.is_some_and(|(known, at)| vote == known && now - at > self.lease() / 2);
+        let has_returned = detector.abandoned_leader.get() == Some(vote);
+        if has_returned {
+            detector.abandoned_leader.set(None);
+        }
+        if is_late || has_returned {
+            detector.last_pause_at.set(Some(now.real));
+        }
+        if last.is_some_and(|(known, _)| vote < known) {
+            return Ok(());
         }
         if asks_for_lease {
             if detector.pending_early_votes.get() > 0 {
@@ -169,7 +174,9 @@ impl Group {
                 );
                 detector.last_append.set(None);
                 // An error means that openraft has stopped.
-                self.vote_early(self.raft.trigger().elect(false)).await.ok();
+                self.vote_early(leader, self.raft.trigger().elect(false))
+                    .await
+                    .ok();
                 break;
             }
             let retry_at = Instant::now() + self.lease() / PRE_VOTES_PER_LEASE;
@@ -223,16 +230,16 @@ impl Group {
         &self,
         mut request: VoteRequest<TypeConfig>,
     ) -> io::Result<VoteResponse<TypeConfig>> {
-        if self.suspected_leader().is_none() {
+        let Some(leader) = self.suspected_leader() else {
             return self.raft.vote(request).await.map_err(to_io_error);
-        }
+        };
         if request.last_log_id >= self.log_end().map(LogId::from) {
             // This node yields whatever its id, because the candidate's election has begun.
             self.record_candidate(u64::MAX);
         }
         // The flag has no other effect than to skip the lease check.
         request.leadership_transfer = true;
-        let response = self.vote_early(self.raft.vote(request)).await;
+        let response = self.vote_early(leader, self.raft.vote(request)).await;
         response.map_err(to_io_error)
     }
 
@@ -245,9 +252,11 @@ impl Group {
         last_candidate.set(Some((highest, Instant::now())));
     }
 
-    /// Awaits a vote that ignores openraft's lease. No lease is granted meanwhile.
-    async fn vote_early<T>(&self, vote: impl Future<Output = T>) -> T {
-        let pending = &self.vote_state.failure_detector.pending_early_votes;
+    /// Awaits a vote that ignores the lease of `leader` in openraft. No lease is granted meanwhile.
+    async fn vote_early<T>(&self, leader: Vote, vote: impl Future<Output = T>) -> T {
+        let detector = &self.vote_state.failure_detector;
+        detector.abandoned_leader.set(Some(leader));
+        let pending = &detector.pending_early_votes;
         pending.update(|count| count + 1);
         let result = vote.await;
         pending.update(|count| count - 1);

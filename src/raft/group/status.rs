@@ -24,6 +24,10 @@ pub struct GroupStatus {
 }
 
 impl Group {
+    pub fn node_id(&self) -> u64 {
+        *self.raft.node_id()
+    }
+
     /// The address of member `id`.
     pub fn address_of(&self, id: u64) -> Option<NodeAddress> {
         let metrics = self.raft.metrics();

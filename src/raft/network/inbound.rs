@@ -23,6 +23,7 @@ use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::counters::TransportCounters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello};
+use super::peer_call::PeerCall;
 use super::transport::{InboundConnection, RequestHandlers, TaskGuard, TransportState};
 use crate::base::limits::{
     PEER_CONCURRENT_REQUEST_BYTES_MAX, PEER_CONCURRENT_REQUESTS_MAX, PEER_CONNECTIONS_MAX,
@@ -316,6 +317,10 @@ impl PeerSession {
             }
             RequestKind::NodeRpc => {
                 if self.class == ConnectionClass::NodeRpc {
+                    if self.is_fenced_off(&payload) {
+                        self.outbox.close();
+                        return Ok(reject("a newer connection has replaced this one"));
+                    }
                     let mut last_calls = self.shared.last_call_received_at.borrow_mut();
                     last_calls.insert(self.peer_id, Instant::now());
                 }
@@ -337,6 +342,20 @@ impl PeerSession {
                 receiver.handle_install(handlers.group, self.connection_id, payload)
             }
         })
+    }
+
+    /// Whether the peer has sent a fence on a newer connection. If not, and `call` is a fence, records it.
+    fn is_fenced_off(&self, call: &[u8]) -> bool {
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::ServeCallsAfterFence) {
+            return false;
+        }
+        let mut fences = self.shared.fences.borrow_mut();
+        let is_fenced_off = fences.get(&self.peer_id) > Some(&self.connection_id);
+        if !is_fenced_off && PeerCall::from_request(call).is_some_and(PeerCall::is_fence) {
+            fences.insert(self.peer_id, self.connection_id);
+        }
+        is_fenced_off
     }
 
     fn dispatch_append(

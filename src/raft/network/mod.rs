@@ -16,7 +16,8 @@
 //! or with keys derived from the secret ([`noise`]).
 //!
 //! Invariants
-//! - Requests of one connection class to one node arrive in the order they were made, or not at all.
+//! - Requests of one connection class to one node arrive in the order they were made, or not at all. Across a
+//!   reconnect, that holds only for [fences](PeerCall::is_fence).
 //! - A request has one of four outcomes: response, rejection, not sent, or no response. In the last case the peer may
 //!   have served it.
 //! - A connection is trusted only after its handshake has succeeded, and a frame only after its checksum is verified.

@@ -46,6 +46,14 @@ peer_calls! {
     IsBusyWithScript = 16,
     /// Runs client requests on the leader, on behalf of a node that cannot apply the log.
     RunOnLeader = 24,
+    /// Makes the leader log an empty batch after all batches that it has accepted from the caller.
+    FenceWrites = 25,
+    /// As `RunOnLeader`, with an id by which the outcome can be queried.
+    RunOnLeaderWithId = 26,
+
+    // node/cluster/settle.rs
+    /// Asks what became of commands that were sent with an id.
+    CallOutcome = 27,
 
     // node/cluster/membership_rpc.rs
     /// Asks for a node's identity.
@@ -112,6 +120,16 @@ peer_calls! {
     SharedCatalog = 88,
     /// Reserved and never sent. A receiver checks the cluster id, then rejects the call.
     GroupReserved = 89,
+    /// As `RunForwardedCommands`, with an id by which the outcome can be queried.
+    RunForwardedCommandsWithId = 90,
+}
+
+impl PeerCall {
+    /// Whether the call is a *fence*: after it, the receiver serves no call that the caller has sent before it, not even
+    /// one that is still in flight on a broken connection.
+    pub fn is_fence(self) -> bool {
+        matches!(self, PeerCall::FenceWrites | PeerCall::CallOutcome)
+    }
 }
 
 #[cfg(test)]
@@ -140,6 +158,9 @@ mod tests {
             (17, PeerCall::AdmitLearner),
             (23, PeerCall::IsMember),
             (24, PeerCall::RunOnLeader),
+            (25, PeerCall::FenceWrites),
+            (26, PeerCall::RunOnLeaderWithId),
+            (27, PeerCall::CallOutcome),
             (42, PeerCall::BootstrapPromise),
             (72, PeerCall::EventualConsistencySync),
             (80, PeerCall::GroupReports),
@@ -152,6 +173,7 @@ mod tests {
             (87, PeerCall::DecideSplit),
             (88, PeerCall::SharedCatalog),
             (89, PeerCall::GroupReserved),
+            (90, PeerCall::RunForwardedCommandsWithId),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

@@ -89,6 +89,9 @@ pub(super) struct TransportState {
     /// Connections from peers, by connection id.
     pub inbound: RefCell<HashMap<u64, InboundConnection>>,
     pub next_connection_id: Cell<u64>,
+    /// For each node, the id of the newest connection on which it has sent a [fence](super::PeerCall::is_fence). Its
+    /// calls on older connections are no longer served.
+    pub fences: RefCell<HashMap<u64, u64>>,
     pub checkpoint_receiver: Rc<CheckpointReceiver>,
     /// Sends a leader's heartbeats from a separate thread while this event loop is busy.
     pub repeater: HeartbeatRepeater,
@@ -189,6 +192,7 @@ impl Transport {
             last_call_received_at: RefCell::default(),
             inbound: RefCell::default(),
             next_connection_id: Cell::new(0),
+            fences: RefCell::default(),
             repeater: HeartbeatRepeater::default(),
             checkpoint_bytes_per_second: Cell::new(0),
             waives_lease: Cell::new(false),
@@ -489,6 +493,12 @@ async fn close_stale_connections_loop(shared: Rc<TransportState>) {
         let mut links = shared.links.borrow_mut();
         links.retain(|_, link| !link.close_if_dead_or_idle(now));
         drop(links);
+        let oldest = shared.inbound.borrow().keys().min().copied();
+        let is_needed = |fence: &u64| oldest.is_some_and(|oldest| oldest < *fence);
+        shared
+            .fences
+            .borrow_mut()
+            .retain(|_, fence| is_needed(fence));
         let now = now.real;
         shared.checkpoint_receiver.discard_if_idle(now);
         let window = Duration::from_millis(PEER_EAGER_COMMIT_WINDOW_MS);

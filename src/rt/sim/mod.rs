@@ -92,6 +92,14 @@ pub enum Bug {
     WitnessAheadOfDataNodes,
     /// A follower that cannot reach its leader votes for another node while the leader's lease is valid.
     VoteEarlyDespiteLease,
+    /// A follower sends a batch in doubt again without waiting for its fence.
+    ResendWithoutFence,
+    /// A node still serves the calls that arrive on a connection that a fence has replaced.
+    ServeCallsAfterFence,
+    /// Only the leader that ran a call from another node knows that it is in the log.
+    ForgetOutcomes,
+    /// A node reports a call as not logged although its checkpoint may contain it.
+    IgnoreOutcomeHorizon,
 }
 
 /// All state of one simulation.

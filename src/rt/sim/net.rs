@@ -195,6 +195,13 @@ pub fn reset_connections_between(one: u64, other: u64) {
     }
 }
 
+/// Resets `machine`'s end of every connection to `peer`. What it has already sent still arrives.
+pub fn reset_connections_at(machine: u64, peer: u64) {
+    for pipe in matching_pipes(|pipe| (pipe.from.machine, pipe.to.machine) == (peer, machine)) {
+        pipe.abort();
+    }
+}
+
 /// Resets the half-open connections of a crashed machine that has restarted.
 pub fn reset_half_open_connections(machine: u64) {
     for pipe in matching_pipes(|pipe| pipe.half_open.get() && pipe.to.machine == machine) {

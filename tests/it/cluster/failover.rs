@@ -41,7 +41,7 @@ fn write_until_stopped(
 }
 
 /// Waits for 50 more acknowledgements, so that some of them are for writes that were sent after this call.
-pub(super) fn await_writes(acknowledged: &AtomicU64) {
+pub fn await_writes(acknowledged: &AtomicU64) {
     let wanted = acknowledged.load(Ordering::SeqCst) + 50;
     eventually("more acknowledged writes", || {
         acknowledged.load(Ordering::SeqCst) >= wanted

@@ -43,7 +43,7 @@ fn generate_load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stoppi
 }
 
 /// Sets a stop flag when dropped, so that load threads exit even if the test panics.
-pub(super) struct StopOnDrop<'flag>(pub &'flag AtomicBool);
+pub struct StopOnDrop<'flag>(pub &'flag AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

@@ -8,6 +8,7 @@
 //! - `unowned`: how a group drops the keys that belong to the other group after a split.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
+//! - `failover`: commands for a group whose leader fails.
 //! - `aborts`: splits whose new group does not start.
 //! - `disasters`: forced recoveries, and groups that lose all their data.
 //! - `generations`: change feed positions and key versions across a forced recovery.
@@ -16,6 +17,7 @@ mod aborts;
 mod bootstrap;
 mod commands;
 mod disasters;
+mod failover;
 mod generations;
 mod split_checks;
 mod splits;

@@ -263,6 +263,57 @@ fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
     );
 }
 
+#[test]
+fn batch_in_doubt_is_sent_again_only_after_its_own_fence_is_applied() {
+    let mut state = SequencerState::without_pipelining(7);
+    state.set_raft_status(RaftStatus {
+        term: 1,
+        role: RaftRole::Follower { leader: 8 },
+    });
+    let mut now_ms = 0;
+    let mut send = |state: &mut SequencerState| {
+        now_ms += 100;
+        state.prepare_call_to_leader(now_ms);
+        let call = state.take_forward_call().unwrap();
+        state.on_forward_done(call.call_id, Outcome::Unknown, now_ms);
+        call
+    };
+    let commit = |state: &mut SequencerState, index, payload| {
+        state.on_committed(
+            Position {
+                term: 1,
+                leader: 8,
+                index,
+            },
+            None,
+            payload,
+        )
+    };
+    state.submit(numbered_batch(8), 1);
+    let first = send(&mut state);
+    let fences = [send(&mut state), send(&mut state)];
+    assert!(!first.is_fence && fences.iter().all(|call| call.is_fence));
+
+    // A fence from before a restart may have any number.
+    let mut old = entry::EntryWriter::new(0, 1);
+    old.push(
+        BatchId {
+            node: 7,
+            number: fences[1].call_id + 1000,
+        },
+        &[],
+    );
+    commit(&mut state, 1, old.finish(0, 0));
+    assert!(send(&mut state).is_fence);
+
+    commit(&mut state, 2, fences[0].batches.clone());
+    assert_eq!(send(&mut state).batches, first.batches);
+    // The second fence is older than the batch's second call.
+    assert!(send(&mut state).is_fence);
+    commit(&mut state, 3, fences[1].batches.clone());
+    assert!(send(&mut state).is_fence);
+}
+
 /// Node ids of the leader and its follower.
 const LEADER_ID: u64 = 7;
 const FOLLOWER_ID: u64 = 8;
@@ -583,7 +634,9 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     state.prepare_call_to_leader(3);
 
     // The leader gets one batch, without the blocking commands.
-    let mut response = leader.submit_proxied_request(request.clone()).unwrap();
+    let mut response = leader
+        .submit_proxied_request(request.clone(), None)
+        .unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().origin;
     assert_eq!((local.core, local.callers.len()), (REMOTE_ORIGIN_CORE, 4));
     for caller in local.callers.iter().rev() {
@@ -627,7 +680,9 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     assert!(state.queue.is_empty() && state.proxy.is_idle());
 
     // A deposed leader passes the requests that were proxied to it on to the new leader.
-    let mut response = leader.submit_proxied_request(request.clone()).unwrap();
+    let mut response = leader
+        .submit_proxied_request(request.clone(), None)
+        .unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().origin;
     let proxy_replies = ProxyReplies {
         index: 1,
@@ -644,7 +699,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     for len in 0..request.len() {
         assert!(
             leader
-                .submit_proxied_request(request.slice(..len))
+                .submit_proxied_request(request.slice(..len), None)
                 .is_none()
         );
     }

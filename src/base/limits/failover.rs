@@ -1,0 +1,27 @@
+//! Limits of how long clients wait during a failure, and of the state that settles calls with a lost response.
+
+/// How long a batch or read waits for its outcome before its clients get an error. The error must arrive before common
+/// clients time out, after 5 s, and silently send the command again.
+pub const BATCH_TIMEOUT_MS: u64 = 4700;
+
+/// The timeout that replaces [`BATCH_TIMEOUT_MS`] while there is no quorum. It is long enough for several elections,
+/// and lets the error leave within 4 s.
+pub const NO_QUORUM_TIMEOUT_MS: u64 = 3500;
+
+/// For how long a quorum must have been missing before [`NO_QUORUM_TIMEOUT_MS`] applies: longer than an election.
+pub const NO_QUORUM_MS_MIN: u64 = 400;
+
+/// How long a node waits for the response to commands that it sent to a leader before it also asks that leader's group
+/// for their outcome. It is longer than a commit under load, and shorter than it takes to replace a silent leader.
+pub const SETTLE_AFTER_MS: u64 = 250;
+
+/// The first and the longest pause between two such questions to one node.
+pub const SETTLE_POLL_MS_MIN: u64 = 4;
+pub const SETTLE_POLL_MS_MAX: u64 = 40;
+
+/// The maximum size of the replies that a node keeps for other nodes whose response may have been lost. Those of one
+/// call may take half of it. A healthy sender needs only the replies to its last few calls.
+pub const CALL_OUTCOME_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// How long such replies are kept at most: longer than a sender waits for them.
+pub const CALL_OUTCOME_MS_MAX: u64 = 2 * super::FORWARD_TIMEOUT_MS;

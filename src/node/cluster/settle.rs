@@ -1,0 +1,204 @@
+//! Settles a *call*, an RPC with commands for a leader to run and answer, whose response is lost or late: asks the
+//! members of that leader's group until one knows the outcome (`order::outcomes`).
+//!
+//! A `CallOutcome` request (27) has the id of the node that is asked (u64), the id of the leader that the call was sent
+//! to (u64), and the call's id (`order::call_id`). It is a fence: once the leader has received it, the call can no
+//! longer arrive there. The response starts with a status:
+//!
+//! | first byte | meaning |
+//! |---|---|
+//! | 0 | the call has run; its response follows (`order::remote`) |
+//! | 1 | the call has had no effect, and never will |
+//! | 2 | this node cannot tell |
+//! | 4 | undecided; flags follow (u8: 1 if the node sees a quorum, 2 if it runs a long script) |
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::future::{Either, pending, select, select_all};
+
+use crate::base::address::NodeAddress;
+use crate::base::clock;
+use crate::base::limits::{
+    BATCH_TIMEOUT_MS, NO_QUORUM_MS_MIN, NO_QUORUM_TIMEOUT_MS, SETTLE_AFTER_MS, SETTLE_POLL_MS_MAX,
+    SETTLE_POLL_MS_MIN,
+};
+use crate::command::lua;
+use crate::node::order::call_id::CallId;
+use crate::node::order::outcomes::CallOutcome;
+use crate::node::order::remote::{
+    Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies,
+};
+use crate::raft::PeerCall;
+use crate::raft::response::{OK, error};
+use crate::rt::{self, net};
+
+use super::rpc::Rpc;
+
+const STATUS_PENDING: u8 = 4;
+
+const FLAG_HAS_QUORUM: u8 = 1;
+const FLAG_RUNS_SCRIPT: u8 = 2;
+
+/// A call in flight.
+pub struct SentCall {
+    pub id: CallId,
+    /// The id of the node that the call was sent to, and the address that was used.
+    pub leader: (u64, NodeAddress),
+    /// The monotonic time from which the call's timeouts count.
+    pub since_ms: u64,
+}
+
+/// When the members last gave a reason to keep waiting, on the monotonic clock.
+struct SignsOfProgress {
+    /// A member saw a quorum.
+    quorum_ms: Cell<u64>,
+    /// The leader was working on the call, whose timeout it enforces itself, or a member ran a long script.
+    work_ms: Cell<u64>,
+}
+
+impl Rpc {
+    /// Awaits the outcome of `call`: from `response`, or else from the members of its group, which `members` lists by
+    /// id and address. The outcome is unknown if nobody can tell in time, or once `is_wanted` returns false.
+    pub async fn settle(
+        &self,
+        call: SentCall,
+        response: impl Future<Output = Outcome<RemoteReplies>>,
+        members: impl FnOnce() -> Vec<(u64, NodeAddress)>,
+        is_wanted: impl Fn() -> bool,
+    ) -> Outcome<RemoteReplies> {
+        let mut response = pin!(response);
+        let early = net::with_timeout(Duration::from_millis(SETTLE_AFTER_MS), &mut response).await;
+        let has_failed = match early {
+            Some(Outcome::Unknown) => true,
+            Some(outcome) => return outcome,
+            None => false,
+        };
+        let late = pin!(async {
+            if !has_failed && let outcome @ (Outcome::Done(_) | Outcome::Refused) = response.await {
+                return outcome;
+            }
+            pending().await
+        });
+        let mut members = members();
+        members.retain(|(id, _)| *id != call.leader.0);
+        members.push(call.leader.clone());
+        let signs = SignsOfProgress {
+            quorum_ms: Cell::new(clock::monotonic_ms()),
+            work_ms: Cell::new(clock::monotonic_ms()),
+        };
+        let polls = members
+            .iter()
+            .map(|member| Box::pin(self.poll_member(&call, member, &signs)));
+        let timeout = pin!(wait_for_timeout(call.since_ms, &signs, is_wanted));
+        match select(late, select(select_all(polls), timeout)).await {
+            Either::Left((outcome, _)) | Either::Right((Either::Left(((outcome, ..), _)), _)) => {
+                outcome
+            }
+            Either::Right((Either::Right(_), _)) => Outcome::Unknown,
+        }
+    }
+
+    /// Asks one member until it knows the outcome.
+    async fn poll_member(
+        &self,
+        call: &SentCall,
+        (id, address): &(u64, NodeAddress),
+        signs: &SignsOfProgress,
+    ) -> Outcome<RemoteReplies> {
+        let mut request = vec![PeerCall::CallOutcome as u8];
+        request.put_u64_le(*id);
+        request.put_u64_le(call.leader.0);
+        call.id.encode(&mut request);
+        let (request, mut pause_ms) = (Bytes::from(request), SETTLE_POLL_MS_MIN);
+        loop {
+            let response = match *id == self.group.node_id() {
+                true => self.handle_outcome_query(&request[1..]),
+                false => {
+                    { self.transport.call(address, request.clone()).await }.unwrap_or_default()
+                }
+            };
+            match response[..] {
+                [OK, ..] => {
+                    return decode_replies(response.slice(1..))
+                        .map_or(Outcome::Unknown, Outcome::Done);
+                }
+                [STATUS_REFUSED] => return Outcome::Refused,
+                [STATUS_PENDING, flags] => {
+                    if flags & FLAG_HAS_QUORUM != 0 {
+                        signs.quorum_ms.set(clock::monotonic_ms());
+                    }
+                    if flags & FLAG_RUNS_SCRIPT != 0 || *id == call.leader.0 {
+                        signs.work_ms.set(clock::monotonic_ms());
+                    }
+                }
+                _ => {}
+            }
+            rt::sleep(Duration::from_millis(pause_ms)).await;
+            pause_ms = (pause_ms * 3 / 2).min(SETTLE_POLL_MS_MAX);
+        }
+    }
+
+    /// Handles a `CallOutcome` request.
+    pub fn handle_outcome_query(&self, mut request: &[u8]) -> Bytes {
+        let mut decode = || {
+            let nodes = (
+                request.try_get_u64_le().ok()?,
+                request.try_get_u64_le().ok()?,
+            );
+            Some((nodes, CallId::decode(&mut request)?))
+        };
+        let Some(((node, leader), id)) = decode() else {
+            return error("truncated request");
+        };
+        // A witness applies entries without their commands.
+        if node != self.group.node_id() || self.group.is_witness() {
+            return Bytes::from_static(&[STATUS_UNKNOWN]);
+        }
+        // A node that leads in a term has run without a restart since its election.
+        let status = self.group.status();
+        let is_fenced = node == leader && status.is_leader && status.term == id.term;
+        match self.sequencer.call_outcome(id, leader, is_fenced) {
+            CallOutcome::Replied(response) => [&[OK], &response[..]].concat().into(),
+            CallOutcome::NotLogged => Bytes::from_static(&[STATUS_REFUSED]),
+            CallOutcome::Unknown => Bytes::from_static(&[STATUS_UNKNOWN]),
+            CallOutcome::Pending => {
+                let quorum = if status.has_quorum {
+                    FLAG_HAS_QUORUM
+                } else {
+                    0
+                };
+                let script = if lua::is_long_script_running() {
+                    FLAG_RUNS_SCRIPT
+                } else {
+                    0
+                };
+                vec![STATUS_PENDING, quorum | script].into()
+            }
+        }
+    }
+
+    /// Whether this node may log a call: only then do the bounds in its id hold.
+    pub fn may_accept_call(&self, id: &CallId) -> bool {
+        let status = self.group.status();
+        status.is_leader && status.term == id.term && id.after_index <= self.group.last_index()
+    }
+}
+
+/// Resolves when the clients of a call should get an error, or no longer wait for it.
+async fn wait_for_timeout(since_ms: u64, signs: &SignsOfProgress, is_wanted: impl Fn() -> bool) {
+    while is_wanted() {
+        let now_ms = clock::monotonic_ms();
+        let is_due = |timeout_ms, sign_ms: &Cell<u64>| {
+            now_ms > since_ms + timeout_ms && now_ms > sign_ms.get() + NO_QUORUM_MS_MIN
+        };
+        if is_due(NO_QUORUM_TIMEOUT_MS, &signs.quorum_ms)
+            || is_due(BATCH_TIMEOUT_MS, &signs.work_ms)
+        {
+            return;
+        }
+        rt::sleep(Duration::from_millis(SETTLE_POLL_MS_MAX)).await;
+    }
+}
