@@ -43,6 +43,7 @@ mod durability;
     reason = "exempt: older than this check"
 )]
 mod eventual;
+mod failover;
 mod global_clients;
 #[path = "../history/mod.rs"]
 mod history;

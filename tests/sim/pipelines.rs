@@ -107,6 +107,12 @@ impl Worker {
     }
 }
 
+/// The longest time from sending a pipeline to one of its replies.
+pub fn longest_wait_ms(ops: &[PipelinedOp]) -> u64 {
+    let waits_ns = ops.iter().map(|op| op.ended_ns - op.started_ns);
+    waits_ns.max().unwrap_or(0) / 1_000_000
+}
+
 /// Checks that `ops` are consistent with each final read in `texts`. A final read is given as its key, the number of
 /// `ops` that completed before it, and the value that it returned.
 pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), String> {

@@ -145,20 +145,7 @@ impl Plan {
     /// The check that failed.
     pub fn run(&self) -> Result<RunStats, String> {
         let plan = self.clone();
-        let thread = std::thread::Builder::new()
-            .name(format!("seed {}", self.seed))
-            .stack_size(16 * 1024 * 1024);
-        let running = thread
-            .spawn(move || plan.run_on_this_thread())
-            .expect("a thread");
-        match running.join() {
-            Ok(outcome) => outcome,
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().cloned();
-                let text = text.or(panic.downcast_ref::<&str>().map(|text| text.to_string()));
-                Err(format!("a panic: {}", text.unwrap_or_default()))
-            }
-        }
+        on_new_thread(self.seed, move || plan.run_on_this_thread())
     }
 
     fn run_on_this_thread(&self) -> Result<RunStats, String> {
@@ -285,5 +272,23 @@ and: {other}"
                 .sum::<usize>()
                 / 3,
         })
+    }
+}
+
+/// Runs a simulation on a thread of its own, and turns a panic into an error.
+pub fn on_new_thread<T: Send + 'static>(
+    seed: u64,
+    simulate: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let thread = std::thread::Builder::new()
+        .name(format!("seed {seed}"))
+        .stack_size(16 * 1024 * 1024);
+    match thread.spawn(simulate).expect("a thread").join() {
+        Ok(outcome) => outcome,
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().cloned();
+            let text = text.or(panic.downcast_ref::<&str>().map(|text| text.to_string()));
+            Err(format!("a panic: {}", text.unwrap_or_default()))
+        }
     }
 }
