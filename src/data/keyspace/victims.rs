@@ -2,12 +2,13 @@
 //! of earlier candidates.
 //!
 //! This module removes nothing: evictions go through the Raft log. A key is not selected again while its eviction may
-//! still be waiting to be applied.
+//! still be waiting to be applied. A receipt of `WITH ONCE` is never selected: without it, a retry would run again.
 
 use std::collections::HashMap;
 
 use crate::base::config::{Eviction, EvictionOrder};
 use crate::base::limits::{EVICTION_CANDIDATE_TTL_MS, EVICTION_SCAN_KEYS};
+use crate::data::value::{Receipt, StringRef};
 
 use super::{AccessClock, Database, EntryRef, Hash64, Keyspace};
 
@@ -30,7 +31,7 @@ pub struct Victim {
 #[derive(Debug, Default)]
 pub struct Victims {
     pub keys: Vec<Victim>,
-    /// No key is eligible for eviction.
+    /// No key is eligible for eviction, or a whole search has sampled nothing but receipts.
     pub no_evictable_keys: bool,
 }
 
@@ -103,12 +104,7 @@ impl Keyspace {
         if search.reselects {
             pool.pending_evictions.clear();
         }
-        pool.pending_evictions.retain(|(db, hash), pending| {
-            let entry = self.entry_by_hash(*db, *hash);
-            let is_same = entry.is_some_and(|entry| entry.version() == pending.version);
-            is_same
-                && now_ms.saturating_sub(pending.selected_at_ms) <= 2 * EVICTION_CANDIDATE_TTL_MS
-        });
+        self.prune_pending_evictions(pool, now_ms);
         let count = |db: &Database| match policy.volatile {
             true => db.volatile_keys(),
             false => db.len(),
@@ -117,6 +113,7 @@ impl Keyspace {
         victims.no_evictable_keys = all == 0;
         let samples = eviction.samples as usize;
         let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
+        let (mut has_sampled_receipt, mut has_sampled_other_key) = (false, false);
         while freed < search.bytes && budget > 0 && all > 0 {
             budget = budget.saturating_sub(samples);
             // Pick a database with probability proportional to its key count.
@@ -130,6 +127,11 @@ impl Keyspace {
             let database = self.db(db);
             for (sample_index, entry) in (0..).zip(database.sample(samples, policy.volatile, seed))
             {
+                if is_receipt(entry) {
+                    has_sampled_receipt = true;
+                    continue;
+                }
+                has_sampled_other_key = true;
                 let candidate = Candidate {
                     score: eviction_score(
                         entry,
@@ -153,6 +155,7 @@ impl Keyspace {
             };
             let is_volatile = |entry: &EntryRef<'_>| entry.expires_at_ms() != 0;
             let entry = self.entry_by_hash(db, hash);
+            let entry = entry.filter(|entry| !is_receipt(*entry));
             let Some(entry) = entry.filter(|entry| !policy.volatile || is_volatile(entry)) else {
                 continue;
             };
@@ -173,12 +176,32 @@ impl Keyspace {
                 key: entry.key().into(),
             });
         }
+        victims.no_evictable_keys |=
+            has_sampled_receipt && !has_sampled_other_key && victims.keys.is_empty();
         victims
+    }
+
+    /// Drops the pending evictions whose key has changed or is gone, and those too old to be applied.
+    fn prune_pending_evictions(&self, pool: &mut EvictionPool, now_ms: u64) {
+        pool.pending_evictions.retain(|(db, hash), pending| {
+            let entry = self.entry_by_hash(*db, *hash);
+            let is_same = entry.is_some_and(|entry| entry.version() == pending.version);
+            is_same
+                && now_ms.saturating_sub(pending.selected_at_ms) <= 2 * EVICTION_CANDIDATE_TTL_MS
+        });
     }
 
     fn entry_by_hash(&self, db: u8, hash: Hash64) -> Option<EntryRef<'_>> {
         self.db(db.into()).table().find(hash, |_| true)
     }
+}
+
+fn is_receipt(entry: EntryRef<'_>) -> bool {
+    entry.expires_at_ms() != 0
+        && match entry.string() {
+            Some(StringRef::Bytes(bytes) | StringRef::Growable(bytes)) => Receipt::has_magic(bytes),
+            _ => false,
+        }
 }
 
 /// An entry's eviction score. An entry without an LRU/LFU clock has not been accessed since the policy was set, so it

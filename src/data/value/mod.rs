@@ -27,6 +27,7 @@ mod list;
 mod member;
 mod members;
 mod packed;
+mod receipt;
 mod sample;
 mod score_tree;
 mod serialize;
@@ -44,6 +45,7 @@ pub use field::{ByteReader, DeserializeError};
 pub use hash::{Hash, LiveFields};
 pub use list::List;
 pub use member::Member;
+pub use receipt::{Fingerprint, Receipt};
 pub use serialize::string_from_serialized;
 pub use set::Set;
 pub use stream::{

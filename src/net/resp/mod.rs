@@ -14,6 +14,7 @@ mod number;
 pub mod owned;
 mod parse;
 mod reply;
+mod translate;
 
 pub use args::{Args, OwnedArgs, Span};
 pub use decode::{Decoded, Decoder, ProtocolError};
@@ -24,3 +25,4 @@ pub use encode::{
 pub use number::{format_double, parse_double, parse_int};
 pub use parse::{Token, parse, parse_first_line, reply_len};
 pub use reply::{Error, Reply};
+pub use translate::translate;
