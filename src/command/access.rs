@@ -209,6 +209,9 @@ const ACCESS_OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
 ];
 
 impl Access {
+    /// How `WITH ONCE` uses its receipt's key.
+    pub(super) const RECEIPT: Access = READ_AND_INSERT;
+
     /// How the command uses its first key, and how it uses its other keys.
     pub fn for_command(spec: &Spec) -> (Access, Access) {
         let (first, rest) = ACCESS_OVERRIDES

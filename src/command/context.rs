@@ -77,6 +77,8 @@ pub struct Context<'c> {
     pub is_origin: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
+    /// Whether the outermost command stores its reply (`WITH ONCE`), which must then be the same on every replica.
+    pub is_reply_stored: bool,
     /// The size limit on a reply to the calling script's `redis.call`.
     pub reply_bytes_max: Option<u64>,
     /// The Pub/Sub subscriber counts that were stored with the command in the log ([`super::subscriber_counts`]).

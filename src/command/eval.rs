@@ -44,6 +44,12 @@ pub fn has_uncached_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bo
             .is_none()
 }
 
+/// Whether an `EVALSHA` or `EVALSHA_RO` names a script that is not cached.
+pub(super) fn names_unknown_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
+    matches!(spec.name, "evalsha" | "evalsha_ro")
+        && Sha::parse(args.get(1)).is_none_or(|sha| catalog.script(sha.as_bytes()).is_none())
+}
+
 /// Which undeclared keys a scripting command may touch.
 pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeyScope {
     if let Some(scope) = custom::key_scope(spec, args) {

@@ -10,6 +10,7 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 use super::access::Access;
 use super::docs::{Docs, deprecation};
 use super::help::help_at_version;
+use super::levels::parse_with_prefix;
 use super::resolve::{by_full_name, resolve};
 use super::spec::{Category, Flags, Group, Keys, Spec};
 use super::syntax::arguments;
@@ -386,11 +387,24 @@ fn getkeys(
             "ERR Invalid number of arguments specified for command",
         ));
     }
-    let (first, rest) = Access::for_getkeysandflags(spec, args, version);
     let mut found = Vec::new();
-    if !since_v2 || has_valid_numkeys(spec, args) {
+    let prefix = parse_with_prefix(args).ok().filter(|_| spec.name == "with");
+    let once = prefix.and_then(|(options, _)| options.once);
+    // Before cluster version 3, `ONCE` is a syntax error, and all keys of `WITH` are reported as only read.
+    let (command, args) = match prefix {
+        Some((_, inner)) if version >= version::THIRD => {
+            found.extend(once.map(|once| render(once.key, Access::RECEIPT)));
+            (resolve(args.skip(inner)).ok(), args.skip(inner))
+        }
+        _ => (once.is_none().then_some(spec), args),
+    };
+    if let Some(spec) = command.filter(|spec| !since_v2 || has_valid_numkeys(spec, args)) {
+        let ((first, rest), start) = (
+            Access::for_getkeysandflags(spec, args, version),
+            found.len(),
+        );
         spec.for_each_key(args, |arg_index| {
-            let access = if found.is_empty() { first } else { rest };
+            let access = if found.len() == start { first } else { rest };
             found.push(render(args.get(arg_index), access));
         });
     }

@@ -1,19 +1,22 @@
-//! Parses durability and consistency levels for `WITH`, `CLIENT CONSISTENCY` and `CLIENT DURABILITY`.
+//! Parses the options of `WITH`, and the levels of `CLIENT CONSISTENCY` and `CLIENT DURABILITY`.
 
 use crate::base::config::{Consistency, Durability};
-use crate::net::resp::{Args, Error};
+use crate::base::limits::RECEIPT_TTL_MS_MAX;
+use crate::net::resp::{Args, Error, parse_int};
 
 use super::families::connection::session_command_spec;
 use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::RELEASE_SLOTS_ID;
 use super::handover::RECORD_RECOVERY_ID;
+use super::once::Once;
 use super::resolve::resolve;
 use super::spec::{Flags, Group, KeyScope, Keys, Spec};
+use super::table::by_name;
 use super::transaction::{CATALOG_CHANGE_ID, ERROR_REPLY_ID};
 use super::user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID};
 
-/// The command table entry of `WITH`, which runs one command at a given durability or consistency level. It is not in
-/// `families/`, because finding its keys means resolving the command that it wraps.
+/// The command table entry of `WITH`, which runs one command with options. It is not in `families/`, because finding
+/// its keys means resolving the command that it wraps.
 pub(super) const SPECS: &[Spec] = &[Spec {
     keys: Keys::Custom(inner_command_keys),
     complexity: "That of the command.",
@@ -23,15 +26,16 @@ pub(super) const SPECS: &[Spec] = &[Spec {
         -4,
         Flags::NOSCRIPT.or(Flags::MOVABLE_KEYS).or(Flags::NO_MULTI),
         Group::Connection,
-        "Runs one command at its own durability or consistency.",
+        "Runs one command at its own durability or consistency, or at most once.",
     )
 }];
 
-/// The durability and consistency levels requested for one command. `None` keeps the connection's level.
+/// The options of `WITH`. A level of `None` keeps the connection's level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct LevelOverrides {
+pub struct WithOptions<'a> {
     pub durability: Option<Durability>,
     pub consistency: Option<Consistency>,
+    pub once: Option<Once<'a>>,
 }
 
 /// The minimum durability of the command with this id, given the `min-durability` setting `minimum`.
@@ -47,39 +51,65 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
     }
 }
 
-/// Parses `WITH DURABILITY x | CONSISTENCY y .. command argument ..`. Each of the two options may appear once, in any
-/// order. Returns the levels and the argument index of the inner command's name.
+/// Parses `WITH DURABILITY x | CONSISTENCY y | ONCE key ms .. command argument ..`. Each option may appear once, in any
+/// order. Returns the options and the argument index of the inner command's name.
 ///
 /// # Errors
-/// An unknown or repeated level, a missing command, or a nested `WITH`.
-pub fn parse_with_prefix(args: Args<'_>) -> Result<(LevelOverrides, usize), Error> {
-    let mut levels = LevelOverrides::default();
+/// An invalid or repeated option, a missing command, or a nested `WITH`.
+pub fn parse_with_prefix(args: Args<'_>) -> Result<(WithOptions<'_>, usize), Error> {
+    let mut options = WithOptions::default();
     let mut arg_index = 1;
     loop {
         if args.is(arg_index, "durability") {
-            if levels.durability.is_some() {
+            if options.durability.is_some() {
                 return Err(Error::SYNTAX);
             }
-            levels.durability = Some(parse_durability(
+            options.durability = Some(parse_durability(
                 args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?,
             )?);
             arg_index += 2;
         } else if args.is(arg_index, "consistency") {
-            if levels.consistency.is_some() {
+            if options.consistency.is_some() {
                 return Err(Error::SYNTAX);
             }
             let (level, used) = parse_consistency(args.skip(arg_index + 1))?;
-            levels.consistency = Some(level);
+            options.consistency = Some(level);
             arg_index += 1 + used;
+        } else if is_once_option(args, arg_index) {
+            if options.once.is_some() {
+                return Err(Error::SYNTAX);
+            }
+            options.once = Some(parse_once(args, arg_index + 1)?);
+            arg_index += 3;
         } else {
             break;
         }
     }
-    if levels == LevelOverrides::default() || arg_index >= args.len() || args.is(arg_index, "with")
-    {
+    if arg_index == 1 || arg_index >= args.len() || args.is(arg_index, "with") {
         return Err(Error::SYNTAX);
     }
-    Ok((levels, arg_index))
+    Ok((options, arg_index))
+}
+
+/// Whether an argument is the keyword `ONCE`. After another option, a custom or renamed command of that name wins.
+fn is_once_option(args: Args<'_>, arg_index: usize) -> bool {
+    args.is(arg_index, "once") && (arg_index == 1 || by_name(b"once").is_none())
+}
+
+fn parse_once(args: Args<'_>, key_index: usize) -> Result<Once<'_>, Error> {
+    let ttl_ms = parse_int(args.try_get(key_index + 1).ok_or(Error::SYNTAX)?)
+        .and_then(|ms| u64::try_from(ms).ok())
+        .filter(|ms| (1..=RECEIPT_TTL_MS_MAX).contains(ms))
+        .ok_or_else(|| {
+            Error::new(format!(
+                "ERR the time of ONCE must be 1 to {RECEIPT_TTL_MS_MAX} milliseconds"
+            ))
+        })?;
+    Ok(Once {
+        key: args.get(key_index),
+        key_index,
+        ttl_ms,
+    })
 }
 
 /// Parses a durability level.
@@ -118,9 +148,10 @@ pub fn parse_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> 
         })
 }
 
-/// The keys of `WITH` are those of the command that it wraps.
+/// The keys of `WITH` are that of `ONCE`, and those of the command that it wraps.
 fn inner_command_keys(args: Args<'_>, positions: &mut Vec<usize>) -> KeyScope {
-    if let Ok((_, arg_index)) = parse_with_prefix(args) {
+    if let Ok((options, arg_index)) = parse_with_prefix(args) {
+        positions.extend(options.once.map(|once| once.key_index));
         let inner = args.skip(arg_index);
         if let Ok(spec) = resolve(inner) {
             return spec.for_each_key(inner, |key| positions.push(arg_index + key));
@@ -134,20 +165,26 @@ mod tests {
     use super::*;
     use crate::command::golden::grammar::with_line_args;
 
-    fn parse(line: &str) -> Result<(LevelOverrides, usize), String> {
+    fn parse(line: &str) -> Result<(WithOptions<'static>, usize), String> {
         with_line_args(line, |args| {
-            parse_with_prefix(args).map_err(|error| error.0.into_owned())
+            let (options, index) = parse_with_prefix(args).map_err(|error| error.0.into_owned())?;
+            let levels = WithOptions {
+                durability: options.durability,
+                consistency: options.consistency,
+                once: None,
+            };
+            Ok((levels, index))
         })
     }
 
     #[test]
     fn with_parses_levels_before_the_inner_command() {
-        let low = LevelOverrides {
+        let low = WithOptions {
             durability: Some(Durability::Low),
-            consistency: None,
+            ..WithOptions::default()
         };
         assert_eq!(parse("WITH durability LOW set k v"), Ok((low, 3)));
-        let both = LevelOverrides {
+        let both = WithOptions {
             consistency: Some(Consistency::Bounded(5)),
             ..low
         };

@@ -15,7 +15,7 @@
 //! | `families/` | the commands: specs and handlers, one file or folder per family |
 //! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the command table, and lookup by name or id |
 //! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
-//! | `eval.rs`, `transaction.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
+//! | `eval.rs`, `transaction.rs`, `once.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
 //! | `multi_shard.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |
 //! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, generated from the command table |
 //! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the command table |
@@ -49,6 +49,7 @@ mod missing;
 mod multi_shard;
 pub mod mutation;
 mod nested;
+mod once;
 mod permission;
 mod placement;
 mod propagation;
@@ -93,10 +94,14 @@ pub use help::help;
 pub use introspect::command;
 pub use key_misses::KeyMisses;
 pub use levels::{
-    LevelOverrides, durability_floor, parse_consistency, parse_durability, parse_with_prefix,
+    WithOptions, durability_floor, parse_consistency, parse_durability, parse_with_prefix,
 };
 pub use multi_shard::MultiShardKind;
 pub use nested::{combine_replies, run_nested};
+pub use once::{
+    ONCE_ID, ONCE_NEEDS_WRITE, ONCE_SPEC, Once, OnceSender, check_single_command_once,
+    check_supports_once,
+};
 pub use permission::{DenialReason, PermissionDenial, check_permission};
 pub use placement::{placement, placement_error};
 pub use rename::rename;
@@ -112,8 +117,9 @@ pub use spec::{
 };
 pub use table::{by_id, by_name, public_commands, table};
 pub use transaction::{
-    CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, KEY_VERSION_ID, decode_queued_command,
-    encode_watched_keys, for_each_db_key, for_each_db_key_without_catalog, run_transaction,
+    CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, EXEC_SPEC, KEY_VERSION_ID,
+    decode_queued_command, encode_watched_keys, for_each_db_key, for_each_db_key_without_catalog,
+    run_transaction, transaction_args,
 };
 pub use user_change::{
     DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, redact_rule, validate_setuser_rules,

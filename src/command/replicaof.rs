@@ -24,6 +24,7 @@ use super::context::Context;
 use super::eventual::is_db_independent;
 use super::families::connection::{HELP_FLAGS, session_command_spec};
 use super::mutation;
+use super::once::ONCE_ID;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
 use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued_command};
 
@@ -111,7 +112,8 @@ pub fn is_replicaof_command(spec: &Spec) -> bool {
 /// Whether a write may enter the Raft log while the cluster replicates from a source. Expiry and eviction deletions
 /// need no special case, because they are not proposed while replicating.
 pub fn may_write_while_replicating(spec: &Spec) -> bool {
-    is_replicaof_command(spec) || spec.name.starts_with("__") && spec.id != EXEC_ID
+    is_replicaof_command(spec)
+        || spec.name.starts_with("__") && !matches!(spec.id, EXEC_ID | ONCE_ID)
 }
 
 /// Whether a client's `command`, encoded for the log, is rejected without running while the cluster replicates from a

@@ -11,6 +11,7 @@ use crate::net::resp::{Args, Error, Reply};
 use super::context::Context;
 use super::families::pubsub::Fanout;
 use super::nested::run_nested;
+use super::once::{self, ONCE_ID};
 use super::permission::PermissionDenial;
 use super::script_calls::RunNested;
 use super::script_data::reject_oversized_reply;
@@ -224,6 +225,7 @@ fn run_compound_command<L: Listener>(
         _ if spec.id == EXEC_ID => Ok(run_transaction(context, args, |context, spec, db, args| {
             nested.run(context, spec, db, args)
         })),
+        _ if spec.id == ONCE_ID => once::run(context, args, &mut nested),
         _ if replicaof::is_replicaof_command(spec) => {
             replicaof::run(spec, context, args, |context, spec, db, args| {
                 nested.run(context, spec, db, args)
@@ -249,6 +251,16 @@ impl<L: Listener> RunNested for NestedRunner<'_, L> {
         let reply = run_nested(context, spec, db, args, self.0);
         self.0.finish_nested(spec, args, timing, &reply);
         reply
+    }
+
+    fn run_untimed(
+        &mut self,
+        context: &mut Context<'_>,
+        spec: &'static Spec,
+        db: u8,
+        args: Args<'_>,
+    ) -> Reply<'static> {
+        run_nested(context, spec, db, args, self.0)
     }
 
     fn report_changes(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>) {

@@ -14,6 +14,7 @@ use super::context::Context;
 use super::eventual::eventual_db_error;
 use super::families::pubsub::{Fanout, SPUBLISH_ID};
 use super::introspect::command_at_version;
+use super::once::node_dependent_reply_error;
 use super::permission::check_permission;
 use super::placement::placement;
 use super::replicaof::READ_ONLY;
@@ -30,6 +31,15 @@ use super::transaction::for_each_db_key;
 pub(super) trait RunNested {
     /// Runs a nested command; `context` is that of the outer command.
     fn run(
+        &mut self,
+        context: &mut Context<'_>,
+        spec: &'static Spec,
+        db: u8,
+        args: Args<'_>,
+    ) -> Reply<'static>;
+
+    /// Like [`RunNested::run`], for a command that no client sent: it is left out of the statistics and the slow log.
+    fn run_untimed(
         &mut self,
         context: &mut Context<'_>,
         spec: &'static Spec,
@@ -177,6 +187,11 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         }
         if spec.route == Route::Session {
             return self.run_without_keys(spec, args);
+        }
+        if self.context.is_reply_stored
+            && let Some(error) = node_dependent_reply_error(spec)
+        {
+            return Err(error);
         }
         if is_eventually_consistent && let Some(error) = eventual_db_error(spec, args) {
             return Err(error);

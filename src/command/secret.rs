@@ -3,6 +3,8 @@
 use crate::base::config;
 use crate::net::resp::Args;
 
+use super::levels::parse_with_prefix;
+
 /// The placeholder for a secret, as in Redis.
 pub const REDACTED: &[u8] = b"(redacted)";
 
@@ -17,7 +19,10 @@ pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, index: usize) -> &'a [u8] {
     if is(b"with") || (is(b"acl") && args.is(1, "dryrun")) {
         let is_sensitive =
             |index: &usize| SENSITIVE_COMMANDS.iter().any(|name| args.is(*index, name));
-        return match (1..index).find(is_sensitive) {
+        // The key of `ONCE` may look like a command's name.
+        let prefix = parse_with_prefix(args).ok().filter(|_| is(b"with"));
+        let first = prefix.map_or(1, |(_, inner)| inner);
+        return match (first..index).find(is_sensitive) {
             Some(inner) => redacted_arg(args.get(inner), args.skip(inner), index - inner),
             None => args.get(index),
         };
@@ -68,6 +73,7 @@ mod tests {
                 "CONFIG SET timeout 5 Cluster-Secret s3 hz 1",
                 "CONFIG SET timeout 5 Cluster-Secret * hz 1",
             ),
+            ("WITH ONCE acl 9 AUTH s3", "WITH ONCE acl 9 AUTH *"),
             ("set auth s3", "set auth s3"),
         ] {
             let found = with_line_args(line, |args| {

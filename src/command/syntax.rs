@@ -15,8 +15,8 @@
 //! | `arg...` | an argument that may repeat |
 //! | `KEYWORD=arg+...` | an argument that may repeat together with its keyword |
 //!
-//! `syntax_v1.txt` has the lines that were different at cluster version 1. Scripts can read the syntax through
-//! `COMMAND DOCS`, so it must stay the same at that version.
+//! `syntax_v1.txt` and `syntax_v2.txt` have the lines that were different up to cluster versions 1 and 2. Scripts can
+//! read the syntax through `COMMAND DOCS`, so it must stay the same at those versions.
 //!
 //! The `since` field of an argument is omitted. Clients use it only to hide arguments that are newer than the server,
 //! and this server has no such arguments.
@@ -34,8 +34,12 @@ static SYNTAX_BY_COMMAND: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
 
 /// The `arguments` field of `COMMAND DOCS` for the command with this full name, at cluster version `version`.
 pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
-    let lines = include_str!("syntax_v1.txt").lines();
-    let mut earlier = lines.filter(|_| version < version::SECOND);
+    let files = [
+        (version::FIRST, include_str!("syntax_v1.txt")),
+        (version::SECOND, include_str!("syntax_v2.txt")),
+    ];
+    let files = files.into_iter().filter(|(last, _)| version <= *last);
+    let mut earlier = files.flat_map(|(_, text)| text.lines());
     let arguments = match earlier.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')) {
         Some(rest) => {
             SyntaxParser {

@@ -34,7 +34,7 @@ use super::families::{
 };
 use super::rename::{CommandNames, lock_command_names};
 use super::spec::Spec;
-use super::{custom, group_split, levels, replicaof, transaction, user_change};
+use super::{custom, group_split, levels, once, replicaof, transaction, user_change};
 
 pub(super) const FAMILIES: &[&[Spec]] = &[
     string::SPECS,
@@ -48,6 +48,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     hll::SPECS,
     geo::SPECS,
     transaction::SPECS,
+    once::SPECS,
     multi::SPECS,
     connection::SPECS,
     levels::SPECS,
@@ -255,7 +256,10 @@ mod tests {
             // itself.
             let needs_no_handler = runs_a_script
                 || replicaof::is_replicaof_command(spec)
-                || matches!(spec.id, CATALOG_CHANGE_ID | transaction::EXEC_ID);
+                || matches!(
+                    spec.id,
+                    CATALOG_CHANGE_ID | transaction::EXEC_ID | once::ONCE_ID
+                );
             assert_eq!(
                 spec.handler.is_none(),
                 spec.route == Route::Session || needs_no_handler,

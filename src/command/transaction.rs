@@ -15,6 +15,7 @@ use crate::data::value::ByteReader;
 use crate::net::resp::{Args, Error, Reply, Span};
 
 use super::context::Context;
+use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
 use super::spec::{Category, Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::by_id;
 use super::user_names::user_or_deny_all;
@@ -37,7 +38,7 @@ pub const CATALOG_CHANGE_ID: u16 = 334;
 /// an error.
 pub const ERROR_REPLY_ID: u16 = 339;
 
-const EXEC_SPEC: Spec = Spec {
+pub const EXEC_SPEC: Spec = Spec {
     id: EXEC_ID,
     name: "__exec",
     arity: -2,
@@ -108,6 +109,17 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
+/// The arguments of the transaction that a command carries, laid out as those of `__exec`. `None` for a command other
+/// than `__exec` and `__once`.
+#[inline]
+pub fn transaction_args<'a>(spec: &Spec, args: Args<'a>) -> Option<Args<'a>> {
+    match spec.id {
+        EXEC_ID => Some(args),
+        ONCE_ID => Some(args.skip(RECEIPT_ARGUMENT_COUNT)),
+        _ => None,
+    }
+}
+
 /// Encodes the watched keys as one argument.
 pub fn encode_watched_keys(watched: &[WatchedKey]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -164,7 +176,7 @@ fn visit_keys(
     if replicaof::is_replicaof_command(spec) {
         return KeyScope::All;
     }
-    if spec.id != EXEC_ID {
+    let Some(transaction) = transaction_args(spec, args) else {
         let scope = spec.for_each_key(args, |arg_index| visit(db, args.get(arg_index)));
         // `COPY` and `MOVE` can also touch a key in another database.
         let other = match spec.name {
@@ -191,11 +203,14 @@ fn visit_keys(
             }),
             _ => scope,
         };
+    };
+    if spec.id == ONCE_ID {
+        visit(db, args.get(1));
     }
-    for_each_watched_key(args.get(1), |db, key, _| visit(db, key));
+    for_each_watched_key(transaction.get(1), |db, key, _| visit(db, key));
     let mut spans = Vec::new();
     let mut scope = KeyScope::Named;
-    for queued in args.iter_from(2) {
+    for queued in transaction.iter_from(2) {
         if let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) {
             scope = scope.max(visit_keys(catalog, spec, db, args, visit));
         }

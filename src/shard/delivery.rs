@@ -8,7 +8,9 @@ use bytes::Bytes;
 
 use crate::base::config::Durability;
 use crate::base::limits::CORES_MAX;
-use crate::command::{EXEC_ID, Group, KEY_VERSION_ID, Spec};
+use crate::command::{
+    EXEC_ID, Group, KEY_VERSION_ID, ONCE_ID, Spec, decode_queued_command, transaction_args,
+};
 use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::{Args, Protocol};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
@@ -179,10 +181,7 @@ impl Caller {
     /// Whether a command cannot be forwarded to another Raft group: it blocks, or it reads keys under
     /// `CLIENT TRACKING`. Both need state on a node that applies that group's log.
     pub fn cannot_be_forwarded(&self, spec: &Spec, args: Args<'_>) -> bool {
-        let may_read = !spec.writes() && spec.id != KEY_VERSION_ID
-            || spec.id == EXEC_ID
-            || spec.has_keys() && spec.group == Group::Scripting;
-        spec.blocks(args) || self.is_tracked() && may_read
+        spec.blocks(args) || self.is_tracked() && may_read_keys(spec, args)
     }
 
     /// The caller for a retry of this client's blocked command, which `core` proposes as a read or a write.
@@ -213,4 +212,18 @@ impl Caller {
     pub fn origin(&self) -> usize {
         (self.core & !TRACKING_BIT) as usize
     }
+}
+
+/// Whether a command may read keys that `CLIENT TRACKING` would track.
+fn may_read_keys(spec: &Spec, args: Args<'_>) -> bool {
+    if let Some(transaction) = transaction_args(spec, args).filter(|_| spec.id == ONCE_ID) {
+        let mut spans = Vec::new();
+        return transaction.iter_from(2).any(|queued| {
+            decode_queued_command(queued, &mut spans)
+                .is_some_and(|(spec, _, args)| may_read_keys(spec, args))
+        });
+    }
+    !spec.writes() && spec.id != KEY_VERSION_ID
+        || spec.id == EXEC_ID
+        || spec.has_keys() && spec.group == Group::Scripting
 }

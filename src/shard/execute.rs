@@ -297,6 +297,7 @@ impl<'d> Command<'d> {
             is_legacy: self.is_legacy,
             is_origin: self.caller.is_some_and(|caller| !caller.is_shadow()),
             in_script: false,
+            is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: mutation::trailer(
                 self.bytes,

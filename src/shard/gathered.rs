@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
-use crate::command::{EXEC_ID, Group, Spec, is_replicaof_command};
+use crate::command::{EXEC_ID, Group, ONCE_ID, Spec, is_replicaof_command};
 use crate::data::keyspace::Keyspace;
 
 use super::execute::{Command, Host};
@@ -33,7 +33,9 @@ pub(super) struct GatheredKeyspaces {
 
 /// Whether the command looks up its keys itself, so that any shard that holds all keyspaces can run it.
 pub(super) fn can_run_on_any_shard(spec: &Spec) -> bool {
-    spec.id == EXEC_ID || spec.group == Group::Scripting || is_replicaof_command(spec)
+    matches!(spec.id, EXEC_ID | ONCE_ID)
+        || spec.group == Group::Scripting
+        || is_replicaof_command(spec)
 }
 
 impl Shard {

@@ -393,6 +393,7 @@ impl Shard {
             is_legacy: false,
             is_origin: true,
             in_script: false,
+            is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: None,
         }

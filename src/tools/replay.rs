@@ -155,6 +155,7 @@ impl Replay {
             is_legacy: false,
             is_origin: false,
             in_script: false,
+            is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: None,
         });

@@ -9,6 +9,7 @@
 //! - `apply.rs`: the backlog between the log and the shards
 //! - `disk.rs`: full and stalled disks
 //! - `pubsub.rs`: pub/sub
+//! - `receipts.rs`: the stored replies of `WITH ONCE`
 //! - `replicaof.rs`: replication from another server (`REPLICAOF`)
 //! - `groups.rs`: partitioning
 //! - `descriptors.rs`: open files
@@ -36,6 +37,7 @@ mod failover;
 mod groups;
 mod peers;
 mod pubsub;
+mod receipts;
 mod replicaof;
 mod restart;
 mod scripts;
@@ -49,6 +51,7 @@ pub use failover::*;
 pub use groups::*;
 pub use peers::*;
 pub use pubsub::*;
+pub use receipts::*;
 pub use replicaof::*;
 pub use restart::*;
 pub use scripts::*;

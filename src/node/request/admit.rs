@@ -22,9 +22,10 @@ use crate::catalog::{SourcePhase, version};
 use crate::client::{Client, Flow};
 use crate::command::session::Transaction;
 use crate::command::{
-    ERROR_REPLY_ID, Flags, Group, Keys, READ_ONLY, Route, SOURCE_BATCH_ID, Spec, check_permission,
-    decode_queued_command, may_write_while_replicating, mutation, placement,
+    ERROR_REPLY_ID, Flags, Group, Keys, ONCE_ID, READ_ONLY, Route, SOURCE_BATCH_ID, Spec,
+    check_permission, decode_queued_command, may_write_while_replicating, mutation, placement,
 };
+use crate::data::acl::Permission;
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
@@ -66,10 +67,7 @@ impl Engine {
                 }
             }
             Ok(spec) => match self.check_access(client, spec, args) {
-                Some(error) => Err(match self.postpone_until_users_known(client) {
-                    Some(flow) => flow,
-                    None => self.refuse(client, error),
-                }),
+                Some(error) => Err(self.deny_access(client, error)),
                 None if self.admission.is_unrestricted() => Ok(spec),
                 None => self.admit_slow_path(client, spec, args),
             },
@@ -79,8 +77,17 @@ impl Engine {
         }
     }
 
+    /// Replies with the error of [`Engine::check_access`], unless the request must wait for the users to be known.
     #[cold]
-    fn admit_slow_path(
+    pub(super) fn deny_access(&mut self, client: &mut Client, error: Error) -> Flow {
+        match self.postpone_until_users_known(client) {
+            Some(flow) => flow,
+            None => self.refuse(client, error),
+        }
+    }
+
+    #[cold]
+    pub(super) fn admit_slow_path(
         &mut self,
         client: &mut Client,
         spec: &'static Spec,
@@ -142,6 +149,7 @@ impl Engine {
         let may_grow = match &client.session.transaction {
             _ if client.session.is_exec_in_progress() => false,
             Some(_) if spec.name == "exec" => true,
+            _ if spec.id == ONCE_ID => true,
             _ => {
                 spec.flags.has(Flags::DENYOOM) || (spec.group == Group::Scripting && spec.writes())
             }
@@ -203,15 +211,27 @@ impl Engine {
     }
 
     /// The error for a command that needs a newer cluster version.
-    fn version_error(&self, spec: &Spec) -> Option<Error> {
+    pub(super) fn version_error(&self, spec: &Spec) -> Option<Error> {
         let version = self.catalog.version();
-        (spec.version > version).then(|| {
-            Error::new(format!(
-                "ERR '{}' requires cluster version {}; the cluster stays at version {version} until every node \
-                 is upgraded",
-                spec.name, spec.version
-            ))
-        })
+        (spec.version > version).then(|| version_too_low_error(spec.name, spec.version, version))
+    }
+
+    /// Checks that the cluster version allows the option `name`.
+    ///
+    /// # Errors
+    /// The version is below `required`, or this node does not know it yet.
+    pub(super) fn check_cluster_version(&self, name: &str, required: u16) -> Result<(), Error> {
+        match self.catalog.version() {
+            version if version >= required => Ok(()),
+            _ if !self.catalog.is_initialized() => Err(self.loading_error(NO_DATA_YET)),
+            version => Err(version_too_low_error(name, required, version)),
+        }
+    }
+
+    /// Makes a request wait while the node has no catalog, until the startup timeout. Returns whether it must wait.
+    pub(super) fn postpone_until_catalog_known(&self, client: &mut Client) -> bool {
+        client.is_postponed = !self.catalog.is_initialized() && self.is_within_startup_timeout();
+        client.is_postponed
     }
 
     /// The `MOVED` error of a follower in redirect mode, for a command with keys. Returns `None` while no leader is
@@ -317,6 +337,31 @@ impl Engine {
         Some(denied.error(&user, spec))
     }
 
+    /// Checks that the connection's user may read and write a key that no command names, and logs a denial.
+    ///
+    /// # Errors
+    /// `NOPERM`.
+    pub(super) fn check_key_access(&mut self, client: &Client, key: &[u8]) -> Result<(), Error> {
+        let login = &client.session.login;
+        let Some(user) = login.user().filter(|_| !login.is_unrestricted()) else {
+            return Ok(());
+        };
+        let permission = Permission::READ.union(Permission::WRITE);
+        let mut selectors = user.selectors().iter();
+        if selectors.any(|selector| selector.may_access_key(key, permission)) {
+            return Ok(());
+        }
+        let refused = AclDenial {
+            reason: "key",
+            context: acl_log_context(client),
+            object: key,
+            user: user.name(),
+            client: client.client_list_line(),
+        };
+        self.outbox.record_denial(&mut self.metrics, refused);
+        Err(Error::from_static("NOPERM No permissions to access a key"))
+    }
+
     /// Rejects a restricted user's read-only script if it would run on this node's outdated state after a restart. The
     /// shard would then check the script's commands against ACL rules older than the users saved on disk.
     fn stale_script_error(&self, client: &Client, spec: &Spec) -> Option<Error> {
@@ -414,6 +459,13 @@ impl Engine {
             }
         }
     }
+}
+
+fn version_too_low_error(name: &str, required: u16, version: u16) -> Error {
+    Error::new(format!(
+        "ERR '{name}' requires cluster version {required}; the cluster stays at version {version} until every node \
+         is upgraded"
+    ))
 }
 
 /// The `context` field of an `ACL LOG` entry.

@@ -24,6 +24,7 @@ pub mod dispatch;
 mod features;
 mod handlers;
 mod monitor;
+mod once;
 mod read;
 mod report;
 mod routing;

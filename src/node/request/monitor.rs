@@ -18,7 +18,7 @@ pub(super) const HANDLERS: SessionHandlers = &[("monitor", monitor)];
 
 /// Whether a command executes immediately inside `MULTI` instead of being queued.
 pub(super) fn is_immediate_in_multi(spec: &Spec) -> bool {
-    let names = ["discard", "exec", "multi", "quit", "reset", "watch"];
+    let names = ["discard", "exec", "multi", "quit", "reset", "watch", "with"];
     names.contains(&spec.name)
 }
 

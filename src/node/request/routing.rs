@@ -7,8 +7,8 @@ use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
-    CACHE_SCRIPT_ID, EXEC_ID, Group, Route, Sha, Spec, by_id, decode_queued_command,
-    is_replicaof_command, mutation, placement, placement_error,
+    CACHE_SCRIPT_ID, Group, Route, Sha, Spec, by_id, decode_queued_command, is_replicaof_command,
+    mutation, placement, placement_error, transaction_args,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error};
@@ -167,9 +167,10 @@ impl Engine {
         };
         let mut command = Vec::new();
         if target == Placement::FirstGroup || !caller.cannot_be_forwarded(spec, args) {
-            if let (Placement::Slot(slot), true) =
-                (target, spec.group == Group::Scripting || spec.id == EXEC_ID)
-            {
+            if let (Placement::Slot(slot), true) = (
+                target,
+                spec.group == Group::Scripting || transaction_args(spec, args).is_some(),
+            ) {
                 self.send_scripts(client, caller, (spec, args), slot);
             }
             // Store no slot in a script's command header: the shards that the script needs are determined when it is
@@ -271,9 +272,9 @@ impl Engine {
 /// Calls `each` with the name and the first argument of a command that runs a script, or of each such command in a
 /// transaction.
 fn for_each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
-    if spec.id == EXEC_ID {
+    if let Some(transaction) = transaction_args(spec, args) {
         let mut spans = Vec::new();
-        for queued in args.iter_from(2) {
+        for queued in transaction.iter_from(2) {
             if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
                 for_each_script(spec, args, each);
             }

@@ -161,7 +161,7 @@ fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
     ])
 }
 
-/// `WITH [DURABILITY level] [CONSISTENCY level] command ..`
+/// `WITH [DURABILITY level] [CONSISTENCY level] [ONCE key ms] command ..`
 fn run_with_overrides(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let (levels, index) = match parse_with_prefix(args) {
@@ -173,6 +173,9 @@ fn run_with_overrides(engine: &mut Engine, client: &mut Client, request: Request
     }
     let inner = args.skip(index);
     let durability = levels.durability.or(client.session.durability);
+    if let Some(once) = levels.once {
+        return engine.run_once(client, id, once, inner, durability);
+    }
     let consistency = client.session.consistency;
     client.session.consistency = levels.consistency.or(consistency);
     let flow = match engine.admit(client, &resolve(inner), inner) {

@@ -13,7 +13,7 @@
 //!   connection was killed meanwhile.
 //! - ACL permissions are checked again at EXEC (`admit.rs`).
 //!
-//! `WITH` is not supported inside a transaction: one durability and one consistency level apply to all of its commands.
+//! Inside a transaction, `WITH` can wrap only the `EXEC`: its options apply to all of the queued commands.
 
 use crate::base::config::Durability;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
@@ -21,10 +21,11 @@ use crate::base::slot::{Placement, slot_of};
 use crate::client::{Client, Flow, Request, encode_client_command, reply_now};
 use crate::command::session::{ExecPhase, Transaction, WatchedKey};
 use crate::command::{
-    EXEC_ID, Flags, KEY_VERSION_ID, Route, Spec, by_id, decode_queued_command, encode_watched_keys,
-    eventual_db_error, is_replicaof_command, mutation, placement,
+    EXEC_SPEC, Flags, KEY_VERSION_ID, ONCE_SPEC, Route, Spec, WithOptions, by_id,
+    decode_queued_command, encode_watched_keys, eventual_db_error, is_replicaof_command, mutation,
+    parse_with_prefix, placement, resolve,
 };
-use crate::features::eventual::WATCH_UNSUPPORTED;
+use crate::features::eventual::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED};
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_first_line, reply_len};
 use crate::node::core::engine::Engine;
@@ -32,8 +33,8 @@ use crate::shard::ForwardedCommand;
 
 use super::dispatch::runs_on_eventually_consistent_db;
 use super::handlers::{SessionHandlers, session_handler};
-use super::monitor;
 use super::session::parse_database;
+use super::{monitor, once};
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("multi", |_, client, _| {
@@ -44,7 +45,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Ok))
     }),
     ("exec", |_, client, _| {
-        reply_now(client, Err(Error::from_static("ERR EXEC without MULTI")))
+        reply_now(client, Err(EXEC_WITHOUT_MULTI))
     }),
     ("discard", |_, client, _| {
         reply_now(client, Err(Error::from_static("ERR DISCARD without MULTI")))
@@ -62,8 +63,9 @@ pub(super) const HANDLERS: SessionHandlers = &[
 /// Handlers for the commands that are not simply queued between MULTI and EXEC.
 pub(super) const MULTI_HANDLERS: SessionHandlers = &[
     ("exec", |engine, client, request| {
-        engine.exec(client, request.id)
+        engine.exec(client, request.id, WithOptions::default())
     }),
+    ("with", exec_with_options),
     ("discard", |engine, client, request| {
         if client.awaits_watch_versions() {
             return Flow::Retry;
@@ -126,6 +128,38 @@ fn reject_in_multi(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> 
 }
 
 const NOT_ALLOWED: Error = Error::from_static("ERR Command not allowed inside a transaction");
+
+pub(super) const EXEC_WITHOUT_MULTI: Error = Error::from_static("ERR EXEC without MULTI");
+
+/// `WITH option .. EXEC`
+fn exec_with_options(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let (options, inner) = match parse_with_prefix(request.args) {
+        Ok((options, index)) => (options, request.args.skip(index)),
+        Err(error) => return engine.refuse(client, error),
+    };
+    let resolved = resolve(inner);
+    if !resolved.as_ref().is_ok_and(|spec| spec.name == "exec") {
+        return engine.refuse(client, NOT_ALLOWED);
+    }
+    if options.once.is_some() && engine.postpone_until_catalog_known(client) {
+        return Flow::Retry;
+    }
+    match engine.admit(client, &resolved, inner) {
+        Ok(_) => engine.exec(client, request.id, options),
+        Err(flow) => flow,
+    }
+}
+
+/// An internal command that carries a transaction, ready to be submitted.
+pub(super) struct Submission<'a> {
+    pub spec: &'static Spec,
+    pub args: Args<'a>,
+    pub target: Placement,
+    pub writes: bool,
+    pub durability: Option<Durability>,
+    /// The client's command, under whose name a cross-slot request is counted.
+    pub name: &'static str,
+}
 
 /// Runs the command immediately, as outside a transaction.
 fn run_now(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
@@ -191,28 +225,25 @@ impl Engine {
 
     /// Submits the queued key commands as one write to the Raft log, or as one read if none of them writes. If there
     /// are unlogged commands, the EXEC request is retried until they have run too.
-    fn exec(&mut self, client: &mut Client, id: u64) -> Flow {
+    fn exec(&mut self, client: &mut Client, id: u64, options: WithOptions<'_>) -> Flow {
         if client.session.is_exec_in_progress() {
             return self.run_unlogged_commands(client, id);
         }
         // Wait for the key versions that WATCH requested.
-        let held = client.awaits_watch_versions() || client.has_remote_request_in_flight();
-        if held || self.has_commands_routed_by_old_slots(client) {
+        if client.awaits_watch_versions() {
             return Flow::Retry;
         }
-        let target = self.placement_of_transaction(client);
-        let is_local = self.runs_in_local_group(target);
-        let has_capacity = match is_local {
-            true => self.has_capacity() || self.has_only_unlogged_commands(client),
-            false => !self.must_wait_to_forward(client, target),
-        };
-        if !has_capacity {
+        let receipt = options.once.map(|once| Placement::Slot(slot_of(once.key)));
+        let target = self
+            .placement_of_transaction(client)
+            .combine(receipt.unwrap_or_default());
+        if self.must_wait_to_submit(client, target) {
             return Flow::Retry;
         }
         let Some(mut transaction) = client.session.transaction.take() else {
             return Flow::Continue;
         };
-        if let Some(error) = self.abort_reason(&transaction, target) {
+        if let Some(error) = self.abort_reason(client, &transaction, target, options) {
             client.session.unwatch();
             client.reply_error(error);
             return Flow::Continue;
@@ -262,7 +293,7 @@ impl Engine {
                 return self.run_unlogged_commands(client, id);
             }
         }
-        self.send_transaction(client, id, args, target, writes);
+        self.send_exec(client, id, args, (target, writes), options);
         if has_unlogged && !client.is_idle() {
             client.divert_last_reply_to_exec();
             return Flow::Retry;
@@ -270,6 +301,17 @@ impl Engine {
         // The transaction was sent, or was rejected immediately.
         client.session.transaction = None;
         Flow::Continue
+    }
+
+    /// Whether a connection has to wait before it submits or forwards a transaction.
+    pub(super) fn must_wait_to_submit(&self, client: &mut Client, target: Placement) -> bool {
+        if client.has_remote_request_in_flight() || self.has_commands_routed_by_old_slots(client) {
+            return true;
+        }
+        match self.runs_in_local_group(target) {
+            true => !self.has_capacity() && !self.has_only_unlogged_commands(client),
+            false => self.must_wait_to_forward(client, target),
+        }
     }
 
     /// The slot or Raft group in which a connection's transaction must run, given its queued commands and watched keys.
@@ -281,33 +323,86 @@ impl Engine {
     }
 
     /// Why `EXEC` discards a transaction, if it does.
-    fn abort_reason(&self, transaction: &Transaction, target: Placement) -> Option<Error> {
+    fn abort_reason(
+        &mut self,
+        client: &Client,
+        transaction: &Transaction,
+        target: Placement,
+        options: WithOptions<'_>,
+    ) -> Option<Error> {
         if transaction.has_queue_error {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Some(Error::from_static(text));
         }
-        if !self.runs_in_local_group(target) {
-            return self.routing_error(target);
-        }
-        (transaction.may_allocate && self.is_memory_full()).then(|| {
-            let reason = Error::OUT_OF_MEMORY.0;
+        let discarded = |Error(reason)| {
             Error::new(format!(
                 "EXECABORT Transaction discarded because of: {reason}"
             ))
-        })
+        };
+        if let Some(once) = options.once
+            && let Err(error) = self.check_transaction_once(client, once, transaction)
+        {
+            return Some(discarded(error));
+        }
+        if options.durability.is_some() && self.eventual.is_eventually_consistent(client.session.db)
+        {
+            return Some(discarded(DURABILITY_UNSUPPORTED));
+        }
+        if !self.runs_in_local_group(target) {
+            return self.routing_error(target);
+        }
+        // With `ONCE`, memory is checked when the transaction is applied, because a retry needs none.
+        (transaction.may_allocate && options.once.is_none() && self.is_memory_full())
+            .then(|| discarded(Error::OUT_OF_MEMORY))
     }
 
-    /// Submits the internal `EXEC` command locally, or forwards it to the Raft group that serves its keys.
-    fn send_transaction(
+    /// Submits the internal `EXEC` command whose arguments are `args`, with the options of `WITH`.
+    fn send_exec(
         &mut self,
         client: &mut Client,
         id: u64,
         args: Args<'_>,
-        target: Placement,
-        writes: bool,
+        (target, writes): (Placement, bool),
+        options: WithOptions<'_>,
     ) {
-        let (durability, is_local) = (client.session.durability, self.runs_in_local_group(target));
-        if let Some(spec) = by_id(EXEC_ID).filter(|_| self.outbox.routing.slots.is_some()) {
+        let wrapped = options
+            .once
+            .map(|once| once.wrap(once::sender(client, false), args));
+        let (spec, args) = match &wrapped {
+            Some(wrapped) => (&ONCE_SPEC, wrapped.args()),
+            None => (&EXEC_SPEC, args),
+        };
+        let submission = Submission {
+            spec,
+            args,
+            target,
+            writes,
+            durability: options.durability.or(client.session.durability),
+            name: "exec",
+        };
+        let consistency = client.session.consistency;
+        client.session.consistency = options.consistency.or(consistency);
+        self.send_transaction(client, id, submission);
+        client.session.consistency = consistency;
+    }
+
+    /// Submits a transaction locally, or forwards it to the Raft group that serves its keys.
+    pub(super) fn send_transaction(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        submission: Submission<'_>,
+    ) {
+        let Submission {
+            spec,
+            args,
+            target,
+            writes,
+            durability,
+            name,
+        } = submission;
+        if self.outbox.routing.slots.is_some() {
+            let is_local = self.runs_in_local_group(target);
             self.remember_scripts(spec, args, !is_local);
             if !is_local {
                 return self.forward(
@@ -319,18 +414,12 @@ impl Engine {
             }
         }
         if target.is_unroutable() {
-            self.outbox.routing.record_cross_slot("exec");
+            self.outbox.routing.record_cross_slot(name);
         }
+        let slot = mutation::NO_SINGLE_SLOT;
         match writes {
-            true => self.push_write(
-                client,
-                id,
-                EXEC_ID,
-                mutation::NO_SINGLE_SLOT,
-                args,
-                durability,
-            ),
-            false => self.push_read(client, id, EXEC_ID, mutation::NO_SINGLE_SLOT, args),
+            true => self.push_write(client, id, spec.id, slot, args, durability),
+            false => self.push_read(client, id, spec.id, slot, args),
         }
     }
 
@@ -417,12 +506,18 @@ impl Engine {
         found.is_some_and(|(spec, db)| self.is_unlogged(spec, db))
     }
 
-    /// Whether the client's transaction has no watched keys and only unlogged commands.
+    /// Whether the client has a transaction, with no watched keys and only unlogged commands.
     #[cold]
     fn has_only_unlogged_commands(&self, client: &Client) -> bool {
-        let transaction = client.session.transaction.as_ref();
-        let mut queued = transaction.iter().flat_map(|one| &one.queued_commands);
-        client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_command_unlogged(one))
+        client
+            .session
+            .transaction
+            .as_ref()
+            .is_some_and(|transaction| {
+                let mut queued = transaction.queued_commands.iter();
+                client.session.watched_bytes == 0
+                    && queued.all(|one| self.is_queued_command_unlogged(one))
+            })
     }
 
     /// WATCH: reads and records the version of each key. These reads run after the connection's earlier writes.

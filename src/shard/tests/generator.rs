@@ -14,6 +14,7 @@ use crate::command::golden::grammar::{
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, RELEASE_SLOTS_ID};
 use crate::command::session::WatchedKey;
 use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
+use crate::command::{ONCE_ID, Once, OnceSender, check_supports_once};
 use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation};
 use crate::data::keyspace::{ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
@@ -307,7 +308,7 @@ impl Generator {
 
     fn transaction(&mut self) {
         let db = self.rng.below(2) as u8;
-        let mut writes = false;
+        let (mut writes, mut supports_once) = (false, true);
         let mut checks = Vec::new();
         let mut queued = Vec::new();
         for _ in 0..1 + self.rng.below(5) {
@@ -319,6 +320,7 @@ impl Generator {
             };
             let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
             writes |= matches!(spec.route, Route::Write | Route::WriteAll(_));
+            supports_once &= check_supports_once(spec).is_ok();
             checks.push(reply_check_for(spec));
             let mut bytes = Vec::new();
             with_args(&words, |args| {
@@ -350,6 +352,9 @@ impl Generator {
         let list = encode_watched_keys(&watched);
         let mut arguments: Vec<&[u8]> = vec![&list];
         arguments.extend(queued.iter().map(|bytes| &bytes[..]));
+        if writes && supports_once && self.rng.below(3) == 0 {
+            return self.transaction_with_retry(db, &arguments);
+        }
         let number = self.next_command_number();
         let out = if writes {
             &mut self.payload
@@ -358,6 +363,29 @@ impl Generator {
         };
         mutation::write_slices(out, EXEC_ID, mutation::NO_SINGLE_SLOT, db, &arguments);
         self.register_caller_and_check(number, !writes, ReplyCheck::Transaction(checks));
+    }
+
+    /// Logs a transaction twice with `ONCE`. Its receipt is usually on another shard than its keys.
+    fn transaction_with_retry(&mut self, db: u8, arguments: &[&[u8]]) {
+        let key = format!("receipt:{}", self.command_count);
+        let once = Once {
+            key: key.as_bytes(),
+            key_index: 0,
+            ttl_ms: 60_000,
+        };
+        let sender = OnceSender {
+            user: b"",
+            protocol: crate::net::resp::Protocol::Resp2,
+            is_single_command: false,
+        };
+        let transaction = crate::net::resp::OwnedArgs::with_empty_name(arguments);
+        let wrapped = once.wrap(sender, transaction.args());
+        for _ in 0..2 {
+            let number = self.next_command_number();
+            let slot = mutation::NO_SINGLE_SLOT;
+            mutation::write(&mut self.payload, ONCE_ID, slot, db, wrapped.args());
+            self.register_caller_and_check(number, false, ReplyCheck::SameBytes);
+        }
     }
 
     fn next_command_number(&mut self) -> u64 {

@@ -1,0 +1,123 @@
+//! Admits and submits requests with `WITH ONCE key ms`. `command/once.rs` applies them.
+
+use crate::base::config::Durability;
+use crate::base::slot::{Placement, slot_of};
+use crate::client::{Client, Flow, encode_client_command};
+use crate::command::session::Transaction;
+use crate::command::{
+    Group, ONCE_NEEDS_WRITE, ONCE_SPEC, Once, OnceSender, check_single_command_once,
+    decode_queued_command, mutation, placement, resolve,
+};
+use crate::features::pubsub::Scripts;
+use crate::net::resp::{Args, Error, OwnedArgs};
+use crate::node::core::engine::Engine;
+
+use super::transaction::Submission;
+
+const EVENTUAL_UNSUPPORTED: Error = Error::from_static(
+    "ERR ONCE is not allowed in an eventual database, which has no log to order the attempts",
+);
+
+impl Engine {
+    /// Handles `WITH ONCE` outside a transaction. `args` are those of the inner command.
+    pub(super) fn run_once(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        once: Once<'_>,
+        args: Args<'_>,
+        durability: Option<Durability>,
+    ) -> Flow {
+        let spec = match resolve(args) {
+            Ok(spec) => spec,
+            Err(error) => return self.refuse(client, error),
+        };
+        if spec.name == "exec" {
+            return self.refuse(client, super::transaction::EXEC_WITHOUT_MULTI);
+        }
+        if self.postpone_until_catalog_known(client) {
+            return Flow::Retry;
+        }
+        if let Some(error) = self.check_access(client, spec, args) {
+            return self.deny_access(client, error);
+        }
+        let checked = self
+            .check_once(client, once)
+            .and_then(|()| self.version_error(spec).map_or(Ok(()), Err))
+            .and_then(|()| once.check_command(spec, args))
+            .and_then(|()| check_single_command_once(spec, args));
+        if let Err(error) = checked {
+            return self.refuse(client, error);
+        }
+        client.session.last_command = spec.name;
+        let target = placement(spec, args).combine(Placement::Slot(slot_of(once.key)));
+        let is_local = self.runs_in_local_group(target);
+        if let Some(error) = self.routing_error(target).filter(|_| !is_local) {
+            return self.refuse(client, error);
+        }
+        if self.must_wait_to_submit(client, target)
+            || spec.group == Group::Scripting
+                && !self.count_subscribers(client, id, Scripts::Single(spec, args))
+        {
+            return Flow::Retry;
+        }
+        let mut command = Vec::new();
+        let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
+        encode_client_command(client, &self.catalog, &mut command, header, args);
+        let transaction = OwnedArgs::with_empty_name([&[][..], &command]);
+        let wrapped = once.wrap(sender(client, true), transaction.args());
+        // The wrapper is admitted in place of the command: a retry needs no memory, even if the command does.
+        if let Err(flow) = self.admit_slow_path(client, &ONCE_SPEC, wrapped.args()) {
+            return flow;
+        }
+        let submission = Submission {
+            spec: &ONCE_SPEC,
+            args: wrapped.args(),
+            target,
+            writes: true,
+            durability,
+            name: spec.name,
+        };
+        self.send_transaction(client, id, submission);
+        Flow::Continue
+    }
+
+    /// Checks that a transaction may run with `ONCE`.
+    ///
+    /// # Errors
+    /// `ONCE` or one of the queued commands is not allowed, or none of them writes.
+    pub(super) fn check_transaction_once(
+        &mut self,
+        client: &Client,
+        once: Once<'_>,
+        transaction: &Transaction,
+    ) -> Result<(), Error> {
+        self.check_once(client, once)?;
+        let mut spans = Vec::new();
+        for queued in &transaction.queued_commands {
+            if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
+                once.check_command(spec, args)?;
+            }
+        }
+        transaction.has_writes.then_some(()).ok_or(ONCE_NEEDS_WRITE)
+    }
+
+    /// Checks what `ONCE` needs whatever the command: access to the receipt, a cluster version and a log.
+    fn check_once(&mut self, client: &Client, once: Once<'_>) -> Result<(), Error> {
+        self.check_key_access(client, once.key)?;
+        self.check_cluster_version("ONCE", ONCE_SPEC.version)?;
+        match self.eventual.is_eventually_consistent(client.session.db) {
+            true => Err(EVENTUAL_UNSUPPORTED),
+            false => Ok(()),
+        }
+    }
+}
+
+pub(super) fn sender(client: &Client, is_single_command: bool) -> OnceSender<'_> {
+    let user = client.session.login.user();
+    OnceSender {
+        user: user.map_or(&[], |user| user.name()),
+        protocol: client.session.protocol,
+        is_single_command,
+    }
+}
