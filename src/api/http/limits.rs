@@ -38,5 +38,12 @@ pub const HTTP_PIPELINE_COMMANDS_MAX: usize = 10_000;
 /// Maximum value of the `count` parameter of `GET /v1/keys`.
 pub const HTTP_KEYS_PER_PAGE_MAX: usize = 10_000;
 
+/// Maximum length of an `Idempotency-Key`: several times that of a UUID.
+pub const HTTP_IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+
+/// How long the reply to a request with an `Idempotency-Key` is kept. That outlasts a client's automatic retries;
+/// a longer time would hold more memory on every replica.
+pub const HTTP_IDEMPOTENCY_TTL_S: u64 = 3600;
+
 const _: () = assert!(HTTP_BODY_BYTES_MAX <= HTTP_BODY_BUDGET_BYTES);
 const _: () = assert!(HTTP_KEEPALIVE_INTERVAL_S < HTTP_TCP_TIMEOUT_S);

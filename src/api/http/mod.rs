@@ -9,6 +9,7 @@
 //! | `connections.rs` | the connection limit, and eviction of idle connections |
 //! | `auth.rs` | origin checks and credentials |
 //! | `session.rs` | the in-process session that runs a request's commands as an ACL user |
+//! | `idempotency.rs` | the `Idempotency-Key` header |
 //! | `routes.rs` | maps paths to handlers |
 //! | `api/` | keys, commands, pub/sub and the change feed |
 //! | `console/` | the web console |
@@ -30,6 +31,7 @@ mod body;
 mod connections;
 mod console;
 mod health;
+mod idempotency;
 mod json;
 mod limits;
 mod listening;

@@ -103,6 +103,8 @@ fn http_status_for_error(text: &str) -> StatusCode {
         "NOAUTH" | "WRONGPASS" => StatusCode::UNAUTHORIZED,
         "NOPERM" | "DENIED" => StatusCode::FORBIDDEN,
         "WRONGTYPE" | "BUSYKEY" | "BUSYGROUP" | "EXECABORT" | "NOTBUSY" => StatusCode::CONFLICT,
+        "APPLIED" => StatusCode::GONE,
+        "MISMATCH" => StatusCode::UNPROCESSABLE_ENTITY,
         "MOVED" => StatusCode::MISDIRECTED_REQUEST,
         // The command was not executed: the client can retry later or on another node.
         "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "LOADING" | "MISCONF" | "NOREPLICAS" | "SHUTDOWN" => {

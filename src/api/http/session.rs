@@ -13,6 +13,7 @@ use crate::command::session::TOOL_CLIENT_NAME;
 use crate::data::acl::{DEFAULT_USER_NAME, Password, Permission, User};
 
 use super::auth::{ClaimedIdentity, Credentials};
+use super::idempotency::{IdempotencyKey, RECEIPT_TTL};
 use super::query::RequestOptions;
 use super::response::HttpError;
 use super::state::HttpState;
@@ -172,16 +173,22 @@ impl<'s> HttpSession<'s> {
         join_all(commands.iter().map(|command| self.execute(command))).await
     }
 
-    /// Executes the commands atomically, and returns one reply for each.
+    /// Where the reply to this user's request is stored. `key` is the request's first key.
+    pub fn receipt_key(&self, header: &IdempotencyKey, key: Option<&[u8]>) -> String {
+        header.receipt_key(self.user_name(), key)
+    }
+
+    /// Executes the commands atomically, and returns one reply for each. With a `receipt`, they run at most once.
     ///
     /// # Errors
     /// A command is denied or invalid. Nothing is executed then.
     pub async fn execute_transaction(
         &self,
         commands: &[TransactionCommand<'_>],
+        receipt: Option<&str>,
     ) -> Result<Vec<Reply>, HttpError> {
         self.queue_transaction(commands).await?;
-        let replies = self.exec_queued_transaction().await?;
+        let replies = self.exec_queued_transaction(receipt).await?;
         replies.ok_or_else(|| {
             HttpError::from_resp_error("TRYAGAIN the transaction was aborted".into())
         })
@@ -205,12 +212,20 @@ impl<'s> HttpSession<'s> {
         Ok(())
     }
 
-    /// Runs `EXEC`. Returns `None` if a watched key has changed, which aborts the transaction.
+    /// Runs `EXEC`, with `ONCE` if there is a `receipt`. Returns `None` if a watched key has changed, which aborts the
+    /// transaction.
     ///
     /// # Errors
     /// The transaction failed, or its outcome is uncertain.
-    pub async fn exec_queued_transaction(&self) -> Result<Option<Vec<Reply>>, HttpError> {
-        match self.execute_without_acl(&["EXEC"]).await? {
+    pub async fn exec_queued_transaction(
+        &self,
+        receipt: Option<&str>,
+    ) -> Result<Option<Vec<Reply>>, HttpError> {
+        let mut exec = self.execute_without_acl(&["EXEC"]);
+        if let Some(receipt) = receipt {
+            exec = exec.once(receipt, RECEIPT_TTL);
+        }
+        match exec.await? {
             Reply::Array(replies) => Ok(Some(replies)),
             _ => Ok(None),
         }

@@ -27,6 +27,7 @@ mod call_queue;
 mod call_slots;
 mod calls;
 mod error;
+mod once;
 mod request;
 
 pub use call::Call;

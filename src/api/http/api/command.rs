@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::api::embed::{Error, Reply};
 use crate::api::http::body::{ResponseBody, read_body};
+use crate::api::http::idempotency::IdempotencyKey;
 use crate::api::http::json;
 use crate::api::http::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_PIPELINE_COMMANDS_MAX,
@@ -13,7 +14,8 @@ use crate::api::http::limits::{
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, TransactionCommand};
-use crate::command::{Flags, by_name};
+use crate::command::{Flags, by_name, check_single_command_once, check_supports_once, resolve};
+use crate::net::resp::{self, OwnedArgs};
 
 use super::ApiRequest;
 
@@ -28,13 +30,43 @@ enum Commands {
 }
 
 impl Commands {
-    /// Whether any of the commands may block indefinitely.
-    fn may_block(&self) -> bool {
-        let commands = match self {
+    fn as_slice(&self) -> &[Command] {
+        match self {
             Commands::One(command) => std::slice::from_ref(command),
             Commands::Several(commands) => commands,
-        };
-        commands.iter().any(|command| {
+        }
+    }
+
+    /// The commands as the steps of a transaction.
+    fn steps(&self) -> Vec<TransactionCommand<'_>> {
+        let steps = self
+            .as_slice()
+            .iter()
+            .map(|command| TransactionCommand::User(command.iter().map(|arg| &arg[..]).collect()));
+        steps.collect()
+    }
+
+    /// Checks that the commands can run with `ONCE`, and returns their first key. The check must precede `MULTI`: an
+    /// `EXEC` among them would run those before it without a receipt.
+    fn check_once(&self) -> Result<Option<&[u8]>, resp::Error> {
+        let mut first_key = None;
+        for command in self.as_slice() {
+            let args = OwnedArgs::new(command);
+            let spec = resolve(args.args())?;
+            check_supports_once(spec)?;
+            if matches!(self, Commands::One(_)) {
+                check_single_command_once(spec, args.args())?;
+            }
+            spec.for_each_key(args.args(), |index| {
+                first_key.get_or_insert(&command[index][..]);
+            });
+        }
+        Ok(first_key)
+    }
+
+    /// Whether any of the commands may block indefinitely.
+    fn may_block(&self) -> bool {
+        self.as_slice().iter().any(|command| {
             by_name(&command[0]).is_some_and(|spec| {
                 spec.flags.has(Flags::BLOCKING) || ["wait", "waitaof", "with"].contains(&spec.name)
             })
@@ -64,36 +96,59 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let options = RequestOptions::take_from(&mut query)?;
     let is_atomic = query.take_flag("atomic")?;
+    let idempotency_key = IdempotencyKey::from_headers(&request.parts.headers)?;
     query.reject_unknown_parameters()?;
     check_content_type(&request.parts.headers)?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
     let body = read_body(request.body, &request.state.body_budget).await?;
     let commands = parse_body(&body)?;
     drop(body);
+    let receipt = match &idempotency_key {
+        Some(_) if matches!(commands, Commands::Several(_)) && !is_atomic => {
+            let text = "a list of commands needs ?atomic to have an Idempotency-Key";
+            return Err(HttpError::bad_request(text));
+        }
+        Some(header) => {
+            let refused = |error: resp::Error| HttpError::from_resp_error(error.0.into_owned());
+            Some(session.receipt_key(header, commands.check_once().map_err(refused)?))
+        }
+        None => None,
+    };
     // Reply sizes are unknown in advance, so limit concurrency to bound memory. Blocking commands are exempt, because
     // they could hold a permit forever.
     let _permit = match commands.may_block() {
         true => None,
         false => request.state.command_permits.acquire().await.ok(),
     };
-    let text = match commands {
+    let text = match &commands {
         Commands::One(command) => {
-            let reply = session.execute(&command).await?;
+            let reply = match &receipt {
+                // As a transaction, so that the user's ACL applies to the command but not to the receipt.
+                Some(receipt) => {
+                    let steps = commands.steps();
+                    match session
+                        .execute_transaction(&steps, Some(receipt))
+                        .await?
+                        .pop()
+                    {
+                        Some(Reply::Error(text)) => return Err(HttpError::from_resp_error(text)),
+                        reply => reply.unwrap_or(Reply::Nil),
+                    }
+                }
+                None => session.execute(command).await?,
+            };
             json!({ "result": json::from_reply(reply) }).to_string()
         }
-        Commands::Several(commands) if is_atomic => {
-            let steps = commands.iter().map(|command| {
-                let args = command.iter().map(|arg| &arg[..]);
-                TransactionCommand::User(args.collect())
-            });
+        Commands::Several(_) if is_atomic => {
             let replies = session
-                .execute_transaction(&steps.collect::<Vec<_>>())
+                .execute_transaction(&commands.steps(), receipt.as_deref())
                 .await?;
             let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
             replies.collect::<Value>().to_string()
         }
-        Commands::Several(commands) => run_pipeline(&session, &commands).await,
+        Commands::Several(commands) => run_pipeline(&session, commands).await,
     };
+    drop(commands);
     let reservation = request
         .state
         .body_budget

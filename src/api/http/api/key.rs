@@ -6,6 +6,7 @@ use hyper::{Method, Response, StatusCode};
 
 use crate::api::embed::Reply;
 use crate::api::http::body::{ResponseBody, read_body, reserve_body_memory};
+use crate::api::http::idempotency::IdempotencyKey;
 use crate::api::http::query::{Query, RequestOptions, percent_decode};
 use crate::api::http::response::{HttpError, HttpResponse, HttpResult};
 use crate::api::http::session::{HttpSession, TransactionCommand};
@@ -49,17 +50,23 @@ pub async fn handle_key(request: ApiRequest<'_>) -> HttpResult {
         Method::PUT => expiry_arguments(&mut query)?,
         _ => None,
     };
+    let idempotency_key = match parts.method {
+        Method::PUT | Method::DELETE => IdempotencyKey::from_headers(&parts.headers)?,
+        _ => None,
+    };
     query.reject_unknown_parameters()?;
     let session = HttpSession::open(state, identity, options).await?;
+    let receipt = idempotency_key.map(|header| session.receipt_key(&header, Some(&key)));
     match parts.method {
         Method::PUT => {
             let value = read_body(body, &state.body_budget).await?;
             let mut set = vec![&b"SET"[..], &key, &value];
             set.extend(expiry.iter().flatten().map(String::as_bytes));
-            write_if_preconditions_hold(&session, &key, set, conditions).await
+            write_if_preconditions_hold(&session, &key, set, conditions, receipt).await
         }
         Method::DELETE => {
-            write_if_preconditions_hold(&session, &key, vec![b"DEL", &key], conditions).await
+            write_if_preconditions_hold(&session, &key, vec![b"DEL", &key], conditions, receipt)
+                .await
         }
         _ => {
             let (value, reservation) =
@@ -157,7 +164,10 @@ async fn read_value(
     queued?;
     let length = length.ok().and_then(|length| length.as_int());
     let reservation = reserve_body_memory(budget, length.unwrap_or(0) as usize)?;
-    let replies = session.exec_queued_transaction().await?.unwrap_or_default();
+    let replies = session
+        .exec_queued_transaction(None)
+        .await?
+        .unwrap_or_default();
     let [value, version, ttl] =
         <[Reply; 3]>::try_from(replies).unwrap_or([Reply::Nil, Reply::Nil, Reply::Nil]);
     if let Reply::Error(text) = value {
@@ -179,12 +189,23 @@ fn not_found() -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, "no such key")
 }
 
-/// Executes a `SET` or `DEL` if the preconditions hold.
+/// Returns whether a receipt exists. It is also watched, so that the write does not run if it expires before `EXEC`.
+async fn watch_receipt(session: &HttpSession<'_>, receipt: &str) -> Result<bool, HttpError> {
+    let run = |command: &str| {
+        let call = session.execute_without_acl(&[command, receipt]);
+        call.at(Consistency::Linearizable)
+    };
+    run("WATCH").await?;
+    Ok(run("EXISTS").await?.as_int() == Some(1))
+}
+
+/// Executes a `SET` or `DEL` if the preconditions hold. A retry with a `receipt` gets the first response instead.
 async fn write_if_preconditions_hold(
     session: &HttpSession<'_>,
     key: &[u8],
     command: Vec<&[u8]>,
     conditions: Preconditions,
+    receipt: Option<String>,
 ) -> HttpResult {
     let is_delete = command.len() == 2;
     let version = match conditions.is_conditional() {
@@ -195,6 +216,13 @@ async fn write_if_preconditions_hold(
         }
         false => None,
     };
+    // The first attempt has changed the version, so a retry fails its own precondition.
+    let is_retry = match &receipt {
+        Some(receipt) if conditions.check(version).is_err() => {
+            watch_receipt(session, receipt).await?
+        }
+        _ => false,
+    };
     // Queue the commands first, so that a permission error takes precedence over a failed precondition.
     session
         .queue_transaction(&[
@@ -203,11 +231,11 @@ async fn write_if_preconditions_hold(
             TransactionCommand::Internal(vec![b"OBJECT", b"VERSION", key]),
         ])
         .await?;
-    if conditions.is_conditional() {
+    if conditions.is_conditional() && !is_retry {
         conditions.check(version)?;
     }
     let replies = session
-        .exec_queued_transaction()
+        .exec_queued_transaction(receipt.as_deref())
         .await?
         .ok_or_else(precondition_failed)?;
     if let Some(Reply::Error(text)) = replies.get(1) {
