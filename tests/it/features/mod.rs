@@ -1,5 +1,6 @@
-//! Pub/sub, client-side caching and eventually consistent databases.
+//! Pub/sub, client-side caching, `WITH ONCE` and eventually consistent databases.
 
 mod eventual;
+mod once;
 mod pubsub;
 mod tracking;
