@@ -91,6 +91,10 @@ pub struct Client {
     /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the
     /// connection closes after that reply.
     pub was_unblocked_by_replicaof: bool,
+    /// The connection closes once the requests received so far have their replies, but not during a transaction.
+    pub closes_after_input: bool,
+    /// The Unix time of the first `-MOVED` since this node was last the leader, if the client may be a Sentinel client.
+    pub first_redirect_ms: u64,
     /// The core holds state for this client, such as subscriptions, and must be notified when it closes.
     pub needs_cleanup: bool,
     /// The RDB snapshot for `SYNC` or `PSYNC`, which is sent instead of further replies. Unless the client is a

@@ -20,8 +20,7 @@ can call. *Eventual* marks the data commands that an [eventual database](eventua
 ";
 
 /// Space-separated name prefixes of the commands that neither Redis nor Valkey has.
-const QUORATE_ONLY_PREFIXES: &str =
-    "raft with client|consistency client|durability latency|stages object|version";
+const QUORATE_ONLY_PREFIXES: &str = "raft with client|consistency client|durability client|maint_notifications latency|stages object|version";
 
 fn table_row(spec: &Spec) -> String {
     let mut words: Vec<&str> = spec.name.split('|').collect();

@@ -80,6 +80,8 @@ impl PeerDispatcher {
             PeerCall::AccessReport => ready(rpc.handle_access_report(request.slice(1..))),
             PeerCall::IsMember => ready(cluster.handle_is_member(&request)),
             PeerCall::BootstrapPromise => Box::pin(cluster.clone().handle_promise(request)),
+            PeerCall::HandoffOffer => Box::pin(cluster.clone().handle_handoff_offer()),
+            PeerCall::SentinelReferral => ready(cluster.handle_sentinel_referral()),
 
             PeerCall::PubSubMessages => rpc.relay.handle_published_messages(request.slice(1..)),
             PeerCall::ChannelCounts => {

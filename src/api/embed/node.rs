@@ -147,6 +147,10 @@ impl Node {
         self.0.node_state.is_loading()
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.0.node_state.is_stopping()
+    }
+
     /// Why the node has failed, if it has.
     pub(super) fn fatal_error(&self) -> Option<Error> {
         self.0.lifecycle.exit_result().and_then(Result::err)
@@ -203,9 +207,10 @@ impl Node {
         self.0.node_state.wake_on_publish(waker);
     }
 
-    /// Stops the node. Queued and new commands are rejected, and commands in flight get two seconds to finish. Every
-    /// pending [`Call`] resolves. Acknowledged writes stay in the data directory, where a node can be started again
-    /// once the [`Ending`] has resolved.
+    /// Stops the node. If network clients have asked for maintenance notifications, it first hands them off to other
+    /// nodes, for up to `handoff-timeout`. Then queued and new commands are rejected, and commands in flight get two
+    /// seconds to finish. Every pending [`Call`] resolves. Acknowledged writes stay in the data directory, where a node
+    /// can be started again once the [`Ending`] has resolved.
     pub fn stop(&self) -> Ending {
         self.0.stop();
         self.ended()

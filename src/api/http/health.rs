@@ -49,6 +49,9 @@ async fn not_ready_reason(state: &HttpState, leader: bool, linearizable: bool) -
     if let Some(reason) = cluster.failure {
         return Some(format!("failed: {reason}"));
     }
+    if state.node.is_stopping() {
+        return Some("shutting down".into());
+    }
     // After a restart, a stale read can succeed on outdated data. So probe with a linearizable read until one such
     // probe has succeeded.
     let must_catch_up = cluster.has_quorum && !state.has_caught_up.get();

@@ -29,6 +29,8 @@ pub(super) enum ValueKind {
     Lines,
     /// Up to this many node addresses, separated by spaces or commas.
     Addresses(usize),
+    /// `host:port` with a host name or an IPv4 address, or nothing.
+    Endpoint,
     /// Database numbers.
     Databases,
     /// CPU numbers and ranges, `0-3,8`.
@@ -109,7 +111,7 @@ impl Directive {
             ValueKind::Word(choices) => choices.join("|"),
             ValueKind::Text => "text".into(),
             ValueKind::List | ValueKind::Lines => "words".into(),
-            ValueKind::Addresses(1) => "host:port".into(),
+            ValueKind::Addresses(1) | ValueKind::Endpoint => "host:port".into(),
             ValueKind::Addresses(_) => "host:port,..".into(),
             ValueKind::Databases => "0..15 ..".into(),
             ValueKind::CoreList => "0-3,8".into(),

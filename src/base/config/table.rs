@@ -1,6 +1,6 @@
 //! The table of configuration directives.
 
-use crate::base::limits::{CORES_MAX, MEMBERS_MAX};
+use crate::base::limits::{CORES_MAX, HANDOFF_TIMEOUT_S_MAX, MEMBERS_MAX};
 
 use super::directive::{Directive, Effect, ValueKind};
 use super::eviction::POLICY_NAMES;
@@ -8,7 +8,7 @@ use super::ignored::{self, IGNORED_DIRECTIVES};
 use super::value::Value;
 
 use Effect::{AclUsers, ClusterWide, DefaultOnly, Fixed, Ignored, Runtime, Startup};
-use ValueKind::{Addresses, CoreList, Flag, Lines, List, SavePoints, Text, Word};
+use ValueKind::{Addresses, CoreList, Endpoint, Flag, Lines, List, SavePoints, Text, Word};
 
 /// Identifies a directive. The discriminant is its index in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -67,6 +67,8 @@ pub enum Name {
     ChangeFeedSize,
     FollowerMode,
     SentinelMasterName,
+    HandoffTimeout,
+    HandoffAddress,
     ReadLease,
     ClusterPeers,
     Expect,
@@ -295,6 +297,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::ChangeFeedSize, "change-feed-size", "0", memory(0, 1 << 40), Startup, "Bytes of key changes that the change feed retains; 0 disables the feed."),
     directive(Name::FollowerMode, "follower-mode", "forward", Word(&["forward", "redirect"]), Runtime, "Whether a follower forwards commands to the leader or replies MOVED."),
     directive(Name::SentinelMasterName, "sentinel-master-name", "mymaster", Text, Runtime, "Master name under which Sentinel clients look up the leader."),
+    directive(Name::HandoffTimeout, "handoff-timeout", "5", int(0, HANDOFF_TIMEOUT_S_MAX), Runtime, "Seconds that a stopping node waits for notified clients to move; 0: notify none."),
+    directive(Name::HandoffAddress, "handoff-address", "\"\"", Endpoint, Runtime, "Where a stopping node sends its clients, such as a load balancer; empty: another member."),
     directive(Name::ReadLease, "read-lease", "no", Flag, Runtime, "Serve linearizable reads from a leader lease; requires clock drift of at most 1 %."),
     directive(Name::ClusterPeers, "cluster-peers", "\"\"", Addresses(MEMBERS_MAX), Startup, "Nodes that bootstrap a cluster, including this one; also host:port@peerport."),
     directive(Name::Expect, "expect", "0", int(0, MEMBERS_MAX as i64), Startup, "Number of initial voters at bootstrap; 0: all of cluster-peers."),

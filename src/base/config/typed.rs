@@ -324,6 +324,17 @@ impl Config {
         self.text_value(Name::SentinelMasterName)
     }
 
+    /// How long a stopping node waits for its clients to move to other nodes.
+    pub fn handoff_timeout_s(&self) -> u64 {
+        self.int_value(Name::HandoffTimeout) as u64
+    }
+
+    /// The host and port to which a stopping node sends its clients, if configured.
+    pub fn handoff_address(&self) -> Option<(String, u16)> {
+        let (host, port) = super::value::parse_endpoint(self.text_value(Name::HandoffAddress))?;
+        Some((host.to_string(), port))
+    }
+
     /// The maximum size of a client's query buffer (`client-query-buffer-limit`).
     pub fn query_bytes_max(&self) -> usize {
         self.int_value(Name::ClientQueryBufferLimit) as usize

@@ -126,6 +126,14 @@ impl Directive {
     }
 }
 
+/// Parses `host:port`. IPv6 addresses are refused, because not all client libraries can parse them.
+pub(super) fn parse_endpoint(word: &str) -> Option<(&str, u16)> {
+    let (host, port) = word.split_once(':')?;
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    let port = port.parse().ok().filter(|port| *port != 0)?;
+    (!host.is_empty() && host.bytes().all(is_valid)).then_some((host, port))
+}
+
 /// Parses database numbers, then sorts and deduplicates them.
 fn parse_databases(words: &[String]) -> Result<Value, String> {
     let words = words.iter().flat_map(|word| word.split([' ', ',']));
@@ -192,6 +200,9 @@ fn parse_single_argument(kind: ValueKind, word: &str) -> Result<Value, String> {
             Some(_) => Ok(Value::Text(word.into())),
             None => Err("argument must be a list of CPUs, such as 0-3,8".into()),
         },
+        ValueKind::Endpoint if !word.is_empty() && parse_endpoint(word).is_none() => {
+            Err("argument must be host:port, with a host name or an IPv4 address".into())
+        }
         ValueKind::Permissions => match u32::from_str_radix(word, 8) {
             Ok(0..=0o777) => Ok(Value::Text(word.into())),
             _ => Err("argument must be an octal value between 0 and 777".into()),

@@ -14,6 +14,7 @@
 //! - `groups.rs`: partitioning
 //! - `descriptors.rs`: open files
 //! - `restart.rs`: crashes and clocks
+//! - `handoff.rs`: sending clients to another node
 //!
 //! Names end in their unit, followed by `MAX` or `MIN` for a bound. `SOFT` marks a limit that a single large item may
 //! exceed.
@@ -35,6 +36,7 @@ mod eventual;
 mod eviction;
 mod failover;
 mod groups;
+mod handoff;
 mod peers;
 mod pubsub;
 mod receipts;
@@ -49,6 +51,7 @@ pub use eventual::*;
 pub use eviction::*;
 pub use failover::*;
 pub use groups::*;
+pub use handoff::*;
 pub use peers::*;
 pub use pubsub::*;
 pub use receipts::*;

@@ -106,13 +106,20 @@ fn run(config: Config) -> Result<(), Fatal> {
     }
     service.write_pid_file();
     service.step();
+    let stop_now = running.immediate_stopper();
     let handle_signals = move || {
-        while wait_for_signal(&signals) == libc::SIGHUP {
-            // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
-            handshakes.iter().for_each(HandshakeThreadHandle::reload);
-        }
+        let wait_for_stop_signal = || {
+            while wait_for_signal(&signals) == libc::SIGHUP {
+                // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
+                handshakes.iter().for_each(HandshakeThreadHandle::reload);
+            }
+        };
+        wait_for_stop_signal();
         tracing::info!("received a signal: shutting down");
         node.stop();
+        wait_for_stop_signal();
+        tracing::info!("received a second signal: not waiting for clients to move");
+        stop_now();
     };
     let waiting = std::thread::Builder::new().name("signals".into());
     let waiting = waiting.spawn(handle_signals);

@@ -1,6 +1,7 @@
 //! Specs (command table entries) of the connection commands. They have no handlers, because they do not touch keys: the
 //! code in `node/` executes them against the connection's state.
 
+use crate::catalog::version;
 use crate::command::spec::{Category, Flags, Group, Keys, Route, Spec};
 
 /// Builds the default spec for a keyless command that runs on the core that serves the client's connection
@@ -335,4 +336,14 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         SESSION_FLAGS,
         "Returns or sets the durability of the connection's writes.",
     ),
+    Spec {
+        version: version::THIRD,
+        ..spec(
+            439,
+            "client|maint_notifications",
+            -3,
+            SESSION_FLAGS,
+            "Asks for a MOVING push with another address before this node stops.",
+        )
+    },
 ];

@@ -7,6 +7,7 @@
 //! Sockets are handled in `server/`, and the commands that change a session in `node/`.
 
 mod login;
+mod maintenance;
 mod tracking;
 
 use std::collections::VecDeque;
@@ -14,6 +15,7 @@ use std::collections::VecDeque;
 use crate::net::resp::Protocol;
 
 pub use login::Login;
+pub use maintenance::{EndpointType, Maintenance};
 pub use tracking::{Redirect, RedirectLookup, Tracking, TrackingMode};
 
 /// The state of a connection between commands.
@@ -32,6 +34,7 @@ pub struct Session {
     pub address: String,
     pub local_address: String,
     pub is_unix_socket: bool,
+    pub link: Link,
     /// When the client connected, in Unix ms.
     pub connected_at_ms: u64,
     pub last_active_ms: u64,
@@ -51,6 +54,27 @@ pub struct Session {
     pub subscriptions: SubscriptionUsage,
     pub tracking: Tracking,
     pub replconf: ReplconfOptions,
+    /// Set by `CLIENT MAINT_NOTIFICATIONS ON`.
+    pub maintenance: Option<Box<Maintenance>>,
+}
+
+/// How a client is connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Link {
+    /// By a Unix socket, or from within this process.
+    #[default]
+    Local,
+    Tcp,
+    Tls,
+}
+
+/// The client libraries whose reactions to a failover or a shutdown need special care.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Library {
+    RedisPy,
+    NodeRedis,
+    GoRedis,
+    Other,
 }
 
 /// The options that a connection has set with `REPLCONF`.
@@ -173,6 +197,7 @@ impl Session {
         self.subscriptions = SubscriptionUsage::default();
         self.tracking = Tracking::default();
         self.replconf = ReplconfOptions::default();
+        self.maintenance = None;
     }
 
     /// Whether the next request can take the fast path: the role is normal and no `CLIENT CACHING` is pending.
@@ -184,6 +209,25 @@ impl Session {
     /// Whether the client is one of quorate's own tools; see [`TOOL_CLIENT_NAME`].
     pub fn is_quorate_tool(&self) -> bool {
         self.name == TOOL_CLIENT_NAME.as_bytes()
+    }
+
+    /// The library that `CLIENT SETINFO` has named. Frameworks add their own name in parentheses.
+    pub fn library(&self) -> Library {
+        match self.library_name.split(|byte| *byte == b'(').next() {
+            Some(b"redis-py") => Library::RedisPy,
+            Some(b"node-redis") => Library::NodeRedis,
+            Some(b"go-redis") => Library::GoRedis,
+            _ => Library::Other,
+        }
+    }
+
+    pub fn has_been_sent_moving(&self) -> bool {
+        self.maintenance.as_ref().is_some_and(|one| one.is_notified)
+    }
+
+    /// Whether the connection watches keys, or is between `MULTI` and the end of `EXEC`.
+    pub fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some() || self.watched_bytes > 0
     }
 
     /// Whether the next reply belongs to a transaction's key commands.

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
 use rustls::RootCertStore;
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
+use rustls::server::ParsedCertificate;
 
 /// The PEM header of a key with legacy (not PKCS #8) encryption.
 const LEGACY_ENCRYPTION_HEADER: &str = "Proc-Type: 4,ENCRYPTED";
@@ -26,6 +28,15 @@ pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
         return Err(path_error(path, &"no certificate"));
     }
     Ok(found)
+}
+
+/// Whether the first certificate in a PEM file is valid for `host`, a name or an IP address. Uses blocking I/O.
+pub fn is_certificate_valid_for(path: &Path, host: &str) -> bool {
+    let (Ok(chain), Ok(name)) = (load_certificates(path), ServerName::try_from(host)) else {
+        return false;
+    };
+    let certificate = ParsedCertificate::try_from(&chain[0]);
+    certificate.is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
 }
 
 /// Loads the CA certificates in `file` and in all files of `folder`. Uses blocking I/O.

@@ -27,7 +27,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use files::{load_certificates, load_private_key, load_root_store};
+pub use files::{is_certificate_valid_for, load_certificates, load_private_key, load_root_store};
 pub use handshake::Handshake;
 pub use handshakes::HandshakeThreadHandle;
 pub use outgoing::{ClientIdentity, client_config, client_config_without_roots};

@@ -36,6 +36,7 @@ use super::bootstrap_guard::BootstrapGuard;
 use super::cluster_id::{self, ClusterId};
 use super::group_map::GroupMap;
 use super::membership_rpc::{HelloResponse, encode_join_request};
+use super::referral::Referrals;
 use super::rpc::Rpc;
 use super::{membership_rpc, removal, rpc, withheld_vote};
 
@@ -265,6 +266,7 @@ pub struct Cluster {
     pub first_group_version: Cell<u16>,
     /// Keeps this node from bootstrapping a second cluster if its address already belongs to one.
     pub bootstrap_guard: BootstrapGuard,
+    pub referrals: Referrals,
 }
 
 /// The options of a join request.

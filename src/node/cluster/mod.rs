@@ -21,6 +21,7 @@ mod membership_rpc;
 mod presence;
 pub mod probe;
 pub mod raft_reply;
+pub mod referral;
 mod removal;
 pub mod reply;
 pub mod rpc;

@@ -4,9 +4,9 @@
 //! replicas, and every member is a Sentinel. Any other master name is treated as unknown, because some clients query by
 //! name and others search the list of masters, and both must get the same result.
 //!
-//! While no leader is known or reachable, the last one is reported and flagged as down, as Redis Sentinel does during a
-//! failover. Clients expect an address, and ioredis 5 gives up permanently if it is notified of a new master while its
-//! queries return no address.
+//! If the wait for a leader has timed out (`referral.rs`), the last one is reported and flagged as down, as Redis
+//! Sentinel does during a failover. Clients expect an address, and ioredis 5 gives up permanently if it is notified of
+//! a new master while its queries return no address.
 
 use crate::net::resp::{Error, Reply};
 use crate::raft::Role;

@@ -20,6 +20,8 @@ pub struct AdmissionState {
     is_witness: bool,
     pause: Option<Pause>,
     pub oom: OomGuard,
+    /// This node has just lost the leadership, and its Sentinel clients may not know it yet.
+    pub awaits_switch_master: bool,
     /// The cluster version (the feature level that all members support) is too old for some commands.
     is_cluster_version_outdated: bool,
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
@@ -44,6 +46,7 @@ impl AdmissionState {
             is_witness: config.is_witness(),
             pause: None,
             oom: OomGuard::default(),
+            awaits_switch_master: false,
             // Requests can arrive before this core has the catalog (the replicated state other than keys), which holds
             // the cluster version.
             is_cluster_version_outdated: true,
@@ -79,6 +82,7 @@ impl AdmissionState {
         let is_restricted = self.pause.is_some() || self.is_witness || self.source_phase.is_some();
         !self.redirects_to_leader
             && !is_restricted
+            && !self.awaits_switch_master
             && !self.is_cluster_version_outdated
             && !self.oom.leader_reports_full()
     }

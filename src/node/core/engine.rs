@@ -37,6 +37,7 @@ use super::expiry::ActiveExpiry;
 use super::message::Message;
 use super::outbox::Outboxes;
 use super::scatter_gather::ScatterGather;
+use super::sentinel_clients::SentinelClients;
 use super::shared::SharedState;
 use super::user_source::UserSource;
 use super::writes::WriteBatcher;
@@ -79,6 +80,7 @@ pub struct Engine {
     pub(in crate::node) deferred: DeferredWork,
     pub(in crate::node) scatter_gather: ScatterGather,
     pub(in crate::node) auth_throttle: AuthThrottle,
+    pub(in crate::node) sentinel_clients: SentinelClients,
     pub(in crate::node) metrics: CoreMetrics,
     pub(in crate::node) command_rate: Rate,
     pub(in crate::node) memory: MemoryUsage,
@@ -183,6 +185,8 @@ impl Engine {
                 .for_each(|groups| groups.attach_usage(shared.usage.clone()));
         }
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
+        let sentinel_clients =
+            SentinelClients::new(shared.has_sentinel_clients.clone(), raft.as_ref());
         let mut outbox = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
         let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
@@ -210,6 +214,7 @@ impl Engine {
             deferred: DeferredWork::default(),
             scatter_gather: ScatterGather::default(),
             auth_throttle: AuthThrottle::default(),
+            sentinel_clients,
             metrics: CoreMetrics::default(),
             command_rate: Rate::default(),
             startup: Startup::new(memory.bytes(), backend),

@@ -7,6 +7,8 @@ use crate::base::error::Fatal;
 pub enum Event {
     /// The event loop thread of the given core has exited, on shutdown or with an error.
     CoreEnded(usize, Result<(), Fatal>),
-    /// A client sent `SHUTDOWN`, or the process received a signal.
+    /// Hand the clients off to other nodes, then stop: on `SHUTDOWN`, a signal, or the application's request.
     StopRequested,
+    /// Stop without a handoff, or end the one in progress.
+    StopNowRequested,
 }

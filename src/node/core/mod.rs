@@ -14,6 +14,7 @@ pub mod oom;
 pub mod outbox;
 pub mod routing_state;
 pub mod scatter_gather;
+pub mod sentinel_clients;
 pub mod shared;
 pub mod slot_scan;
 pub mod user_source;

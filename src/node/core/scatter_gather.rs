@@ -85,6 +85,8 @@ pub enum CoreRequest {
     Cluster,
     /// Raft core: the cluster view, after asking the leader which members are reachable.
     Members,
+    /// Raft core: respond once a leader has confirmed its role, or the wait for one has timed out.
+    AwaitLeader,
     /// Raft core: change the membership, transfer leadership or split the Raft group.
     ChangeCluster(ClusterChange),
     /// A request to this core's part of the eventually consistent databases.
@@ -261,6 +263,7 @@ pub enum Continuation {
     /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete, or with `FORCE` even if it fails.
     Shutdown {
         force: bool,
+        now: bool,
     },
     /// `CLIENT UNBLOCK`: reply with the number of unblocked clients.
     ClientUnblock,
@@ -283,6 +286,8 @@ pub enum Continuation {
     /// `CLIENT TRACKING` with `REDIRECT`: dispatch the command again once the target connection is found.
     FindClient,
     Sentinel(SentinelQuery),
+    /// A `SENTINEL` subcommand has waited for a leader. Fetch the cluster view next.
+    SentinelAfterElection(SentinelQuery),
     /// `SYNC`, `PSYNC`
     Sync,
     /// Combine the responses to a command on an eventually consistent database.

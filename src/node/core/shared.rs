@@ -1,7 +1,7 @@
 //! State that all cores of a node access through shared memory rather than by message passing.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
@@ -32,6 +32,8 @@ pub struct SharedState {
     pub backend: Backend,
     /// The id of the next slow log entry. It is shared so that ids order the entries of all cores.
     pub next_slowlog_id: Arc<AtomicU64>,
+    /// A Sentinel has named this node as the master.
+    pub has_sentinel_clients: Arc<AtomicBool>,
 }
 
 impl SharedState {
@@ -44,6 +46,7 @@ impl SharedState {
             change_feed: None,
             user_file: None,
             next_slowlog_id: Arc::default(),
+            has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),
             usage: PartitioningStats::default(),
             fences: Fences::new(cores),

@@ -51,6 +51,7 @@ use crate::storage::log;
 use crate::storage::log::directory::DirectoryLock;
 
 use super::frontend::Frontend;
+use super::handoff::{Handoff, SharedHandoff};
 use super::main_task::CoreTask;
 
 /// The maximum number of checkpoint chunks queued for each shard during loading.
@@ -59,6 +60,7 @@ const LOAD_QUEUE_CHUNKS: usize = 16;
 /// A running node.
 pub struct Running {
     threads: Vec<JoinHandle<()>>,
+    handoff: Arc<SharedHandoff>,
     stop: Arc<AtomicBool>,
     doorbells: Vec<Doorbell>,
     events: Receiver<Event>,
@@ -97,6 +99,7 @@ where
     let cores = CoreThread::start_all(configured_backend(&config), &doorbells);
     let (backend, cores) = cores.map_err(Fatal::Setup)?;
     let (sender, events) = unbounded();
+    let handoff = Arc::new(SharedHandoff::new(layout.cores));
     let stop = Arc::new(AtomicBool::new(false));
     let undrained = Arc::new(AtomicUsize::new(layout.cores));
     let (frontend, mut shared) = (Arc::new(frontend), SharedState::new(layout.cores));
@@ -125,11 +128,8 @@ where
             config: config.clone(),
             chunks: loads[core].take(),
             loaded_checkpoint_index: loaded_checkpoint_index.clone(),
-            store: if core == layout.raft_core {
-                store.take()
-            } else {
-                None
-            },
+            store: store.take_if(|_| core == layout.raft_core),
+            handoff: Handoff::new(handoff.clone()),
             stop: stop.clone(),
             cores_with_connections: undrained.clone(),
             events: sender.clone(),
@@ -149,6 +149,7 @@ where
     }
     Ok(Running {
         threads,
+        handoff,
         stop,
         doorbells,
         events,
@@ -259,13 +260,15 @@ impl Running {
             let Ok(event) = self.events.recv() else {
                 break;
             };
-            if let Event::CoreEnded(_, result) = event {
-                running -= 1;
-                if first.is_ok() {
-                    first = result;
+            match event {
+                Event::StopRequested => self.handoff.request(),
+                Event::StopNowRequested => self.stop.store(true, Ordering::SeqCst),
+                Event::CoreEnded(_, result) => {
+                    running -= 1;
+                    first = first.and(result);
+                    self.stop.store(true, Ordering::SeqCst);
                 }
             }
-            self.stop.store(true, Ordering::SeqCst);
             self.doorbells.iter().for_each(Doorbell::ring);
         }
         for thread in self.threads {
@@ -291,6 +294,7 @@ struct CoreStartParams {
     loaded_checkpoint_index: Arc<OnceLock<u64>>,
     /// On the core that runs Raft: receives the checkpoint store once the checkpoint is loaded.
     store: Option<Receiver<Result<Store, Fatal>>>,
+    handoff: Handoff,
     stop: Arc<AtomicBool>,
     /// The number of cores that still have open connections, which a shutdown waits for.
     cores_with_connections: Arc<AtomicUsize>,
@@ -356,6 +360,7 @@ impl CoreStartParams {
             frontend,
             ring,
             parker,
+            handoff: self.handoff,
             stop: self.stop,
             cores_with_connections: self.cores_with_connections,
         };

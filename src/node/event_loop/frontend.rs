@@ -28,6 +28,9 @@ pub trait Frontend: Clients {
     /// Enforces the connections' idle timeouts and limits. Called about ten times a second.
     fn tick(&mut self, ring: &Ring, engine: &mut Engine);
 
+    /// Reports to health checks and the service manager that the node is about to stop. Clients are still served.
+    fn announce_shutdown(&mut self) {}
+
     /// Stops accepting, and closes every connection whose replies are sent. Called in every iteration of a shutdown.
     /// While `is_graceful`, requests that were already received are executed first.
     fn close(&mut self, ring: &Ring, is_graceful: bool);

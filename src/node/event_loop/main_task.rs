@@ -1,5 +1,5 @@
 //! The main task of a core: runs the event loop (`iteration`) on the core's *ring* (io_uring or its epoll equivalent),
-//! and drains the connections at shutdown. The [`Frontend`] (the network layer) owns those connections.
+//! and drains the connections at shutdown, after the `handoff`. The [`Frontend`] (the network layer) owns them.
 //!
 //! An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions, timers and other cores wake it.
 
@@ -15,11 +15,12 @@ use crate::node::core::engine::Engine;
 use crate::rt::{Completion, Parker, Ring, allocator, blocking, preempt};
 
 use super::frontend::Frontend;
+use super::handoff::Handoff;
 use super::idle::{BYTES_PER_WORK_UNIT, IdleDetector};
 use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 
 /// How long a stopping core waits for its clients to read their pending replies, in ms.
-const DRAIN_TIMEOUT_MS: u64 = 2000;
+pub(super) const DRAIN_TIMEOUT_MS: u64 = 2000;
 
 /// For this long at the start of the drain, requests that were already received are still executed.
 const DRAIN_GRACE_PERIOD_MS: u64 = 1000;
@@ -38,7 +39,8 @@ pub struct CoreTask<F> {
     pub frontend: F,
     pub ring: Ring,
     pub parker: Parker,
-    /// Set when the node must shut down.
+    pub handoff: Handoff,
+    /// Set when the handoff is over, and the node must close its connections.
     pub stop: Arc<AtomicBool>,
     /// The number of this node's cores that still have connections.
     pub cores_with_connections: Arc<AtomicUsize>,
@@ -114,6 +116,9 @@ impl<F: Frontend> CoreTask<F> {
                 if drained && (all_drained || has_fatal_error || now_ms >= until_ms) {
                     return Ok(());
                 }
+            } else if core.handoff.is_in_progress() {
+                let (engine, frontend) = (&mut core.engine, &mut core.frontend);
+                core.handoff.poll(engine, frontend, &core.parker);
             }
             let sleep_max = core.engine.sleep_duration(iteration.until_tick);
             io.completions.append(&mut deferred.borrow_mut());

@@ -13,6 +13,7 @@ mod checkpoint;
 mod engine_tests;
 mod frontend;
 mod group_steps;
+mod handoff;
 mod idle;
 mod inbox;
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::base::clock;
 use crate::base::limits::INLINE_SYNC_COOLDOWN_MS;
 use crate::base::metrics::Stage;
+use crate::node::cluster::referral::Referrals;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::raft_core::RaftCore;
@@ -22,6 +23,8 @@ impl Engine {
         self.now_ms = clock::now_ms();
         self.metrics.iteration_budget.reset();
         self.admission.end_pause_when_due();
+        let role = self.status.raft.role;
+        self.admission.awaits_switch_master = self.sentinel_clients.observe_role(role, self.now_ms);
     }
 
     /// Whether the node started serving since the last call.
@@ -60,6 +63,7 @@ impl Engine {
         // Report the applied log index to the change feed again, because an earlier report may have been postponed.
         self.release_applied_bytes();
         self.publish_leader_change();
+        self.update_referrals();
         self.tick_groups();
         self.outbox
             .psync
@@ -72,13 +76,12 @@ impl Engine {
             .sample(self.now_ms, self.metrics.counters.commands_processed);
     }
 
-    /// On the Raft core: announces a new leader on the `+switch-master` channel, as Redis Sentinel does.
+    /// On the Raft core: announces a new leader on the `+switch-master` channel, as Redis Sentinel does. It does so one
+    /// tick late, because some clients then drop their connections to the old leader, which must have replied by then.
     fn publish_leader_change(&mut self) {
-        let Some([before, now]) = self
-            .raft
-            .as_ref()
-            .and_then(|raft| raft.take_leader_change())
-        else {
+        let change = self.raft.as_ref().and_then(RaftCore::take_leader_change);
+        let unpublished = &mut self.sentinel_clients.unpublished_switch;
+        let Some([before, now]) = std::mem::replace(unpublished, change) else {
             return;
         };
         let name = crate::base::escape::field(self.config.sentinel_master_name());
@@ -89,6 +92,23 @@ impl Engine {
         self.outbox
             .pubsub
             .publish_local(b"+switch-master", message.as_bytes());
+    }
+
+    fn referrals(&self) -> Option<&Referrals> {
+        Some(&self.raft.as_ref()?.cluster.as_ref()?.referrals)
+    }
+
+    /// On the Raft core: updates the state by which this node answers `SENTINEL` and takes other nodes' clients.
+    fn update_referrals(&self) {
+        let Some(referrals) = self.referrals() else {
+            return;
+        };
+        if self.has_quorum() || referrals.last_leader_ms.get().is_none() {
+            referrals.last_leader_ms.set(Some(clock::monotonic_ms()));
+        }
+        let has_data = !self.is_loading() && !self.admission.is_witness();
+        let is_up = self.startup.is_serving && self.status.raft.role != RaftRole::Down;
+        referrals.is_serving.set(has_data && is_up);
     }
 
     /// Continues a `CLUSTER GETKEYSINSLOT` or `COUNTKEYSINSLOT`. Returns whether such a scan was in progress.
@@ -134,6 +154,10 @@ impl Engine {
         self.poll_eviction();
         let proposed = self.raft.as_ref().is_some_and(RaftCore::flush_proposals);
         self.broadcast_status();
+        // A restart is often followed at once by the next node's, which must find this node ready.
+        if self.referrals().is_some_and(|one| !one.is_serving.get()) {
+            self.update_referrals();
+        }
         if self.eventual.is_enabled() {
             self.eventual.flush(&mut self.outbox.mailbox);
         }

@@ -65,6 +65,7 @@ use crate::features::pubsub::Relay;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::Cluster;
+use crate::node::cluster::referral::Listeners;
 use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
 use crate::raft::{Group, Member, group_of};
@@ -167,6 +168,7 @@ impl RaftCore {
             transport.set_admission(peer_auth_settings(config));
             cluster.rpc.reads_by_lease.set(config.reads_by_lease());
             cluster.rpc.update_lease_waiver();
+            *cluster.referrals.listeners.borrow_mut() = Listeners::from_config(config);
         }
     }
 

@@ -28,6 +28,7 @@ use crate::node::cluster::bootstrap_guard::BootstrapGuard;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
+use crate::node::cluster::referral::Referrals;
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::fence;
@@ -251,6 +252,7 @@ pub async fn start_raft_with_storage(
             peer_withholds_until_ms: Cell::new(0),
             first_group_version: Cell::new(0),
             bootstrap_guard: BootstrapGuard::default(),
+            referrals: Referrals::default(),
         });
         PeerDispatcher::start(cluster, mode, withholds_vote)
     });

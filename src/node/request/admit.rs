@@ -131,9 +131,11 @@ impl Engine {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
         let refused = self.witness_error(spec, args);
-        let refused = refused.or_else(|| self.version_error(spec));
-        match refused.or_else(|| self.leader_redirect_error(client, spec, args)) {
-            Some(error) => Err(self.refuse(client, error)),
+        if let Some(error) = refused.or_else(|| self.version_error(spec)) {
+            return Err(self.refuse(client, error));
+        }
+        match self.leader_redirect_error(client, spec, args) {
+            Some(moved) => self.send_to_leader(client, moved).map(|()| spec),
             None => Ok(spec),
         }
     }
@@ -205,7 +207,8 @@ impl Engine {
             None => spec.writes() || spec.is_publish_command(),
         };
         let pause = self.admission.pause();
-        let is_held = pause.is_some_and(|pause| pause.pauses_all || writes());
+        let is_held = pause.is_some_and(|pause| pause.pauses_all || writes())
+            || (self.must_await_switch_master(client) && writes());
         // Pausing a replica's acknowledgements would get it disconnected.
         is_held && !client.session.is_exec_in_progress() && client.replica.is_none()
     }
@@ -213,7 +216,9 @@ impl Engine {
     /// The error for a command that needs a newer cluster version.
     pub(super) fn version_error(&self, spec: &Spec) -> Option<Error> {
         let version = self.catalog.version();
-        (spec.version > version).then(|| version_too_low_error(spec.name, spec.version, version))
+        // Clients send this one once, in their handshake, perhaps before the node knows the version. It is not logged.
+        let is_refused = spec.version > version && spec.name != "client|maint_notifications";
+        is_refused.then(|| version_too_low_error(spec.name, spec.version, version))
     }
 
     /// Checks that the cluster version allows the option `name`.

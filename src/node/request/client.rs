@@ -10,7 +10,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{ClientFilter, Continuation, CoreRequest};
 
 use super::handlers::SessionHandlers;
-use super::waiting;
+use super::{maintenance, waiting};
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("client|id", |_, client, _| {
@@ -97,6 +97,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("client|unblock", waiting::unblock),
     ("client|durability", durability),
     ("client|consistency", consistency),
+    ("client|maint_notifications", maintenance::set_notifications),
 ];
 
 pub(super) const INVALID_NAME: Error =

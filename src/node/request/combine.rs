@@ -90,6 +90,9 @@ impl Engine {
                     barriers,
                 );
             }
+            Continuation::SentinelAfterElection(query) => {
+                super::sentinel::fetch_view(self, &gather, *query)
+            }
             Continuation::SetEventualDatabases(settings) => {
                 super::admin::set_eventual_databases(self, &gather, settings, client)
             }

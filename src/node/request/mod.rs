@@ -23,6 +23,7 @@ mod diagnose;
 pub mod dispatch;
 mod features;
 mod handlers;
+pub mod maintenance;
 mod monitor;
 mod once;
 mod read;

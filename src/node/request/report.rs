@@ -21,7 +21,7 @@ use crate::node::core::slot_scan::SlotScan;
 use crate::rt;
 use crate::shard::UnblockReason;
 
-use super::{save, waiting};
+use super::{save, sentinel, waiting};
 
 impl Engine {
     /// On the Raft core: whether the node is catching up after its start, or has not applied the cluster's initial
@@ -173,6 +173,7 @@ impl Engine {
             }
             CoreRequest::Acks(..)
             | CoreRequest::Members
+            | CoreRequest::AwaitLeader
             | CoreRequest::Checkpoint(_)
             | CoreRequest::Sync(_)
             | CoreRequest::ChangeCluster(_)
@@ -386,6 +387,7 @@ impl Engine {
                     respond(CoreResponse::Cluster(view, topology.into()));
                 });
             }
+            CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),
             CoreRequest::ChangeCluster(requested) => {
                 let cluster = raft.cluster.clone();
                 rt::spawn(async move {

@@ -33,7 +33,7 @@ pub(super) fn save_in_background(
 }
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Acknowledged writes are already in the Raft log, so only `SAVE`
-/// takes a checkpoint, and `NOW` has no effect.
+/// takes a checkpoint. `NOW` skips the handoff of clients to other nodes.
 pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let has = |word: &str| (1..args.len()).any(|index| args.is(index, word));
@@ -52,12 +52,15 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
             Continuation::ShutdownAbort,
         );
     }
+    // This client waits for its connection to close, and would not follow `MOVING`.
+    client.session.maintenance = None;
     if has("save") {
         // Only a failure gets a reply. On success the connection closes. `awaits_replicas` is reused here to mark the
         // client as blocked until then, as it is during `WAIT`.
         client.awaits_replicas = true;
         let continuation = Continuation::Shutdown {
             force: has("force"),
+            now: has("now"),
         };
         return engine.query_raft_core(
             client,
@@ -66,18 +69,25 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
             continuation,
         );
     }
-    let _ = engine.events.send(Event::StopRequested);
+    request_stop(engine, has("now"));
     Flow::Continue
+}
+
+fn request_stop(engine: &Engine, now: bool) {
+    let _ = engine.events.send(match now {
+        true => Event::StopNowRequested,
+        false => Event::StopRequested,
+    });
 }
 
 /// Handles the result of the checkpoint of a `SHUTDOWN SAVE`. Returns whether the node stops.
 pub(super) fn finish_shutdown(engine: &Engine, gather: &Gather) -> bool {
-    let Continuation::Shutdown { force } = gather.continuation else {
+    let Continuation::Shutdown { force, now } = gather.continuation else {
         return false;
     };
     let is_saved = matches!(gather.responses[..], [CoreResponse::Done(Ok(()))]);
     if is_saved || force {
-        let _ = engine.events.send(Event::StopRequested);
+        request_stop(engine, now);
     }
     is_saved || force
 }

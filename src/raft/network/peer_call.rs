@@ -83,6 +83,12 @@ peer_calls! {
     /// Asks a node to promise that it will bootstrap a new cluster only with the caller. This is not a Raft vote.
     BootstrapPromise = 42,
 
+    // node/cluster/referral.rs
+    /// Asks whether a node would take the clients of the caller, which is stopping.
+    HandoffOffer = 60,
+    /// Tells the leader that a Sentinel client is being sent to it.
+    SentinelReferral = 61,
+
     // features/pubsub/relay.rs
     /// Delivers pub/sub messages.
     PubSubMessages = 10,
@@ -162,6 +168,8 @@ mod tests {
             (26, PeerCall::RunOnLeaderWithId),
             (27, PeerCall::CallOutcome),
             (42, PeerCall::BootstrapPromise),
+            (60, PeerCall::HandoffOffer),
+            (61, PeerCall::SentinelReferral),
             (72, PeerCall::EventualConsistencySync),
             (80, PeerCall::GroupReports),
             (81, PeerCall::RunForwardedCommands),

@@ -175,6 +175,13 @@ impl Frontend for Frontends {
         }
     }
 
+    fn announce_shutdown(&mut self) {
+        self.connections.announce_shutdown();
+        if let Some(publisher) = &self.state_publisher {
+            publisher.state.mark_stopping();
+        }
+    }
+
     fn close(&mut self, ring: &Ring, is_graceful: bool) {
         self.connections.close(ring, is_graceful);
         self.calls.close(ring, is_graceful);

@@ -20,6 +20,7 @@ use super::replicaof_thread::ReplicaofState;
 pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
+    is_stopping: AtomicBool,
     /// The hash slots of this node's Raft group, and whether a group split is moving this node to a new group.
     slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
@@ -37,6 +38,7 @@ impl Default for NodeState {
         NodeState {
             is_leader: AtomicBool::new(false),
             is_loading: AtomicBool::new(true),
+            is_stopping: AtomicBool::new(false),
             slots: Mutex::default(),
             replicaof: Arc::default(),
             backups: Arc::default(),
@@ -118,6 +120,15 @@ impl NodeState {
         self.backups.stop();
         drop(view);
         self.wake_watchers();
+    }
+
+    pub fn mark_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Whether the node has been asked to stop. It may still be serving while it hands off its clients.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
     }
 
     pub fn is_leader(&self) -> bool {

@@ -174,6 +174,13 @@ fn fit_maxclients_to_fd_limit(config: &mut Config, layout: Layout) -> Result<(),
 }
 
 impl Running {
+    /// Returns a function that stops the node without handing off its clients, or ends a handoff in progress.
+    pub fn immediate_stopper(&self) -> impl Fn() + Send + use<> {
+        let events = self.running.sender();
+        // The send fails only if the node has already stopped.
+        move || drop(events.send(node::Event::StopNowRequested))
+    }
+
     /// Waits until the node has stopped, on request or because a core failed. Then wakes all pending calls and
     /// [`Node::ended`](crate::Node::ended).
     ///

@@ -25,6 +25,7 @@ const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("sunsubscribe", USE_CONNECTION_HINT),
     ("monitor", USE_CONNECTION_HINT),
     ("client|tracking", USE_CONNECTION_HINT),
+    ("client|maint_notifications", USE_CONNECTION_HINT),
 ];
 
 /// Commands that change session state, and so need a session.

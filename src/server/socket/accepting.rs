@@ -8,7 +8,7 @@ use crate::base::limits::{
     ACCEPTS_PER_ITERATION_MAX, DESCRIPTORS_FOR_HEALTH_PROBES, LINGERING_REJECTED_CONNECTIONS_MAX,
 };
 use crate::client::Client;
-use crate::command::session::Session;
+use crate::command::session::{Link, Session};
 use crate::net::resp::Protocol;
 use crate::node::Engine;
 use crate::rt::socket::Socket;
@@ -211,6 +211,11 @@ impl Connections {
             address: format_address(socket.peer_address()),
             local_address: format_address(socket.local_address()),
             is_unix_socket: path.is_some(),
+            link: match (&session, &path) {
+                (Some(_), _) => Link::Tls,
+                (None, None) => Link::Tcp,
+                (None, Some(_)) => Link::Local,
+            },
             connected_at_ms: now_ms,
             last_active_ms: now_ms,
             ..Session::default()

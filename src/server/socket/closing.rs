@@ -1,6 +1,9 @@
 //! Closes connections: gracefully once their replies are sent, or immediately when they exceed a limit.
 
-use crate::base::limits::{LINGER_IDLE_MS, LINGER_MS, LINGERING_REJECTED_CONNECTIONS_MAX};
+use crate::base::limits::{
+    LINGER_IDLE_MS, LINGER_MS, LINGERING_REJECTED_CONNECTIONS_MAX, SHUTDOWN_LINGER_IDLE_MS,
+};
+use crate::client::Clients;
 
 use super::connection::Phase;
 use super::connections::{Connections, id_of};
@@ -9,6 +12,11 @@ use super::events::ConnectionEvent;
 impl Connections {
     /// Advances closing connections to their next phase, and removes the finished ones.
     pub(super) fn reap(&mut self, now_ms: u64) {
+        let is_shutdown = self.is_closing;
+        let idle_ms = match is_shutdown {
+            true => SHUTDOWN_LINGER_IDLE_MS,
+            false => LINGER_IDLE_MS,
+        };
         for id in std::mem::take(&mut self.to_reap) {
             if let Some(connection) = self.get(id)
                 && connection.phase != Phase::Open
@@ -18,7 +26,8 @@ impl Connections {
                 self.cancelled_waits.extend(wait);
                 self.closed.extend(needs_cleanup.then_some(id));
             }
-            let below_limit = self.rejected_or_lingering_count < LINGERING_REJECTED_CONNECTIONS_MAX;
+            let below_limit = is_shutdown
+                || self.rejected_or_lingering_count < LINGERING_REJECTED_CONNECTIONS_MAX;
             let Some(connection) = self.get(id) else {
                 continue;
             };
@@ -33,7 +42,7 @@ impl Connections {
                 {
                     connection.phase = Phase::Lingering {
                         until_ms: now_ms + LINGER_MS,
-                        idle_until_ms: now_ms + LINGER_IDLE_MS,
+                        idle_until_ms: now_ms + idle_ms,
                     };
                     connection.transport.send_close_notify();
                     connection.transport.socket.shutdown_write();
@@ -56,7 +65,10 @@ impl Connections {
                     if now_ms < until_ms.min(idle_until_ms) {
                         continue;
                     }
-                    connection.transport.socket.reset_on_close();
+                    // At shutdown the wait is too short to be sure that the kernel has delivered the replies.
+                    if !is_shutdown {
+                        connection.transport.socket.reset_on_close();
+                    }
                 }
                 Phase::Draining => connection.transport.send_close_notify(),
                 Phase::Lingering { .. } | Phase::Broken => {}
@@ -69,6 +81,27 @@ impl Connections {
                 continue;
             }
             self.remove(id);
+        }
+    }
+
+    /// Advances a connection's close during a shutdown. While `is_graceful`, its received requests run first.
+    pub(super) fn close_for_shutdown(&mut self, id: u64, is_graceful: bool, now_ms: u64) {
+        let Some(connection) = self.get(id) else {
+            return;
+        };
+        match connection.phase {
+            Phase::Open if is_graceful && !connection.can_close_for_shutdown() => {}
+            Phase::Open if connection.may_be_pipelining(now_ms) && !connection.is_streaming() => {
+                connection.close_after_replies();
+                connection.may_be_sending = true;
+                self.to_reap.push(id);
+                self.mark_dirty(id);
+            }
+            Phase::Open => self.kill(id),
+            Phase::Lingering { idle_until_ms, .. } if now_ms >= idle_until_ms => {
+                self.to_reap.push(id)
+            }
+            _ => {}
         }
     }
 

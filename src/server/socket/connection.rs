@@ -1,7 +1,9 @@
 //! One client connection: its input, replies and closing states.
 
 use crate::base::clock;
-use crate::base::limits::{INPUT_PAUSE_BYTES, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES};
+use crate::base::limits::{
+    INPUT_PAUSE_BYTES, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES, SHUTDOWN_LINGER_ACTIVITY_MS,
+};
 use crate::client::{Client, Flow};
 use crate::command::session::Role;
 use crate::node::Engine;
@@ -44,6 +46,8 @@ pub struct Connection {
     /// The client may still be sending, so closing must linger: unread input would cause a TCP reset that discards the
     /// last replies.
     pub may_be_sending: bool,
+    /// The client has sent a request while it waited for a reply.
+    is_pipelining: bool,
     /// The connection was closed by `CLIENT KILL`, the idle timeout or shutdown. The client has no final reply to read,
     /// so the close does not linger.
     pub is_killed: bool,
@@ -78,6 +82,7 @@ impl Connection {
             input: QueryBuffer::default(),
             peer_closed: false,
             may_be_sending: false,
+            is_pipelining: false,
             is_killed: false,
             is_waiting: false,
             awaits_unblock: false,
@@ -109,6 +114,7 @@ impl Connection {
             return;
         }
         self.client.session.last_active_ms = engine.now_ms();
+        self.is_pipelining |= !self.client.is_idle();
         self.is_waiting |= has_deferred_connections;
         if self.input.is_empty() && !self.is_waiting {
             let used = self.dispatch_requests(bytes, id, engine, scratch);
@@ -161,11 +167,15 @@ impl Connection {
         let (used, flow) = self
             .requests
             .dispatch(bytes, client, id, engine, scratch, output_max);
+        let is_finished =
+            client.closes_after_input && used == bytes.len() && !client.session.is_in_transaction();
         match flow {
-            Flow::Continue => {}
+            Flow::Continue if !is_finished => {}
             Flow::Retry => self.is_waiting = true,
             // The client may have pipelined more requests.
-            Flow::Close => (self.phase, self.may_be_sending) = (Phase::Draining, true),
+            Flow::Continue | Flow::Close => {
+                (self.phase, self.may_be_sending) = (Phase::Draining, true)
+            }
         }
         used
     }
@@ -230,6 +240,13 @@ impl Connection {
         let has_input =
             self.is_waiting || !self.input.is_empty() || self.requests.partial_request().is_some();
         self.client.is_blocked() || (!has_input && self.is_drained())
+    }
+
+    /// Whether a request may be on its way while the client has yet to read a reply. Without a lingering close it would
+    /// cause a TCP reset, and the client would lose that reply and resend a command that has run.
+    pub fn may_be_pipelining(&self, now_ms: u64) -> bool {
+        let idle_ms = now_ms.saturating_sub(self.client.session.last_active_ms);
+        self.is_pipelining && idle_ms < SHUTDOWN_LINGER_ACTIVITY_MS
     }
 
     /// Discards the undispatched input. If there was any, the client may be sending more.

@@ -2,6 +2,7 @@
 
 use std::os::fd::AsRawFd;
 
+use crate::base::clock;
 use crate::base::config::{Config, Name};
 use crate::base::limits::BUFFER_IDLE_MS;
 use crate::base::metrics::Counters;
@@ -12,7 +13,7 @@ use crate::net::tls::Settings;
 use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
 
-use super::connection::{Connection, Phase};
+use super::connection::Phase;
 use super::connections::{Connections, id_of, index_of};
 use super::limits::ConnectionLimits;
 use super::listener::ListenerKind;
@@ -274,14 +275,18 @@ impl Frontend for Connections {
         self.next_sweep_index = if end == len { 0 } else { end };
     }
 
+    fn announce_shutdown(&mut self) {
+        if let Some(service) = &self.service {
+            service.stopping();
+        }
+    }
+
     fn close(&mut self, ring: &Ring, is_graceful: bool) {
         // Request one more event-loop iteration, to pick up the requests that the kernel has already received.
         self.needs_final_poll = !self.is_closing;
         if !self.is_closing {
             self.is_closing = true;
-            if let Some(service) = &self.service {
-                service.stopping();
-            }
+            self.announce_shutdown();
             for (index, listener) in self.listeners.iter().enumerate() {
                 ring.cancel_accept(listener.as_raw_fd(), index as u64);
             }
@@ -289,14 +294,9 @@ impl Frontend for Connections {
         if self.needs_final_poll && is_graceful {
             return;
         }
+        let now_ms = clock::now_ms();
         for id in self.connection_ids() {
-            let should_close = |connection: &mut Connection| {
-                connection.phase == Phase::Open
-                    && (!is_graceful || connection.can_close_for_shutdown())
-            };
-            if self.get(id).is_some_and(should_close) {
-                self.kill(id);
-            }
+            self.close_for_shutdown(id, is_graceful, now_ms);
         }
     }
 

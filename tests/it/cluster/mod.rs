@@ -17,6 +17,8 @@
 //! - `upgrade`: rolling upgrades.
 //! - `busy`: a busy node causes no spurious election.
 //! - `rolling_restart`: nodes that are stopped cleanly, one after the other.
+//! - `handoff`: a stopping node sends its clients to another one.
+//! - `sentinel`: Sentinel clients during an election and after a transfer.
 //! - `encryption`: confidentiality of the traffic between nodes.
 //! - `flood`: unauthenticated connections to the peer port.
 //! - `large`: large values that could delay other traffic.
@@ -45,6 +47,7 @@ pub mod failover;
 mod faults;
 mod flood;
 mod guarantees;
+mod handoff;
 pub mod heartbeats;
 mod lagging;
 mod large;
@@ -61,6 +64,7 @@ mod registers;
 mod roles;
 mod rolling_restart;
 mod script_pubsub;
+mod sentinel;
 mod single_node;
 mod soak;
 mod transactions;

@@ -72,6 +72,8 @@ struct Member {
     node: Option<Node>,
     directory: PathBuf,
     cores: usize,
+    /// The node listens only on `host`, a loopback address of its own. Other nodes have the same port.
+    shares_port: bool,
 }
 
 /// A test cluster. Its nodes are identified by their index, starting at 0.
@@ -100,6 +102,17 @@ impl Cluster {
         };
         let members = (0..count).map(|node| ("127.0.0.1".into(), port_of(node), namespace.clone()));
         Cluster::from_members(members.collect(), None, cores, args)
+    }
+
+    /// Like [`Cluster::on_loopback`], but the nodes have the same port, on 127.0.0.1, 127.0.0.2 and so on.
+    pub fn on_loopback_addresses(count: usize, cores: usize, args: &[&str]) -> Cluster {
+        let mut cluster = Cluster::on_loopback(count, cores, args);
+        let port = cluster.members[0].port;
+        for (node, member) in cluster.members.iter_mut().enumerate() {
+            member.host = format!("127.0.0.{}", node + 1);
+            (member.port, member.shares_port) = (port, true);
+        }
+        cluster
     }
 
     /// Starts a cluster of three single-core nodes that share a loopback interface.
@@ -140,6 +153,7 @@ impl Cluster {
             node: None,
             directory: root.path().join(format!("node{number}")),
             cores,
+            shares_port: false,
         });
         Cluster {
             members: members.collect(),
@@ -195,9 +209,14 @@ impl Cluster {
 
     pub fn endpoint(&self, node: usize) -> NodeEndpoint {
         let member = &self.members[node];
+        let last_byte = if member.shares_port {
+            node as u8 + 1
+        } else {
+            1
+        };
         NodeEndpoint {
             namespace: member.namespace.clone(),
-            address: SocketAddr::from(([127, 0, 0, 1], member.port)),
+            address: SocketAddr::from(([127, 0, 0, last_byte], member.port)),
         }
     }
 
@@ -232,6 +251,9 @@ impl Cluster {
             // Peers connect over the switch, clients over the node's loopback.
             all.extend(["--bind", &member.host, "127.0.0.1"]);
             all.extend(["--cluster-secret", "of the test"]);
+        }
+        if member.shares_port {
+            all.extend(["--bind", &member.host]);
         }
         if member.cores == 1 {
             // Spread the nodes over the CPUs, the same way in every run.
@@ -309,6 +331,16 @@ impl Cluster {
     /// Stops a node with SIGTERM, and returns its output.
     pub fn stop(&mut self, node: usize) -> String {
         self.take_node(node).stop()
+    }
+
+    pub fn signal(&self, node: usize, signal: i32) {
+        let running = self.members[node].node.as_ref();
+        running.expect("the node is running").signal(signal);
+    }
+
+    /// Waits until a node that was asked to stop has exited cleanly.
+    pub fn await_stop(&mut self, node: usize) {
+        self.take_node(node).expect_stop();
     }
 
     /// Waits until a node exits, and asserts that it failed with `text` in its output.
@@ -458,6 +490,13 @@ impl Cluster {
         }
     }
 
+    /// Waits until a node has caught up after its start.
+    pub fn await_loaded(&self, node: usize) {
+        self.poll_until_some("the node has caught up", |cluster| {
+            (cluster.info_field(node, "persistence", "loading") == "0").then_some(())
+        });
+    }
+
     /// Waits until every node knows the cluster id, which a removed node needs to rejoin.
     pub fn await_cluster_id(&self) {
         self.poll_until_some("every node to know the cluster id", |cluster| {
@@ -520,7 +559,11 @@ impl Drop for Cluster {
 /// Waits until the kernel has released a killed node's ports. That takes a moment, because io_uring instances are torn
 /// down asynchronously after their process exits.
 fn await_ports_free(member: &Member) {
-    let is_free = || super::port::is_free(member.port);
+    let is_closed = |port| TcpStream::connect((member.host.as_str(), port)).is_err();
+    let is_free = || match member.shares_port {
+        true => is_closed(member.port) && is_closed(member.port + super::PEER_OFFSET),
+        false => super::port::is_free(member.port),
+    };
     super::eventually("the ports are free", || match &member.namespace {
         Some(namespace) => namespace
             .run_inside(|| Ok(is_free()))
