@@ -1,11 +1,13 @@
 //! Runs real client libraries against the server binary. The scripts are in this folder.
 //!
 //! `scripts/install` installs redis-py into `.venv`, and the JavaScript clients into `node_modules` in this folder. The
-//! other clients are Debian packages. A missing client fails its test.
+//! other clients are Debian packages. A missing client fails its test. `current/` pins newer releases than the
+//! applications in `apps/` accept; its redis-py is installed into `.cache/redis-py`.
 
 mod benchmark;
 mod cluster;
 mod command_line;
+mod handoff;
 mod redis_rs;
 pub mod split;
 mod tls;
