@@ -73,7 +73,8 @@ spec:
     metadata:
       labels: {app: quorate}
     spec:
-      terminationGracePeriodSeconds: 60
+      # A terminating pod serves for up to handoff-timeout, at most 60 s, so it needs no preStop hook.
+      terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
         runAsUser: 999
@@ -103,6 +104,12 @@ spec:
             # Redirects and Sentinel replies name this. It resolves in every namespace, under any cluster domain.
             - --announce-address
             - $(NAME).quorate-nodes.$(NAMESPACE).svc:6379
+            # A terminating pod sends its clients here. ioredis and node-redis keep the address, so all clients must be
+            # able to reach it. The timeout leaves time for the pod to be removed from the Service.
+            - --handoff-address
+            - quorate.$(NAMESPACE).svc:6379
+            - --handoff-timeout
+            - "15"
             - --discover
             - dns:quorate-nodes
             - --expect

@@ -47,6 +47,11 @@ assert {name: (one.get("clusterIP"), one.get("publishNotReadyAddresses")) for na
     "quorate-nodes": ("None", True),
 }
 
+# A terminating pod sends its clients to the Service of the ready pods, and has the time to wait for them.
+option = dict(zip(container["args"], container["args"][1:], strict=False))
+assert option["--handoff-address"] == f"quorate.$(NAMESPACE).svc:{ports['redis']}"
+assert 0 < int(option["--handoff-timeout"]) < pod["terminationGracePeriodSeconds"] - 30
+
 fields = {one["name"]: one["valueFrom"]["fieldRef"]["fieldPath"] for one in container["env"]}
 assert fields == {"NAME": "metadata.name", "NAMESPACE": "metadata.namespace"}
 probes = [container[probe]["httpGet"]["path"] for probe in ("startupProbe", "livenessProbe", "readinessProbe")]
