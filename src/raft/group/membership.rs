@@ -16,6 +16,7 @@ use openraft::{AsyncRuntime, ChangeMembers};
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{LEARNER_CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
+use crate::raft::peers::SendWatermark;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, TypeConfig};
 
@@ -303,12 +304,14 @@ impl Group {
     }
 
     /// Waits until this node, as leader, has applied every committed entry. Call it before deciding on a membership
-    /// change. A lease read is safe here even with clock drift, because a deposed leader could not commit that change.
+    /// change. It needs no valid lease, only a recent quorum, because a deposed leader could not commit that change.
     ///
     /// # Errors
     /// As [`lease_read_index`](Group::lease_read_index) and [`wait_applied`](Group::wait_applied).
     pub async fn wait_committed_applied(&self) -> Result<(), Unavailable> {
-        let index = self.lease_read_index().await?;
+        let index = self
+            .read_index_if_acked_after(Some(SendWatermark::default()))
+            .await?;
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         self.wait_applied(index, Instant::now() + timeout).await
     }

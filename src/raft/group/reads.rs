@@ -58,7 +58,8 @@ impl Group {
     }
 
     /// As [`read_index`](Group::read_index), but without contacting a quorum while the leader's lease is valid. A
-    /// leader that has started a leadership transfer does not use its lease for the rest of the term.
+    /// leader that has started a leadership transfer does not use its lease for the rest of the term. One that
+    /// [waives](Group::set_waives_lease) its lease has none.
     ///
     /// This is safe only if no clock in the cluster drifts by more than
     /// [`CLOCK_DRIFT_PERMILLE`](crate::base::limits::CLOCK_DRIFT_PERMILLE).
@@ -66,6 +67,15 @@ impl Group {
     /// # Errors
     /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] immediately if the lease has expired.
     pub async fn lease_read_index(&self) -> Result<u64, Unavailable> {
+        self.read_index_if_acked_after(self.vote_state.asks_for_lease_since.get())
+            .await
+    }
+
+    /// As [`lease_read_index`](Group::lease_read_index), but counts the acknowledgements of the appends after `mark`.
+    pub(super) async fn read_index_if_acked_after(
+        &self,
+        mark: Option<SendWatermark>,
+    ) -> Result<u64, Unavailable> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaseNeverExpires)
             && self.is_leader()
@@ -76,7 +86,7 @@ impl Group {
         match self.single_node_read_index() {
             Some(index) => Ok(index),
             None if self.started_transfer_this_term() => self.quorum_read_index(None).await,
-            None if !self.holds_lease() => Err(Unavailable::NoLeader),
+            None if !mark.is_some_and(|mark| self.holds_lease(mark)) => Err(Unavailable::NoLeader),
             None => self.openraft_read_index(ReadPolicy::LeaseRead).await,
         }
     }
@@ -106,12 +116,9 @@ impl Group {
             .ok_or(timed_out)
     }
 
-    /// Whether a quorum is still bound by its promise not to vote for another node.
-    fn holds_lease(&self) -> bool {
+    /// Whether a quorum has acknowledged appends that were sent after `mark`, and less than a lease period ago.
+    fn holds_lease(&self, mark: SendWatermark) -> bool {
         let (state, acks) = (&self.vote_state, &self.vote_state.acks);
-        let Some(mark) = state.asks_for_lease_since.get() else {
-            return false;
-        };
         self.is_quorum(|voter| {
             acks.has_acked_after(voter, mark)
                 && state.is_lease_valid(acks.last_acked_send_time(voter))

@@ -39,8 +39,8 @@ pub(super) struct SentAppend {
     sent_at: Instant,
 }
 
-/// A point in the sequence of sent appends; see [`AckTracker::send_watermark`].
-#[derive(Clone, Copy)]
+/// A point in the sequence of sent appends; see [`AckTracker::send_watermark`]. The default precedes them all.
+#[derive(Clone, Copy, Default)]
 pub(in crate::raft) struct SendWatermark(u64);
 
 impl Default for AckTracker {
