@@ -175,10 +175,8 @@ fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     let database = context.keyspace.db_mut(db);
     spec.for_each_key(args, |at| database.touch(args.get(at), now_ms));
     if context.sink.read_sample.is_enabled {
-        let (reads, rng) = (&mut context.sink.read_sample, &mut context.rng);
-        spec.for_each_key(args, |at| {
-            reads.record(db as u8, args.get(at), rng.next_u64())
-        });
+        let reads = &mut context.sink.read_sample;
+        spec.for_each_key(args, |at| reads.record(db as u8, args.get(at)));
     }
 }
 

@@ -11,18 +11,24 @@ pub struct ReadSample {
     /// Whether reads should be recorded.
     pub is_enabled: bool,
     read_count: u64,
+    /// The state of a linear congruential generator. A command's own generator must not be used: only followers sample
+    /// their reads, so their later random numbers would differ from the leader's.
+    random: u64,
     keys: Vec<(u8, Box<[u8]>)>,
 }
 
 impl ReadSample {
-    /// Records that a key of database `db` was read; `seed` is a random number that decides whether the read is
-    /// sampled. O(1).
-    pub fn record(&mut self, db: u8, key: &[u8], seed: u64) {
+    /// Records that a key of database `db` was read. O(1).
+    pub fn record(&mut self, db: u8, key: &[u8]) {
         self.read_count += 1;
         if self.keys.len() < READ_REPORT_KEYS_MAX {
             return self.keys.push((db, key.into()));
         }
-        let index = (u128::from(seed) * u128::from(self.read_count)) >> 64;
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        let index = (u128::from(self.random) * u128::from(self.read_count)) >> 64;
         if let Some(sampled) = self.keys.get_mut(index as usize) {
             *sampled = (db, key.into());
         }
@@ -42,11 +48,9 @@ mod tests {
     #[test]
     fn a_hot_key_is_sampled_in_proportion_to_its_reads() {
         let mut reads = ReadSample::default();
-        let mut seed = 1u64;
         for index in 0..100_000u32 {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let key = if index % 4 == 0 { 0 } else { index };
-            reads.record(0, &key.to_le_bytes(), seed);
+            reads.record(0, &key.to_le_bytes());
         }
         let sampled = reads.take();
         assert_eq!(sampled.len(), READ_REPORT_KEYS_MAX);

@@ -39,6 +39,25 @@ fn a_retry_on_any_node_gets_the_first_reply_after_a_failover() {
     }
 }
 
+/// Under LRU, only followers sample their reads, which must not use up a command's random numbers.
+#[test]
+fn random_replies_are_stored_alike_on_all_replicas_under_lru() {
+    let cluster =
+        Cluster::start_three_nodes(&["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]);
+    let mut connection = cluster.connect(cluster.leader());
+    let members = Vec::from_iter((0..100).map(|number| number.to_string())).join(" ");
+    assert_eq!(connection.run(&format!("SADD s {members}")), integer(100));
+    let script = "return(redis.call('srandmember',KEYS[1],10))";
+    for receipt in 0..4 {
+        let request = format!("WITH ONCE r{receipt} 600000 EVAL {script} 1 s");
+        let first = settle(&cluster, cluster.leader(), &request);
+        (0..3).for_each(|node| assert_eq!(settle(&cluster, node, &request), first));
+        // Followers start sampling at a timer tick.
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    cluster.expect_equal_digests();
+}
+
 #[test]
 fn a_retry_finds_its_receipt_in_another_group_after_a_split() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);
