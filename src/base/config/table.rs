@@ -314,7 +314,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::Witness, "witness", "no", Flag, Startup, "Vote but store no data, as a tiebreaker for two nodes. Cannot be changed later."),
     directive(Name::PeerPort, "peer-port", "0", int(0, 65535), Startup, "TCP port for peers; 0: port + 10000."),
     directive(Name::ClusterHeartbeatMs, "cluster-heartbeat-ms", "50", int(5, 60_000), Startup, "Leader heartbeat interval in milliseconds."),
-    directive(Name::ClusterElectionMs, "cluster-election-ms", "300", int(15, 300_000), Startup, "Election timeout in milliseconds; the leader lease more than doubles it."),
+    directive(Name::ClusterElectionMs, "cluster-election-ms", "300", int(15, 300_000), Startup, "Election timeout in milliseconds; a silent leader is replaced after 1.5 times as long."),
     directive(Name::ClusterVoteAfterLoss, "cluster-vote-after-loss", "no", Flag, Startup, "Vote even if a machine crash may have lost writes acknowledged at low or medium."),
     directive(Name::SkipScriptsOfEntry, "skip-scripts-of-entry", "0", int(0, i64::MAX), Startup, "Log index whose scripts are skipped; must be equal on all nodes; 0: none."),
     directive(Name::EventualSyncMs, "eventual-sync-ms", "100", int(1, 60_000), Runtime, "Replication interval of eventual databases in milliseconds."),

@@ -115,6 +115,10 @@ pub const PEER_TIMEOUT_CHECK_MS: u64 = 200;
 
 const _: () = assert!(PEER_TIMEOUT_CHECK_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
+/// How many heartbeat intervals a leader must be silent for, at least, before an early election. A leader whose core is
+/// busy takes up to six to resume its heartbeats from another thread.
+pub const MISSED_HEARTBEATS_MIN: u64 = 8;
+
 /// For how long after a leader has paused for half a lease period its followers do not hold an early election on
 /// silence alone. Pauses under overload or from a noisy neighbour come in bursts.
 pub const LEADER_PAUSE_MEMORY_MS: u64 = 30_000;

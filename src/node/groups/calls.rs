@@ -160,7 +160,11 @@ impl Groups {
             let (revision, is_unsupported, has_responded) =
                 (Cell::new(None), Cell::new(false), Cell::new(false));
             let direct = async {
-                let response = response.await;
+                // The transport also rejects a request whose response is too large, after it has run.
+                let response = response.await.map_err(|error| match error {
+                    CallError::Refused(reason) => CallError::NoResponse(reason),
+                    other => other,
+                });
                 has_responded.set(!matches!(response, Err(CallError::NoResponse(_))));
                 is_unsupported.set(response.as_ref().is_ok_and(|bytes| *bytes == unsupported()));
                 if is_unsupported.get() {

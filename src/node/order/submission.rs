@@ -17,7 +17,7 @@ pub struct Submission {
     /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
     /// current log position.
     pub is_immediate: bool,
-    /// If set, the commands are logged by this node in this term, or rejected.
+    /// If set, the batch is rejected rather than sent unless this node is the leader in this term.
     pub required_term: Option<u64>,
 }
 

@@ -5,8 +5,9 @@
 //! - The leader has been silent for a lease period. A follower that has lately seen a leader pause and resume does not
 //!   count silence, because the cluster is probably overloaded. openraft's timer then adds an election timeout.
 //!
-//! A follower that suspects its leader asks the other voters for pre-votes, and campaigns if a quorum suspects the
-//! leader too. Such voters ignore openraft's leader lease. So one follower's mistake never disturbs a leader.
+//! A follower that suspects its leader asks the other voters for pre-votes, and campaigns if a quorum grants them.
+//! A voter grants one once openraft's leader lease has ended, or before that if it suspects the leader too. So one
+//! follower's mistake never disturbs a leader.
 //!
 //! Invariant: for a lease period after it received an append that asks for a lease, a node neither campaigns nor votes
 //! early. Appends ask for a lease unless the leader has [waived](Group::set_waives_lease) it, and lease reads count no
@@ -32,6 +33,9 @@ use super::serve::to_io_error;
 /// How often per lease period a follower repeats a failed pre-vote. Other voters suspect a silent leader up to a
 /// heartbeat interval later.
 const PRE_VOTES_PER_LEASE: u32 = 64;
+
+/// Stands for the id of a candidate whose election has begun, to which every node yields.
+const RUNNING_CANDIDATE: u64 = u64::MAX;
 
 /// What a follower knows about its leader's health.
 #[derive(Default)]
@@ -116,8 +120,8 @@ impl Group {
         let pause_memory = Duration::from_millis(LEADER_PAUSE_MEMORY_MS);
         let has_paused =
             { detector.last_pause_at.get() }.is_some_and(|at| at.elapsed() < pause_memory);
-        let has_failed =
-            detector.is_unreachable.get() || at.elapsed() >= self.lease() && !has_paused;
+        let has_failed = detector.is_unreachable.get()
+            || at.elapsed() >= self.vote_state.silence_timeout && !has_paused;
         let is_bound = self.vote_state.is_recent(detector.lease_granted_at.get());
         #[cfg(feature = "sim")]
         let is_bound =
@@ -127,11 +131,11 @@ impl Group {
         (has_failed && is_current && !is_bound).then_some(vote)
     }
 
-    /// Runs while a leader sends appends, and campaigns once it has been silent for a lease period.
+    /// Runs while a leader sends appends, and campaigns once it has been silent for too long.
     async fn campaign_after_silence(self) {
         let detector = &self.vote_state.failure_detector;
         while let Some(last_append @ (_, at)) = detector.last_append.get() {
-            let remaining = self.lease().saturating_sub(at.elapsed());
+            let remaining = self.vote_state.silence_timeout.saturating_sub(at.elapsed());
             if remaining.is_zero() {
                 self.campaign_while_suspected().await;
                 if detector.last_append.get() == Some(last_append) {
@@ -234,8 +238,7 @@ impl Group {
             return self.raft.vote(request).await.map_err(to_io_error);
         };
         if request.last_log_id >= self.log_end().map(LogId::from) {
-            // This node yields whatever its id, because the candidate's election has begun.
-            self.record_candidate(u64::MAX);
+            self.record_candidate(RUNNING_CANDIDATE);
         }
         // The flag has no other effect than to skip the lease check.
         request.leadership_transfer = true;

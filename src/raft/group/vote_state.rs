@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::base::limits::CLOCK_DRIFT_PERMILLE;
+use crate::base::limits::{CLOCK_DRIFT_PERMILLE, MISSED_HEARTBEATS_MIN};
 use crate::raft::peers::{AckTracker, InSyncVoters, SendWatermark};
 use crate::raft::types::{LogId, Vote};
 
@@ -28,6 +28,9 @@ pub(super) struct VoteState {
     pub asks_for_lease_since: Cell<Option<SendWatermark>>,
     /// The shortest election timeout. Also how long a leadership transfer waits for the successor to catch up.
     pub election_timeout_min: Duration,
+    /// How long a leader must be silent before a follower suspects it: the lease, unless the heartbeats are so far apart
+    /// that a busy leader may pause for longer.
+    pub silence_timeout: Duration,
     pub failure_detector: FailureDetector,
     /// The term at the time when this process started the member.
     pub term_at_start: u64,
@@ -76,6 +79,9 @@ impl VoteState {
             safe_lease: lease - 2 * lease * CLOCK_DRIFT_PERMILLE / 1000,
             asks_for_lease_since: Cell::new(Some(acks.send_watermark())),
             election_timeout_min: Duration::from_millis(options.election_ms_min),
+            silence_timeout: lease.max(Duration::from_millis(
+                MISSED_HEARTBEATS_MIN * options.heartbeat_ms,
+            )),
             failure_detector: FailureDetector::default(),
             term_at_start,
             is_witness: options.is_witness,

@@ -180,7 +180,7 @@ pub(super) async fn keepalive_loop(shared: Rc<TransportState>, heartbeat: Durati
     }
 }
 
-/// The thread's main loop. Sleeps while it has no connections, and otherwise checks the keepalive every `period`.
+/// The thread's main loop. Sleeps while it has no connections, and otherwise checks the keepalive twice per `period`.
 fn heartbeat_loop(
     incoming: &Receiver<HeartbeatConnection>,
     keepalive: &Mutex<Keepalive>,
@@ -193,7 +193,7 @@ fn heartbeat_loop(
     loop {
         let next = match connections.is_empty() {
             true => incoming.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            false => incoming.recv_timeout(period),
+            false => incoming.recv_timeout(period / 2),
         };
         match next {
             Ok(connection) => {
@@ -216,7 +216,7 @@ fn heartbeat_loop(
             }
             polled.is_ok()
         });
-        if stalled_for >= 2 * period && outvoted != Some(vote) {
+        if stalled_for >= period * 3 / 2 && outvoted != Some(vote) {
             connections.retain_mut(|connection| connection.send_heartbeat(vote).is_ok());
         }
     }
