@@ -201,6 +201,8 @@ pub(super) fn run(
     let stored = context.on_shard_of(key, |context| {
         stored_reply(context, key, fingerprint, protocol)
     })?;
+    #[cfg(feature = "sim")]
+    let stored = stored.filter(|_| !crate::rt::sim::has_bug(crate::rt::sim::Bug::IgnoreReceipts));
     if let Some(reply) = stored {
         return Ok(Reply::Raw(reply.into()));
     }

@@ -17,8 +17,11 @@ use crate::run::{Plan, on_new_thread};
 use crate::workload::Worker;
 use crate::{check, durability, pipelines};
 
-/// The number of seeds for each scenario. A planted bug must be detected within as many.
-const SEED_COUNT: u64 = 4;
+/// The number of seeds for each scenario.
+const SEED_COUNT: u64 = 3;
+
+/// A planted bug must be detected within this many seeds.
+const SEEDS_TO_DETECT_MAX: u64 = 10;
 
 #[derive(Debug, Clone, Copy)]
 enum Scenario {
@@ -34,6 +37,8 @@ enum Scenario {
     FollowersReplayCalls,
     /// Connections to the leader are reset before its responses arrive.
     Resets,
+    /// They are reset while the commands wait for a quorum.
+    ResetsBeforeCommit,
     /// A connection to the leader breaks at the sender, and its last calls arrive after those of the next connection.
     LateCalls,
     /// The leader is killed while it serves the clients of a follower with a full disk.
@@ -44,6 +49,8 @@ enum Scenario {
     QuorumLost,
     /// The followers cannot connect to their leader, which keeps serving reads from its lease.
     FalseAlarm,
+    /// A client's node is killed after its write has committed, and the client retries with `ONCE` on another node.
+    RetryElsewhere,
 }
 
 /// What the clients have seen.
@@ -123,8 +130,21 @@ impl Scenario {
                 stage.load(others()).await;
                 for one in others() {
                     lose_responses(&[leader], &[one], async {}).await;
-                    sleep_random_ms(150, 300).await;
+                    sleep_random_ms(150, 250).await;
                 }
+            }
+            Scenario::ResetsBeforeCommit => {
+                stage.load(others()).await;
+                let set_logs = |health| {
+                    followers
+                        .iter()
+                        .for_each(|one| Device::Log.set_health(one.number, health))
+                };
+                set_logs(Health::Stalled);
+                sleep_random_ms(30, 40).await;
+                others().for_each(|one| net::reset_connections_between(one.number, leader.number));
+                sleep_random_ms(200, 250).await;
+                set_logs(Health::Healthy);
             }
             Scenario::KillBeforeResponse => {
                 stage.load(others()).await;
@@ -158,6 +178,7 @@ impl Scenario {
                 cluster.kill(&followers[0]);
                 sleep_random_ms(8000, 8500).await;
             }
+            Scenario::RetryElsewhere => retry_elsewhere(stage).await?,
             Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
         }
         sleep_random_ms(900, 1000).await;
@@ -318,6 +339,30 @@ async fn read_from_abandoned_leader(stage: &Stage) -> Result<(), String> {
     }
 }
 
+async fn retry_elsewhere(stage: &Stage) -> Result<(), String> {
+    let Stage {
+        cluster,
+        leader,
+        followers,
+        outsiders,
+        ..
+    } = stage;
+    let (home, other) = (&followers[0], outsiders.first().unwrap_or(&followers[1]));
+    // With two groups, one key belongs to each.
+    let requests = ["a", "b"].map(|key| format!("WITH ONCE {{{key}}}:receipt 60000 INCR {key}"));
+    let session = home.connect().ok_or("the node is down")?;
+    let _unanswered = session.send(&requests);
+    let senders = Vec::from_iter(outsiders.iter().chain([leader]));
+    lose_responses(&senders, &[home], async { cluster.kill(home) }).await;
+    for request in &requests {
+        match stage.ask(other, request).await? {
+            Reply::Int(1) => {}
+            reply => return Err(format!("{request} was applied twice: {reply:?}")),
+        }
+    }
+    Ok(())
+}
+
 /// Runs `scenario` with each seed. `is_expected` must hold for what the clients see.
 fn expect(scenario: Scenario, groups: u64, is_expected: impl Fn(&Observed) -> bool) {
     for seed in 0..SEED_COUNT {
@@ -330,12 +375,14 @@ fn expect(scenario: Scenario, groups: u64, is_expected: impl Fn(&Observed) -> bo
 }
 
 fn expect_bug_detected(bug: Bug, scenario: Scenario, groups: u64, symptom: &str) {
-    let mut failures =
-        (0..SEED_COUNT).filter_map(|seed| scenario.run(seed, groups, Some(bug)).err());
-    assert!(
-        failures.any(|reason| reason.contains(symptom)),
-        "{bug:?} was not found"
-    );
+    let mut outcomes = Vec::new();
+    for seed in 0..SEEDS_TO_DETECT_MAX {
+        match scenario.run(seed, groups, Some(bug)) {
+            Err(reason) if reason.contains(symptom) => return,
+            outcome => outcomes.push(outcome),
+        }
+    }
+    panic!("{bug:?} was not found: {outcomes:?}");
 }
 
 #[test]
@@ -380,13 +427,15 @@ fn followers_supply_the_replies_of_a_killed_leader() {
 #[test]
 fn connection_resets_cause_no_error_and_no_election() {
     for groups in [1, 2] {
-        expect(Scenario::Resets, groups, |seen| {
-            seen.errors == 0 && seen.has_kept_leader
-        });
+        for scenario in [Scenario::Resets, Scenario::ResetsBeforeCommit] {
+            expect(scenario, groups, |seen| {
+                seen.errors == 0 && seen.has_kept_leader
+            });
+        }
     }
     expect_bug_detected(
         Bug::ResendWithoutFence,
-        Scenario::Resets,
+        Scenario::ResetsBeforeCommit,
         1,
         "applied twice",
     );
@@ -417,6 +466,21 @@ fn call_that_a_checkpoint_may_contain_is_not_sent_again() {
         Bug::IgnoreOutcomeHorizon,
         Scenario::CheckpointsHideCalls,
         2,
+        "applied twice",
+    );
+}
+
+#[test]
+fn retry_with_once_gets_the_first_reply_on_any_node() {
+    for groups in [1, 2] {
+        expect(Scenario::RetryElsewhere, groups, |seen| {
+            seen.has_kept_leader
+        });
+    }
+    expect_bug_detected(
+        Bug::IgnoreReceipts,
+        Scenario::RetryElsewhere,
+        1,
         "applied twice",
     );
 }

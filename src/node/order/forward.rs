@@ -141,11 +141,13 @@ impl BatchForwarder {
     /// Builds a fence if batches are in doubt with this leader, or else a call from the waiting batches, if any.
     pub fn prepare(&mut self, queue: &mut BatchQueue, leader: u64, term: u64) {
         assert!(self.is_idle(), "only one forward call may be in flight");
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ResendWithoutFence)
+            && let Some(number) = queue.start_fence(term)
+        {
+            queue.requeue_fenced_batches(number);
+        }
         if let Some(number) = queue.start_fence(term) {
-            #[cfg(feature = "sim")]
-            if crate::rt::sim::has_bug(crate::rt::sim::Bug::ResendWithoutFence) {
-                queue.requeue_fenced_batches(number);
-            }
             self.last_fence = Some(number);
             let (mut writer, node) = (EntryWriter::new(0, 1), queue.node());
             writer.push(BatchId { node, number }, &[]);

@@ -100,6 +100,8 @@ pub enum Bug {
     ForgetOutcomes,
     /// A node reports a call as not logged although its checkpoint may contain it.
     IgnoreOutcomeHorizon,
+    /// A request with `ONCE` runs although its receipt exists.
+    IgnoreReceipts,
 }
 
 /// All state of one simulation.
