@@ -8,17 +8,21 @@ use crate::kit::{ChildProgram, Cluster, ok};
 use super::{python, repository_root, timed_command};
 
 /// The scripts that increment counters.
-struct Writers([ChildProgram; 2]);
+pub(super) struct Writers([ChildProgram; 2]);
 
 impl Writers {
     /// `mode` is `plain`, for one client of each library per node, or `sentinel`.
     fn start(cluster: &Cluster, mode: &str) -> Writers {
+        Writers::start_on(cluster, mode, &Vec::from_iter(0..cluster.node_count()))
+    }
+
+    pub(super) fn start_on(cluster: &Cluster, mode: &str, nodes: &[usize]) -> Writers {
         let start = |(interpreter, script): (&Path, &str)| {
             let root = repository_root();
             let mut command = timed_command(interpreter);
             command.arg(root.join("tests/it/clients/current").join(script));
             command.arg(mode);
-            command.args((0..cluster.node_count()).map(|node| cluster.address(node)));
+            command.args(nodes.iter().map(|node| cluster.address(*node)));
             command.env("PYTHONPATH", root.join(".cache/redis-py"));
             cluster.set_namespace(0, &mut command);
             ChildProgram::start(command)
@@ -32,7 +36,7 @@ impl Writers {
         writers
     }
 
-    fn await_progress(&mut self) {
+    pub(super) fn await_progress(&mut self) {
         self.send_and_await_progress("");
     }
 
@@ -44,7 +48,7 @@ impl Writers {
     }
 
     /// Compares the counters with the acknowledgements.
-    fn finish(mut self) {
+    pub(super) fn finish(mut self) {
         for script in &mut self.0 {
             script.send_line("stop");
             let line = script.read_line();

@@ -7,6 +7,7 @@
 mod benchmark;
 mod cluster;
 mod command_line;
+mod failover;
 mod handoff;
 mod redis_rs;
 pub mod split;

@@ -109,7 +109,7 @@ fn bootstrap_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize
 }
 
 /// The running nodes of the group whose first slot is `slot`.
-fn group_nodes(cluster: &Cluster, slot: u16) -> Vec<usize> {
+pub fn group_nodes(cluster: &Cluster, slot: u16) -> Vec<usize> {
     let running = (0..cluster.node_count()).filter(|node| cluster.is_running(*node));
     running
         .filter(|node| cluster.info_field(*node, "cluster", "cluster_group") == slot.to_string())

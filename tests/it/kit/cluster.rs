@@ -201,6 +201,10 @@ impl Cluster {
         format!("{}:{}", self.members[node].host, self.members[node].port)
     }
 
+    pub fn peer_port(&self, node: usize) -> u16 {
+        self.members[node].port + super::PEER_OFFSET
+    }
+
     /// The addresses of the first `count` nodes, formatted for `--cluster-peers`.
     pub fn peers(&self, count: usize) -> String {
         let peers: Vec<String> = (0..count).map(|node| self.address(node)).collect();

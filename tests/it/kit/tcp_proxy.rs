@@ -1,9 +1,10 @@
-//! A TCP proxy whose address survives the death of a node, for clients that take only one address.
+//! A TCP proxy whose address survives the death of a node, for clients that take only one address. It can also stand
+//! between nodes, to reset their connections.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use super::{Cluster, NodeEndpoint};
@@ -14,6 +15,7 @@ pub struct TcpProxy {
     /// The endpoint at which this process reaches the proxy.
     endpoint: NodeEndpoint,
     stopping: Arc<AtomicBool>,
+    accepted: Arc<Mutex<Vec<TcpStream>>>,
     acceptor: Option<JoinHandle<()>>,
 }
 
@@ -21,24 +23,47 @@ impl TcpProxy {
     /// Prefers `node`, and falls back to the following nodes in order.
     pub fn start(cluster: &Cluster, node: usize) -> TcpProxy {
         let order = (0..cluster.node_count()).map(|step| (node + step) % cluster.node_count());
-        let nodes: Vec<NodeEndpoint> = order.map(|node| cluster.endpoint(node)).collect();
+        TcpProxy::to_endpoints(order.map(|node| cluster.endpoint(node)).collect())
+    }
+
+    /// Forwards connections to the peer port of `node`.
+    pub fn to_peer_port(cluster: &Cluster, node: usize) -> TcpProxy {
+        let address = SocketAddr::from(([127, 0, 0, 1], cluster.peer_port(node)));
+        TcpProxy::to_endpoints(vec![cluster.endpoint(node).with_address(address)])
+    }
+
+    fn to_endpoints(nodes: Vec<NodeEndpoint>) -> TcpProxy {
         let listener = nodes[0].listen();
         let address = listener.local_addr().expect("its own address");
         let endpoint = nodes[0].with_address(address);
         let stopping = Arc::new(AtomicBool::new(false));
-        let stop_flag = stopping.clone();
+        let accepted = Arc::<Mutex<Vec<TcpStream>>>::default();
+        let (stop_flag, streams) = (stopping.clone(), accepted.clone());
         TcpProxy {
             address,
             endpoint,
             stopping,
+            accepted,
             acceptor: Some(std::thread::spawn(move || {
-                accept(&listener, &nodes, &stop_flag)
+                accept(&listener, &nodes, &stop_flag, &streams)
             })),
         }
     }
 
     pub fn address(&self) -> String {
         self.address.to_string()
+    }
+
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
+
+    /// Closes all current connections.
+    pub fn reset_connections(&self) {
+        for stream in self.accepted.lock().unwrap().drain(..) {
+            // It may be closed already.
+            let _ = stream.shutdown(Shutdown::Both);
+        }
     }
 }
 
@@ -53,7 +78,12 @@ impl Drop for TcpProxy {
     }
 }
 
-fn accept(listener: &TcpListener, nodes: &[NodeEndpoint], stopping: &AtomicBool) {
+fn accept(
+    listener: &TcpListener,
+    nodes: &[NodeEndpoint],
+    stopping: &AtomicBool,
+    accepted: &Mutex<Vec<TcpStream>>,
+) {
     for client in listener.incoming() {
         if stopping.load(Ordering::SeqCst) {
             return;
@@ -61,6 +91,7 @@ fn accept(listener: &TcpListener, nodes: &[NodeEndpoint], stopping: &AtomicBool)
         // If no node accepts, the client sees its connection close.
         let found = nodes.iter().find_map(|node| node.stream().ok());
         if let (Ok(client), Some(node)) = (client, found) {
+            accepted.lock().unwrap().extend(client.try_clone());
             // Ignore a connection that breaks at once.
             let _ = relay(client, node);
         }

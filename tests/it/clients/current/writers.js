@@ -35,9 +35,9 @@ async function connect() {
   }
   const clients = [];
   for (const { host, port } of nodes) {
-    clients.push([`ioredis:${host}`, new Redis(port, host).on('error', fail)]);
+    clients.push([`ioredis:${host}:${port}`, new Redis(port, host).on('error', fail)]);
     const url = `redis://${host}:${port}`;
-    clients.push([`node-redis:${host}`, await createClient({ url }).on('error', fail).connect()]);
+    clients.push([`node-redis:${host}:${port}`, await createClient({ url }).on('error', fail).connect()]);
   }
   return clients;
 }
