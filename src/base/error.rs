@@ -91,6 +91,13 @@ impl fmt::Display for Unavailable {
     }
 }
 
+/// If `text` refuses a command for lack of a leader or a quorum, returns it without its code. The refusals about "this
+/// node", such as a witness's, are excluded: waiting does not end them.
+pub fn no_quorum_message(text: &str) -> Option<&str> {
+    let message = text.strip_prefix("CLUSTERDOWN ")?;
+    (!message.starts_with("this node")).then_some(message)
+}
+
 /// An error that prevents a node from starting or stops it. Its message says how to fix the problem.
 #[derive(Debug)]
 pub enum Fatal {

@@ -35,6 +35,11 @@ impl Config {
         }
     }
 
+    /// Whether a refusal for lack of a quorum has the code `LOADING` instead of `CLUSTERDOWN`.
+    pub fn reports_no_quorum_as_loading(&self) -> bool {
+        self.show(Name::NoQuorumError) == "loading"
+    }
+
     /// Whether lease reads are enabled (`read-lease`): a leader that recently heard from a quorum may issue a read
     /// index without another round trip. This is safe if all clocks run at nearly the same rate and all nodes have the
     /// same election timeout.

@@ -13,6 +13,7 @@ use crossbeam::channel::Sender;
 
 use crate::base::clock;
 use crate::base::config::{Config, Consistency, Durability};
+use crate::base::error::no_quorum_message;
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rate, Stage};
@@ -22,6 +23,7 @@ use crate::client::DirectCommands;
 use crate::data::acl::Users;
 use crate::data::keyspace::VictimSearch;
 use crate::features::eventual::{EventualRunner, EventualState};
+use crate::net::resp::Error;
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
@@ -263,6 +265,16 @@ impl Engine {
             RaftRole::Standalone | RaftRole::Follower { .. } => true,
             RaftRole::Leader { has_quorum } => has_quorum,
             RaftRole::Leaderless | RaftRole::Down => false,
+        }
+    }
+
+    /// The error that a client gets for one of this node's refusals, with the code that `no-quorum-error` selects.
+    /// `text` must not be a command's reply, since a script can return any error.
+    #[cold]
+    pub(in crate::node) fn refusal_error(&self, text: &str) -> Error {
+        match no_quorum_message(text).filter(|_| self.config.reports_no_quorum_as_loading()) {
+            Some(message) => Error::new(format!("LOADING {message}")),
+            None => Error::new(text),
         }
     }
 

@@ -33,6 +33,7 @@ impl Engine {
         let refuse = |forward: ForwardedCommand| ForwardedCommandReply {
             caller: forward.caller,
             reply: "-CLUSTERDOWN this node has no peer port to reach other groups\r\n".into(),
+            is_local_error: true,
             write_position: None,
         };
         self.send_forwarded_replies_to_cores(forwards.into_iter().map(refuse).collect());
@@ -72,10 +73,15 @@ impl Engine {
     ) {
         for ForwardedCommandReply {
             caller,
-            reply,
+            mut reply,
+            is_local_error,
             write_position,
         } in replies
         {
+            if is_local_error {
+                let text = String::from_utf8_lossy(&reply[1..]);
+                reply = format!("-{}\r\n", self.refusal_error(text.trim_end()).0).into();
+            }
             let Some(client) = clients.client(caller.client) else {
                 continue;
             };

@@ -14,7 +14,7 @@ use crate::data::keyspace::PREFETCH_BATCH_LEN;
 use crate::net::resp::{Error, encode, encode_error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
-use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
@@ -304,7 +304,10 @@ impl Engine {
             Message::Request(request_id, request) => {
                 self.handle_core_request(from, request_id, *request, clients)
             }
-            Message::Response(request_id, response) => {
+            Message::Response(request_id, mut response) => {
+                if let CoreResponse::Refused(error) = &mut *response {
+                    *error = self.refusal_error(&error.0);
+                }
                 self.on_core_response(request_id, *response, clients)
             }
             Message::Shard(message) => self.on_shard_message(message, clients),
@@ -483,7 +486,7 @@ impl Engine {
         reason: &Unavailable,
         clients: &mut impl Clients,
     ) {
-        let error = Error::new(reason.to_string());
+        let error = self.refusal_error(&reason.to_string());
         self.deferred.expiry.on_batch_done(batch.sequence);
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;

@@ -31,6 +31,8 @@ const SPLIT_ABORTED_ERROR: &str =
 pub struct ForwardedCommandReply {
     pub caller: Caller,
     pub reply: Bytes,
+    /// The reply is an error from this node, rather than the command's result.
+    pub is_local_error: bool,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
     pub write_position: Option<(u16, u64)>,
 }
@@ -113,6 +115,7 @@ impl QueuedCommand {
         ForwardedCommandReply {
             caller: self.forwarded_command.caller,
             reply: format!("-{text}\r\n").into(),
+            is_local_error: true,
             write_position: None,
         }
     }
@@ -294,6 +297,7 @@ impl Forwarder {
                 } if !reply.is_empty() => self.replies.push(ForwardedCommandReply {
                     caller,
                     reply: std::mem::take(reply),
+                    is_local_error: false,
                     write_position: (!caller.is_read).then_some((target.slots.start, index)),
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),

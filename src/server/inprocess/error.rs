@@ -35,7 +35,9 @@ impl Error {
     /// Classifies an error reply by its code.
     pub(crate) fn from_reply(text: String) -> Error {
         match text.split(' ').next().unwrap_or_default() {
-            "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "MOVED" | "MISCONF" => Error::Unavailable(text),
+            "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" | "BUSY" | "MOVED" | "MISCONF" => {
+                Error::Unavailable(text)
+            }
             "UNCERTAIN" => Error::Uncertain(text),
             "SHUTDOWN" => Error::Stopped(text),
             _ => Error::Command(text),
