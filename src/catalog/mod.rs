@@ -261,6 +261,12 @@ impl Catalog {
         self.settings.min_durability.0
     }
 
+    /// The `pop-redelivery` setting, from cluster version 3 on.
+    #[inline]
+    pub fn redelivers_pops(&self) -> bool {
+        self.settings.redelivers_pops && self.version >= version::THIRD
+    }
+
     /// The policy for keys that a script does not declare.
     pub fn undeclared_keys(&self) -> UndeclaredKeys {
         match self.settings.undeclared_keys {

@@ -16,6 +16,7 @@ pub(super) struct Settings {
     /// Bitmask of the eventually consistent databases, which bypass the Raft log: bit n for database n.
     pub eventually_consistent_db_mask: u16,
     pub min_durability: MinDurability,
+    pub redelivers_pops: bool,
 }
 
 /// The `min-durability` setting. It has its own type because its default differs from that of `durability`.
@@ -141,6 +142,21 @@ const SETTINGS: &[Setting] = &[
         },
         format: |settings| settings.min_durability.0.to_string(),
     },
+    Setting {
+        name: "pop-redelivery",
+        parse: |settings, text| {
+            settings.redelivers_pops = text == "yes";
+            matches!(text, "yes" | "no")
+        },
+        format: |settings| {
+            if settings.redelivers_pops {
+                "yes"
+            } else {
+                "no"
+            }
+            .to_string()
+        },
+    },
     numeric_setting!("script-max-memory", scripts.memory_bytes),
     numeric_setting!("script-max-work", scripts.work),
     Setting {
@@ -197,7 +213,7 @@ const SETTINGS_SINCE_V2: &[&str] = &[
 ];
 
 /// Settings added in cluster version 3.
-const SETTINGS_SINCE_V3: &[&str] = &["min-durability"];
+const SETTINGS_SINCE_V3: &[&str] = &["min-durability", "pop-redelivery"];
 
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {

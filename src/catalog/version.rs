@@ -12,7 +12,7 @@ pub const SECOND: u16 = 2;
 
 /// Adds `min-durability`, a default `script-max-memory` that is capped by the lowest limit of any node, the counters
 /// (epochs and generations) that tell a Raft group's logs apart after a retried split or a forced recovery, group
-/// splits that can be aborted, and `WITH ONCE`.
+/// splits that can be aborted, `WITH ONCE` and `pop-redelivery`.
 pub const THIRD: u16 = 3;
 
 /// The newest version that this build supports. All earlier ones are supported too.

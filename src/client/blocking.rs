@@ -80,6 +80,16 @@ impl BlockingState {
         Some(wait)
     }
 
+    /// Whether the reply `seq` belongs to a blocking command that has not blocked yet.
+    pub fn is_submitted(&self, seq: u32) -> bool {
+        matches!(self.phase, BlockingPhase::Submitted(submitted) if submitted == seq)
+    }
+
+    /// Whether the wait is being cancelled.
+    pub fn is_cancelling(&self) -> bool {
+        matches!(self.phase, BlockingPhase::Cancelling(_))
+    }
+
     /// Clears the state if `replied_seq` is the sequence number of the blocking command's reply.
     #[cold]
     pub fn on_reply(&mut self, replied_seq: u32) {

@@ -87,6 +87,10 @@ pub struct Client {
     /// Log index of the last write that unblocked this client.
     pub unblocking_write_index: u64,
     pub blocking: BlockingState,
+    /// The pops and blocking writes in flight, whose replies the core inspects.
+    pub tracked_requests: u32,
+    /// The client has closed its side of the connection.
+    pub has_peer_closed: bool,
     pub forwarding: ForwardingState,
     /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the
     /// connection closes after that reply.
@@ -603,6 +607,11 @@ impl Client {
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
         self.out.len() + self.zero_copy_values.bytes() + self.deferred_pushes.len()
+    }
+
+    /// Whether the reply in slot `seq` has been handed to the transport.
+    pub fn has_sent_reply(&self, seq: u32) -> bool {
+        (seq.wrapping_sub(self.oldest_seq) as i32) < 0 && self.unsent_bytes() == 0
     }
 
     /// Whether no reply is outstanding.

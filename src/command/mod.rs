@@ -16,6 +16,7 @@
 //! | `spec.rs`, `table.rs`, `resolve.rs`, `rename.rs` | the command table, and lookup by name or id |
 //! | `runner.rs`, `context.rs`, `mutation.rs`, `nested.rs` | running a command, and its encoding in the log |
 //! | `eval.rs`, `transaction.rs`, `once.rs`, `replicaof.rs`, `custom.rs` | commands that run other commands |
+//! | `pops.rs` | returning popped elements that reached no client |
 //! | `multi_shard.rs`, `confinement.rs` | which commands and scripts can run on the shards in parallel |
 //! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, generated from the command table |
 //! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the command table |
@@ -52,6 +53,7 @@ mod nested;
 mod once;
 mod permission;
 mod placement;
+pub mod pops;
 mod propagation;
 #[cfg(test)]
 mod reference_tests;

@@ -13,7 +13,7 @@
 //!
 //! Flag bits:
 //! - 1: the memory limit was exceeded when the command was accepted from the client.
-//! - 2, 4, 8: the [`Trailer`] with that discriminant is present.
+//! - 2, 4, 8, 32: the [`Trailer`] with that discriminant is present.
 //! - 16: the client sent the command name in upper case.
 //!
 //! All numbers are little-endian.
@@ -28,8 +28,10 @@ pub const NO_SINGLE_SLOT: u16 = u16::MAX;
 
 /// The bits of the header's flags byte.
 const MEMORY_FULL_FLAG: u8 = 1;
-const TRAILER_FLAGS: u8 =
-    Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
+const TRAILER_FLAGS: u8 = Trailer::User as u8
+    | Trailer::Name as u8
+    | Trailer::SubscriberCounts as u8
+    | Trailer::PopId as u8;
 const UPPER_CASE_NAME_FLAG: u8 = 16;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
@@ -43,6 +45,8 @@ pub enum Trailer {
     /// The Pub/Sub subscriber counts that `PUBLISH` returns inside a script; see `subscriber_counts.rs`. Written only
     /// from cluster version 2 on.
     SubscriberCounts = 8,
+    /// The 8-byte id under which a pop awaits confirmation; see `pops.rs`. Written only from cluster version 3 on.
+    PopId = 32,
 }
 
 pub const HEADER_BYTES: usize = 14;
@@ -143,7 +147,12 @@ pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u
 #[cold]
 fn split_trailer(bytes: &[u8], header: MutationHeader, wanted: Trailer) -> Option<(&[u8], &[u8])> {
     let (mut rest, mut last) = (bytes.get(..header.length)?, &[][..]);
-    for trailer in [Trailer::SubscriberCounts, Trailer::Name, Trailer::User] {
+    for trailer in [
+        Trailer::PopId,
+        Trailer::SubscriberCounts,
+        Trailer::Name,
+        Trailer::User,
+    ] {
         if header.flags & trailer as u8 != 0 && trailer as u8 >= wanted as u8 {
             let (before, length) = rest.split_last_chunk::<4>()?;
             let start = before

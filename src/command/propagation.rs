@@ -22,7 +22,7 @@
 //! `PUBLISH` changes no data, so this module does not propagate it.
 
 use crate::base::limits::EXPIRY_MS_MAX;
-use crate::data::keyspace::{Change, EntryRef, Event, PropagationBuffer};
+use crate::data::keyspace::{Change, EntryRef, Event, PopSource, PropagationBuffer};
 use crate::data::rdb::{FUNCTIONS_VERSION, RdbFormat, TargetServer, append_footer, strip_footer};
 use crate::data::value::{Hash, SortedSet, Stream, ValueRef};
 use crate::net::resp::{Args, Reply, parse_int};
@@ -31,6 +31,7 @@ use super::context::Context;
 use super::families::keys::dump_payload_as;
 use super::families::stream::propagation as streams;
 use super::families::stream::propagation::{IdsByKey, TrimEffects};
+use super::pops;
 use super::spec::{Combine, Group, Route, Spec};
 
 /// Receives a propagated command and its database.
@@ -303,17 +304,7 @@ impl Propagation {
         if spec.group != Group::List {
             return emit(&concat_words(&[b"ZREM", key], elements));
         }
-        // `LMPOP numkeys key .. LEFT`; `BLMPOP` has the timeout first.
-        let keys_start = if spec.name == "blmpop" { 3 } else { 2 };
-        let keys = args
-            .try_get(keys_start - 1)
-            .and_then(parse_int)
-            .unwrap_or(0);
-        let is_left = match spec.name {
-            "blpop" => true,
-            "brpop" => false,
-            _ => args.is(keys_start + keys as usize, "left"),
-        };
+        let is_left = pops::source(spec, args) == PopSource::ListHead;
         let name: &[u8] = if is_left { b"LPOP" } else { b"RPOP" };
         emit(&[name, key, elements.len().to_string().as_bytes()]);
     }

@@ -18,7 +18,7 @@ use super::script_data::reject_oversized_reply;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
-use super::{eval, replicaof};
+use super::{eval, pops, replicaof};
 
 /// Where a key change was made: the log position of the write ([`Context::version`]) and the shard index.
 pub type ChangeOrigin = (u64, usize);
@@ -224,6 +224,7 @@ fn run_compound_command<L: Listener>(
             nested.run(context, spec, db, args)
         })),
         _ if spec.id == ONCE_ID => once::run(context, args, &mut nested),
+        _ if spec.id == pops::REDELIVER_ID => pops::redeliver(context, args, &mut nested),
         _ if replicaof::is_replicaof_command(spec) => {
             replicaof::run(spec, context, args, |context, spec, db, args| {
                 nested.run(context, spec, db, args)

@@ -148,6 +148,8 @@ impl Flags {
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
     /// Not a Redis flag: the command's running time depends on a numeric argument after the key, so it may be slow.
     pub const VARIABLE_COST: Flags = Flags(1 << 31);
+    /// Not a Redis flag: the command takes elements out of a list or sorted set, and only its reply has them.
+    pub const POP: Flags = Flags(1 << 30);
 
     /// Names of Redis' flags in the order of the bits, as `COMMAND INFO` gives them.
     pub const NAMES: [&'static str; 19] = [

@@ -34,7 +34,7 @@ use super::families::{
 };
 use super::rename::{CommandNames, lock_command_names};
 use super::spec::Spec;
-use super::{custom, group_split, levels, once, replicaof, transaction, user_change};
+use super::{custom, group_split, levels, once, pops, replicaof, transaction, user_change};
 
 pub(super) const FAMILIES: &[&[Spec]] = &[
     string::SPECS,
@@ -49,6 +49,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     geo::SPECS,
     transaction::SPECS,
     once::SPECS,
+    pops::SPECS,
     multi::SPECS,
     connection::SPECS,
     levels::SPECS,
@@ -258,7 +259,7 @@ mod tests {
                 || replicaof::is_replicaof_command(spec)
                 || matches!(
                     spec.id,
-                    CATALOG_CHANGE_ID | transaction::EXEC_ID | once::ONCE_ID
+                    CATALOG_CHANGE_ID | transaction::EXEC_ID | once::ONCE_ID | pops::REDELIVER_ID
                 );
             assert_eq!(
                 spec.handler.is_none(),

@@ -169,12 +169,16 @@ impl Shard {
         let id = command.id;
         // If any of the keys exists, retry immediately, whatever its type: the retry reports `WRONGTYPE` if necessary.
         let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
-        let retries_immediately = request.is_check_only && request.keys.iter().any(exists);
+        // A resumed wait has not seen the current state, so it is always retried.
+        let resumed = command.local_batch.and_then(|local| local.resumed_wait);
+        let retries_immediately =
+            request.is_check_only && (resumed.is_some() || request.keys.iter().any(exists));
         if !host.on_blocked(command.origin, &request.caller, id, retries_immediately) {
             return None;
         }
+        let started_ms = resumed.map_or_else(clock::monotonic_ms, |wait| wait.started_ms);
         // Round up, so that the timeout never fires early.
-        let deadline_ms = clock::monotonic_ms().saturating_add(request.timeout_ms) + 1;
+        let deadline_ms = started_ms.saturating_add(request.timeout_ms) + 1;
         let waiter = Waiter {
             origin: command.origin,
             caller: request.caller,
@@ -186,7 +190,7 @@ impl Shard {
             started_on_primary: !self.catalog.has_active_source(),
             durability: match command.local_batch {
                 Some(local) if !request.caller.is_read => Some(local.durability()),
-                _ => None,
+                _ => resumed.and_then(|wait| wait.durability),
             },
             deadline_ms: (request.timeout_ms > 0).then_some(deadline_ms),
             retry_at_ms: self.retry_at_ms(command),

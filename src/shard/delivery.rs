@@ -49,6 +49,8 @@ pub struct DeliveredBatch {
     pub commands: Range<usize>,
     /// The batch's node-local information. Set only on the node that proposed the batch.
     pub local: Option<Arc<BatchOrigin>>,
+    /// This node proposed the batch, but has told its clients that the outcome is unknown.
+    pub is_abandoned: bool,
     /// The assignment of the commands to shards, built lazily. Used only if `local` has no plan.
     plan: OnceLock<Box<Plan>>,
 }
@@ -58,6 +60,7 @@ impl DeliveredBatch {
         DeliveredBatch {
             commands,
             local,
+            is_abandoned: false,
             plan: OnceLock::new(),
         }
     }
@@ -96,6 +99,18 @@ pub struct BatchOrigin {
     pub reads: Vec<u8>,
     /// Which shard runs which command. Set only if the node has several shards.
     pub plan: Option<Box<Plan>>,
+    /// Set if the batch's only command is a blocking write that an outage has interrupted.
+    pub resumed_wait: Option<ResumedWait>,
+}
+
+/// The terms on which a client keeps waiting after its blocking write failed for lack of a quorum. The command is
+/// submitted as a read, which needs no quorum and only registers the waiter.
+#[derive(Debug, Clone, Copy)]
+pub struct ResumedWait {
+    /// When the client sent the command, on the monotonic clock.
+    pub started_ms: u64,
+    /// The durability level that the client asked for, if any.
+    pub durability: Option<Durability>,
 }
 
 impl BatchOrigin {
@@ -124,6 +139,7 @@ impl BatchOrigin {
                 .collect(),
             reads: self.reads.clone(),
             plan: None,
+            resumed_wait: None,
         }
     }
 }
@@ -153,6 +169,10 @@ pub struct Caller {
 
 /// The client id for the node's own writes, such as expiry. Their replies are discarded.
 pub const INTERNAL_CLIENT: u64 = u64::MAX;
+
+/// The client id for the writes with which a core confirms pops and puts elements back. Unlike the other internal
+/// writes, they follow their key to another Raft group, and their replies are read.
+pub const POP_TRACKER_CLIENT: u64 = 1 << 61;
 
 /// Set in client ids that hold a [`WaiterId`] instead of a connection's id.
 const WAITER_BIT: u64 = 1 << 62;

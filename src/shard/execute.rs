@@ -9,6 +9,7 @@ use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
+use crate::command::pops::Popped;
 use crate::command::{
     CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, PermissionDenial, Rng, Spec,
     mutation, run, user_or_deny_all,
@@ -152,6 +153,8 @@ pub(super) struct Command<'d> {
     pub origin: usize,
     /// The node-local information about the command's batch, if this node proposed the batch.
     pub local_batch: Option<&'d BatchOrigin>,
+    /// See [`DeliveredBatch::is_abandoned`].
+    pub is_abandoned: bool,
     pub id: LoanId,
     pub now_ms: u64,
     pub seed: u64,
@@ -248,6 +251,7 @@ impl<'d> Command<'d> {
             caller,
             origin: local.map_or(0, |local| local.core),
             local_batch: local,
+            is_abandoned: batch.is_abandoned,
             id: (delivery.id, ordinal),
             now_ms: delivery.now_ms,
             is_legacy: crate::base::legacy::raft::is_legacy_entry(&delivery.payload),
@@ -362,6 +366,7 @@ impl Shard {
         let mut context = command.context(&mut self.keyspace, resources, rng, shard_position);
         let caller = command.caller;
         let mut listener = CallerListener { host, caller };
+        let mut popped = None;
         run(
             command.spec,
             &mut context,
@@ -369,10 +374,16 @@ impl Shard {
             &mut listener,
             |listener, reply| {
                 finish_command(command, args, timing, reply, listener.host);
+                if command.must_keep_popped() {
+                    popped = Popped::from_reply(command.spec, args, reply);
+                }
             },
         );
         let version = context.version;
         self.spans = spans;
+        if let Some(popped) = popped {
+            self.keep_popped(command, popped);
+        }
         self.adopt_changed_catalog(version, host);
     }
 }

@@ -32,6 +32,7 @@ mod install;
 mod loan;
 mod ownership;
 mod plan;
+mod pops;
 mod reads;
 mod recording_host;
 mod router;
@@ -47,8 +48,8 @@ mod worklist;
 mod tests;
 
 pub use delivery::{
-    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, SHADOW_CLIENT_BITS,
-    WaiterId,
+    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, POP_TRACKER_CLIENT,
+    ResumedWait, SHADOW_CLIENT_BITS, WaiterId,
 };
 pub use execute::Host;
 pub use install::InstallStep;

@@ -73,7 +73,7 @@ impl Shard {
 
     /// The chunk that precedes the keys. On shard 0 it holds the catalog (replicated state other than keys). It also
     /// lists the databases that inherit their unchanged keys from the previous checkpoint: those in `database_mask`
-    /// (bit n for database n).
+    /// (bit n for database n). The shard's unconfirmed pops follow.
     pub(super) fn first_chunk(&self, database_mask: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
@@ -90,6 +90,7 @@ impl Shard {
                 chunk::put_inherited_range(&mut chunk, kept);
             }
         }
+        self.keyspace.unconfirmed_pops.write_records(&mut chunk);
         (chunk.len() > 1).then_some(chunk)
     }
 

@@ -103,6 +103,7 @@ impl Shard {
 
     pub(super) fn run_key_drop_step(&mut self) {
         let (cursor, slots) = (&mut self.key_drop_progress.cursor, self.catalog.slots());
+        self.keyspace.unconfirmed_pops.retain_slots(slots);
         self.keyspace
             .drop_keys_outside_slots(cursor, slots, SLOT_CLEANUP_STEP_KEYS);
     }

@@ -188,8 +188,8 @@ impl Shard {
         self.waiting.waiters.next_retry(is_paused)
     }
 
-    /// Handles the rejection of a waiter's retry. Without an `error`, the command is certainly not in the log and will
-    /// be proposed again.
+    /// Handles the rejection of a waiter's retry. Without an `error`, the command will be proposed again: it is
+    /// certainly not in the log, or it is a pop, which is undone if it commits after all.
     pub fn on_retry_rejected(&mut self, id: WaiterId, error: Option<Error>, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;

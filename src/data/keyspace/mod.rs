@@ -32,6 +32,7 @@ mod reload;
 mod snapshot;
 mod table;
 mod tombstones;
+mod unconfirmed_pops;
 mod unowned_keys;
 mod victims;
 mod write_handle;
@@ -47,6 +48,7 @@ pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
 pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, Table};
+pub use unconfirmed_pops::{PopSource, UnconfirmedPop, UnconfirmedPops};
 pub use unowned_keys::UnownedKeysCursor;
 pub use victims::{EvictionPool, Victim, VictimSearch, Victims};
 pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
@@ -58,6 +60,7 @@ use dirty_keys::DirtyKeys;
 /// The databases of one shard.
 pub struct Keyspace {
     databases: Vec<Database>,
+    pub unconfirmed_pops: UnconfirmedPops,
 }
 
 impl Keyspace {
@@ -66,6 +69,7 @@ impl Keyspace {
     pub fn new(seed: u64) -> Self {
         Keyspace {
             databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
+            unconfirmed_pops: UnconfirmedPops::new(),
         }
     }
 
@@ -73,6 +77,7 @@ impl Keyspace {
     pub const fn placeholder() -> Self {
         Keyspace {
             databases: Vec::new(),
+            unconfirmed_pops: UnconfirmedPops::new(),
         }
     }
 
@@ -103,6 +108,7 @@ impl Keyspace {
         let empty = self.databases.iter().map(Database::empty_like).collect();
         Keyspace {
             databases: std::mem::replace(&mut self.databases, empty),
+            unconfirmed_pops: std::mem::take(&mut self.unconfirmed_pops),
         }
     }
 

@@ -109,6 +109,9 @@ impl Keyspace {
                     let db = checked_db_index(db)?;
                     self.databases[db].restore_tombstones(last_flush_version, std::iter::empty());
                 }
+                Record::UnconfirmedPop(pop) => {
+                    self.unconfirmed_pops.load(checked_db_index(pop.db)?, pop)?
+                }
                 Record::Catalog(stored) => catalog = Some(stored),
                 Record::RemovedKey { .. } | Record::InheritedRange(_) => {
                     return Err(DeserializeError("incremental record in a full snapshot"));

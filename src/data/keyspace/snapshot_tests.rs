@@ -84,7 +84,9 @@ impl DecodedSnapshot {
                 Record::RemovedKey { db, key } => {
                     self.removed_keys.insert((db, key.to_vec()));
                 }
-                Record::Catalog(_) | Record::InheritedRange(_) => panic!("not a keyspace record"),
+                Record::Catalog(_) | Record::InheritedRange(_) | Record::UnconfirmedPop(_) => {
+                    panic!("not a keyspace record")
+                }
             }
         }
     }

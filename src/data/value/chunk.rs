@@ -16,6 +16,9 @@
 //! | 4 catalog | length u32, the serialized replicated state other than keys (`catalog/change.rs`) |
 //! | 5 removed key | db u8, key length u32, key |
 //! | 6 inherited range | database bit mask u16, first hash slot u16, exclusive end slot u16 |
+//! | 7 unconfirmed pop | db u8, id u64, popped_ms u64, source u8, key length u32, key, length u32, elements |
+//!
+//! Kind 7 occurs from cluster version 3 on. Every checkpoint has all such records, each key's in the order of the pops.
 //!
 //! Kinds 5 and 6 occur only in an incremental checkpoint: they say which keys of the previous checkpoint were deleted,
 //! and in which databases and slots its other keys are still valid. They never leave the node, because loading or
@@ -24,7 +27,7 @@
 //! An entry's digest (checksum) covers `db` and all fields after it. A database record holds one shard's entry count,
 //! which readers verify.
 
-use super::field::{ByteReader, DeserializeError};
+use super::field::{ByteReader, DeserializeError, put_field};
 use super::{Digest, Value, ValueRef};
 use crate::base::limits::DATABASES;
 
@@ -37,6 +40,7 @@ const DATABASE: u8 = 3;
 const CATALOG: u8 = 4;
 const REMOVED_KEY: u8 = 5;
 const INHERITED_RANGE: u8 = 6;
+const UNCONFIRMED_POP: u8 = 7;
 
 /// The offset in an entry record at which the bytes covered by its digest start, after the kind and the version.
 const DIGEST_INPUT_OFFSET: usize = 9;
@@ -68,6 +72,18 @@ pub enum Record<'c> {
     /// The databases and hash slots in which the previous checkpoint's entries are still valid, unless this checkpoint
     /// overwrites or removes them.
     InheritedRange(InheritedRange),
+    UnconfirmedPop(PopRecord<'c>),
+}
+
+/// A pop whose delivery is not confirmed; see `data/keyspace/unconfirmed_pops.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PopRecord<'c> {
+    pub db: u8,
+    pub id: u64,
+    pub popped_ms: u64,
+    pub source: u8,
+    pub key: &'c [u8],
+    pub elements: &'c [u8],
 }
 
 /// The databases and slots in which an incremental checkpoint inherits entries from the previous one.
@@ -211,6 +227,16 @@ pub fn put_inherited_range(out: &mut Vec<u8>, range: InheritedRange) {
     }
 }
 
+/// Appends an unconfirmed pop.
+pub fn put_unconfirmed_pop(out: &mut Vec<u8>, pop: PopRecord<'_>) {
+    out.extend_from_slice(&[UNCONFIRMED_POP, pop.db]);
+    out.extend_from_slice(&pop.id.to_le_bytes());
+    out.extend_from_slice(&pop.popped_ms.to_le_bytes());
+    out.push(pop.source);
+    put_field(pop.key, out);
+    put_field(pop.elements, out);
+}
+
 /// Reads a chunk record by record.
 pub struct ChunkReader<'c>(ByteReader<'c>);
 
@@ -298,6 +324,14 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
             database_mask: reader.u16()?,
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
+        }),
+        UNCONFIRMED_POP => Record::UnconfirmedPop(PopRecord {
+            db: reader.byte()?,
+            id: reader.u64()?,
+            popped_ms: reader.u64()?,
+            source: reader.byte()?,
+            key: reader.field()?,
+            elements: reader.field()?,
         }),
         _ => return Err(DeserializeError("unknown record type")),
     };

@@ -17,7 +17,7 @@ use crate::base::error::no_quorum_message;
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rate, Stage};
-use crate::base::slot::SlotRange;
+use crate::base::slot::{Placement, SlotRange};
 use crate::catalog::{Catalog, Source};
 use crate::client::DirectCommands;
 use crate::data::acl::Users;
@@ -26,10 +26,11 @@ use crate::features::eventual::{EventualRunner, EventualState};
 use crate::net::resp::Error;
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
+use crate::node::order::submission::Submission;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
-use crate::shard::{PlanOptions, Router, Shard};
+use crate::shard::{ForwardedCommand, PlanOptions, Router, Shard};
 
 use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;
@@ -38,6 +39,7 @@ use super::eventual_host::EventualHost;
 use super::expiry::ActiveExpiry;
 use super::message::Message;
 use super::outbox::Outboxes;
+use super::pop_tracker::TrackerWrite;
 use super::scatter_gather::ScatterGather;
 use super::sentinel_clients::SentinelClients;
 use super::shared::SharedState;
@@ -107,12 +109,23 @@ pub struct DeferredWork {
     /// The Raft core's request for eviction candidates. It is deferred while this core's keyspace is lent to another
     /// shard for a multi-shard command.
     pub victim_search: Option<VictimSearch>,
+    pub redelivery: RedeliverySchedule,
+    /// A blocked client's command has failed for lack of a quorum, so no waiter is retried until there is one.
+    pub are_waiters_awaiting_quorum: bool,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,
     /// A task is waiting for the next chunk of the checkpoint that this core's shard is installing.
     pub is_waiting_for_checkpoint_chunk: Rc<Cell<bool>>,
     /// A task is waiting for the checkpoint writer to accept more chunks.
     pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
+}
+
+/// When a leader's shard looks for unconfirmed pops. Times are on the monotonic clock.
+#[derive(Default)]
+pub struct RedeliverySchedule {
+    pub last_tick_ms: u64,
+    /// `None` unless this node leads a quorum.
+    pub next_scan_ms: Option<u64>,
 }
 
 /// The progress of the node's startup.
@@ -407,24 +420,85 @@ impl Engine {
 
     /// Submits the iteration's batch of writes, and the reads that must run in log order, to the Raft core.
     pub(in crate::node) fn submit_batch(&mut self) {
-        for mut submission in self.writes.take().into_iter().flatten() {
-            submission.plan(self.plan_options());
-            submission.local.sync |= self.may_not_know_min_durability();
-            match &self.raft {
-                Some(raft) => raft.sequencer.submit(submission),
-                None => {
-                    let message = Message::Submit(submission.into());
-                    self.outbox
-                        .mailbox
-                        .mesh
-                        .send(self.layout.raft_core, message);
-                }
-            }
+        if self.outbox.pops.has_confirmations() {
+            self.piggyback_confirmations();
+        }
+        for submission in self.writes.take().into_iter().flatten() {
+            self.submit(submission);
         }
         if let Some(started) = self.writes.take_first_write_time() {
             self.metrics
                 .stage_latencies
                 .record_since(Stage::Queue, started);
         }
+    }
+
+    #[inline]
+    pub(in crate::node) fn submit(&mut self, mut submission: Submission) {
+        submission.plan(self.plan_options());
+        submission.local.sync |= self.may_not_know_min_durability();
+        match &self.raft {
+            Some(raft) => raft.sequencer.submit(submission),
+            None => {
+                let message = Message::Submit(submission.into());
+                self.outbox
+                    .mailbox
+                    .mesh
+                    .send(self.layout.raft_core, message);
+            }
+        }
+    }
+
+    /// Adds the confirmations of pops to this iteration's writes, if there are any. Otherwise they wait for the tick.
+    #[inline(never)]
+    fn piggyback_confirmations(&mut self) {
+        let has_writes = self.writes.has_writes() || !self.outbox.routing.forwards.is_empty();
+        if has_writes && !self.writes.requires_all_voters() {
+            let confirmations = self.outbox.pops.take_confirmations(self.core);
+            // They never add an fsync to the clients' batch.
+            let durability = match self.writes.has_writes() {
+                true => Durability::Low,
+                false => self.tracker_durability(),
+            };
+            self.push_tracker_writes(confirmations, durability);
+        }
+    }
+
+    /// Adds writes of the pop tracker to the current batch, or forwards them to the Raft groups of their keys.
+    pub(in crate::node) fn push_tracker_writes(
+        &mut self,
+        writes: Vec<TrackerWrite>,
+        durability: Durability,
+    ) {
+        let routing = &mut self.outbox.routing;
+        for TrackerWrite {
+            caller,
+            slot,
+            command,
+        } in writes
+        {
+            if routing.slots.is_none_or(|slots| slots.contains(slot)) {
+                let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&command);
+                self.writes
+                    .push(caller, durability >= Durability::High, write);
+            } else {
+                routing.forwards.push(ForwardedCommand {
+                    caller,
+                    placement: Placement::Slot(slot),
+                    command,
+                    durability,
+                    returned_by_group: None,
+                });
+            }
+        }
+    }
+
+    /// The durability level of the pop tracker's writes. They never wait for every voter.
+    pub(in crate::node) fn tracker_durability(&self) -> Durability {
+        let level = self
+            .default_guarantees
+            .durability
+            .max(self.catalog.min_durability());
+        level.min(Durability::High)
     }
 }

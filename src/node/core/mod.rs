@@ -12,6 +12,7 @@ pub mod message;
 pub mod monitors;
 pub mod oom;
 pub mod outbox;
+pub mod pop_tracker;
 pub mod routing_state;
 pub mod scatter_gather;
 pub mod sentinel_clients;

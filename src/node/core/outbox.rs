@@ -36,6 +36,7 @@ use crate::shard::{Caller, Delivery, ForwardedCommand, Host, ShardMessage, Waite
 
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
+use super::pop_tracker::PopTracker;
 use super::routing_state::RoutingState;
 use super::scatter_gather::{CoreRequest, CoreResponse};
 use super::shared::SharedState;
@@ -67,6 +68,7 @@ pub(in crate::node) struct Outboxes {
     pub tracking: Tracking,
     pub psync: Primary,
     pub routing: RoutingState,
+    pub pops: PopTracker,
     /// The keyspace events that must be recorded for notifications, client tracking, the change feed or Redis replicas.
     pub wanted_events: EventSet,
     /// Buffers this shard's changes for the change feed, if the feed is enabled.
@@ -114,6 +116,7 @@ impl Outboxes {
             tracking: Tracking::new(core, layout, shared.trackers),
             psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
             routing: RoutingState::new(shared.usage),
+            pops: PopTracker::default(),
             wanted_events: EventSet::NONE,
             change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
@@ -501,11 +504,9 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     #[inline]
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         if origin == self.outbox.core {
-            if let Some(client) = self.clients.client(caller.client) {
-                let bytes = client.complete_request(caller, write);
-                self.metrics.iteration_budget.charge_reply(bytes);
-            }
-            return;
+            let client = self.clients.client(caller.client);
+            let bytes = self.outbox.pops.complete(client, caller, write);
+            return self.metrics.iteration_budget.charge_reply(bytes);
         }
         if caller.client == INTERNAL_CLIENT {
             return;
@@ -577,7 +578,11 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             return true;
         }
         let client = self.clients.client(caller.client);
-        client.map(|client| client.set_blocked(wait)).is_some()
+        let is_connected = client.map(|client| client.set_blocked(wait)).is_some();
+        if !is_connected {
+            self.outbox.pops.forget(caller);
+        }
+        is_connected
     }
 
     fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64) {

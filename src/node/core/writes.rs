@@ -14,7 +14,7 @@ use crate::base::limits::{
 };
 use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
-use crate::shard::{BatchOrigin, Caller};
+use crate::shard::{BatchOrigin, Caller, ResumedWait};
 
 /// Collects this core's writes, and the reads that must run in log order with them, into batches.
 pub struct WriteBatcher {
@@ -146,6 +146,28 @@ impl WriteBatcher {
         let immediate = std::mem::replace(&mut self.immediate_reads, immediate);
         let batch = std::mem::take(&mut self.batch);
         [immediate, batch].map(|submission| self.finalize_submission(submission))
+    }
+
+    /// Builds the submission that registers a waiter for a blocking write, without running it or waiting for a quorum.
+    pub fn resume_wait(
+        &mut self,
+        caller: Caller,
+        command: &[u8],
+        wait: ResumedWait,
+    ) -> Option<Submission> {
+        self.finalize_submission(Submission {
+            local: BatchOrigin {
+                callers: vec![Caller {
+                    is_read: true,
+                    ..caller
+                }],
+                reads: command.to_vec(),
+                resumed_wait: Some(wait),
+                ..BatchOrigin::default()
+            },
+            is_immediate: true,
+            ..Submission::default()
+        })
     }
 
     fn finalize_submission(&mut self, mut submission: Submission) -> Option<Submission> {

@@ -82,13 +82,13 @@ impl Engine {
                 let text = String::from_utf8_lossy(&reply[1..]);
                 reply = format!("-{}\r\n", self.refusal_error(text.trim_end()).0).into();
             }
-            let Some(client) = clients.client(caller.client) else {
-                continue;
-            };
-            if let Some((group, index)) = write_position {
+            let mut client = clients.client(caller.client);
+            if let (Some(client), Some((group, index))) = (&mut client, write_position) {
                 client.forwarding.record_write(group, index);
             }
-            client.complete_request(&caller, &mut |out| out.extend_from_slice(&reply));
+            self.outbox
+                .pops
+                .complete(client, &caller, &mut |out| out.extend_from_slice(&reply));
             self.metrics.iteration_budget.charge_reply(reply.len());
         }
     }

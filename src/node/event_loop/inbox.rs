@@ -21,7 +21,7 @@ use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::NodeStatus;
-use crate::shard::{BatchOrigin, Delivery, Host, Shard, ShardMessage, UnblockReason};
+use crate::shard::{BatchOrigin, Caller, Delivery, Host, Shard, ShardMessage, UnblockReason};
 
 impl Engine {
     /// Handles messages from other cores and from the sequencer. Returns whether there were any.
@@ -52,6 +52,7 @@ impl Engine {
             self.handle_message(self.core, message, clients);
         }
         did_work |= self.run_eventually_consistent_commands(clients);
+        did_work |= self.put_back_undelivered_pops();
         did_work |= self.resubmit_woken_waiters(clients);
         did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
@@ -465,9 +466,10 @@ impl Engine {
         for (caller, length) in &replies.callers {
             let (reply, rest) = bytes.split_at(*length as usize);
             bytes = rest;
-            if let Some(client) = clients.client(caller.client) {
-                client.complete_request(caller, &mut |out| out.extend_from_slice(reply));
-            }
+            let client = clients.client(caller.client);
+            self.outbox
+                .pops
+                .complete(client, caller, &mut |out| out.extend_from_slice(reply));
             self.metrics.iteration_budget.charge_reply(reply.len());
         }
         for (caller, value) in &replies.zero_copy {
@@ -500,11 +502,28 @@ impl Engine {
         {
             if let Some(waiter) = caller.waiter() {
                 self.on_waiter_rejected(waiter, reason, clients);
-            } else if let Some(client) = clients.client(caller.client) {
-                client.complete_request(caller, &mut |out| encode_error(&error, out));
-                client.release_held_reply(caller.seq, None);
+            } else if !self.resume_wait(caller, reason, clients) {
+                self.complete_and_release(caller, &mut |out| encode_error(&error, out), clients);
             }
         }
+    }
+
+    /// Sends a reply that does not wait for all voters, whatever its durability. Returns its length.
+    fn complete_and_release(
+        &mut self,
+        caller: &Caller,
+        write: &mut dyn FnMut(&mut Vec<u8>),
+        clients: &mut impl Clients,
+    ) -> usize {
+        let mut client = clients.client(caller.client);
+        let bytes = self
+            .outbox
+            .pops
+            .complete(client.as_deref_mut(), caller, write);
+        if let Some(client) = client {
+            client.release_held_reply(caller.seq, None);
+        }
+        bytes
     }
 
     /// Sends clients the replies to a batch that the leader has executed on this node's behalf.
@@ -520,12 +539,12 @@ impl Engine {
         for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
             if let Some(waiter) = caller.waiter() {
                 self.on_waiter_rejected(waiter, &proxied.reason, clients);
-            } else if let Some(client) = clients.client(caller.client) {
-                let bytes = client.complete_request(caller, &mut |out| match reply {
+            } else {
+                let mut write = |out: &mut Vec<u8>| match reply {
                     Some(reply) => out.extend_from_slice(reply),
                     None => encode_error(&error, out),
-                });
-                client.release_held_reply(caller.seq, None);
+                };
+                let bytes = self.complete_and_release(caller, &mut write, clients);
                 self.metrics.iteration_budget.charge_reply(bytes);
             }
         }
@@ -546,6 +565,9 @@ impl Engine {
                     shard.on_retry_acked_by_all(waiter, error, host);
                 });
             } else if let Some(client) = clients.client(caller.client) {
+                if !is_acked && client.blocking.wait().is_none() {
+                    self.outbox.pops.on_reply_replaced(caller);
+                }
                 client.release_held_reply(caller.seq, error);
             }
         }

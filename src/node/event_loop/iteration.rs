@@ -131,6 +131,7 @@ impl EventLoop {
         let holds_replies = core.engine().holds_replies();
         if !holds_replies {
             core.flush(now_ms);
+            core.with_clients(|engine, clients| engine.outbox.pops.on_flushed(clients));
             core.engine().on_replies_flushed();
         }
         Ok(IterationOutcome {

@@ -56,6 +56,7 @@ impl Engine {
             self.find_victims(search);
         }
         self.expire_replicated_keys();
+        self.redeliver_overdue_pops();
         self.poll_slot_scan();
         self.drop_unowned_keys_step();
         self.defragment(1);

@@ -71,6 +71,7 @@ impl Engine {
         self.eventual.tick(&mut self.outbox.mailbox);
         self.deferred.expiry.schedule_scan();
         self.report_reads_to_leader();
+        self.tick_pops();
         self.defragment(DEFRAG_WORK_UNITS_PER_TICK);
         self.command_rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);

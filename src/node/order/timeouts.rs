@@ -9,6 +9,7 @@ use crate::base::limits::{
     SCRIPT_TIMEOUT_SUSPENSION_MS,
 };
 use crate::node::raft_status::RaftRole;
+use crate::shard::POP_TRACKER_CLIENT;
 
 use super::output::Output;
 use super::proxy::must_proxy;
@@ -69,6 +70,8 @@ impl Timeouts {
             let waited_ms = elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
             if is_script_wait {
                 batch.script_wait_ms += waited_ms;
+            } else if lacks_quorum && outlasts_outages(batch) {
+                batch.submitted_ms = now_ms;
             } else if lacks_quorum {
                 // A core that was blocked has yet to read its peers' messages, so one check is not conclusive.
                 batch.no_quorum_ms += waited_ms.min(NO_QUORUM_MS_MIN / 2);
@@ -152,4 +155,11 @@ impl Timeouts {
             output.push_failure_front(batch.origin, reason);
         });
     }
+}
+
+/// Whether a batch waits for a quorum without a timeout. One that puts popped elements back does: no client waits for
+/// it, and after an unknown outcome it could not be sent again without the risk of duplicates.
+fn outlasts_outages(batch: &Batch) -> bool {
+    let mut callers = batch.origin.callers.iter();
+    callers.len() > 0 && callers.all(|caller| caller.client == POP_TRACKER_CLIENT)
 }

@@ -4,6 +4,8 @@
 //! Blocking commands run like any other command, but the connection accepts no further request until the reply is sent.
 //! If a connection repeats a command that blocked, the command is first tried as a read, to check whether it would
 //! block again. So idle workers that poll every second write nothing to the log.
+//!
+//! A blocking write that fails for lack of a quorum becomes a waiter, which is retried when the quorum is back.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -12,16 +14,17 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::client::{Client, Clients, Flow, Request, WaitHandle};
-use crate::command::{Route, mutation};
+use crate::command::{Flags, Route, mutation};
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::core::outbox::ShardHost;
 use crate::node::groups::usage::SplitImpact;
 use crate::node::raft_status::RaftRole;
-use crate::shard::{Shard, UnblockReason, WaiterId, WaiterRetry};
+use crate::shard::{Caller, Shard, UnblockReason, WaiterId, WaiterRetry};
 
 use super::dispatch::ShardTarget;
+use super::write::track;
 
 impl Engine {
     /// Dispatches a command that may block.
@@ -53,12 +56,24 @@ impl Engine {
         let may_read_first = durability.is_none()
             && spec.blocking.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
-        if spec.route == Route::Read
-            || (may_read_first && client.blocking.did_same_request_block(hash))
-        {
+        if spec.route == Route::Read {
             self.push_read(client, id, spec.id, slot, args);
+        } else if may_read_first && client.blocking.did_same_request_block(hash) {
+            let (caller, after_batch) = self.reserve_ordered_read(client, id);
+            let pops = &mut self.outbox.pops;
+            let command = track(
+                pops,
+                &self.catalog,
+                (client, &caller),
+                request,
+                slot,
+                durability,
+            );
+            self.writes.push_read(caller, after_batch, |reads| {
+                reads.extend_from_slice(command)
+            });
         } else {
-            self.push_write(client, id, spec.id, slot, args, durability);
+            self.push_tracked_write(client, request, slot, durability);
         }
         client.start_blocking_command(hash);
         self.outbox
@@ -108,7 +123,12 @@ impl Engine {
     /// Resubmits the commands of the waiters that have been woken. Returns whether there were any.
     pub(in crate::node) fn resubmit_woken_waiters(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
-        let is_paused = self.is_paused();
+        self.deferred.are_waiters_awaiting_quorum &= matches!(
+            self.status.raft.role,
+            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
+        );
+        // A waiter cannot time out while its retry is in flight.
+        let is_paused = self.is_paused() || self.deferred.are_waiters_awaiting_quorum;
         while self.has_capacity()
             && let Some(shard) = &mut self.shard
             && let Some(call) = shard.next_retry(is_paused)
@@ -139,17 +159,50 @@ impl Engine {
         reason: &Unavailable,
         clients: &mut impl Clients,
     ) {
-        let is_retryable = matches!(
-            reason,
-            Unavailable::NoLeader
-                | Unavailable::VotesWithheld
-                | Unavailable::NotLeader { .. }
-                | Unavailable::Busy(_)
-        );
+        let is_pop = self
+            .shard
+            .as_mut()
+            .is_some_and(|shard| shard.is_waiting_to_pop(waiter));
+        let is_outage = can_wait_out(reason, is_pop);
+        self.deferred.are_waiters_awaiting_quorum |= is_outage;
+        let is_retryable = is_outage || matches!(reason, Unavailable::Busy(_));
         let error = (!is_retryable).then(|| Error::new(reason.to_string()));
         self.with_shard_and_host(clients, |shard, host| {
             shard.on_retry_rejected(waiter, error, host)
         });
+    }
+
+    /// Keeps a client waiting whose blocking write has failed for lack of a quorum. Returns false if the caller's
+    /// command is not such a write, and must get the error.
+    pub(in crate::node) fn resume_wait(
+        &mut self,
+        caller: &Caller,
+        reason: &Unavailable,
+        clients: &mut impl Clients,
+    ) -> bool {
+        let request = self.outbox.pops.request(caller).filter(|request| {
+            request.spec.blocking.is_some()
+                && can_wait_out(reason, request.spec.flags.has(Flags::POP))
+        });
+        let client = clients.client(caller.client);
+        // A command with an invalid timeout was not dispatched as blocking.
+        let client = client.filter(|client| client.blocking.is_submitted(caller.seq));
+        let (Some(request), Some(client)) = (request, client) else {
+            return false;
+        };
+        // The command continues as a read, and its shard takes over the wait for all voters.
+        if !caller.is_read {
+            client.read_window.start();
+            client.release_held_reply(caller.seq, None);
+        }
+        if let Some(submission) = self
+            .writes
+            .resume_wait(*caller, &request.command, request.wait)
+        {
+            self.submit(submission);
+        }
+        self.deferred.are_waiters_awaiting_quorum = true;
+        true
     }
 
     /// Calls `act` with this core's shard and the [`ShardHost`] through which the shard replies to clients, if the core
@@ -163,6 +216,16 @@ impl Engine {
             let mut host = self.outbox.shard_host(&mut self.metrics, clients);
             act(shard, &mut host);
         }
+    }
+}
+
+/// Whether a blocked client keeps waiting after its command failed for this reason. Of the commands with an unknown
+/// outcome only a pop can be repeated, because it is undone if it commits later.
+fn can_wait_out(reason: &Unavailable, is_pop: bool) -> bool {
+    match reason {
+        Unavailable::NoLeader | Unavailable::VotesWithheld | Unavailable::NotLeader { .. } => true,
+        Unavailable::Uncertain => is_pop,
+        _ => false,
     }
 }
 

@@ -213,17 +213,23 @@ impl Engine {
         slot: u16,
         args: Args<'_>,
     ) {
+        let (caller, after_batch) = self.reserve_ordered_read(client, id);
+        let db = client.session.db;
+        self.writes.push_read(caller, after_batch, |reads| {
+            encode_client_command(client, &self.catalog, reads, (command, slot, db), args);
+        });
+    }
+
+    /// Reserves the reply to a read in log order. Returns its caller, and whether it must run after the current batch.
+    #[inline]
+    pub(super) fn reserve_ordered_read(&self, client: &mut Client, id: u64) -> (Caller, bool) {
         let after_batch = self.must_read_after_batch(client);
         client.read_window.start();
         let seq = match after_batch {
             true => client.reserve_ordered_reply(),
             false => client.reserve_immediate_read(),
         };
-        let db = client.session.db;
-        let caller = self.ordered_read_caller(client, id, seq);
-        self.writes.push_read(caller, after_batch, |reads| {
-            encode_client_command(client, &self.catalog, reads, (command, slot, db), args);
-        });
+        (self.ordered_read_caller(client, id, seq), after_batch)
     }
 
     /// Whether this connection's reads must be ordered after the current write batch, instead of running at the last

@@ -7,8 +7,8 @@ use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
-    CACHE_SCRIPT_ID, Group, Route, Sha, Spec, by_id, decode_queued_command, is_replicaof_command,
-    mutation, placement, placement_error, transaction_args,
+    CACHE_SCRIPT_ID, Flags, Group, Route, Sha, Spec, by_id, decode_queued_command,
+    is_replicaof_command, mutation, placement, placement_error, transaction_args,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error};
@@ -186,6 +186,14 @@ impl Engine {
             encode_client_command(client, &self.catalog, &mut command, header, args);
         }
         caller.seq = client.reserve_ordered_reply();
+        if let Some(header) =
+            mutation::parse_header(&command).filter(|_| spec.flags.has(Flags::POP))
+        {
+            let (pops, to) = (&mut self.outbox.pops, (&mut *client, &caller));
+            command =
+                super::write::track(pops, &self.catalog, to, request, header.slot, durability)
+                    .to_vec();
+        }
         if !writes {
             client.read_window.start();
         }

@@ -1,18 +1,21 @@
 //! Appends clients' writes to this core's current batch. A batch collects the writes of one event-loop iteration, and
 //! is submitted to the Raft log as a unit.
 
+use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
+use crate::catalog::Catalog;
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
-    CACHE_SCRIPT_ID, Group, Spec, durability_floor, has_uncached_script, mutation,
+    CACHE_SCRIPT_ID, Flags, Group, Spec, durability_floor, has_uncached_script, mutation,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::Args;
 use crate::node::core::engine::Engine;
+use crate::node::core::pop_tracker::PopTracker;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
-use crate::shard::Caller;
+use crate::shard::{Caller, ResumedWait};
 
 use super::dispatch::ShardTarget;
 
@@ -38,7 +41,10 @@ impl Engine {
         {
             return Flow::Retry;
         }
-        self.push_write(client, id, spec.id, slot, args, durability);
+        match spec.flags.has(Flags::POP) {
+            true => self.push_tracked_write(client, request, slot, durability),
+            false => self.push_write(client, id, spec.id, slot, args, durability),
+        }
         Flow::Continue
     }
 
@@ -52,12 +58,63 @@ impl Engine {
         args: Args<'_>,
         durability: Option<Durability>,
     ) {
+        let Some((caller, sync)) = self.reserve_write(client, id, command, args, durability) else {
+            return;
+        };
+        let db = client.session.db;
+        let is_memory_full = self.is_memory_full();
+        self.writes.push(caller, sync, |commands| {
+            let start = commands.len();
+            encode_client_command(client, &self.catalog, commands, (command, slot, db), args);
+            if is_memory_full {
+                mutation::set_memory_full(&mut commands[start..]);
+            }
+        });
+    }
+
+    /// Like [`Engine::push_write`], for a pop or a blocking write, which the pop tracker follows.
+    #[inline(never)]
+    pub(super) fn push_tracked_write(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        slot: u16,
+        durability: Option<Durability>,
+    ) {
+        let Request { id, spec, args } = request;
+        if let Some((caller, sync)) = self.reserve_write(client, id, spec.id, args, durability) {
+            let pops = &mut self.outbox.pops;
+            let command = track(
+                pops,
+                &self.catalog,
+                (client, &caller),
+                request,
+                slot,
+                durability,
+            );
+            self.writes
+                .push(caller, sync, |commands| commands.extend_from_slice(command));
+        }
+    }
+
+    /// Makes room for a write in the batch and among its client's replies. Returns its caller and whether it needs an
+    /// fsync, or `None` if it was refused.
+    #[inline]
+    fn reserve_write(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        command: u16,
+        args: Args<'_>,
+        durability: Option<Durability>,
+    ) -> Option<(Caller, bool)> {
         if self.writes.would_overflow(args.wire_len()) {
             self.submit_batch();
         }
         let level = self.write_durability(command, durability);
         let Some(needs_all_voters) = self.prepare_batch(level) else {
-            return client.reply_error(Unavailable::NoReplicas.into());
+            client.reply_error(Unavailable::NoReplicas.into());
+            return None;
         };
         client.last_write_batch = self.writes.batch_number();
         let seq = match needs_all_voters {
@@ -69,16 +126,7 @@ impl Engine {
             is_ordered: true,
             ..client.caller(self.core, id, seq)
         };
-        let db = client.session.db;
-        let is_memory_full = self.is_memory_full();
-        self.writes
-            .push(caller, level >= Durability::High, |commands| {
-                let start = commands.len();
-                encode_client_command(client, &self.catalog, commands, (command, slot, db), args);
-                if is_memory_full {
-                    mutation::set_memory_full(&mut commands[start..]);
-                }
-            });
+        Some((caller, level >= Durability::High))
     }
 
     /// The durability level of `command`: the `requested` or default one, raised to the command's minimum.
@@ -147,4 +195,35 @@ impl Engine {
         }
         is_new
     }
+}
+
+/// Has the pop tracker follow a request. Returns the command to submit, with `slot` in its header.
+#[inline]
+pub(super) fn track<'t>(
+    tracker: &'t mut PopTracker,
+    catalog: &Catalog,
+    (client, caller): (&mut Client, &Caller),
+    Request { spec, args, .. }: Request<'_>,
+    slot: u16,
+    durability: Option<Durability>,
+) -> &'t [u8] {
+    // Leave room for a pop's id.
+    let mut command = Vec::with_capacity(args.wire_len() + 2 * mutation::HEADER_BYTES);
+    encode_client_command(
+        client,
+        catalog,
+        &mut command,
+        (spec.id, slot, client.session.db),
+        args,
+    );
+    let wait = ResumedWait {
+        started_ms: clock::monotonic_ms(),
+        durability,
+    };
+    tracker.track(
+        (client, caller),
+        (spec, command),
+        wait,
+        catalog.redelivers_pops(),
+    )
 }

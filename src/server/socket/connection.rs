@@ -269,6 +269,7 @@ impl Connection {
     /// Handles EOF from the client. Requests received earlier still get replies.
     pub fn on_eof(&mut self) {
         self.peer_closed = true;
+        self.client.has_peer_closed = true;
         self.close_if_eof();
     }
 

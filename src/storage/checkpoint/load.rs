@@ -10,7 +10,7 @@ use fjall::Keyspace;
 
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_READ_BYTES;
-use crate::base::slot::{shard_of, slots_of};
+use crate::base::slot::{shard_of, slot_of, slots_of};
 use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{Record, start_chunk};
 use crate::storage::lsm;
@@ -243,6 +243,7 @@ impl Loader<'_> {
             Record::Tombstones(tombs) => tombs
                 .iter()
                 .any(|(slot, _)| shard_of(slot, self.shard_count) == shard),
+            Record::UnconfirmedPop(pop) => shard_of(slot_of(pop.key), self.shard_count) == shard,
             _ => true,
         }
     }

@@ -206,6 +206,7 @@ fn chunk_for_shard(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<
         for_each_record(chunk, |record, bytes| {
             let wanted = match record {
                 Record::Entry(entry) => shard_of(slot_of(entry.key), shards) == shard,
+                Record::UnconfirmedPop(pop) => shard_of(slot_of(pop.key), shards) == shard,
                 _ => true,
             };
             if wanted {

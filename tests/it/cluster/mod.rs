@@ -55,6 +55,7 @@ mod lifecycle;
 mod log_lines;
 mod minority;
 mod nemesis;
+mod pops;
 mod pubsub;
 mod pubsub_gaps;
 mod queues;

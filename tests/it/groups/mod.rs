@@ -19,6 +19,7 @@ mod commands;
 mod disasters;
 mod failover;
 mod generations;
+mod pops;
 mod split_checks;
 mod splits;
 mod unowned;

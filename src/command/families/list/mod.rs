@@ -9,10 +9,10 @@ use crate::command::spec::{Flags, Group, Keys, Spec};
 const TWO_KEYS: Keys = Keys::range_from_first_arg(2, 1);
 
 const KEYS_BEFORE_TIMEOUT: Keys = Keys::range_from_first_arg(-2, 1);
-const BLOCKING_POP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING);
+const BLOCKING_POP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING).or(Flags::POP);
 
 /// Flags of a pop, whose cost depends on its count argument.
-const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
+const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST).or(Flags::POP);
 
 /// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -130,7 +130,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(K + N) for K keys and N elements popped",
         summary: "Pops from the first of the given lists that has elements.",
-        ..spec(116, "lmpop", -4, Flags::WRITE.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            116,
+            "lmpop",
+            -4,
+            Flags::WRITE.or(Flags::MOVABLE_KEYS).or(Flags::POP),
+        )
     },
     Spec {
         handler: Some(blocking::BLPOP),

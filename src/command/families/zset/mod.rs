@@ -16,10 +16,10 @@ pub(in crate::command) use add::{Options as AddOptions, add_members as add};
 const TWO_KEYS: Keys = Keys::range_from_first_arg(2, 1);
 
 const KEYS_AND_TIMEOUT: Keys = Keys::range_from_first_arg(-2, 1);
-const BLOCKING_WRITE_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING);
+const BLOCKING_POP_FLAGS: Flags = Flags::WRITE.or(Flags::BLOCKING).or(Flags::POP);
 
 /// The flags of `ZPOPMIN` and `ZPOPMAX`, whose cost depends on their count argument.
-const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
+const POP_FLAGS: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST).or(Flags::POP);
 
 /// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -168,7 +168,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(K + M log N) for K keys and M of N members removed",
         summary: "Pops from either end of the first given sorted set that has members.",
-        ..spec(269, "zmpop", -4, Flags::WRITE.or(Flags::MOVABLE_KEYS))
+        ..spec(
+            269,
+            "zmpop",
+            -4,
+            Flags::WRITE.or(Flags::MOVABLE_KEYS).or(Flags::POP),
+        )
     },
     Spec {
         handler: Some(range::zremrangebyrank),
@@ -304,7 +309,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(log N) for N members",
         summary: "Pops the minimum of the first non-empty sorted set, waiting up to a timeout for one.",
-        ..spec(282, "bzpopmin", -3, BLOCKING_WRITE_FLAGS.or(Flags::FAST))
+        ..spec(282, "bzpopmin", -3, BLOCKING_POP_FLAGS.or(Flags::FAST))
     },
     Spec {
         handler: Some(blocking::BZPOPMAX),
@@ -313,7 +318,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(log N) for N members",
         summary: "Pops the maximum of the first non-empty sorted set, waiting up to a timeout for one.",
-        ..spec(283, "bzpopmax", -3, BLOCKING_WRITE_FLAGS.or(Flags::FAST))
+        ..spec(283, "bzpopmax", -3, BLOCKING_POP_FLAGS.or(Flags::FAST))
     },
     Spec {
         handler: Some(blocking::bzmpop),
@@ -329,7 +334,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             284,
             "bzmpop",
             -5,
-            BLOCKING_WRITE_FLAGS.or(Flags::MOVABLE_KEYS),
+            BLOCKING_POP_FLAGS.or(Flags::MOVABLE_KEYS),
         )
     },
 ];

@@ -1,0 +1,213 @@
+//! Pops and blocked clients during outages, `pop-redelivery`, and `no-quorum-error`.
+
+use std::time::Duration;
+
+use crate::kit::{Cluster, Connection, Value, bulk, eventually, field, format_reply, integer, ok};
+
+/// One pop of each kind, on the keys that [`fill`] creates. No two take from the same end of a list. The blocking one is
+/// last, because it ends a batch.
+const POPS: [&str; 8] = [
+    "LPOP list 2",
+    "RPOP list",
+    "LMPOP 2 none long RIGHT COUNT 2",
+    "LMPOP 2 none short LEFT COUNT 5",
+    "ZPOPMIN set",
+    "ZPOPMAX set 2",
+    "ZMPOP 2 none set MIN",
+    "BLPOP none job 0",
+];
+
+const FILLED: &str = "[a b c d e f g h] [1 2 3] [x y] [low -inf m 0.1 n 2 o 3 high 1e+100]";
+
+fn fill(cluster: &Cluster, node: usize) {
+    let mut connection = cluster.connect(node);
+    assert_eq!(connection.run("RPUSH list a b c d e f g h"), integer(8));
+    assert_eq!(connection.run("RPUSH long 1 2 3"), integer(3));
+    assert_eq!(connection.run("RPUSH short x y"), integer(2));
+    assert_eq!(
+        connection.run("ZADD set -inf low 0.1 m 2 n 3 o 1e100 high"),
+        integer(5)
+    );
+    assert_eq!(connection.run("RPUSH job only"), integer(1));
+}
+
+fn contents(cluster: &Cluster, node: usize) -> String {
+    let lines = [
+        "LRANGE list 0 -1",
+        "LRANGE long 0 -1",
+        "LRANGE short 0 -1",
+        "ZRANGE set 0 -1 WITHSCORES",
+    ];
+    let replies = lines.map(|line| {
+        cluster
+            .try_run(node, line)
+            .as_ref()
+            .map(format_reply)
+            .unwrap_or_default()
+    });
+    replies.join(" ").replace('"', "")
+}
+
+/// How often a node has run a command since it started.
+fn calls(cluster: &Cluster, node: usize, command: &str) -> u64 {
+    let stats = cluster.info_field(node, "commandstats", &format!("cmdstat_{command}"));
+    let calls = stats.split(['=', ',']).nth(1);
+    calls.map_or(0, |calls| calls.parse().unwrap())
+}
+
+fn send(cluster: &Cluster, node: usize, lines: &[&str]) -> Connection {
+    let mut connection = cluster.connect(node);
+    connection
+        .send((lines.join("\r\n") + "\r\n").as_bytes())
+        .unwrap();
+    connection
+}
+
+/// Has the leader log `lines` without a quorum. Returns their connection, the leader and the killed followers. If only
+/// one of those restarts, the entry must commit.
+fn log_without_quorum(cluster: &mut Cluster, lines: &[&str]) -> (Connection, usize, [usize; 2]) {
+    let leader = cluster.leader();
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    let mut connection = cluster.connect(leader);
+    let index = cluster.raft_number(leader, "raft_last_index");
+    followers.into_iter().for_each(|node| cluster.pause(node));
+    connection
+        .send((lines.join("\r\n") + "\r\n").as_bytes())
+        .unwrap();
+    eventually("the entry to be logged", || {
+        cluster.raft_number(leader, "raft_last_index") > index
+    });
+    followers.into_iter().for_each(|node| cluster.kill(node));
+    (connection, leader, followers)
+}
+
+fn start_cluster(cores: usize, args: &[&str]) -> Cluster {
+    let mut cluster = Cluster::on_loopback(3, cores, args);
+    cluster.bootstrap(3);
+    cluster
+}
+
+fn check_outage(cores: usize) {
+    let mut cluster = start_cluster(cores, &["--no-quorum-error", "loading"]);
+    fill(&cluster, 0);
+    let script = "EVAL return(redis.error_reply('CLUSTERDOWN\\32mine')) 0";
+    assert!(cluster.connect(0).run(script).is_error("CLUSTERDOWN mine"));
+    let (mut popper, leader, followers) = log_without_quorum(&mut cluster, &POPS);
+    cluster.poll_until_some("the leader to miss its quorum", |cluster| {
+        let info = cluster.try_run(leader, "CLUSTER INFO")?.text();
+        (field(&info, "cluster_state") == Some("fail")).then_some(())
+    });
+    let mut reader = send(&cluster, leader, &["GET key"]);
+    let mut writer = send(&cluster, leader, &["SET key value"]);
+    let mut brief =
+        ["BRPOP list 0.1", "BZPOPMIN set 4.5"].map(|line| send(&cluster, leader, &[line]));
+    let mut mover = send(&cluster, leader, &["BLMOVE source target LEFT LEFT 0"]);
+
+    for pop in &POPS[..POPS.len() - 1] {
+        assert!(popper.reply().unwrap().is_error("UNCERTAIN"), "{pop}");
+    }
+    for connection in [&mut reader, &mut writer] {
+        assert!(connection.reply().unwrap().is_error("LOADING no leader"));
+    }
+    for connection in &mut brief {
+        assert_eq!(connection.reply().unwrap(), Value::Nil);
+    }
+    assert_eq!(
+        cluster.info_field(leader, "clients", "blocked_clients"),
+        "2"
+    );
+
+    cluster.start(followers[0], &[]);
+    assert_eq!(
+        popper.reply().unwrap(),
+        Value::Array(vec![bulk("job"), bulk("only")])
+    );
+    eventually("the elements to go back", || {
+        contents(&cluster, leader) == FILLED
+    });
+    assert_eq!(calls(&cluster, leader, "lpop"), 1);
+    assert_eq!(popper.run("EXISTS job"), integer(0));
+    assert_eq!(popper.run("RPUSH source moved"), integer(1));
+    assert_eq!(mover.reply().unwrap(), bulk("moved"));
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn pops_that_commit_after_an_outage_are_undone_and_blocked_clients_keep_waiting() {
+    std::thread::scope(|scope| {
+        for cores in [1, 4] {
+            scope.spawn(move || check_outage(cores));
+        }
+    });
+}
+
+#[test]
+fn pops_of_a_client_that_has_disconnected_are_undone() {
+    let mut cluster = start_cluster(1, &[]);
+    fill(&cluster, 0);
+    let (popper, leader, followers) = log_without_quorum(&mut cluster, &POPS);
+    drop(popper);
+    // Until a pop is this old, its client may only have closed its sending side.
+    std::thread::sleep(Duration::from_millis(1100));
+    cluster.start(followers[0], &[]);
+    eventually("the pops to run", || calls(&cluster, leader, "blpop") > 0);
+    eventually("the elements to go back", || {
+        contents(&cluster, leader) == FILLED
+            && cluster.try_run(leader, "LLEN job") == Some(integer(1))
+    });
+}
+
+#[test]
+fn unconfirmed_pops_are_redelivered_after_a_crash_a_checkpoint_and_a_restart() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 4]);
+    cluster.bootstrap(3);
+    fill(&cluster, 0);
+    for node in 0..3 {
+        let mut connection = cluster.connect(node);
+        assert_eq!(connection.run("CONFIG SET pop-redelivery yes"), ok());
+        assert_eq!(connection.run("RPUSH delivered 1 2 3"), integer(3));
+        assert_eq!(connection.run("LPOP delivered"), bulk("1"));
+        assert_eq!(
+            connection.run("BLPOP none delivered 0").elements()[1],
+            bulk("2")
+        );
+        connection
+            .send(b"CLIENT REPLY SKIP\r\nLPOP delivered\r\n")
+            .unwrap();
+        // The confirmations join the first of these writes that follows the replies.
+        for _ in 0..2 {
+            assert_eq!(connection.run("SET key value"), ok());
+        }
+    }
+    // Redelivery also keeps the order of several pops from one end.
+    let pops = [&["LPOP list", "LMPOP 2 none list RIGHT"][..], &POPS].concat();
+    let (_popper, leader, followers) = log_without_quorum(&mut cluster, &pops);
+    // The entry is written after its index is reported.
+    std::thread::sleep(Duration::from_millis(200));
+    cluster.kill(leader);
+    let survivors = [leader, followers[0]];
+    survivors
+        .into_iter()
+        .for_each(|node| cluster.start(node, &[]));
+    for node in survivors {
+        eventually("the pops to commit", || {
+            calls(&cluster, node, "zpopmax") == 1
+        });
+        assert_eq!(cluster.connect(node).run("SAVE"), ok());
+    }
+    survivors.into_iter().for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.start(node, &[]));
+
+    let mut waiter = send(&cluster, followers[1], &["BLPOP job 0"]);
+    assert_eq!(waiter.reply().unwrap().elements()[1], bulk("only"));
+    eventually("the elements to go back", || {
+        contents(&cluster, leader) == FILLED
+    });
+    assert_eq!(waiter.run("EXISTS delivered"), integer(0));
+    assert_eq!(
+        calls(&cluster, leader, "zpopmax"),
+        0,
+        "the pops came from the checkpoint"
+    );
+    cluster.expect_equal_digests();
+}

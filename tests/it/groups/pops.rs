@@ -1,0 +1,53 @@
+//! `pop-redelivery` and `no-quorum-error` for the slots of another group.
+
+use super::{HIGH_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
+use crate::kit::{Cluster, Value, bulk, eventually, ok};
+
+#[test]
+fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reported_as_loading() {
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    bootstrap_groups(&mut cluster, 2, |_| "one".into());
+    let [near, far] = [0, 8192].map(|slot| group_nodes(&cluster, slot)[0]);
+    let (mut connection, tag) = (cluster.connect(near), HIGH_SLOT_TAG);
+    assert_eq!(
+        connection.run("CONFIG SET pop-redelivery yes no-quorum-error loading"),
+        ok()
+    );
+    let script = format!("EVAL_RO return(redis.error_reply('CLUSTERDOWN\\32mine')) 1 {tag}");
+    expect_replies(
+        &mut connection,
+        &[
+            (&format!("RPUSH {tag} a b c"), ":3"),
+            (&script, "-CLUSTERDOWN mine"),
+        ],
+    );
+    assert_eq!(connection.run(&format!("LPOP {tag}")), bulk("a"));
+
+    // The client gives up while the other group hangs, so the second pop is never confirmed.
+    cluster.pause(far);
+    let mut impatient = cluster.connect(near);
+    impatient
+        .send(format!("LPOP {tag}\r\n").as_bytes())
+        .unwrap();
+    drop(impatient);
+    std::thread::sleep(std::time::Duration::from_millis(1100));
+    cluster.resume(far);
+    eventually("the redelivery", || {
+        !cluster
+            .info_field(far, "commandstats", "cmdstat_lpush")
+            .is_empty()
+    });
+    assert_eq!(
+        connection.run(&format!("LRANGE {tag} 0 -1")),
+        Value::Array(vec![bulk("b"), bulk("c")])
+    );
+
+    cluster.kill(far);
+    expect_replies(
+        &mut connection,
+        &[(
+            &format!("GET {tag}"),
+            "-LOADING no leader is known for slots",
+        )],
+    );
+}
