@@ -171,6 +171,33 @@ fn rq_huey_and_dramatiq_survive_a_leader_crash() {
     }
 }
 
+/// The workers' node stays up while the leader is killed, and then the third node.
+#[test]
+#[ignore = "takes long"]
+fn celery_and_rq_lose_no_job_and_no_worker_through_kills_and_an_outage() {
+    let settings = ["--no-quorum-error", "loading", "--pop-redelivery", "yes"];
+    let mut cluster = Cluster::start_three_nodes(&settings);
+    let (leader, home) = (cluster.leader(), cluster.follower());
+    let third = 3 - leader - home;
+    let mut command = timed_command(&python());
+    command
+        .arg(script_path("outage.py"))
+        .arg(cluster.address(home));
+    cluster.set_namespace(home, &mut command);
+    let mut script = ChildProgram::start(command);
+    for node in [leader, third] {
+        assert_eq!(script.read_line(), "kill");
+        cluster.kill(node);
+        script.send_line("killed");
+    }
+    std::thread::sleep(std::time::Duration::from_secs(10));
+    for node in [leader, third] {
+        cluster.start(node, &[]);
+    }
+    let output = script.read_line();
+    assert!(output.contains("all well"), "{output}");
+}
+
 #[test]
 #[ignore = "takes long"]
 fn all_applications_work_through_a_follower() {
