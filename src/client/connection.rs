@@ -89,7 +89,7 @@ pub struct Client {
     pub blocking: BlockingState,
     /// The pops and blocking writes in flight, whose replies the core inspects.
     pub tracked_requests: u32,
-    /// The client has closed its side of the connection.
+    /// The client has closed its side of the connection, or has dropped its blocked in-process call.
     pub has_peer_closed: bool,
     pub forwarding: ForwardingState,
     /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the

@@ -305,11 +305,8 @@ impl Engine {
             Message::Request(request_id, request) => {
                 self.handle_core_request(from, request_id, *request, clients)
             }
-            Message::Response(request_id, mut response) => {
-                if let CoreResponse::Refused(error) = &mut *response {
-                    *error = self.refusal_error(&error.0);
-                }
-                self.on_core_response(request_id, *response, clients)
+            Message::Response(request_id, response) => {
+                self.on_core_response(request_id, self.with_refusal_code(*response), clients)
             }
             Message::Shard(message) => self.on_shard_message(message, clients),
             Message::FindEvictionVictims(search) => self.find_victims(search),
@@ -348,6 +345,14 @@ impl Engine {
                     self.outbox.send(from, Message::Tracking(response.into()));
                 }
             }
+        }
+    }
+
+    /// Applies `no-quorum-error` to the refusal of a command such as `RAFT ADD`.
+    fn with_refusal_code(&self, response: CoreResponse) -> CoreResponse {
+        match response {
+            CoreResponse::Refused(error) => CoreResponse::Refused(self.refusal_error(&error.0)),
+            other => other,
         }
     }
 

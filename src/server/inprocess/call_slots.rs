@@ -155,6 +155,7 @@ impl CallSlots {
         let is_clean = slot.session.is_none() && slot.client.is_idle() && !slot.dirty;
         if is_clean {
             slot.client.out.clear();
+            slot.client.has_peer_closed = false;
             slot.is_used = false;
             slot.generation = generation;
         } else {
@@ -330,6 +331,7 @@ impl CallSlots {
             };
             if wait.is_some() && (is_abandoned || self.is_closing) {
                 slot.is_cancelling = true;
+                slot.client.has_peer_closed = is_abandoned;
                 self.cancelled_waits.extend(slot.client.blocking.cancel());
             } else if is_abandoned {
                 self.standalone_in_flight -= usize::from(slot.session.is_none());

@@ -69,7 +69,12 @@ fn log_without_quorum(cluster: &mut Cluster, lines: &[&str]) -> (Connection, usi
     let leader = cluster.leader();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let mut connection = cluster.connect(leader);
-    let index = cluster.raft_number(leader, "raft_last_index");
+    // The leader logs requests for digests until a sweep has seen no write. Such an entry would hold up the next.
+    let index = cluster.poll_until_some("an idle log", |cluster| {
+        let index = cluster.raft_number(leader, "raft_committed_index");
+        std::thread::sleep(Duration::from_millis(1500));
+        (cluster.raft_number(leader, "raft_last_index") == index).then_some(index)
+    });
     followers.into_iter().for_each(|node| cluster.pause(node));
     connection
         .send((lines.join("\r\n") + "\r\n").as_bytes())
@@ -104,7 +109,8 @@ fn check_outage(cores: usize) {
     let mut mover = send(&cluster, leader, &["BLMOVE source target LEFT LEFT 0"]);
 
     for pop in &POPS[..POPS.len() - 1] {
-        assert!(popper.reply().unwrap().is_error("UNCERTAIN"), "{pop}");
+        let reply = popper.reply().unwrap();
+        assert!(reply.is_error("UNCERTAIN"), "{pop}: {reply:?}");
     }
     for connection in [&mut reader, &mut writer] {
         assert!(connection.reply().unwrap().is_error("LOADING no leader"));
@@ -182,8 +188,10 @@ fn unconfirmed_pops_are_redelivered_after_a_crash_a_checkpoint_and_a_restart() {
     // Redelivery also keeps the order of several pops from one end.
     let pops = [&["LPOP list", "LMPOP 2 none list RIGHT"][..], &POPS].concat();
     let (_popper, leader, followers) = log_without_quorum(&mut cluster, &pops);
-    // The entry is written after its index is reported.
-    std::thread::sleep(Duration::from_millis(200));
+    eventually("the entry to be on disk", || {
+        cluster.raft_number(leader, "raft_synced_index")
+            == cluster.raft_number(leader, "raft_last_index")
+    });
     cluster.kill(leader);
     let survivors = [leader, followers[0]];
     survivors

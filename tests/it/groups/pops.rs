@@ -1,7 +1,7 @@
 //! `pop-redelivery` and `no-quorum-error` for the slots of another group.
 
 use super::{HIGH_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
-use crate::kit::{Cluster, Value, bulk, eventually, ok};
+use crate::kit::{Cluster, Value, bulk, ok};
 
 #[test]
 fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reported_as_loading() {
@@ -23,6 +23,10 @@ fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reporte
     );
     assert_eq!(connection.run(&format!("LPOP {tag}")), bulk("a"));
 
+    let mut subscriber = cluster.connect(far);
+    assert_eq!(subscriber.run("CONFIG SET notify-keyspace-events El"), ok());
+    subscriber.run("SUBSCRIBE __keyevent@0__:lpush");
+
     // The client gives up while the other group hangs, so the second pop is never confirmed.
     cluster.pause(far);
     let mut impatient = cluster.connect(near);
@@ -32,11 +36,7 @@ fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reporte
     drop(impatient);
     std::thread::sleep(std::time::Duration::from_millis(1100));
     cluster.resume(far);
-    eventually("the redelivery", || {
-        !cluster
-            .info_field(far, "commandstats", "cmdstat_lpush")
-            .is_empty()
-    });
+    assert_eq!(subscriber.reply().unwrap().elements()[2], bulk(tag));
     assert_eq!(
         connection.run(&format!("LRANGE {tag} 0 -1")),
         Value::Array(vec![bulk("b"), bulk("c")])
