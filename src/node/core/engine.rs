@@ -110,7 +110,7 @@ pub struct DeferredWork {
     /// shard for a multi-shard command.
     pub victim_search: Option<VictimSearch>,
     pub redelivery: RedeliverySchedule,
-    /// A blocked client's command has failed for lack of a quorum, so no waiter is retried until there is one.
+    /// A blocked client's command has failed in an outage, so no waiter is retried until a tick finds a quorum.
     pub are_waiters_awaiting_quorum: bool,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,

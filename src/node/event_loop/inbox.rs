@@ -544,7 +544,7 @@ impl Engine {
         for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
             if let Some(waiter) = caller.waiter() {
                 self.on_waiter_rejected(waiter, &proxied.reason, clients);
-            } else {
+            } else if reply.is_some() || !self.resume_wait(caller, &proxied.reason, clients) {
                 let mut write = |out: &mut Vec<u8>| match reply {
                     Some(reply) => out.extend_from_slice(reply),
                     None => encode_error(&error, out),

@@ -9,6 +9,7 @@ use crate::command::pops::REDELIVER_ID;
 use crate::node::core::engine::Engine;
 use crate::node::core::pop_tracker::TrackerWrite;
 use crate::node::order::submission::internal_caller;
+use crate::node::raft_status::RaftRole;
 use crate::shard::Shard;
 
 /// A longer gap between two ticks means that this core was blocked, and confirmations may be waiting for it.
@@ -31,9 +32,13 @@ impl Engine {
         is_due
     }
 
-    /// Submits the refused writes again, and the confirmations that found no batch to join. On the leader, redelivers.
-    /// Called about ten times a second.
+    /// Lets waiters retry after an outage. Submits the refused writes again, and the confirmations that found no batch
+    /// to join. On the leader, redelivers. Called about ten times a second.
     pub(super) fn tick_pops(&mut self) {
+        self.deferred.are_waiters_awaiting_quorum &= matches!(
+            self.status.raft.role,
+            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
+        );
         let mut writes = self.outbox.pops.take_confirmations(self.core);
         if !self.is_paused() {
             writes.extend(self.outbox.pops.take_refused(self.core));

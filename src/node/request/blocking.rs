@@ -123,10 +123,6 @@ impl Engine {
     /// Resubmits the commands of the waiters that have been woken. Returns whether there were any.
     pub(in crate::node) fn resubmit_woken_waiters(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
-        self.deferred.are_waiters_awaiting_quorum &= matches!(
-            self.status.raft.role,
-            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
-        );
         // A waiter cannot time out while its retry is in flight.
         let is_paused = self.is_paused() || self.deferred.are_waiters_awaiting_quorum;
         while self.has_capacity()
@@ -224,6 +220,8 @@ impl Engine {
 fn can_wait_out(reason: &Unavailable, is_pop: bool) -> bool {
     match reason {
         Unavailable::NoLeader | Unavailable::VotesWithheld | Unavailable::NotLeader { .. } => true,
+        // A node that was cut off has to catch up afterwards.
+        Unavailable::Loading => true,
         Unavailable::Uncertain => is_pop,
         _ => false,
     }
