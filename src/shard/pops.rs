@@ -22,6 +22,10 @@ impl Shard {
         let db = command.header.db;
         let Some(id) = pop_id(command.bytes, command.header) else {
             assert!(command.caller.is_none(), "an abandoned pop has no client");
+            #[cfg(feature = "sim")]
+            if crate::rt::sim::has_bug(crate::rt::sim::Bug::KeepAbandonedPops) {
+                return;
+            }
             return self.abandoned_pops.push((db, popped));
         };
         let pop = UnconfirmedPop {

@@ -7,8 +7,8 @@ use adya::{Valid, Workload};
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use crate::history::{Event, EventKind, check, to_json_lines};
-use crate::pipelines;
 use crate::record::{History, KeyOp, KeyRequest, PopResult, StreamDelivery};
+use crate::{pipelines, queues};
 
 /// The sequential specification of one key, for the linearizability checker. The state is a string; for a queue, it is
 /// the concatenation of the elements, each of which ends in `;`.
@@ -192,8 +192,11 @@ pub fn check_pipelined(history: &History) -> Result<(), String> {
 pub fn check_all(history: &History) -> Result<(), String> {
     check_pipelined(history)?;
     check_linearizable_keys(&history.register_requests.borrow())?;
-    check_linearizable_keys(&history.queue_requests.borrow())
-        .map_err(|reason| format!("a queue: {reason}"))?;
+    queues::check(
+        &history.queue_requests.borrow(),
+        &history.interrupted_pops.borrow(),
+    )
+    .map_err(|reason| format!("a queue: {reason}"))?;
     check_stream_deliveries(&history.stream_deliveries.borrow())?;
     check_serializable(&history.list_transactions.borrow(), Workload::ListAppend)?;
     check_serializable(&history.string_transactions.borrow(), Workload::RwRegister)

@@ -9,7 +9,7 @@
 //!   reply only says that the outcome is unknown;
 //! - single keys are linearizable (`porcupine`), including the final reads on every node;
 //! - queues are linearizable: no element is lost, popped twice or popped out of order, and a pop returns nothing only
-//!   if the queue was empty at some time during the pop;
+//!   if the queue was empty at some time during the pop; see the module `queues` for outages;
 //! - transactions over several keys are strictly serializable (`adya`);
 //! - every node has the same dataset at the same log index;
 //! - therefore no acknowledged write was lost, within the guarantee of its durability level.
@@ -52,6 +52,7 @@ mod outages;
 mod ownership;
 mod pipelines;
 mod planted_bugs;
+mod queues;
 mod record;
 mod reply;
 #[allow(

@@ -1,7 +1,7 @@
 //! The history of client operations and their results, in virtual time order.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use quorate::rt::sim;
@@ -102,6 +102,8 @@ pub struct History {
     pub string_transactions: RefCell<Vec<Event>>,
     /// Operations on lists that clients pop from, possibly blocking.
     pub queue_requests: RefCell<Vec<KeyRequest>>,
+    /// For each queue, how many attempts to pop from it an outage may have interrupted.
+    pub interrupted_pops: RefCell<BTreeMap<u64, u64>>,
     /// Every delivery of a stream entry to a consumer.
     pub stream_deliveries: RefCell<Vec<StreamDelivery>>,
     /// The key and entry id of each stream entry that a consumer has acknowledged.

@@ -368,8 +368,19 @@ impl Worker {
         op: impl Fn(Option<&Reply>) -> KeyOp,
     ) -> Result<(), RequestError> {
         let started_ns = History::now_ns();
+        let interruptions_before = sim::interrupted_wait_count();
         let reply = self.request(session, &[request.to_string()]).await;
         self.history.count_outcome(outcome_kind(&reply));
+        let is_unknown = outcome_kind(&reply) == EventKind::Info;
+        let attempts = sim::interrupted_wait_count() - interruptions_before + u64::from(is_unknown);
+        for key in keys.iter().filter(|_| attempts > 0 && is_blocking(request)) {
+            *self
+                .history
+                .interrupted_pops
+                .borrow_mut()
+                .entry(*key)
+                .or_default() += attempts;
+        }
         let ended_ns = match &reply {
             Err(failure) if failure.kind == EventKind::Fail => return reply.map(drop),
             Err(_) => u64::MAX,

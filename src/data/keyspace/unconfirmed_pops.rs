@@ -105,6 +105,10 @@ impl UnconfirmedPops {
 
     /// Appends all pops to a checkpoint chunk. O(bytes).
     pub fn write_records(&self, out: &mut Vec<u8>) {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::CheckpointOmitsUnconfirmedPops) {
+            return;
+        }
         for (db, key, pops) in self.iter() {
             for pop in pops {
                 let record = PopRecord {

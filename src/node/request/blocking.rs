@@ -160,7 +160,9 @@ impl Engine {
             .as_mut()
             .is_some_and(|shard| shard.is_waiting_to_pop(waiter));
         let is_outage = can_wait_out(reason, is_pop);
-        self.deferred.are_waiters_awaiting_quorum |= is_outage;
+        if is_outage {
+            self.hold_waiters_until_quorum();
+        }
         let is_retryable = is_outage || matches!(reason, Unavailable::Busy(_));
         let error = (!is_retryable).then(|| Error::new(reason.to_string()));
         self.with_shard_and_host(clients, |shard, host| {
@@ -197,8 +199,14 @@ impl Engine {
         {
             self.submit(submission);
         }
-        self.deferred.are_waiters_awaiting_quorum = true;
+        self.hold_waiters_until_quorum();
         true
+    }
+
+    fn hold_waiters_until_quorum(&mut self) {
+        #[cfg(feature = "sim")]
+        crate::rt::sim::count_interrupted_wait();
+        self.deferred.are_waiters_awaiting_quorum = true;
     }
 
     /// Calls `act` with this core's shard and the [`ShardHost`] through which the shard replies to clients, if the core

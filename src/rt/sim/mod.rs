@@ -102,6 +102,10 @@ pub enum Bug {
     IgnoreOutcomeHorizon,
     /// A request with `ONCE` runs although its receipt exists.
     IgnoreReceipts,
+    /// A pop that commits after its client got an error is not undone.
+    KeepAbandonedPops,
+    /// Checkpoints omit the pops that await confirmation.
+    CheckpointOmitsUnconfirmedPops,
 }
 
 /// All state of one simulation.
@@ -127,6 +131,17 @@ struct World {
 thread_local! {
     static WORLD: RefCell<Option<&'static World>> = const { RefCell::new(None) };
     static MONOTONIC_CLOCK_NS: Cell<Option<u64>> = const { Cell::new(None) };
+    static INTERRUPTED_WAIT_COUNT: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Records that a blocking command has failed in an outage, and that its client keeps waiting.
+pub fn count_interrupted_wait() {
+    INTERRUPTED_WAIT_COUNT.set(INTERRUPTED_WAIT_COUNT.get() + 1);
+}
+
+/// The number of calls of [`count_interrupted_wait`], on all nodes.
+pub fn interrupted_wait_count() -> u64 {
+    INTERRUPTED_WAIT_COUNT.get()
 }
 
 fn world() -> &'static World {

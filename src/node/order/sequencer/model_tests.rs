@@ -439,6 +439,10 @@ impl ModelCluster {
                     names.insert((name.node, name.number)),
                     "a batch was logged twice"
                 );
+                // A fence has no commands.
+                if range.is_empty() {
+                    continue;
+                }
                 let bytes = entry.payload[range][..8].try_into().unwrap();
                 let origin = u64::from_le_bytes(bytes) as usize;
                 log_indexes.insert(origin, index + 1);
