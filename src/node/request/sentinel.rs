@@ -129,7 +129,11 @@ impl Engine {
             // Its Sentinel client does not retry a command that races with the close. `MOVING` makes it reconnect by
             // itself before the next one, provided that its pool has not seen the sequence number.
             Library::RedisPy if self.can_hand_off(session) && !session.has_been_sent_moving() => {
-                if let Some(leader) = &self.status.leader_address {
+                // It cannot parse an IPv6 address.
+                if let Some(leader) = &self.status.leader_address
+                    && !leader.starts_with('[')
+                    && self.config.handoff_timeout_s() > 0
+                {
                     let sequence = self.now_ms * 1000 + session.id % 1000;
                     push_moving(
                         client,
