@@ -85,6 +85,11 @@ impl BlockingState {
         matches!(self.phase, BlockingPhase::Submitted(submitted) if submitted == seq)
     }
 
+    /// Whether the reply `seq` belongs to a command that has blocked.
+    pub fn is_blocked_on(&self, seq: u32) -> bool {
+        matches!(self.phase, BlockingPhase::Blocked(blocked, _) if blocked == seq)
+    }
+
     /// Whether the wait is being cancelled.
     pub fn is_cancelling(&self) -> bool {
         matches!(self.phase, BlockingPhase::Cancelling(_))

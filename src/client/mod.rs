@@ -19,7 +19,7 @@ mod view;
 pub use blocking::WaitHandle;
 pub use connection::{Client, Clients, PendingSubscriberCounts};
 pub use request::{
-    DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
+    CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
 };
 pub use source_link::{
     SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,

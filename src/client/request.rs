@@ -10,6 +10,9 @@ use super::Client;
 
 pub use crate::shard::INTERNAL_CLIENT;
 
+/// Set in the client id of an in-process call, to distinguish it from connection ids, which are below 2^56.
+pub const CALL_ID_BIT: u64 = 1 << 63;
+
 /// A request, with its command's entry in the command table. `id` is its client's id in [`Clients`](super::Clients).
 #[derive(Clone, Copy)]
 pub struct Request<'r> {

@@ -247,6 +247,23 @@ fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 #[test]
+fn element_pushed_right_after_a_blocked_pop_is_dropped_stays_in_its_list() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = start_standalone(directory.path(), 1);
+    let mut pop = node.execute(["BLPOP", "q", "0"]);
+    assert!(poll_once(&mut pop).is_pending());
+    eventually("the pop has blocked", || {
+        let info = block_on(node.execute(["INFO", "clients"]));
+        matches!(info, Ok(Reply::Bytes(text)) if String::from_utf8_lossy(&text).contains("total_blocking_keys:1"))
+    });
+    drop(pop);
+    block_on(node.execute(["RPUSH", "q", "job"])).unwrap();
+    eventually("the element is in the list", || {
+        block_on(node.execute(["LINDEX", "q", "0"])) == bytes_reply("job")
+    });
+}
+
+#[test]
 fn dropping_call_futures_removes_their_commands_from_the_queue() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 1);

@@ -13,7 +13,7 @@ use foldhash::HashMap;
 use crate::base::clock;
 use crate::base::limits::{HALF_CLOSED_POP_MS_MAX, POP_CONFIRMATION_TIMEOUT_MS};
 use crate::base::slot::slot_of;
-use crate::client::{Client, Clients, INTERNAL_CLIENT};
+use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{CONFIRM_ID, Popped, popped_key, put_back_command};
 use crate::command::{Flags, Spec};
@@ -247,12 +247,13 @@ impl PopTracker {
             match clients.client(pop.client) {
                 Some(client) if client.has_sent_reply(pop.seq) => self.sent.push(pop),
                 // An in-process call ends with the flush that delivers its reply.
-                None if pop.unsent_since_ms.is_none() => self.sent.push(pop),
+                None if pop.client & CALL_ID_BIT != 0 && pop.unsent_since_ms.is_none() => {
+                    self.sent.push(pop)
+                }
                 None => {}
                 Some(_) => {
-                    if now_ms
-                        < *pop.unsent_since_ms.get_or_insert(now_ms) + POP_CONFIRMATION_TIMEOUT_MS
-                    {
+                    let since_ms = *pop.unsent_since_ms.get_or_insert(now_ms);
+                    if now_ms < since_ms + POP_CONFIRMATION_TIMEOUT_MS {
                         self.unsent.push(pop);
                     }
                 }

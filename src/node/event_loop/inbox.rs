@@ -570,7 +570,7 @@ impl Engine {
                     shard.on_retry_acked_by_all(waiter, error, host);
                 });
             } else if let Some(client) = clients.client(caller.client) {
-                if !is_acked && client.blocking.wait().is_none() {
+                if !is_acked && !client.blocking.is_blocked_on(caller.seq) {
                     self.outbox.pops.on_reply_replaced(caller);
                 }
                 client.release_held_reply(caller.seq, error);

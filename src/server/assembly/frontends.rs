@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
 use crate::base::metrics::{BackupInfo, Counters};
-use crate::client::{Client, ClientView, Clients, SourceLinkStatus, WaitHandle};
+use crate::client::{CALL_ID_BIT, Client, ClientView, Clients, SourceLinkStatus, WaitHandle};
 use crate::data::acl::{User, Users};
 use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
-use crate::server::inprocess::{CALL_ID_BIT, CallSlots};
+use crate::server::inprocess::CallSlots;
 use crate::server::socket::Connections;
 
 use super::lifecycle::Lifecycle;

@@ -11,7 +11,7 @@ use crate::base::limits::{
     SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::base::metrics::Counters;
-use crate::client::{Client, ClientView, Clients, Flow, WaitHandle};
+use crate::client::{CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
 use crate::net::resp::{Protocol, reply_len};
 use crate::node::{Engine, Frontend, ResolvedCommand};
@@ -21,9 +21,6 @@ use crate::server::socket::SharedClients;
 use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
-
-/// Set in the client ids of call slots, to distinguish them from connection ids, which are below 2^56.
-pub(crate) const CALL_ID_BIT: u64 = 1 << 63;
 
 /// The low bits of a client id hold the slot's index. The bits above them hold its generation, which counts how often
 /// the slot was reused.
@@ -421,6 +418,16 @@ impl Clients for CallSlots {
     #[inline]
     fn client(&mut self, id: u64) -> Option<&mut Client> {
         self.mark_dirty(id);
+        let slot = self.get(id)?;
+        // A reply may arrive before the next tick finds a dropped call, and a popped element must then go back.
+        if slot.client.blocking.wait().is_some()
+            && slot.session.is_none()
+            && slot.in_flight.iter().all(|call| call.is_abandoned())
+        {
+            (slot.is_cancelling, slot.client.has_peer_closed) = (true, true);
+            let wait = slot.client.blocking.cancel();
+            self.cancelled_waits.extend(wait);
+        }
         self.get(id).map(|slot| &mut slot.client)
     }
 

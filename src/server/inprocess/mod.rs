@@ -35,7 +35,7 @@ pub use call::Call;
 pub(crate) use call::CallStage;
 pub(crate) use call::{CallOrigin, SessionKey};
 pub(crate) use call_queue::CallQueue;
-pub(crate) use call_slots::{CALL_ID_BIT, CallSlots};
+pub(crate) use call_slots::CallSlots;
 pub use calls::Calls;
 pub use error::Error;
 pub(crate) use request::Request;
