@@ -273,8 +273,13 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         let is_write = spec.flags.has(Flags::WRITE) && spec.group != Group::Scripting;
         // Commands that change only the catalog (settings, users, scripts) touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
-        // Keys whose slots have moved to another Raft group are dropped without reporting a change.
-        let is_silent = spec.id == crate::command::group_split::DROP_UNOWNED_KEYS_ID;
+        // Keys whose slots have moved to another Raft group are dropped without reporting a change. The confirmation of
+        // a pop names a key, but does not change it.
+        let is_silent = [
+            crate::command::group_split::DROP_UNOWNED_KEYS_ID,
+            crate::command::pops::CONFIRM_ID,
+        ]
+        .contains(&spec.id);
         let is_write = is_write && spec.handler.is_some() && affects_keys && !is_silent;
         reported.contains(spec.name) != is_write
     });
