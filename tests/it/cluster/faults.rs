@@ -193,8 +193,12 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
         .map(|one| one.pops_in_doubt)
         .sum::<usize>();
     let (lost, popped) = queues::count_lost(&histories.queues, cluster);
-    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops without a reply");
-    assert!(lost <= in_doubt, "jobs are missing");
+    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops in doubt");
+    // An install interrupts the pop in flight at once.
+    assert!(
+        lost <= in_doubt + nemesis.checkpoints_installed,
+        "jobs are missing"
+    );
     assert!(leaderless_ms < LEADERLESS_MS_MAX);
     let started = Instant::now();
     registers::check_linearizability(&histories.registers);
