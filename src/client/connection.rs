@@ -55,6 +55,12 @@ pub trait Clients {
         Vec::new()
     }
 
+    /// The state of a connection's output, also just after it has closed.
+    fn output_state(&mut self, id: u64) -> OutputState {
+        self.client(id)
+            .map_or(OutputState::Broken, |_| OutputState::Idle)
+    }
+
     /// Sets the ACL user as which new connections are initially authenticated. `None` until the node has loaded its
     /// users.
     fn set_default_user(&mut self, _user: Option<&User>) {}
@@ -66,6 +72,17 @@ pub trait Clients {
 
     /// Applies the changed settings listed in `names`.
     fn configure(&mut self, config: &Config, names: &[Name]);
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputState {
+    /// No send is in flight, so the next flush sends all buffered replies.
+    Idle,
+    Sending,
+    /// The connection closed after it had sent all its replies.
+    Drained,
+    /// It closed before that.
+    Broken,
 }
 
 /// A connection's session and replies.
@@ -87,7 +104,7 @@ pub struct Client {
     /// Log index of the last write that unblocked this client.
     pub unblocking_write_index: u64,
     pub blocking: BlockingState,
-    /// The pops and blocking writes in flight, whose replies the core inspects.
+    /// The pops and blocking commands in flight, whose replies the core inspects.
     pub tracked_requests: u32,
     /// The client has closed its side of the connection, or has dropped its blocked in-process call.
     pub has_peer_closed: bool,
@@ -609,9 +626,9 @@ impl Client {
         self.out.len() + self.zero_copy_values.bytes() + self.deferred_pushes.len()
     }
 
-    /// Whether the reply in slot `seq` has been handed to the transport.
-    pub fn has_sent_reply(&self, seq: u32) -> bool {
-        (seq.wrapping_sub(self.oldest_seq) as i32) < 0 && self.unsent_bytes() == 0
+    /// Whether the reply in slot `seq` has left its slot for the output buffer.
+    pub fn has_output_reply(&self, seq: u32) -> bool {
+        (seq.wrapping_sub(self.oldest_seq) as i32) < 0
     }
 
     /// Whether no reply is outstanding.

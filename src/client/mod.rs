@@ -17,7 +17,7 @@ mod splices;
 mod view;
 
 pub use blocking::WaitHandle;
-pub use connection::{Client, Clients, PendingSubscriberCounts};
+pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
 pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
 };

@@ -132,7 +132,7 @@ pub fn parse_header(bytes: &[u8]) -> Option<MutationHeader> {
 
 /// Adds a trailer to the last command in `out`, which is at offset `start`. Trailers must be added in the order of
 /// their flag bits.
-#[cold]
+#[inline]
 pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u8]) {
     debug_assert!(out[start + 9] & TRAILER_FLAGS < trailer as u8);
     out.extend_from_slice(bytes);
@@ -144,7 +144,7 @@ pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u
 
 /// Splits a command into the bytes before the trailer `wanted`, and that trailer. The second slice is meaningful only
 /// if the command has that trailer.
-#[cold]
+#[inline(never)]
 fn split_trailer(bytes: &[u8], header: MutationHeader, wanted: Trailer) -> Option<(&[u8], &[u8])> {
     let (mut rest, mut last) = (bytes.get(..header.length)?, &[][..]);
     for trailer in [

@@ -155,7 +155,7 @@ pub fn combine_replies(
                 })
                 .collect(),
         ),
-        Combine::First | Combine::Catalog | Combine::ShardInCursor => {
+        Combine::First | Combine::Catalog | Combine::Unsynchronized | Combine::ShardInCursor => {
             replies.into_iter().next().unwrap_or(Reply::Null)
         }
         Combine::Digest => {

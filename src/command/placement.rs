@@ -7,6 +7,7 @@ use crate::net::resp::{Args, Error};
 use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::is_partitioning_command;
 use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
+use super::pops::puts_elements_back;
 use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_watched_key};
@@ -31,6 +32,7 @@ fn placement_of_non_single_key_command(spec: &Spec, args: Args<'_>) -> Placement
         }
         Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
+        _ if puts_elements_back(spec) => Placement::Anywhere,
         _ if spec.id == EXEC_ID => placement_of_transaction(args),
         _ if spec.id == ONCE_ID => placement_of_transaction(args.skip(RECEIPT_ARGUMENT_COUNT))
             .combine(Placement::Slot(slot_of(args.get(1)))),

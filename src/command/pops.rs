@@ -1,107 +1,135 @@
 //! Returning popped elements that reached no client.
 //!
-//! Elements always go back through an ordinary `LPUSH`, `RPUSH` or `ZADD NX` ([`put_back_command`]), so blocked
-//! clients, notifications, the change feed and Redis replicas see a push like any other. There are two triggers:
+//! The client's node logs each pop with an id ([`Trailer::PopId`]), and every replica keeps the elements
+//! (`data/keyspace/unconfirmed_pops.rs`) until one of three commands settles the pop:
 //!
-//! - By default, the client's node logs that command when it has a reply that it cannot deliver.
-//! - With `pop-redelivery`, the node logs the pop with an id ([`Trailer::PopId`]), and every replica keeps the elements
-//!   (`data/keyspace/unconfirmed_pops.rs`). Once the reply is sent, the node logs `__confirm`. The leader logs
-//!   `__redeliver` for the pops that stay unconfirmed. Nobody else returns the elements of such a pop.
+//! | command | logged by | effect |
+//! |---|---|---|
+//! | `__confirm` | the client's node, once it has the reply | drops the elements |
+//! | `__return` | the client's node, if no client gets the reply | puts them back; cancels a pop that has not run |
+//! | `__redeliver` | the leader, after a timeout | puts them back with `pop-redelivery`; otherwise drops them |
+//!
+//! All three are idempotent, so they are repeated after an unknown outcome. Elements go back through an ordinary
+//! `LPUSH`, `RPUSH` or `ZADD NX`, which blocked clients, notifications, the change feed and Redis replicas see.
 //!
 //! Only top-level commands with [`Flags::POP`] are covered. A transaction or script may already have acted on an
 //! element.
 
+use std::ops::RangeInclusive;
+
 use crate::base::limits::POP_RETURN_BYTES_MAX;
+use crate::base::slot::slot_of;
 use crate::catalog::version;
-use crate::data::keyspace::PopSource;
-use crate::data::value::Text;
-use crate::net::resp::{
-    Args, Error, OwnedArgs, Protocol, Reply, Token, encode, encode_bulk, parse_int,
-};
+use crate::data::keyspace::UnconfirmedPops;
+use crate::data::value::chunk::{CancelledPop, PopInfo, PopRecord, PopSource};
+use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, Token, encode, parse_int};
 
 use super::context::Context;
-use super::mutation::{self, MutationHeader, Trailer};
+use super::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};
 use super::resolve::built_in_command;
 use super::script_calls::RunNested;
-use super::spec::{Flags, Group, Outcome, Spec};
+use super::spec::{Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 
-/// Id of `__confirm key ids`. The second argument holds the pops' ids, of 8 bytes each.
+/// Id of `__return slots ids`. `slots` holds the first and the last slot of the pops' keys, of 2 bytes each. `ids` holds
+/// sorted ranges: a first and a last id of 8 bytes each.
+pub const RETURN_ID: u16 = 147;
+
+/// Id of `__confirm slots ids`, with the arguments of `__return`.
 pub const CONFIRM_ID: u16 = 148;
 
-/// Id of `__redeliver key cutoff-ms`.
+/// Id of `__redeliver redeliver-ms drop-ms`; see [`PopCutoffs`].
 pub const REDELIVER_ID: u16 = 149;
 
+/// The reply to a pop that reaches the log after its `__return`.
+pub const CANCELLED_ERROR: Error = Error::from_static("TRYAGAIN the pop was cancelled");
+
+/// Makes the sender repeat the command in the groups that serve the slots now.
+const SLOTS_MOVED_ERROR: Error =
+    Error::from_static("TRYAGAIN the slots of these pops belong to another group");
+
+const fn spec(id: u16, name: &'static str, summary: &'static str) -> Spec {
+    Spec {
+        keys: Keys::Custom(|_, _| KeyScope::All),
+        version: version::THIRD,
+        complexity: "O(N) for N unconfirmed pops",
+        summary,
+        ..Spec::for_single_key(Group::Generic, id, name, 3, Flags::WRITE)
+    }
+}
+
 pub(super) const SPECS: &[Spec] = &[
+    spec(
+        RETURN_ID,
+        "__return",
+        "Puts back the elements of pops whose replies reached no client. Internal.",
+    ),
     Spec {
+        keys: Keys::None,
+        route: Route::WriteAll(Combine::Unsynchronized),
         handler: Some(confirm),
-        version: version::THIRD,
-        complexity: "O(N) for N unconfirmed pops of the key",
-        summary: "Records that popped elements were sent to their clients. Internal.",
-        ..Spec::for_single_key(Group::Generic, CONFIRM_ID, "__confirm", 3, Flags::WRITE)
+        ..spec(
+            CONFIRM_ID,
+            "__confirm",
+            "Records that popped elements were sent to their clients. Internal.",
+        )
     },
-    Spec {
-        version: version::THIRD,
-        complexity: "O(N) for N unconfirmed pops of the key",
-        summary: "Puts back the elements of unconfirmed pops; proposed by the leader.",
-        ..Spec::for_single_key(Group::Generic, REDELIVER_ID, "__redeliver", 3, Flags::WRITE)
-    },
+    spec(
+        REDELIVER_ID,
+        "__redeliver",
+        "Settles the pops that have stayed unconfirmed; proposed by the leader.",
+    ),
 ];
 
-/// What one pop has taken.
-#[derive(Debug)]
-pub struct Popped {
-    pub key: Text,
-    pub source: PopSource,
-    /// See [`UnconfirmedPop::elements`](crate::data::keyspace::UnconfirmedPop::elements).
-    pub elements: Vec<u8>,
+/// The latest times of the pops that `__redeliver` settles.
+#[derive(Debug, Clone, Copy)]
+pub struct PopCutoffs {
+    /// For the pops that ran under `pop-redelivery`, whose elements go back.
+    pub redeliver_ms: u64,
+    /// For all other pops, and for cancellations, which are dropped.
+    pub drop_ms: u64,
 }
 
-impl Popped {
-    /// Reads the elements from a pop's reply. `None` if there are none, or too many to put back. O(bytes).
-    pub fn from_reply(spec: &Spec, args: Args<'_>, reply: &Reply<'_>) -> Option<Popped> {
-        let (key, items) = match reply {
-            _ if spec.is_single_key() => (args.get(1), std::slice::from_ref(reply)),
-            Reply::Array(items) => match items.split_first()? {
-                (Reply::Bulk(key), items) => (&key[..], items),
-                _ => return None,
-            },
-            _ => return None,
-        };
-        let mut elements = Vec::new();
-        append_strings(items, &mut elements);
-        Popped::new(spec, args, key, elements)
+impl PopCutoffs {
+    /// Whether `__redeliver` has anything to settle. O(pops).
+    pub fn is_any_overdue(self, pops: &UnconfirmedPops) -> bool {
+        let oldest_cancellation_ms = pops.oldest_cancellation_ms();
+        oldest_cancellation_ms.is_some_and(|at_ms| at_ms <= self.drop_ms)
+            || pops.iter().any(|pop| self.is_overdue(&pop.info))
     }
 
-    /// Like [`Popped::from_reply`], for a reply in RESP2 or RESP3.
-    pub fn from_encoded_reply(spec: &Spec, args: Args<'_>, reply: &[u8]) -> Option<Popped> {
-        let key = popped_key(spec, args.get(1), reply)?;
-        let mut elements = Vec::new();
-        for string in strings(reply).skip(usize::from(!spec.is_single_key())) {
-            encode_bulk(string, &mut elements);
+    /// Appends the `__redeliver` command to `out`.
+    pub fn write_command(self, out: &mut Vec<u8>) {
+        let [redeliver, drop] = [self.redeliver_ms, self.drop_ms].map(|ms| ms.to_string());
+        let args = [redeliver.as_bytes(), drop.as_bytes()];
+        mutation::write_slices(out, REDELIVER_ID, NO_SINGLE_SLOT, 0, &args);
+    }
+
+    fn is_overdue(self, pop: &PopInfo) -> bool {
+        match pop.is_redelivered {
+            true => pop.popped_ms <= self.redeliver_ms,
+            false => pop.popped_ms <= self.drop_ms,
         }
-        Popped::new(spec, args, key, elements)
-    }
-
-    fn new(spec: &Spec, args: Args<'_>, key: &[u8], elements: Vec<u8>) -> Option<Popped> {
-        debug_assert!(spec.flags.has(Flags::POP));
-        let is_valid = (1..=POP_RETURN_BYTES_MAX).contains(&elements.len());
-        is_valid.then(|| Popped {
-            key: Text::from_bytes(key),
-            source: source(spec, args),
-            elements,
-        })
     }
 }
 
-/// The key from which a pop with this encoded reply took elements, if it took any.
-#[inline]
-pub fn popped_key<'a>(spec: &Spec, first_argument: &'a [u8], reply: &'a [u8]) -> Option<&'a [u8]> {
-    let first = strings(reply).next()?;
-    Some(if spec.is_single_key() {
-        first_argument
-    } else {
-        first
-    })
+/// Encodes `__confirm` or `__return` for the sorted `ids` of pops whose keys are in `slots`.
+pub fn encode_settlement(
+    command_id: u16,
+    slots: RangeInclusive<u16>,
+    ids: impl Iterator<Item = u64>,
+) -> Vec<u8> {
+    let mut ranges: Vec<[u64; 2]> = Vec::new();
+    for id in ids {
+        match ranges.last_mut() {
+            Some([_, last]) if id - *last <= 1 => *last = id,
+            _ => ranges.push([id, id]),
+        }
+    }
+    let ranges = Vec::from_iter(ranges.iter().flatten().flat_map(|id| id.to_le_bytes()));
+    let slots = [slots.start().to_le_bytes(), slots.end().to_le_bytes()];
+    let (mut command, args) = (Vec::new(), [slots.as_flattened(), &ranges]);
+    mutation::write_slices(&mut command, command_id, NO_SINGLE_SLOT, 0, &args);
+    command
 }
 
 /// The id under which the pop at the start of `bytes` awaits confirmation, if it has one.
@@ -111,28 +139,44 @@ pub fn pop_id(bytes: &[u8], header: MutationHeader) -> Option<u64> {
     Some(u64::from_le_bytes(id.try_into().ok()?))
 }
 
-/// The command that undoes a pop. A member that was added again meanwhile keeps its new score.
-pub fn put_back_command(
-    key: &[u8],
-    source: PopSource,
-    elements: &[u8],
-) -> (&'static Spec, OwnedArgs) {
-    let (name, option) = match source {
-        PopSource::ListHead => ("lpush", None),
-        PopSource::ListTail => ("rpush", None),
-        PopSource::SortedSet => ("zadd", Some(&b"NX"[..])),
+/// Replaces the id of the pop in `command`, which must have one.
+pub fn replace_pop_id(command: &mut [u8], id: u64) {
+    let header = mutation::parse_header(command).expect("an encoded command");
+    let old = mutation::trailer(command, header, Trailer::PopId).expect("a pop with an id");
+    let start = old.as_ptr().addr() - command.as_ptr().addr();
+    command[start..start + size_of::<u64>()].copy_from_slice(&id.to_le_bytes());
+}
+
+/// Keeps the elements in a pop's reply, unless there are none, or too many to put back. O(bytes).
+#[inline]
+pub fn keep_elements(
+    pops: &mut UnconfirmedPops,
+    info: impl FnOnce() -> PopInfo,
+    (spec, args): (&Spec, Args<'_>),
+    reply: &Reply<'_>,
+) {
+    let (key, items) = match reply {
+        _ if spec.is_single_key() => (args.get(1), std::slice::from_ref(reply)),
+        Reply::Array(items) => match items.split_first() {
+            Some((Reply::Bulk(key), items)) => (&key[..], items),
+            _ => return,
+        },
+        _ => return,
     };
-    // Reversing restores the order of a list, and puts each score before its member.
-    let strings: Vec<&[u8]> = strings(elements).collect();
-    let head = [name.as_bytes(), key].into_iter().chain(option);
-    (
-        built_in_command(name),
-        OwnedArgs::new(head.chain(strings.into_iter().rev())),
-    )
+    if (1..=POP_RETURN_BYTES_MAX).contains(&encoded_bytes_max(items)) {
+        pops.push(info(), key, |out| append_strings(items, out));
+    }
+}
+
+/// The first string in a pop's encoded reply, if it took any elements. For a pop with several keys, that is the key.
+#[inline]
+pub fn first_string(reply: &[u8]) -> Option<&[u8]> {
+    strings(reply).next()
 }
 
 /// Where a pop with valid arguments takes its elements.
-pub(super) fn source(spec: &Spec, args: Args<'_>) -> PopSource {
+#[inline]
+pub fn source(spec: &Spec, args: Args<'_>) -> PopSource {
     let is_left_after_keys = |numkeys_index: usize| {
         let keys = parse_int(args.get(numkeys_index)).unwrap_or(0);
         args.is(numkeys_index + 1 + keys as usize, "left")
@@ -146,38 +190,133 @@ pub(super) fn source(spec: &Spec, args: Args<'_>) -> PopSource {
     }
 }
 
-fn confirm<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let ids = args
-        .get(2)
-        .as_chunks()
-        .0
-        .iter()
-        .map(|id| u64::from_le_bytes(*id));
-    context
-        .keyspace
-        .unconfirmed_pops
-        .confirm(context.db, args.get(1), ids);
-    Ok(Reply::Ok)
+/// Whether the command puts elements back. It needs all keyspaces of its Raft group, and nothing of other groups.
+pub fn puts_elements_back(spec: &Spec) -> bool {
+    matches!(spec.id, RETURN_ID | REDELIVER_ID)
 }
 
-/// Puts back the elements of a key's pops from the cutoff time or earlier, the newest first. They are dropped if the
-/// key now holds another type.
+fn confirm<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let ranges = decode_ranges(args.get(2));
+    context.keyspace.unconfirmed_pops.confirm(&ranges);
+    check_slots(context, args.get(1))
+}
+
+/// Runs `__return`.
+pub(super) fn return_pops(
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    nested: &mut impl RunNested,
+) -> Outcome<'static> {
+    let ids = Vec::from_iter(decode_ranges(args.get(2)).into_iter().flatten());
+    let mut found = put_back(context, nested, |pop| {
+        ids.binary_search(&pop.id).is_ok().then_some(true)
+    });
+    found.sort_unstable();
+    // The other pops found nothing, were returned before, or are still on their way to the log.
+    let cancelled_ms = context.now_ms;
+    for_each_shard(context, |pops| {
+        for &id in ids.iter().filter(|id| found.binary_search(id).is_err()) {
+            pops.cancel(CancelledPop { id, cancelled_ms });
+        }
+    });
+    check_slots(context, args.get(1))
+}
+
+/// Runs `__redeliver`.
 pub(super) fn redeliver(
     context: &mut Context<'_>,
     args: Args<'_>,
     nested: &mut impl RunNested,
 ) -> Outcome<'static> {
-    let (db, key) = (context.db, args.get(1));
-    let cutoff_ms = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)? as u64;
-    let pops = context
-        .keyspace
-        .unconfirmed_pops
-        .take_overdue(db, key, cutoff_ms);
-    for pop in pops.iter().rev() {
-        let (spec, args) = put_back_command(key, pop.source, &pop.elements);
-        nested.run(context, spec, db as u8, args.args());
+    let time_ms = |index| parse_int(args.get(index)).ok_or(Error::NOT_INTEGER);
+    let cutoffs = PopCutoffs {
+        redeliver_ms: time_ms(1)? as u64,
+        drop_ms: time_ms(2)? as u64,
+    };
+    put_back(context, nested, |pop| {
+        cutoffs.is_overdue(pop).then_some(pop.is_redelivered)
+    });
+    for_each_shard(context, |pops| pops.expire_cancellations(cutoffs.drop_ms));
+    Ok(Reply::Ok)
+}
+
+/// Removes the pops in this group's slots for which `goes_back` returns a value, and returns their ids. If the value is
+/// true, the elements go back: those of the newest pop first, which restores the order of a list. They are dropped if
+/// the key now holds another type, or if the cluster replicates from another server.
+fn put_back(
+    context: &mut Context<'_>,
+    nested: &mut impl RunNested,
+    goes_back: impl Fn(&PopInfo) -> Option<bool>,
+) -> Vec<u64> {
+    let catalog = context.latest_catalog();
+    let (slots, is_replica) = (catalog.slots(), catalog.has_active_source());
+    let (mut ids, mut pushes) = (Vec::new(), Vec::new());
+    for_each_shard(context, |pops| {
+        pops.remove(|pop| {
+            let verdict = goes_back(&pop.info).filter(|_| slots.contains(slot_of(pop.key)));
+            ids.extend(verdict.map(|_| pop.info.id));
+            if verdict == Some(true) && !is_replica {
+                pushes.push((pop.info, push_command(pop)));
+            }
+            verdict.is_some()
+        })
+    });
+    pushes.sort_unstable_by_key(|(pop, _)| (pop.version, pop.id));
+    for (pop, (spec, args)) in pushes.into_iter().rev() {
+        nested.run(context, spec, pop.db, args.args());
     }
-    Ok(Reply::count(pops.len()))
+    ids
+}
+
+fn for_each_shard(context: &mut Context<'_>, mut visit: impl FnMut(&mut UnconfirmedPops)) {
+    for shard in 0..context.shard_count {
+        context.on_shard(shard, |one| visit(&mut one.keyspace.unconfirmed_pops));
+    }
+}
+
+/// The command that undoes a pop. A member that was added again meanwhile keeps its new score.
+fn push_command(pop: PopRecord<'_>) -> (&'static Spec, OwnedArgs) {
+    let (name, option) = match pop.info.source {
+        PopSource::ListHead => ("lpush", None),
+        PopSource::ListTail => ("rpush", None),
+        PopSource::SortedSet => ("zadd", Some(&b"NX"[..])),
+    };
+    // Reversing restores the order of a list, and puts each score before its member.
+    let strings: Vec<&[u8]> = strings(pop.elements).collect();
+    let head = [name.as_bytes(), pop.key].into_iter().chain(option);
+    (
+        built_in_command(name),
+        OwnedArgs::new(head.chain(strings.into_iter().rev())),
+    )
+}
+
+fn decode_ranges(bytes: &[u8]) -> Vec<RangeInclusive<u64>> {
+    let (ids, _) = bytes.as_chunks();
+    let range =
+        |[first, last]: &[[u8; 8]; 2]| u64::from_le_bytes(*first)..=u64::from_le_bytes(*last);
+    ids.as_chunks().0.iter().map(range).collect()
+}
+
+fn check_slots(context: &Context<'_>, encoded_slots: &[u8]) -> Outcome<'static> {
+    let served = context.latest_catalog().slots();
+    let mut slots = encoded_slots.as_chunks().0.iter();
+    match slots.all(|slot| served.contains(u16::from_le_bytes(*slot))) {
+        true => Ok(Reply::Ok),
+        false => Err(SLOTS_MOVED_ERROR),
+    }
+}
+
+/// An upper bound on what [`append_strings`] appends; 0 if there are no strings.
+fn encoded_bytes_max(items: &[Reply<'_>]) -> usize {
+    /// Covers the framing of a bulk string, and the digits of a score.
+    const OVERHEAD_BYTES: usize = 40;
+    let bytes = |item: &Reply<'_>| match item {
+        Reply::Array(items) => encoded_bytes_max(items),
+        Reply::Bulk(string) => string.len() + OVERHEAD_BYTES,
+        Reply::Double(_) => OVERHEAD_BYTES,
+        _ => 0,
+    };
+    items.iter().map(bytes).sum()
 }
 
 /// Appends the strings and scores in `items` as bulk strings, however they are nested.

@@ -22,8 +22,9 @@
 //! `PUBLISH` changes no data, so this module does not propagate it.
 
 use crate::base::limits::EXPIRY_MS_MAX;
-use crate::data::keyspace::{Change, EntryRef, Event, PopSource, PropagationBuffer};
+use crate::data::keyspace::{Change, EntryRef, Event, PropagationBuffer};
 use crate::data::rdb::{FUNCTIONS_VERSION, RdbFormat, TargetServer, append_footer, strip_footer};
+use crate::data::value::chunk::PopSource;
 use crate::data::value::{Hash, SortedSet, Stream, ValueRef};
 use crate::net::resp::{Args, Reply, parse_int};
 

@@ -224,6 +224,7 @@ fn run_compound_command<L: Listener>(
             nested.run(context, spec, db, args)
         })),
         _ if spec.id == ONCE_ID => once::run(context, args, &mut nested),
+        _ if spec.id == pops::RETURN_ID => pops::return_pops(context, args, &mut nested),
         _ if spec.id == pops::REDELIVER_ID => pops::redeliver(context, args, &mut nested),
         _ if replicaof::is_replicaof_command(spec) => {
             replicaof::run(spec, context, args, |context, spec, db, args| {

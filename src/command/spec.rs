@@ -39,6 +39,8 @@ pub enum Combine {
     /// Like `First`, for a command that changes only the catalog (the replicated state other than keys). Inside a
     /// transaction or script, such a command runs once rather than on every shard.
     Catalog,
+    /// Like `First`, for a command that touches no key. The shards do not wait for each other.
+    Unsynchronized,
     /// For `RANDOMKEY`: each reply is null, or a random key and the number of keys on that shard. One reply is picked,
     /// weighted so that every key is equally likely.
     RandomPick,

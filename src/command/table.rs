@@ -259,8 +259,9 @@ mod tests {
                 || replicaof::is_replicaof_command(spec)
                 || matches!(
                     spec.id,
-                    CATALOG_CHANGE_ID | transaction::EXEC_ID | once::ONCE_ID | pops::REDELIVER_ID
-                );
+                    CATALOG_CHANGE_ID | transaction::EXEC_ID | once::ONCE_ID
+                )
+                || pops::puts_elements_back(spec);
             assert_eq!(
                 spec.handler.is_none(),
                 spec.route == Route::Session || needs_no_handler,

@@ -34,8 +34,8 @@ struct BlockingRequest {
     min_idle_ms: Option<u64>,
     /// A timeout of 0 blocks forever.
     timeout_ms: u64,
-    /// The command is a blocking write (such as `BLPOP`) that was submitted as a read, without a log entry. It is not
-    /// executed: the shard only checks whether it must block.
+    /// The command is a blocking write (such as `BLPOP`) that was submitted as a read, or an outage has interrupted
+    /// it. It is not executed: the shard only checks whether it must block.
     is_check_only: bool,
 }
 
@@ -155,7 +155,10 @@ impl Shard {
             queue_name: (waits.queue_name)(args),
             min_idle_ms: reader.and_then(|reader| (reader.min_idle_ms)(args)),
             timeout_ms,
-            is_check_only: caller.is_read && command.spec.route == Route::Write,
+            is_check_only: caller.is_read && command.spec.route == Route::Write
+                || command
+                    .local_batch
+                    .is_some_and(|local| local.resumed_wait.is_some()),
         })
     }
 
@@ -183,7 +186,11 @@ impl Shard {
             origin: command.origin,
             caller: request.caller,
             spec: command.spec,
-            command: self.encode_retry_command(command),
+            command: match resumed {
+                Some(_) => command.bytes[..command.header.length].into(),
+                None => self.encode_retry_command(command),
+            },
+            is_unstarted: resumed.is_some(),
             keys: request.keys,
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
@@ -270,9 +277,15 @@ impl Shard {
     ) -> (Option<WaitQueueEntry>, Option<HeldReply>) {
         let retry_at_ms = self.retry_at_ms(command);
         self.waiting.waiters.set_retry_timer(id, retry_at_ms);
+        let waiter = self.waiting.waiters.get_mut(id);
+        let is_first_run = waiter.is_some_and(|waiter| std::mem::take(&mut waiter.is_unstarted));
+        let resolved = is_first_run.then(|| self.encode_retry_command(command));
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return (None, None);
         };
+        if let Some(resolved) = resolved {
+            waiter.command = resolved;
+        }
         waiter.pending_acks += isize::from(needs_all_voters(command));
         let Some(reason) = waiter.take_unblock_reason(clock::monotonic_ms()) else {
             waiter.stage = WaiterStage::Blocked;

@@ -201,6 +201,14 @@ impl Shard {
             }
             return StepOutcome::Done;
         }
+        if combine == Combine::Unsynchronized {
+            let reply = self.run_on_own_keyspace(command, args, host);
+            if self.id == 0 {
+                let timing = host.start_timing(command.spec, args);
+                finish_command(command, args, timing, &reply, host);
+            }
+            return StepOutcome::Done;
+        }
         // Wait for lent keys to come back. Otherwise the command would miss them, or they would reappear after a flush.
         if !self.lent_keys.is_empty() {
             return StepOutcome::Stalled;

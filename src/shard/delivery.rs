@@ -49,8 +49,6 @@ pub struct DeliveredBatch {
     pub commands: Range<usize>,
     /// The batch's node-local information. Set only on the node that proposed the batch.
     pub local: Option<Arc<BatchOrigin>>,
-    /// This node proposed the batch, but has told its clients that the outcome is unknown.
-    pub is_abandoned: bool,
     /// The assignment of the commands to shards, built lazily. Used only if `local` has no plan.
     plan: OnceLock<Box<Plan>>,
 }
@@ -60,7 +58,6 @@ impl DeliveredBatch {
         DeliveredBatch {
             commands,
             local,
-            is_abandoned: false,
             plan: OnceLock::new(),
         }
     }
@@ -99,11 +96,11 @@ pub struct BatchOrigin {
     pub reads: Vec<u8>,
     /// Which shard runs which command. Set only if the node has several shards.
     pub plan: Option<Box<Plan>>,
-    /// Set if the batch's only command is a blocking write that an outage has interrupted.
+    /// Set if the batch's only command is a blocking one that an outage has interrupted.
     pub resumed_wait: Option<ResumedWait>,
 }
 
-/// The terms on which a client keeps waiting after its blocking write failed for lack of a quorum. The command is
+/// The terms on which a client keeps waiting after its blocking command failed for lack of a quorum. The command is
 /// submitted as a read, which needs no quorum and only registers the waiter.
 #[derive(Debug, Clone, Copy)]
 pub struct ResumedWait {
@@ -170,8 +167,8 @@ pub struct Caller {
 /// The client id for the node's own writes, such as expiry. Their replies are discarded.
 pub const INTERNAL_CLIENT: u64 = u64::MAX;
 
-/// The client id for the writes with which a core confirms pops and puts elements back. Unlike the other internal
-/// writes, they follow their key to another Raft group, and their replies are read.
+/// The client id for the writes with which a core confirms and returns pops. Unlike those of the other internal
+/// writes, their replies are read.
 pub const POP_TRACKER_CLIENT: u64 = 1 << 61;
 
 /// Set in client ids that hold a [`WaiterId`] instead of a connection's id.

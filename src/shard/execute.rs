@@ -9,7 +9,7 @@ use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
-use crate::command::pops::Popped;
+use crate::command::pops::{self, CANCELLED_ERROR};
 use crate::command::{
     CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, PermissionDenial, Rng, Spec,
     mutation, run, user_or_deny_all,
@@ -17,6 +17,7 @@ use crate::command::{
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
+use crate::data::value::chunk::PopInfo;
 use crate::net::resp::{Args, Protocol, Reply, encode, encode_bulk};
 
 use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
@@ -153,8 +154,6 @@ pub(super) struct Command<'d> {
     pub origin: usize,
     /// The node-local information about the command's batch, if this node proposed the batch.
     pub local_batch: Option<&'d BatchOrigin>,
-    /// See [`DeliveredBatch::is_abandoned`].
-    pub is_abandoned: bool,
     pub id: LoanId,
     pub now_ms: u64,
     pub seed: u64,
@@ -251,7 +250,6 @@ impl<'d> Command<'d> {
             caller,
             origin: local.map_or(0, |local| local.core),
             local_batch: local,
-            is_abandoned: batch.is_abandoned,
             id: (delivery.id, ordinal),
             now_ms: delivery.now_ms,
             is_legacy: crate::base::legacy::raft::is_legacy_entry(&delivery.payload),
@@ -267,6 +265,19 @@ impl<'d> Command<'d> {
         match self.caller {
             Some(caller) if caller.is_read => shard_rng,
             _ => log_rng,
+        }
+    }
+
+    /// Describes the command, which is a pop that has taken elements.
+    #[inline]
+    fn pop_info(&self, id: u64, args: Args<'_>, catalog: &Catalog) -> PopInfo {
+        PopInfo {
+            id,
+            version: self.version,
+            popped_ms: self.now_ms,
+            db: self.header.db,
+            source: pops::source(self.spec, args),
+            is_redelivered: catalog.redelivers_pops(),
         }
     }
 
@@ -349,12 +360,19 @@ impl Shard {
         };
         let shard_position = (self.id, self.shards);
         let timing = host.start_timing(command.spec, args);
-        if command.spec.id == CATALOG_CHANGE_ID {
-            let reply = self.change_catalog(args);
+        let pop_id = pops::pop_id(command.bytes, command.header);
+        let is_cancelled = pop_id.is_some_and(|id| self.keyspace.unconfirmed_pops.is_cancelled(id));
+        if command.spec.id == CATALOG_CHANGE_ID || is_cancelled {
+            let reply = match is_cancelled {
+                true => Reply::Error(CANCELLED_ERROR),
+                false => self.change_catalog(args),
+            };
             finish_command(command, args, timing, &reply, host);
             self.spans = spans;
             return;
         }
+        // The reply borrows the keyspace.
+        let mut pop = pop_id.map(|id| (id, std::mem::take(&mut self.keyspace.unconfirmed_pops)));
         let mut log_rng = Rng::new(command.seed);
         let rng = command.rng(&mut self.rng, &mut log_rng);
         let resources = ExecResources {
@@ -366,7 +384,6 @@ impl Shard {
         let mut context = command.context(&mut self.keyspace, resources, rng, shard_position);
         let caller = command.caller;
         let mut listener = CallerListener { host, caller };
-        let mut popped = None;
         run(
             command.spec,
             &mut context,
@@ -374,15 +391,16 @@ impl Shard {
             &mut listener,
             |listener, reply| {
                 finish_command(command, args, timing, reply, listener.host);
-                if command.must_keep_popped() {
-                    popped = Popped::from_reply(command.spec, args, reply);
+                if let Some((id, unconfirmed)) = &mut pop {
+                    let info = || command.pop_info(*id, args, &self.catalog);
+                    pops::keep_elements(unconfirmed, info, (command.spec, args), reply);
                 }
             },
         );
         let version = context.version;
         self.spans = spans;
-        if let Some(popped) = popped {
-            self.keep_popped(command, popped);
+        if let Some((_, unconfirmed)) = pop {
+            self.keyspace.unconfirmed_pops = unconfirmed;
         }
         self.adopt_changed_catalog(version, host);
     }

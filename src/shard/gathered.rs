@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
+use crate::command::pops::puts_elements_back;
 use crate::command::{EXEC_ID, Group, ONCE_ID, Spec, is_replicaof_command};
 use crate::data::keyspace::Keyspace;
 
@@ -36,6 +37,7 @@ pub(super) fn can_run_on_any_shard(spec: &Spec) -> bool {
     matches!(spec.id, EXEC_ID | ONCE_ID)
         || spec.group == Group::Scripting
         || is_replicaof_command(spec)
+        || puts_elements_back(spec)
 }
 
 impl Shard {

@@ -32,7 +32,6 @@ mod install;
 mod loan;
 mod ownership;
 mod plan;
-mod pops;
 mod reads;
 mod recording_host;
 mod router;

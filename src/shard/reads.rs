@@ -118,7 +118,6 @@ impl Shard {
             caller: Some(&caller),
             origin,
             local_batch: None,
-            is_abandoned: false,
             id: (0, 0),
             now_ms,
             seed: 0,

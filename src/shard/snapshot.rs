@@ -71,7 +71,7 @@ impl Shard {
         true
     }
 
-    /// The chunk that precedes the keys. On shard 0 it holds the catalog (replicated state other than keys). It also
+    /// The chunk that precedes the keys. On shard 0 it holds the catalog and the cancelled pops. It also
     /// lists the databases that inherit their unchanged keys from the previous checkpoint: those in `database_mask`
     /// (bit n for database n). The shard's unconfirmed pops follow.
     pub(super) fn first_chunk(&self, database_mask: u16) -> Option<Vec<u8>> {
@@ -79,6 +79,9 @@ impl Shard {
         chunk::start_chunk(&mut chunk);
         if self.id == 0 {
             chunk::put_catalog(&mut chunk, self.catalog().as_bytes());
+            self.keyspace
+                .unconfirmed_pops
+                .write_cancellations(&mut chunk);
         }
         if database_mask != 0 {
             for slots in slots_of(self.id, self.shards) {
@@ -90,7 +93,7 @@ impl Shard {
                 chunk::put_inherited_range(&mut chunk, kept);
             }
         }
-        self.keyspace.unconfirmed_pops.write_records(&mut chunk);
+        self.keyspace.unconfirmed_pops.write_pops(&mut chunk);
         (chunk.len() > 1).then_some(chunk)
     }
 

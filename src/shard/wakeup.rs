@@ -3,13 +3,15 @@
 //! A woken waiter's command is proposed again: a *retry*. A *hold* is a reference count that delays a command's reply
 //! until the waiters that it woke have been served.
 
+use std::sync::Arc;
+
 use crate::base::clock;
 use crate::base::slot::{shard_of, slot_of};
-use crate::command::{check_permission, mutation};
+use crate::command::{check_permission, mutation, pops};
 use crate::data::acl::User;
 use crate::net::resp::{Error, Reply, encode};
 
-use super::delivery::{CommandId, WaiterId};
+use super::delivery::{Caller, CommandId, WaiterId};
 use super::execute::Host;
 use super::loan::ShardMessage;
 use super::ownership::redirect;
@@ -188,8 +190,17 @@ impl Shard {
         self.waiting.waiters.next_retry(is_paused)
     }
 
+    /// Gives a waiting pop the id for its next retries, after one whose outcome is unknown. Returns the waiter's caller,
+    /// or `None` if its command cannot be undone.
+    pub fn renumber_waiting_pop(&mut self, id: WaiterId, pop_id: u64) -> Option<Caller> {
+        let waiter = self.waiting.waiters.get_mut(id)?;
+        pops::pop_id(&waiter.command, mutation::parse_header(&waiter.command)?)?;
+        pops::replace_pop_id(Arc::make_mut(&mut waiter.command), pop_id);
+        Some(waiter.caller)
+    }
+
     /// Handles the rejection of a waiter's retry. Without an `error`, the command will be proposed again: it is
-    /// certainly not in the log, or it is a pop, which is undone if it commits after all.
+    /// certainly not in the log, or it is a pop that has been returned.
     pub fn on_retry_rejected(&mut self, id: WaiterId, error: Option<Error>, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;

@@ -18,7 +18,6 @@ use crate::base::config::EvictionOrder;
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::group_split::FINISH_KEY_DROP_ID;
-use crate::command::pops::Popped;
 use crate::command::{
     ConfinementCache, Context, KeyScope, Rng, Spec, by_id, custom, for_each_db_key,
     is_rejected_while_replicating, mutation,
@@ -96,8 +95,6 @@ pub struct Shard {
     pub(super) finished_delivery_id: u64,
     /// The state of blocked clients.
     pub(super) waiting: WaitState,
-    /// See [`Shard::take_abandoned_pops`].
-    pub(super) abandoned_pops: Vec<(u8, Popped)>,
     /// Eviction candidates sampled earlier.
     eviction_pool: EvictionPool,
     compaction: CompactionProgress,
@@ -182,7 +179,6 @@ impl Shard {
             fences: Fences::new(shards),
             finished_delivery_id: 0,
             waiting: WaitState::default(),
-            abandoned_pops: Vec::new(),
             eviction_pool: EvictionPool::default(),
             compaction: CompactionProgress::default(),
             key_drop_progress: KeyDropProgress::default(),

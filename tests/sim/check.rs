@@ -192,11 +192,13 @@ pub fn check_pipelined(history: &History) -> Result<(), String> {
 pub fn check_all(history: &History) -> Result<(), String> {
     check_pipelined(history)?;
     check_linearizable_keys(&history.register_requests.borrow())?;
-    queues::check(
-        &history.queue_requests.borrow(),
-        &history.interrupted_pops.borrow(),
-    )
-    .map_err(|reason| format!("a queue: {reason}"))?;
+    let (survivors, mut lost_max) = (history.survivors.borrow(), BTreeMap::new());
+    for ((key, process), attempts) in history.interrupted_pops.borrow().iter() {
+        let has_survived = process.is_some_and(|process| survivors.contains(&process));
+        *lost_max.entry(*key).or_default() += if has_survived { 0 } else { *attempts };
+    }
+    queues::check(&history.queue_requests.borrow(), &lost_max)
+        .map_err(|reason| format!("a queue: {reason}"))?;
     check_stream_deliveries(&history.stream_deliveries.borrow())?;
     check_serializable(&history.list_transactions.borrow(), Workload::ListAppend)?;
     check_serializable(&history.string_transactions.borrow(), Workload::RwRegister)

@@ -2,22 +2,22 @@
 //!
 //! A queue is linearizable unless an outage has interrupted one of its pops. Such a pop may time out although the queue
 //! has elements, and what it takes without reaching its client goes back later, or is lost with the client's node. That
-//! queue must still deliver no element twice, and lose at most one per interrupted attempt.
+//! queue must still deliver no element twice, and lose at most one per interrupted attempt whose node has died.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::check_linearizable_keys;
 use crate::record::{KeyOp, KeyRequest, PopResult};
 
-/// `interrupted_pops` has, for each key with such pops, an upper bound on their attempts.
+/// `interrupted_pops` has, for each key with such pops, how many elements they may have lost.
 pub fn check(ops: &[KeyRequest], interrupted_pops: &BTreeMap<u64, u64>) -> Result<(), String> {
     let undisturbed = ops
         .iter()
         .filter(|op| !interrupted_pops.contains_key(&op.key));
     check_linearizable_keys(&Vec::from_iter(undisturbed.cloned()))?;
-    interrupted_pops.iter().try_for_each(|(key, attempts)| {
+    interrupted_pops.iter().try_for_each(|(key, lost_max)| {
         let ops = Vec::from_iter(ops.iter().filter(|op| op.key == *key));
-        check_elements(&ops, *attempts)
+        check_elements(&ops, *lost_max)
             .map_err(|reason| format!("key {key} is not linearizable: {reason}"))
     })
 }

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use quorate::rt::sim;
+use quorate::rt::sim::{self, Process};
 
 use crate::history::{Event, EventKind};
 use crate::pipelines::PipelinedOp;
@@ -102,8 +102,10 @@ pub struct History {
     pub string_transactions: RefCell<Vec<Event>>,
     /// Operations on lists that clients pop from, possibly blocking.
     pub queue_requests: RefCell<Vec<KeyRequest>>,
-    /// For each queue, how many attempts to pop from it an outage may have interrupted.
-    pub interrupted_pops: RefCell<BTreeMap<u64, u64>>,
+    /// For each queue and node process, how many attempts to pop an outage may have interrupted.
+    pub interrupted_pops: RefCell<BTreeMap<(u64, Option<Process>), u64>>,
+    /// The node processes that have lived until the end of the run.
+    pub survivors: RefCell<Vec<Process>>,
     /// Every delivery of a stream entry to a consumer.
     pub stream_deliveries: RefCell<Vec<StreamDelivery>>,
     /// The key and entry id of each stream entry that a consumer has acknowledged.

@@ -251,6 +251,8 @@ and: {other}"
         if self.setup.has_multiple_groups() {
             global_clients.check_convergence().await?;
         }
+        let survivors = cluster.machines.iter().filter_map(|one| one.process());
+        history.survivors.replace(survivors.collect());
         // The final writes must reach every node too.
         let digest = convergence::heal_and_converge(&cluster, &clients).await?;
         let terms = cluster.machines.iter().filter_map(|one| one.running_node());

@@ -369,6 +369,7 @@ impl Worker {
     ) -> Result<(), RequestError> {
         let started_ns = History::now_ns();
         let interruptions_before = sim::interrupted_wait_count();
+        let process = session.machine.process().filter(|_| session.is_alive());
         let reply = self.request(session, &[request.to_string()]).await;
         self.history.count_outcome(outcome_kind(&reply));
         let is_unknown = outcome_kind(&reply) == EventKind::Info;
@@ -378,7 +379,7 @@ impl Worker {
                 .history
                 .interrupted_pops
                 .borrow_mut()
-                .entry(*key)
+                .entry((*key, process))
                 .or_default() += attempts;
         }
         let ended_ns = match &reply {

@@ -4,6 +4,16 @@
 /// pops, whose elements only moved out of their keys, to those of this many milliseconds.
 pub const POP_CONFIRMATION_TIMEOUT_MS: u64 = 5000;
 
+/// Without `pop-redelivery`: how long the replicas keep an unconfirmed pop for a node that is cut off, and refuse a
+/// cancelled one. A node that dies leaves only its last pops behind, so this can be generous.
+pub const POP_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// A core confirms its delivered pops at once, instead of at its next tick, when the replicas keep this much for them.
+pub const POP_CONFIRMATION_BYTES: usize = 64 * 1024;
+
+/// About what a replica keeps for a pop besides its elements.
+pub const POP_RECORD_OVERHEAD_BYTES: usize = 64;
+
 /// For how long a leader must have been serving before it redelivers, so that the confirmations that an outage held up
 /// come first.
 pub const REDELIVERY_GRACE_MS: u64 = 3000;

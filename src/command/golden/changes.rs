@@ -274,7 +274,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         // Commands that change only the catalog (settings, users, scripts) touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
         // Keys whose slots have moved to another Raft group are dropped without reporting a change. The confirmation of
-        // a pop names a key, but does not change it.
+        // a pop changes no key.
         let is_silent = [
             crate::command::group_split::DROP_UNOWNED_KEYS_ID,
             crate::command::pops::CONFIRM_ID,

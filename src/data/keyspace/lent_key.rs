@@ -1,7 +1,7 @@
 //! A key that one shard temporarily moves (lends) to another, for a command whose keys span shards.
 
+use super::Keyspace;
 use super::entry::Entry;
-use super::{Keyspace, UnconfirmedPop};
 
 /// A key moved from one keyspace to another without changing its version (the log position of its last write).
 pub struct LentKey {
@@ -11,7 +11,6 @@ pub struct LentKey {
     entry: Option<Entry>,
     /// The version of the last deletion in the key's hash slot, which `WATCH` compares for an absent key.
     tombstone_version: u64,
-    unconfirmed_pops: Vec<UnconfirmedPop>,
 }
 
 impl LentKey {
@@ -24,17 +23,11 @@ impl LentKey {
             key: key.to_vec(),
             entry: database.take_entry(key),
             tombstone_version,
-            unconfirmed_pops: keyspace.unconfirmed_pops.take_all(db as usize, key),
         }
     }
 
     /// Puts a key into a keyspace that does not have it.
     pub fn put_into(self, keyspace: &mut Keyspace) {
-        for pop in self.unconfirmed_pops {
-            keyspace
-                .unconfirmed_pops
-                .push(self.db as usize, &self.key, pop);
-        }
         let database = keyspace.db_mut(self.db as usize);
         database.merge_tombstone_version(&self.key, self.tombstone_version);
         match self.entry {

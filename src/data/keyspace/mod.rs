@@ -48,7 +48,7 @@ pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
 pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, Table};
-pub use unconfirmed_pops::{PopSource, UnconfirmedPop, UnconfirmedPops};
+pub use unconfirmed_pops::UnconfirmedPops;
 pub use unowned_keys::UnownedKeysCursor;
 pub use victims::{EvictionPool, Victim, VictimSearch, Victims};
 pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};

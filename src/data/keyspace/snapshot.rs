@@ -110,8 +110,12 @@ impl Keyspace {
                     self.databases[db].restore_tombstones(last_flush_version, std::iter::empty());
                 }
                 Record::UnconfirmedPop(pop) => {
-                    self.unconfirmed_pops.load(checked_db_index(pop.db)?, pop)?
+                    checked_db_index(pop.info.db)?;
+                    let write_elements = |out: &mut Vec<u8>| out.extend_from_slice(pop.elements);
+                    self.unconfirmed_pops
+                        .push(pop.info, pop.key, write_elements);
                 }
+                Record::CancelledPop(pop) => self.unconfirmed_pops.cancel(pop),
                 Record::Catalog(stored) => catalog = Some(stored),
                 Record::RemovedKey { .. } | Record::InheritedRange(_) => {
                     return Err(DeserializeError("incremental record in a full snapshot"));

@@ -84,7 +84,10 @@ impl DecodedSnapshot {
                 Record::RemovedKey { db, key } => {
                     self.removed_keys.insert((db, key.to_vec()));
                 }
-                Record::Catalog(_) | Record::InheritedRange(_) | Record::UnconfirmedPop(_) => {
+                Record::Catalog(_)
+                | Record::InheritedRange(_)
+                | Record::UnconfirmedPop(_)
+                | Record::CancelledPop(_) => {
                     panic!("not a keyspace record")
                 }
             }

@@ -1,223 +1,259 @@
-//! The pops whose delivery to a client is not confirmed yet, by the key that they took their elements from.
+//! The pops whose delivery to a client is not confirmed yet. `command/pops.rs` has the protocol.
 //!
-//! They are replicated state like the keys, and go wherever their key goes: to the shard that borrows it, into
-//! checkpoints, and to a new Raft group. No client's command sees or changes them. `command/pops.rs` has the protocol.
+//! They are replicated state like the keys: they go into checkpoints, and to a new Raft group. No client's command sees
+//! or changes them. A pop stays on the shard that ran it, which need not own its key, so the commands that settle pops
+//! visit every shard.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
-use crate::base::limits::DATABASES;
 use crate::base::slot::{SlotRange, slot_of};
-use crate::data::value::DeserializeError;
-use crate::data::value::chunk::{self, PopRecord};
+use crate::data::value::chunk::{self, CancelledPop, PopInfo, PopRecord};
 
-/// Where a pop took its elements. The discriminants are stored in checkpoints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum PopSource {
-    ListHead = 0,
-    ListTail = 1,
-    SortedSet = 2,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnconfirmedPop {
-    /// Chosen by the client's node. The retries of a blocked client share one id.
-    pub id: u64,
-    /// The timestamp of the pop's log entry.
-    pub popped_ms: u64,
-    pub source: PopSource,
-    /// RESP bulk strings, in the order in which they were popped. Each member of a sorted set is followed by its score.
-    pub elements: Vec<u8>,
-}
+/// One core numbers its pops consecutively, so the bits above these tell the cores apart.
+const POP_SEQUENCE_BITS: u32 = 40;
 
 /// One shard's unconfirmed pops.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct UnconfirmedPops {
-    /// Each key's pops in log order; never an empty list. The vector is empty until the first pop.
-    by_db: Vec<BTreeMap<Vec<u8>, Vec<UnconfirmedPop>>>,
+    /// A confirmation comes from one core, and touches only that core's buffer. No buffer is empty.
+    by_origin: BTreeMap<u64, PopBuffer>,
+    /// The ids of pops that must not run, each with the time of its cancellation. Every shard has all of them.
+    cancelled: BTreeMap<u64, u64>,
+}
+
+/// Pops, with their keys and elements in one allocation.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct PopBuffer {
+    pops: Vec<StoredPop>,
+    bytes: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct StoredPop {
+    info: PopInfo,
+    key_bytes: usize,
+    element_bytes: usize,
 }
 
 impl UnconfirmedPops {
     pub const fn new() -> UnconfirmedPops {
-        UnconfirmedPops { by_db: Vec::new() }
-    }
-
-    /// Adds the newest pop of a key.
-    pub fn push(&mut self, db: usize, key: &[u8], pop: UnconfirmedPop) {
-        self.by_db.resize_with(DATABASES, BTreeMap::new);
-        match self.by_db[db].get_mut(key) {
-            Some(pops) => pops.push(pop),
-            None => drop(self.by_db[db].insert(key.to_vec(), vec![pop])),
+        UnconfirmedPops {
+            by_origin: BTreeMap::new(),
+            cancelled: BTreeMap::new(),
         }
     }
 
-    /// Removes and returns all pops of a key.
+    /// Adds a pop, whose elements `write_elements` appends.
     #[inline]
-    pub(super) fn take_all(&mut self, db: usize, key: &[u8]) -> Vec<UnconfirmedPop> {
-        let pops = self.by_db.get_mut(db).and_then(|keys| keys.remove(key));
-        pops.unwrap_or_default()
+    pub fn push(&mut self, info: PopInfo, key: &[u8], write_elements: impl FnOnce(&mut Vec<u8>)) {
+        let buffer = self.by_origin.entry(origin_of(info.id)).or_default();
+        buffer.bytes.extend_from_slice(key);
+        let start = buffer.bytes.len();
+        write_elements(&mut buffer.bytes);
+        buffer.pops.push(StoredPop {
+            info,
+            key_bytes: key.len(),
+            element_bytes: buffer.bytes.len() - start,
+        });
     }
 
-    /// Removes the newest pop with each of `ids`: an older one is an attempt whose reply was never sent. O(pops of the
-    /// key + N log N) for N ids.
-    pub fn confirm(&mut self, db: usize, key: &[u8], ids: impl Iterator<Item = u64>) {
-        let mut ids: Vec<(u64, bool)> = ids.map(|id| (id, false)).collect();
-        ids.sort_unstable();
-        let (Some(&(first, _)), Some(&(last, _))) = (ids.first(), ids.last()) else {
-            return;
-        };
-        self.change(db, key, |pops| {
-            pops.reverse();
-            pops.retain(|pop| {
-                let found = (first..=last)
-                    .contains(&pop.id)
-                    .then(|| ids.binary_search_by_key(&pop.id, |(id, _)| *id).ok());
-                found
-                    .flatten()
-                    .is_none_or(|index| std::mem::replace(&mut ids[index].1, true))
+    /// Drops the pops whose ids are in `ranges`, which are sorted. O(pops of the cores that chose those ids).
+    pub fn confirm(&mut self, ranges: &[RangeInclusive<u64>]) {
+        for ranges in ranges.chunk_by(|one, next| origin_of(*one.end()) == origin_of(*next.start()))
+        {
+            let origins =
+                origin_of(*ranges[0].start())..=origin_of(*ranges[ranges.len() - 1].end());
+            self.remove_from(origins, |pop| {
+                let index = ranges.partition_point(|range| *range.end() < pop.info.id);
+                let range = ranges.get(index);
+                range.is_some_and(|range| range.contains(&pop.info.id))
             });
-            pops.reverse();
-        });
+        }
     }
 
-    /// Removes and returns a key's pops from `cutoff_ms` or earlier, in log order.
-    pub fn take_overdue(&mut self, db: usize, key: &[u8], cutoff_ms: u64) -> Vec<UnconfirmedPop> {
-        let mut overdue = Vec::new();
-        self.change(db, key, |pops| {
-            overdue.extend(pops.extract_if(.., |pop| pop.popped_ms <= cutoff_ms));
-        });
-        overdue
-    }
-
-    /// The keys that have a pop from `cutoff_ms` or earlier, with their databases. O(pops).
-    pub fn overdue_keys(&self, cutoff_ms: u64) -> impl Iterator<Item = (u8, &[u8])> {
-        self.iter()
-            .filter(move |(_, _, pops)| pops.iter().any(|pop| pop.popped_ms <= cutoff_ms))
-            .map(|(db, key, _)| (db, key))
+    /// Drops the pops for which `is_removed` returns true. O(pops).
+    pub fn remove(&mut self, is_removed: impl FnMut(PopRecord<'_>) -> bool) {
+        self.remove_from(0..=u64::MAX, is_removed);
     }
 
     /// Drops the pops of keys that now belong to another Raft group, which has its own copy of them.
     pub fn retain_slots(&mut self, slots: SlotRange) {
-        for keys in &mut self.by_db {
-            keys.retain(|key, _| slots.contains(slot_of(key)));
+        self.remove(|pop| !slots.contains(slot_of(pop.key)));
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = PopRecord<'_>> {
+        self.by_origin.values().flat_map(|buffer| {
+            let mut rest = &buffer.bytes[..];
+            buffer.pops.iter().map(move |pop| {
+                let record = pop.record(rest);
+                rest = &rest[pop.bytes()..];
+                record
+            })
+        })
+    }
+
+    pub fn cancel(&mut self, pop: CancelledPop) {
+        self.cancelled.insert(pop.id, pop.cancelled_ms);
+    }
+
+    #[inline]
+    pub fn is_cancelled(&self, id: u64) -> bool {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::RunCancelledPops) {
+            return false;
         }
+        self.cancelled.contains_key(&id)
+    }
+
+    /// The time of the oldest cancellation. O(cancellations).
+    pub fn oldest_cancellation_ms(&self) -> Option<u64> {
+        self.cancelled.values().copied().min()
+    }
+
+    /// Forgets the cancellations from `cutoff_ms` or earlier.
+    pub fn expire_cancellations(&mut self, cutoff_ms: u64) {
+        self.cancelled.retain(|_, at_ms| *at_ms > cutoff_ms);
     }
 
     /// Appends all pops to a checkpoint chunk. O(bytes).
-    pub fn write_records(&self, out: &mut Vec<u8>) {
+    pub fn write_pops(&self, out: &mut Vec<u8>) {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::CheckpointOmitsUnconfirmedPops) {
             return;
         }
-        for (db, key, pops) in self.iter() {
-            for pop in pops {
-                let record = PopRecord {
-                    db,
-                    id: pop.id,
-                    popped_ms: pop.popped_ms,
-                    source: pop.source as u8,
-                    key,
-                    elements: &pop.elements,
-                };
-                chunk::put_unconfirmed_pop(out, record);
-            }
+        for pop in self.iter() {
+            chunk::put_unconfirmed_pop(out, pop);
         }
     }
 
-    /// Adds a pop from a checkpoint.
-    pub(super) fn load(
+    /// Appends all cancellations to a checkpoint chunk.
+    pub fn write_cancellations(&self, out: &mut Vec<u8>) {
+        for (&id, &cancelled_ms) in &self.cancelled {
+            chunk::put_cancelled_pop(out, CancelledPop { id, cancelled_ms });
+        }
+    }
+
+    fn remove_from(
         &mut self,
-        db: usize,
-        record: PopRecord<'_>,
-    ) -> Result<(), DeserializeError> {
-        let sources = [
-            PopSource::ListHead,
-            PopSource::ListTail,
-            PopSource::SortedSet,
-        ];
-        let source = sources
-            .into_iter()
-            .find(|source| *source as u8 == record.source);
-        let pop = UnconfirmedPop {
-            id: record.id,
-            popped_ms: record.popped_ms,
-            source: source.ok_or(DeserializeError("unknown source of a pop"))?,
-            elements: record.elements.to_vec(),
-        };
-        self.push(db, record.key, pop);
-        Ok(())
+        origins: RangeInclusive<u64>,
+        mut is_removed: impl FnMut(PopRecord<'_>) -> bool,
+    ) {
+        let emptied = self.by_origin.extract_if(origins, |_, buffer| {
+            buffer.remove(&mut is_removed);
+            buffer.pops.is_empty()
+        });
+        emptied.for_each(drop);
     }
+}
 
-    fn iter(&self) -> impl Iterator<Item = (u8, &[u8], &[UnconfirmedPop])> {
-        let databases = self.by_db.iter().zip(0..);
-        databases.flat_map(|(keys, db)| {
-            keys.iter()
-                .map(move |(key, pops)| (db, &key[..], &pops[..]))
-        })
-    }
-
-    fn change(&mut self, db: usize, key: &[u8], change: impl FnOnce(&mut Vec<UnconfirmedPop>)) {
-        if let Some(keys) = self.by_db.get_mut(db)
-            && let Some(pops) = keys.get_mut(key)
-        {
-            change(pops);
-            if pops.is_empty() {
-                keys.remove(key);
+impl PopBuffer {
+    fn remove(&mut self, is_removed: &mut impl FnMut(PopRecord<'_>) -> bool) {
+        let PopBuffer { pops, bytes } = self;
+        let (mut read_offset, mut write_offset) = (0, 0);
+        pops.retain(|pop| {
+            let start = read_offset;
+            read_offset += pop.bytes();
+            let is_kept = !is_removed(pop.record(&bytes[start..]));
+            if is_kept {
+                if write_offset != start {
+                    bytes.copy_within(start..read_offset, write_offset);
+                }
+                write_offset += pop.bytes();
             }
+            is_kept
+        });
+        bytes.truncate(write_offset);
+        // Keep the capacity that was just in use, but not that of a large pop before it.
+        bytes.shrink_to(2 * read_offset.min(write_offset + BUFFER_SPARE_BYTES_MAX));
+    }
+}
+
+/// About how much unused capacity a buffer keeps for its core's next pops.
+const BUFFER_SPARE_BYTES_MAX: usize = 256 * 1024;
+
+impl StoredPop {
+    fn bytes(&self) -> usize {
+        self.key_bytes + self.element_bytes
+    }
+
+    /// `bytes` starts with this pop's key.
+    #[inline]
+    fn record<'b>(&self, bytes: &'b [u8]) -> PopRecord<'b> {
+        let (key, elements) = bytes[..self.bytes()].split_at(self.key_bytes);
+        PopRecord {
+            info: self.info,
+            key,
+            elements,
         }
     }
 }
 
+fn origin_of(id: u64) -> u64 {
+    id >> POP_SEQUENCE_BITS
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::{Keyspace, LentKey};
+    use super::super::Keyspace;
     use super::*;
+    use crate::data::value::chunk::PopSource;
 
-    /// Three pops of `q` in database 2, at the times 10, 20 and 30. The first two have the same id.
-    fn keyspace_with_pops() -> Keyspace {
-        let mut keyspace = Keyspace::new(0);
-        for (id, popped_ms) in [(7, 10), (7, 20), (8, 30)] {
-            let pop = UnconfirmedPop {
+    const SECOND_ORIGIN: u64 = 1 << POP_SEQUENCE_BITS;
+
+    /// Each pop's key and elements are its id, as text.
+    fn pops_with(ids: &[u64]) -> UnconfirmedPops {
+        let mut pops = UnconfirmedPops::new();
+        for &id in ids {
+            let info = PopInfo {
                 id,
-                popped_ms,
+                version: id + 1,
+                popped_ms: id + 2,
+                db: 2,
                 source: PopSource::ListTail,
-                elements: b"$1\r\nx\r\n".to_vec(),
+                is_redelivered: id % 2 == 0,
             };
-            keyspace.unconfirmed_pops.push(2, b"q", pop);
+            let text = id.to_string();
+            pops.push(info, text.as_bytes(), |out| out.extend(text.bytes()));
         }
-        keyspace
-    }
-
-    fn take_times(keyspace: &mut Keyspace, cutoff_ms: u64) -> Vec<u64> {
-        let pops = keyspace.unconfirmed_pops.take_overdue(2, b"q", cutoff_ms);
-        pops.iter().map(|pop| pop.popped_ms).collect()
+        pops
     }
 
     #[test]
-    fn confirmation_removes_only_the_newest_pop_with_its_id() {
-        let mut keyspace = keyspace_with_pops();
-        keyspace
-            .unconfirmed_pops
-            .confirm(2, b"q", [9, 7].into_iter());
-        assert_eq!(take_times(&mut keyspace, 29), [10]);
-        assert_eq!(take_times(&mut keyspace, 30), [30]);
-        assert_eq!(keyspace.unconfirmed_pops.iter().count(), 0);
+    fn confirmation_removes_exactly_the_pops_in_its_ranges() {
+        let (last, far) = (SECOND_ORIGIN - 1, 7 * SECOND_ORIGIN);
+        let mut pops = pops_with(&[500, 1, 2, 30, 4, last, last + 1, last + 2, far, far + 1]);
+        pops.confirm(&[2..=4, 500..=500, last..=last + 1, far + 1..=far + 9]);
+        assert_eq!(pops, pops_with(&[1, 30, last + 2, far]));
+        pops.confirm(&[0..=far]);
+        assert_eq!(pops, UnconfirmedPops::new());
     }
 
     #[test]
-    fn pops_survive_a_checkpoint_and_follow_a_lent_key() {
-        let (mut bytes, mut loaded, mut borrower) =
-            (Vec::new(), Keyspace::new(0), Keyspace::new(0));
+    fn memory_of_a_large_pop_is_released_while_others_remain() {
+        let mut pops = pops_with(&[1]);
+        let info = PopInfo {
+            id: 2,
+            ..pops.iter().next().unwrap().info
+        };
+        pops.push(info, b"key", |out| out.resize(8 << 20, 0));
+        pops.confirm(&[2..=2]);
+        assert!(pops.by_origin[&0].bytes.capacity() < 1 << 20);
+    }
+
+    #[test]
+    fn pops_and_cancellations_survive_a_checkpoint() {
+        let (mut bytes, mut loaded) = (Vec::new(), Keyspace::new(0));
+        let mut pops = pops_with(&[1, 22, SECOND_ORIGIN]);
+        for (id, cancelled_ms) in [(5, 20), (6, 10)] {
+            pops.cancel(CancelledPop { id, cancelled_ms });
+        }
         chunk::start_chunk(&mut bytes);
-        keyspace_with_pops()
-            .unconfirmed_pops
-            .write_records(&mut bytes);
+        pops.write_pops(&mut bytes);
+        pops.write_cancellations(&mut bytes);
         loaded.install_chunk(&bytes).unwrap();
-        LentKey::take_from(&mut loaded, 2, b"q").put_into(&mut borrower);
-        assert_eq!(loaded.unconfirmed_pops.iter().count(), 0);
-        assert_eq!(
-            borrower.unconfirmed_pops,
-            keyspace_with_pops().unconfirmed_pops
-        );
+        assert_eq!(loaded.unconfirmed_pops, pops);
+        pops.expire_cancellations(10);
+        assert!(pops.is_cancelled(5) && !pops.is_cancelled(6));
     }
 }

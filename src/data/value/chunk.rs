@@ -16,9 +16,10 @@
 //! | 4 catalog | length u32, the serialized replicated state other than keys (`catalog/change.rs`) |
 //! | 5 removed key | db u8, key length u32, key |
 //! | 6 inherited range | database bit mask u16, first hash slot u16, exclusive end slot u16 |
-//! | 7 unconfirmed pop | db u8, id u64, popped_ms u64, source u8, key length u32, key, length u32, elements |
+//! | 7 unconfirmed pop | db u8, id u64, version u64, popped_ms u64, source u8, is_redelivered u8, key length u32, key, length u32, elements |
+//! | 8 cancelled pop | id u64, cancelled_ms u64 |
 //!
-//! Kind 7 occurs from cluster version 3 on. Every checkpoint has all such records, each key's in the order of the pops.
+//! Kinds 7 and 8 occur from cluster version 3 on. Every checkpoint has all such records.
 //!
 //! Kinds 5 and 6 occur only in an incremental checkpoint: they say which keys of the previous checkpoint were deleted,
 //! and in which databases and slots its other keys are still valid. They never leave the node, because loading or
@@ -41,6 +42,7 @@ const CATALOG: u8 = 4;
 const REMOVED_KEY: u8 = 5;
 const INHERITED_RANGE: u8 = 6;
 const UNCONFIRMED_POP: u8 = 7;
+const CANCELLED_POP: u8 = 8;
 
 /// The offset in an entry record at which the bytes covered by its digest start, after the kind and the version.
 const DIGEST_INPUT_OFFSET: usize = 9;
@@ -73,17 +75,46 @@ pub enum Record<'c> {
     /// overwrites or removes them.
     InheritedRange(InheritedRange),
     UnconfirmedPop(PopRecord<'c>),
+    CancelledPop(CancelledPop),
 }
 
 /// A pop whose delivery is not confirmed; see `data/keyspace/unconfirmed_pops.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PopRecord<'c> {
-    pub db: u8,
-    pub id: u64,
-    pub popped_ms: u64,
-    pub source: u8,
+    pub info: PopInfo,
     pub key: &'c [u8],
+    /// RESP bulk strings, in the order in which they were popped. Each member of a sorted set is followed by its score.
     pub elements: &'c [u8],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PopInfo {
+    /// Chosen by the client's node.
+    pub id: u64,
+    /// The pop's log position, as a key version.
+    pub version: u64,
+    /// The timestamp of the pop's log entry.
+    pub popped_ms: u64,
+    pub db: u8,
+    pub source: PopSource,
+    /// The pop ran under `pop-redelivery`, so its elements go back after a timeout.
+    pub is_redelivered: bool,
+}
+
+/// Where a pop took its elements. The discriminants are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum PopSource {
+    ListHead = 0,
+    ListTail = 1,
+    SortedSet = 2,
+}
+
+/// A pop that must not run if it still reaches the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CancelledPop {
+    pub id: u64,
+    pub cancelled_ms: u64,
 }
 
 /// The databases and slots in which an incremental checkpoint inherits entries from the previous one.
@@ -229,12 +260,21 @@ pub fn put_inherited_range(out: &mut Vec<u8>, range: InheritedRange) {
 
 /// Appends an unconfirmed pop.
 pub fn put_unconfirmed_pop(out: &mut Vec<u8>, pop: PopRecord<'_>) {
-    out.extend_from_slice(&[UNCONFIRMED_POP, pop.db]);
-    out.extend_from_slice(&pop.id.to_le_bytes());
-    out.extend_from_slice(&pop.popped_ms.to_le_bytes());
-    out.push(pop.source);
+    let info = pop.info;
+    out.extend_from_slice(&[UNCONFIRMED_POP, info.db]);
+    for number in [info.id, info.version, info.popped_ms] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+    out.extend_from_slice(&[info.source as u8, info.is_redelivered.into()]);
     put_field(pop.key, out);
     put_field(pop.elements, out);
+}
+
+/// Appends a cancelled pop.
+pub fn put_cancelled_pop(out: &mut Vec<u8>, pop: CancelledPop) {
+    out.push(CANCELLED_POP);
+    out.extend_from_slice(&pop.id.to_le_bytes());
+    out.extend_from_slice(&pop.cancelled_ms.to_le_bytes());
 }
 
 /// Reads a chunk record by record.
@@ -326,16 +366,33 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
             slot_end: reader.u16()?,
         }),
         UNCONFIRMED_POP => Record::UnconfirmedPop(PopRecord {
-            db: reader.byte()?,
-            id: reader.u64()?,
-            popped_ms: reader.u64()?,
-            source: reader.byte()?,
+            info: read_pop_info(&mut reader)?,
             key: reader.field()?,
             elements: reader.field()?,
+        }),
+        CANCELLED_POP => Record::CancelledPop(CancelledPop {
+            id: reader.u64()?,
+            cancelled_ms: reader.u64()?,
         }),
         _ => return Err(DeserializeError("unknown record type")),
     };
     Ok((record, bytes.len() - reader.rest().len()))
+}
+
+fn read_pop_info(reader: &mut ByteReader<'_>) -> Result<PopInfo, DeserializeError> {
+    Ok(PopInfo {
+        db: reader.byte()?,
+        id: reader.u64()?,
+        version: reader.u64()?,
+        popped_ms: reader.u64()?,
+        source: match reader.byte()? {
+            0 => PopSource::ListHead,
+            1 => PopSource::ListTail,
+            2 => PopSource::SortedSet,
+            _ => return Err(DeserializeError("unknown source of a pop")),
+        },
+        is_redelivered: reader.byte()? != 0,
+    })
 }
 
 #[cfg(test)]

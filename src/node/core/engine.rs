@@ -17,7 +17,7 @@ use crate::base::error::no_quorum_message;
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rate, Stage};
-use crate::base::slot::{Placement, SlotRange};
+use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
 use crate::client::DirectCommands;
 use crate::data::acl::Users;
@@ -30,7 +30,7 @@ use crate::node::order::submission::Submission;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
-use crate::shard::{ForwardedCommand, PlanOptions, Router, Shard};
+use crate::shard::{PlanOptions, Router, Shard};
 
 use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;
@@ -39,7 +39,7 @@ use super::eventual_host::EventualHost;
 use super::expiry::ActiveExpiry;
 use super::message::Message;
 use super::outbox::Outboxes;
-use super::pop_tracker::TrackerWrite;
+use super::pop_tracker::Verdict;
 use super::scatter_gather::ScatterGather;
 use super::sentinel_clients::SentinelClients;
 use super::shared::SharedState;
@@ -110,8 +110,8 @@ pub struct DeferredWork {
     /// shard for a multi-shard command.
     pub victim_search: Option<VictimSearch>,
     pub redelivery: RedeliverySchedule,
-    /// A blocked client's command has failed in an outage, so no waiter is retried until a tick finds a quorum.
-    pub are_waiters_awaiting_quorum: bool,
+    /// A blocked client's command has failed in an outage, so no waiter is retried before the next tick.
+    pub are_waiters_backing_off: bool,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,
     /// A task is waiting for the next chunk of the checkpoint that this core's shard is installing.
@@ -120,9 +120,10 @@ pub struct DeferredWork {
     pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
 }
 
-/// When a leader's shard looks for unconfirmed pops. Times are on the monotonic clock.
+/// When this core confirms pops, and when a leader's shard looks for unconfirmed ones. Times are on the monotonic clock.
 #[derive(Default)]
 pub struct RedeliverySchedule {
+    pub last_confirmation_ms: u64,
     pub last_tick_ms: u64,
     /// `None` unless this node leads a quorum.
     pub next_scan_ms: Option<u64>,
@@ -420,8 +421,8 @@ impl Engine {
 
     /// Submits the iteration's batch of writes, and the reads that must run in log order, to the Raft core.
     pub(in crate::node) fn submit_batch(&mut self) {
-        if self.outbox.pops.has_confirmations() {
-            self.piggyback_confirmations();
+        if self.outbox.pops.settlements.has_pending(Verdict::Confirm) {
+            self.add_due_confirmations();
         }
         for submission in self.writes.take().into_iter().flatten() {
             self.submit(submission);
@@ -447,58 +448,5 @@ impl Engine {
                     .send(self.layout.raft_core, message);
             }
         }
-    }
-
-    /// Adds the confirmations of pops to this iteration's writes, if there are any. Otherwise they wait for the tick.
-    #[inline(never)]
-    fn piggyback_confirmations(&mut self) {
-        let has_writes = self.writes.has_writes() || !self.outbox.routing.forwards.is_empty();
-        if has_writes && !self.writes.requires_all_voters() {
-            let confirmations = self.outbox.pops.take_confirmations(self.core);
-            // They never add an fsync to the clients' batch.
-            let durability = match self.writes.has_writes() {
-                true => Durability::Low,
-                false => self.tracker_durability(),
-            };
-            self.push_tracker_writes(confirmations, durability);
-        }
-    }
-
-    /// Adds writes of the pop tracker to the current batch, or forwards them to the Raft groups of their keys.
-    pub(in crate::node) fn push_tracker_writes(
-        &mut self,
-        writes: Vec<TrackerWrite>,
-        durability: Durability,
-    ) {
-        let routing = &mut self.outbox.routing;
-        for TrackerWrite {
-            caller,
-            slot,
-            command,
-        } in writes
-        {
-            if routing.slots.is_none_or(|slots| slots.contains(slot)) {
-                let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&command);
-                self.writes
-                    .push(caller, durability >= Durability::High, write);
-            } else {
-                routing.forwards.push(ForwardedCommand {
-                    caller,
-                    placement: Placement::Slot(slot),
-                    command,
-                    durability,
-                    returned_by_group: None,
-                });
-            }
-        }
-    }
-
-    /// The durability level of the pop tracker's writes. They never wait for every voter.
-    pub(in crate::node) fn tracker_durability(&self) -> Durability {
-        let level = self
-            .default_guarantees
-            .durability
-            .max(self.catalog.min_durability());
-        level.min(Durability::High)
     }
 }

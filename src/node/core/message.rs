@@ -81,6 +81,8 @@ pub enum Message {
     Shard(ShardMessage),
     /// One of the receiver's clients is now blocked on a key.
     Blocked(Caller, WaitHandle),
+    /// A retry for one of the receiver's blocked clients has an unknown outcome. Holds the pop id of the next retries.
+    PopAbandoned(Caller, u64),
     /// To a shard of the leader: choose keys to evict.
     FindEvictionVictims(VictimSearch),
     /// To the Raft core: the keys chosen for eviction.

@@ -16,6 +16,7 @@ pub mod pop_tracker;
 pub mod routing_state;
 pub mod scatter_gather;
 pub mod sentinel_clients;
+mod settle_pops;
 pub mod shared;
 pub mod slot_scan;
 pub mod user_source;

@@ -148,7 +148,7 @@ impl WriteBatcher {
         [immediate, batch].map(|submission| self.finalize_submission(submission))
     }
 
-    /// Builds the submission that registers a waiter for a blocking write, without running it or waiting for a quorum.
+    /// Builds the submission that registers a waiter for a blocking command, without running it or waiting for a quorum.
     pub fn resume_wait(
         &mut self,
         caller: Caller,

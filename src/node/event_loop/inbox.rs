@@ -316,6 +316,7 @@ impl Engine {
                 Some(client) => client.set_blocked(wait),
                 None => self.unblock_waiter(wait, UnblockReason::Disconnected, clients),
             },
+            Message::PopAbandoned(caller, id) => self.outbox.pops.abandon_attempt(&caller, id),
             Message::Unblock(waiter, reason) => {
                 self.with_shard_and_host(clients, |shard, host| {
                     shard.end_wait(waiter, reason, host)
@@ -505,8 +506,8 @@ impl Engine {
             .iter()
             .filter(|caller| !(reads_continue && caller.is_read))
         {
-            if let Some(waiter) = caller.waiter() {
-                self.on_waiter_rejected(waiter, reason, clients);
+            if caller.waiter().is_some() {
+                self.on_waiter_rejected(caller, reason, clients);
             } else if !self.resume_wait(caller, reason, clients) {
                 self.complete_and_release(caller, &mut |out| encode_error(&error, out), clients);
             }
@@ -542,8 +543,8 @@ impl Engine {
         self.writes.on_executed_by_leader(batch, proxied.index);
         let error = Error::new(proxied.reason.to_string());
         for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
-            if let Some(waiter) = caller.waiter() {
-                self.on_waiter_rejected(waiter, &proxied.reason, clients);
+            if caller.waiter().is_some() {
+                self.on_waiter_rejected(caller, &proxied.reason, clients);
             } else if reply.is_some() || !self.resume_wait(caller, &proxied.reason, clients) {
                 let mut write = |out: &mut Vec<u8>| match reply {
                     Some(reply) => out.extend_from_slice(reply),

@@ -130,8 +130,8 @@ impl EventLoop {
         }
         let holds_replies = core.engine().holds_replies();
         if !holds_replies {
+            core.with_clients(|engine, clients| engine.outbox.pops.before_flush(clients));
             core.flush(now_ms);
-            core.with_clients(|engine, clients| engine.outbox.pops.on_flushed(clients));
             core.engine().on_replies_flushed();
         }
         Ok(IterationOutcome {

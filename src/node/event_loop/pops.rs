@@ -1,49 +1,38 @@
-//! The event loop's steps that return popped elements which reached no client; see `command/pops.rs`.
+//! The event loop's steps that settle pops; see `command/pops.rs`.
 
 use crate::base::clock;
-use crate::base::config::Durability;
-use crate::base::limits::{POP_CONFIRMATION_TIMEOUT_MS, REDELIVERY_GRACE_MS, REDELIVERY_SCAN_MS};
-use crate::base::slot::slot_of;
-use crate::command::mutation;
-use crate::command::pops::REDELIVER_ID;
+use crate::base::limits::{
+    POP_CONFIRMATION_TIMEOUT_MS, POP_RETENTION_MS, REDELIVERY_GRACE_MS, REDELIVERY_SCAN_MS,
+};
+use crate::command::pops::PopCutoffs;
 use crate::node::core::engine::Engine;
-use crate::node::core::pop_tracker::TrackerWrite;
+use crate::node::core::pop_tracker::Verdict;
 use crate::node::order::submission::internal_caller;
-use crate::node::raft_status::RaftRole;
-use crate::shard::Shard;
 
 /// A longer gap between two ticks means that this core was blocked, and confirmations may be waiting for it.
 const CORE_BLOCKED_GAP_MS: u64 = 1000;
 
 impl Engine {
-    /// Undoes the pops whose clients were answered already, or have gone. Returns whether there were any.
+    /// Undoes the pops whose replies reached no client. Returns whether there were any.
     #[inline]
     pub(super) fn put_back_undelivered_pops(&mut self) -> bool {
-        let abandoned = self.shard.as_mut().map(Shard::take_abandoned_pops);
-        let is_due = self
-            .outbox
-            .pops
-            .add_undelivered(abandoned.unwrap_or_default())
-            && !self.is_paused();
-        if is_due {
-            let writes = self.outbox.pops.take_put_backs(self.core);
-            self.submit_tracker_writes(writes);
+        let settlements = &self.outbox.pops.settlements;
+        let must_return = settlements.has_pending(Verdict::Return) && !self.is_paused();
+        if must_return {
+            self.submit_settlements(Verdict::Return);
         }
-        is_due
+        must_return
     }
 
-    /// Lets waiters retry after an outage. Submits the refused writes again, and the confirmations that found no batch
-    /// to join. On the leader, redelivers. Called about ten times a second.
+    /// Lets waiters retry after an outage. Submits the confirmations that found no batch to join, and the verdicts whose
+    /// writes have failed. On the leader, redelivers. Called about ten times a second.
     pub(super) fn tick_pops(&mut self) {
-        self.deferred.are_waiters_awaiting_quorum &= matches!(
-            self.status.raft.role,
-            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
-        );
-        let mut writes = self.outbox.pops.take_confirmations(self.core);
-        if !self.is_paused() {
-            writes.extend(self.outbox.pops.take_refused(self.core));
+        self.deferred.are_waiters_backing_off = false;
+        self.outbox.pops.settlements.retry_failed();
+        if self.outbox.pops.settlements.has_pending(Verdict::Confirm) {
+            self.submit_settlements(Verdict::Confirm);
         }
-        self.submit_tracker_writes(writes);
+        self.put_back_undelivered_pops();
 
         let is_leading = self.startup.is_serving && self.is_leader_with_quorum();
         let (now_ms, schedule) = (clock::monotonic_ms(), &mut self.deferred.redelivery);
@@ -55,25 +44,15 @@ impl Engine {
         self.redeliver_overdue_pops();
     }
 
-    /// Submits `writes` as a batch of their own, which does not time out for lack of a quorum.
-    fn submit_tracker_writes(&mut self, writes: Vec<TrackerWrite>) {
-        if !writes.is_empty() {
-            self.submit_batch();
-            self.push_tracker_writes(writes, self.tracker_durability());
-            self.submit_batch();
-        }
-    }
-
-    /// On the leader: proposes to redeliver this shard's pops that have stayed unconfirmed, if a scan is due. A repeated
-    /// proposal is harmless, and so is one that a confirmation overtakes.
+    /// On the leader: proposes to settle the pops that have stayed unconfirmed, if a scan is due and this shard has any.
+    /// A repeated proposal is harmless, and so is one that a confirmation overtakes.
     pub(super) fn redeliver_overdue_pops(&mut self) {
         let is_due = self
             .deferred
             .redelivery
             .next_scan_ms
             .is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
-        // A cluster that replicates from another server must not change that server's keys.
-        if !is_due || !self.has_capacity() || self.is_paused() || self.catalog.has_active_source() {
+        if !is_due || !self.has_capacity() || self.is_paused() {
             return;
         }
         let Some(shard) = self
@@ -84,26 +63,14 @@ impl Engine {
             return;
         };
         self.deferred.redelivery.next_scan_ms = Some(clock::monotonic_ms() + REDELIVERY_SCAN_MS);
-        let cutoff_ms = self.now_ms.saturating_sub(POP_CONFIRMATION_TIMEOUT_MS);
-        let (slots, sync) = (
-            self.catalog.slots(),
-            self.tracker_durability() >= Durability::High,
-        );
-        for (db, key) in shard.keyspace().unconfirmed_pops.overdue_keys(cutoff_ms) {
-            let slot = slot_of(key);
-            if slots.contains(slot) {
-                self.writes
-                    .push(internal_caller(self.core), sync, |commands| {
-                        let cutoff = cutoff_ms.to_string();
-                        mutation::write_slices(
-                            commands,
-                            REDELIVER_ID,
-                            slot,
-                            db,
-                            &[key, cutoff.as_bytes()],
-                        );
-                    });
-            }
+        let cutoffs = PopCutoffs {
+            redeliver_ms: self.now_ms.saturating_sub(POP_CONFIRMATION_TIMEOUT_MS),
+            drop_ms: self.now_ms.saturating_sub(POP_RETENTION_MS),
+        };
+        if cutoffs.is_any_overdue(&shard.keyspace().unconfirmed_pops) {
+            let (caller, sync) = (internal_caller(self.core), self.syncs_settlements());
+            self.writes
+                .push(caller, sync, |commands| cutoffs.write_command(commands));
         }
     }
 }

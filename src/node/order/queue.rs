@@ -83,8 +83,6 @@ pub struct BatchQueue {
     /// This node's id.
     node: u64,
     batches: VecDeque<Batch>,
-    /// This process has allocated the numbers after `initial_number`, up to `last_number`.
-    initial_number: u64,
     last_number: u64,
     /// The read indexes of rounds up to this number are outdated.
     reads_restarted_at: u64,
@@ -234,13 +232,11 @@ impl Batch {
 
 impl BatchQueue {
     pub fn new(node: u64) -> BatchQueue {
-        // A random start avoids the numbers used before a restart, without relying on the clock.
-        let initial_number = rand::random::<u64>() >> 1;
         BatchQueue {
             node,
             batches: VecDeque::new(),
-            initial_number,
-            last_number: initial_number,
+            // A random start avoids the numbers used before a restart, without relying on the clock.
+            last_number: rand::random::<u64>() >> 1,
             reads_restarted_at: 0,
         }
     }
@@ -253,11 +249,6 @@ impl BatchQueue {
     pub fn allocate_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
-    }
-
-    /// Whether the batch was submitted to this queue, rather than on another node or before a restart.
-    pub fn has_issued(&self, id: BatchId) -> bool {
-        id.node == self.node && (self.initial_number + 1..=self.last_number).contains(&id.number)
     }
 
     pub fn front(&self) -> Option<&Batch> {

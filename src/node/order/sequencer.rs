@@ -656,16 +656,11 @@ impl SequencerState {
                     } else {
                         None
                     };
-                    let mut is_abandoned = origin.is_none() && self.queue.has_issued(id);
                     if let Some((marker, length)) = CallMarker::decode(&payload[commands.clone()]) {
                         commands.start += length;
                         origin = origin.or_else(|| self.proxied_clients.shadow_call(&marker));
-                        // The sender may get the replies from another replica.
-                        is_abandoned = false;
                     }
-                    let mut batch = DeliveredBatch::new(commands, origin);
-                    batch.is_abandoned = is_abandoned;
-                    batches.push(batch);
+                    batches.push(DeliveredBatch::new(commands, origin));
                 }
             }
             // Deliver a malformed entry unchanged: the shards reject it and report a fatal error.

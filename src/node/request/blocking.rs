@@ -5,7 +5,7 @@
 //! If a connection repeats a command that blocked, the command is first tried as a read, to check whether it would
 //! block again. So idle workers that poll every second write nothing to the log.
 //!
-//! A blocking write that fails for lack of a quorum becomes a waiter, which is retried when the quorum is back.
+//! A blocking command that fails for lack of a quorum becomes a waiter, which is retried when the quorum is back.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::client::{Client, Clients, Flow, Request, WaitHandle};
-use crate::command::{Flags, Route, mutation};
+use crate::command::{Route, mutation};
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
@@ -24,7 +24,7 @@ use crate::node::raft_status::RaftRole;
 use crate::shard::{Caller, Shard, UnblockReason, WaiterId, WaiterRetry};
 
 use super::dispatch::ShardTarget;
-use super::write::track;
+use super::write::encode_tracked;
 
 impl Engine {
     /// Dispatches a command that may block.
@@ -56,21 +56,14 @@ impl Engine {
         let may_read_first = durability.is_none()
             && spec.blocking.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
-        if spec.route == Route::Read {
-            self.push_read(client, id, spec.id, slot, args);
-        } else if may_read_first && client.blocking.did_same_request_block(hash) {
+        if spec.route == Route::Read
+            || may_read_first && client.blocking.did_same_request_block(hash)
+        {
             let (caller, after_batch) = self.reserve_ordered_read(client, id);
-            let pops = &mut self.outbox.pops;
-            let command = track(
-                pops,
-                &self.catalog,
-                (client, &caller),
-                request,
-                slot,
-                durability,
-            );
+            let (pops, catalog) = (&mut self.outbox.pops, &self.catalog);
             self.writes.push_read(caller, after_batch, |reads| {
-                reads.extend_from_slice(command)
+                let to = (&mut *client, &caller);
+                encode_tracked(pops, catalog, to, (request, durability), slot, reads)
             });
         } else {
             self.push_tracked_write(client, request, slot, durability);
@@ -124,7 +117,8 @@ impl Engine {
     pub(in crate::node) fn resubmit_woken_waiters(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         // A waiter cannot time out while its retry is in flight.
-        let is_paused = self.is_paused() || self.deferred.are_waiters_awaiting_quorum;
+        let is_paused =
+            self.is_paused() || self.deferred.are_waiters_backing_off || self.is_awaiting_quorum();
         while self.has_capacity()
             && let Some(shard) = &mut self.shard
             && let Some(call) = shard.next_retry(is_paused)
@@ -139,27 +133,27 @@ impl Engine {
         let caller = call.caller.for_waiter(call.waiter, self.core, call.is_read);
         let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&call.command);
         if caller.is_read {
-            return self.writes.push_read(caller, false, write);
+            return self.writes.push_read(caller, call.needs_read_index, write);
         }
         let level = self.keyspace_write_durability(call.durability);
         match self.prepare_batch(level) {
             Some(_) => self.writes.push(caller, level >= Durability::High, write),
-            None => self.on_waiter_rejected(call.waiter, &Unavailable::NoReplicas, clients),
+            None => self.on_waiter_rejected(&caller, &Unavailable::NoReplicas, clients),
         }
     }
 
     /// Handles the rejection of a woken waiter's command: retries it, or replies with the error.
     pub(in crate::node) fn on_waiter_rejected(
         &mut self,
-        waiter: WaiterId,
+        caller: &Caller,
         reason: &Unavailable,
         clients: &mut impl Clients,
     ) {
-        let is_pop = self
-            .shard
-            .as_mut()
-            .is_some_and(|shard| shard.is_waiting_to_pop(waiter));
-        let is_outage = can_wait_out(reason, is_pop);
+        let waiter = caller.waiter().expect("the caller of a retry");
+        let is_outage = match reason {
+            Unavailable::Uncertain => caller.is_read || self.abandon_waiter_attempt(waiter),
+            reason => is_refused_in_outage(reason),
+        };
         if is_outage {
             self.hold_waiters_until_quorum();
         }
@@ -170,32 +164,54 @@ impl Engine {
         });
     }
 
-    /// Keeps a client waiting whose blocking write has failed for lack of a quorum. Returns false if the caller's
-    /// command is not such a write, and must get the error.
+    /// Has a waiter's retry with an unknown outcome undone. Returns false if that is impossible, because it is no pop.
+    fn abandon_waiter_attempt(&mut self, waiter: WaiterId) -> bool {
+        let next_id = self.outbox.pops.next_pop_id();
+        let shard = self.shard.as_mut();
+        let Some(caller) = shard.and_then(|shard| shard.renumber_waiting_pop(waiter, next_id))
+        else {
+            return false;
+        };
+        match caller.origin() {
+            core if core == self.core => self.outbox.pops.abandon_attempt(&caller, next_id),
+            core => self
+                .outbox
+                .send(core, Message::PopAbandoned(caller, next_id)),
+        }
+        true
+    }
+
+    /// Keeps a client waiting whose blocking command has failed for lack of a quorum. Returns false if the caller's
+    /// command does not block, and must get the error.
     pub(in crate::node) fn resume_wait(
         &mut self,
         caller: &Caller,
         reason: &Unavailable,
         clients: &mut impl Clients,
     ) -> bool {
-        let request = self.outbox.pops.request(caller).filter(|request| {
-            request.spec.blocking.is_some()
-                && can_wait_out(reason, request.spec.flags.has(Flags::POP))
-        });
-        let client = clients.client(caller.client);
+        let pops = &mut self.outbox.pops;
+        let is_uncertain = *reason == Unavailable::Uncertain;
+        let is_abandoned = is_uncertain && !caller.is_read && pops.has_pop_id(caller);
+        let can_wait =
+            (is_abandoned || is_uncertain && caller.is_read || is_refused_in_outage(reason))
+                && pops.blocking_command(caller).is_some();
         // A command with an invalid timeout was not dispatched as blocking.
-        let client = client.filter(|client| client.blocking.is_submitted(caller.seq));
-        let (Some(request), Some(client)) = (request, client) else {
+        let client = clients.client(caller.client);
+        let client = client.filter(|client| can_wait && client.blocking.is_submitted(caller.seq));
+        let Some(client) = client else {
             return false;
         };
+        if is_abandoned {
+            let next_id = pops.next_pop_id();
+            pops.abandon_attempt(caller, next_id);
+        }
         // The command continues as a read, and its shard takes over the wait for all voters.
         if !caller.is_read {
             client.read_window.start();
             client.release_held_reply(caller.seq, None);
         }
-        if let Some(submission) = self
-            .writes
-            .resume_wait(*caller, &request.command, request.wait)
+        if let Some((command, wait)) = pops.blocking_command(caller)
+            && let Some(submission) = self.writes.resume_wait(*caller, command, wait)
         {
             self.submit(submission);
         }
@@ -203,10 +219,18 @@ impl Engine {
         true
     }
 
+    /// Whether this node is up, but sees no quorum.
+    fn is_awaiting_quorum(&self) -> bool {
+        matches!(
+            self.status.raft.role,
+            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
+        )
+    }
+
     fn hold_waiters_until_quorum(&mut self) {
         #[cfg(feature = "sim")]
         crate::rt::sim::count_interrupted_wait();
-        self.deferred.are_waiters_awaiting_quorum = true;
+        self.deferred.are_waiters_backing_off = true;
     }
 
     /// Calls `act` with this core's shard and the [`ShardHost`] through which the shard replies to clients, if the core
@@ -223,14 +247,12 @@ impl Engine {
     }
 }
 
-/// Whether a blocked client keeps waiting after its command failed for this reason. Of the commands with an unknown
-/// outcome only a pop can be repeated, because it is undone if it commits later.
-fn can_wait_out(reason: &Unavailable, is_pop: bool) -> bool {
+/// Whether a command has not run because of an outage, through which a blocked client keeps waiting.
+fn is_refused_in_outage(reason: &Unavailable) -> bool {
     match reason {
         Unavailable::NoLeader | Unavailable::VotesWithheld | Unavailable::NotLeader { .. } => true,
         // A node that was cut off has to catch up afterwards.
         Unavailable::Loading => true,
-        Unavailable::Uncertain => is_pop,
         _ => false,
     }
 }

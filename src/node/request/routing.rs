@@ -186,13 +186,9 @@ impl Engine {
             encode_client_command(client, &self.catalog, &mut command, header, args);
         }
         caller.seq = client.reserve_ordered_reply();
-        if let Some(header) =
-            mutation::parse_header(&command).filter(|_| spec.flags.has(Flags::POP))
-        {
+        if spec.flags.has(Flags::POP) && !command.is_empty() {
             let (pops, to) = (&mut self.outbox.pops, (&mut *client, &caller));
-            command =
-                super::write::track(pops, &self.catalog, to, request, header.slot, durability)
-                    .to_vec();
+            pops.track(to, (spec, durability), (&mut command, 0), &self.catalog);
         }
         if !writes {
             client.read_window.start();

@@ -1,7 +1,6 @@
 //! Appends clients' writes to this core's current batch. A batch collects the writes of one event-loop iteration, and
 //! is submitted to the Raft log as a unit.
 
-use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::catalog::Catalog;
@@ -15,7 +14,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::pop_tracker::PopTracker;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
-use crate::shard::{Caller, ResumedWait};
+use crate::shard::Caller;
 
 use super::dispatch::ShardTarget;
 
@@ -83,17 +82,11 @@ impl Engine {
     ) {
         let Request { id, spec, args } = request;
         if let Some((caller, sync)) = self.reserve_write(client, id, spec.id, args, durability) {
-            let pops = &mut self.outbox.pops;
-            let command = track(
-                pops,
-                &self.catalog,
-                (client, &caller),
-                request,
-                slot,
-                durability,
-            );
-            self.writes
-                .push(caller, sync, |commands| commands.extend_from_slice(command));
+            let (pops, catalog) = (&mut self.outbox.pops, &self.catalog);
+            self.writes.push(caller, sync, |commands| {
+                let to = (client, &caller);
+                encode_tracked(pops, catalog, to, (request, durability), slot, commands)
+            });
         }
     }
 
@@ -197,33 +190,22 @@ impl Engine {
     }
 }
 
-/// Has the pop tracker follow a request. Returns the command to submit, with `slot` in its header.
+/// Appends a request to `commands`, with `slot` in its header, and has the pop tracker follow it.
 #[inline]
-pub(super) fn track<'t>(
-    tracker: &'t mut PopTracker,
+pub(super) fn encode_tracked(
+    tracker: &mut PopTracker,
     catalog: &Catalog,
     (client, caller): (&mut Client, &Caller),
-    Request { spec, args, .. }: Request<'_>,
+    (Request { spec, args, .. }, durability): (Request<'_>, Option<Durability>),
     slot: u16,
-    durability: Option<Durability>,
-) -> &'t [u8] {
-    // Leave room for a pop's id.
-    let mut command = Vec::with_capacity(args.wire_len() + 2 * mutation::HEADER_BYTES);
-    encode_client_command(
-        client,
-        catalog,
-        &mut command,
-        (spec.id, slot, client.session.db),
-        args,
-    );
-    let wait = ResumedWait {
-        started_ms: clock::monotonic_ms(),
-        durability,
-    };
+    commands: &mut Vec<u8>,
+) {
+    let (start, header) = (commands.len(), (spec.id, slot, client.session.db));
+    encode_client_command(client, catalog, commands, header, args);
     tracker.track(
         (client, caller),
-        (spec, command),
-        wait,
-        catalog.redelivers_pops(),
-    )
+        (spec, durability),
+        (commands, start),
+        catalog,
+    );
 }

@@ -102,8 +102,10 @@ pub enum Bug {
     IgnoreOutcomeHorizon,
     /// A request with `ONCE` runs although its receipt exists.
     IgnoreReceipts,
-    /// A pop that commits after its client got an error is not undone.
+    /// A pop whose reply reaches no client is not undone.
     KeepAbandonedPops,
+    /// A pop runs although its `__return` precedes it in the log.
+    RunCancelledPops,
     /// Checkpoints omit the pops that await confirmation.
     CheckpointOmitsUnconfirmedPops,
 }

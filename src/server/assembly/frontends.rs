@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
 use crate::base::metrics::{BackupInfo, Counters};
-use crate::client::{CALL_ID_BIT, Client, ClientView, Clients, SourceLinkStatus, WaitHandle};
+use crate::client::{
+    CALL_ID_BIT, Client, ClientView, Clients, OutputState, SourceLinkStatus, WaitHandle,
+};
 use crate::data::acl::{User, Users};
 use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
@@ -101,6 +103,13 @@ impl Clients for Frontends {
             0 => self.connections.client_for_push(id, bytes),
             // In-process calls receive no push messages.
             _ => None,
+        }
+    }
+
+    fn output_state(&mut self, id: u64) -> OutputState {
+        match id & CALL_ID_BIT {
+            0 => self.connections.output_state(id),
+            _ => self.calls.output_state(id),
         }
     }
 

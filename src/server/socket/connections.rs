@@ -77,6 +77,8 @@ pub struct Connections {
 #[derive(Default)]
 pub(super) struct TableEntry {
     pub(super) generation: u32,
+    /// The id of the last connection here that sent all its replies before it closed.
+    pub(super) drained_id: Option<u64>,
     pub(super) connection: Option<Box<Connection>>,
 }
 

@@ -6,7 +6,7 @@ use crate::base::clock;
 use crate::base::config::{Config, Name};
 use crate::base::limits::BUFFER_IDLE_MS;
 use crate::base::metrics::Counters;
-use crate::client::{Client, ClientView, Clients, WaitHandle};
+use crate::client::{Client, ClientView, Clients, OutputState, WaitHandle};
 use crate::command::session::Role;
 use crate::data::acl::User;
 use crate::net::tls::Settings;
@@ -89,6 +89,16 @@ impl Clients for Connections {
             return None;
         }
         self.client(id)
+    }
+
+    fn output_state(&mut self, id: u64) -> OutputState {
+        let open = self.get(id).filter(|one| one.phase != Phase::Broken);
+        match open.map(|connection| connection.transport.is_sending()) {
+            Some(true) => OutputState::Sending,
+            Some(false) => OutputState::Idle,
+            None if self.entries[index_of(id)].drained_id == Some(id) => OutputState::Drained,
+            None => OutputState::Broken,
+        }
     }
 
     fn take_closed(&mut self) -> Vec<u64> {

@@ -23,8 +23,8 @@
 //!   entries also has a retry timer. A change of the stream moves that timer earlier if an entry may become idle before
 //!   it fires.
 //! - A waiter with a retry in flight stays registered until the retry is applied, even past its timeout, so that a
-//!   popped element reaches its client. If the retry of a pop times out in doubt, the client keeps waiting, and the
-//!   element goes back if that retry commits later (`shard/pops.rs`).
+//!   popped element reaches its client. If the retry of a pop times out in doubt, the client keeps waiting, and that
+//!   retry is undone (`command/pops.rs`).
 //! - A command's reply is held back until the waiters that it woke are served or block again. A reference count, the
 //!   *hold*, tracks these waiters. So a chain of `BLMOVE`s completes before the client that triggered it gets its
 //!   reply. Waiters on other nodes do not delay replies.

@@ -20,6 +20,8 @@ pub struct Waiter {
     pub spec: &'static Spec,
     /// The command to retry, in the encoding that the Raft log uses for commands (`command::mutation`).
     pub command: Arc<[u8]>,
+    /// An outage has kept `command` from running so far, so this node's state may be too old for it.
+    pub is_unstarted: bool,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
     /// See [`WaitQueueEntry::min_idle_ms`].
@@ -123,6 +125,8 @@ pub struct WaiterRetry {
     pub caller: Caller,
     pub command: Arc<[u8]>,
     pub is_read: bool,
+    /// See [`Waiter::is_unstarted`].
+    pub needs_read_index: bool,
     pub durability: Option<Durability>,
 }
 
@@ -258,6 +262,7 @@ impl Waiters {
                 caller: waiter.caller,
                 command: waiter.command.clone(),
                 is_read: waiter.spec.route == Route::Read,
+                needs_read_index: waiter.is_unstarted,
                 durability: waiter.durability,
             });
         }

@@ -167,7 +167,8 @@ impl<'d> SortedRunWriter<'d> {
                     self.add_metadata_record(0, record_span);
                 }
                 Record::Tombstones(tombs) => self.add_metadata_record(tombs.db, record_span),
-                Record::UnconfirmedPop(pop) => self.add_metadata_record(pop.db, record_span),
+                Record::UnconfirmedPop(pop) => self.add_metadata_record(pop.info.db, record_span),
+                Record::CancelledPop(_) => self.add_metadata_record(0, record_span),
             }
             record_span.offset += bytes.len();
         }

@@ -192,13 +192,16 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
         .iter()
         .map(|one| one.pops_in_doubt)
         .sum::<usize>();
-    let (lost, popped) = queues::count_lost(&histories.queues, cluster);
-    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops in doubt");
-    // An install interrupts the pop in flight at once.
-    assert!(
-        lost <= in_doubt + nemesis.checkpoints_installed,
-        "jobs are missing"
-    );
+    // A job may be lost only together with its consumer's node. The last ones may still be going back.
+    let is_network_fault = |(fault, ..): &(Fault, _, _)| NETWORK_FAULTS.contains(fault);
+    let lost_max = match nemesis.injected.iter().all(is_network_fault) {
+        true => 0,
+        false => in_doubt,
+    };
+    let (lost, popped) = cluster.poll_until_some("missing jobs to go back", |cluster| {
+        Some(queues::count_lost(&histories.queues, cluster)).filter(|(lost, _)| *lost <= lost_max)
+    });
+    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops without a reply");
     assert!(leaderless_ms < LEADERLESS_MS_MAX);
     let started = Instant::now();
     registers::check_linearizability(&histories.registers);

@@ -1,8 +1,11 @@
 //! Pops and blocked clients during outages, `pop-redelivery`, and `no-quorum-error`.
 
+use std::net::Shutdown;
 use std::time::Duration;
 
-use crate::kit::{Cluster, Connection, Value, bulk, eventually, field, format_reply, integer, ok};
+use crate::kit::{
+    Cluster, Connection, SMALL_LOG_ARGS, Value, bulk, eventually, field, format_reply, integer, ok,
+};
 
 /// One pop of each kind, on the keys that [`fill`] creates. No two take from the same end of a list. The blocking one is
 /// last, because it ends a batch.
@@ -97,6 +100,7 @@ fn check_outage(cores: usize) {
     fill(&cluster, 0);
     let script = "EVAL return(redis.error_reply('CLUSTERDOWN\\32mine')) 0";
     assert!(cluster.connect(0).run(script).is_error("CLUSTERDOWN mine"));
+    assert_eq!(cluster.connect(0).run("XADD s 1-0 field old"), bulk("1-0"));
     let (mut popper, leader, followers) = log_without_quorum(&mut cluster, &POPS);
     cluster.poll_until_some("the leader to miss its quorum", |cluster| {
         let info = cluster.try_run(leader, "CLUSTER INFO")?.text();
@@ -104,9 +108,20 @@ fn check_outage(cores: usize) {
     });
     let mut reader = send(&cluster, leader, &["GET key"]);
     let mut writer = send(&cluster, leader, &["SET key value"]);
-    let mut brief =
-        ["BRPOP list 0.1", "BZPOPMIN set 4.5"].map(|line| send(&cluster, leader, &[line]));
+    let mut brief = [
+        "BRPOP list 0.1",
+        "BZPOPMIN set 4.5",
+        "XREAD BLOCK 100 STREAMS s 0",
+    ]
+    .map(|line| send(&cluster, leader, &[line]));
     let mut mover = send(&cluster, leader, &["BLMOVE source target LEFT LEFT 0"]);
+    let mut tailers = ["0", "$"].map(|id| {
+        send(
+            &cluster,
+            leader,
+            &[&format!("XREAD BLOCK 0 STREAMS s {id}")],
+        )
+    });
 
     for pop in &POPS[..POPS.len() - 1] {
         let reply = popper.reply().unwrap();
@@ -120,7 +135,7 @@ fn check_outage(cores: usize) {
     }
     assert_eq!(
         cluster.info_field(leader, "clients", "blocked_clients"),
-        "2"
+        "4"
     );
 
     cluster.start(followers[0], &[]);
@@ -135,6 +150,14 @@ fn check_outage(cores: usize) {
     assert_eq!(popper.run("EXISTS job"), integer(0));
     assert_eq!(popper.run("RPUSH source moved"), integer(1));
     assert_eq!(mover.reply().unwrap(), bulk("moved"));
+    let mut entries = |tailer: usize| format_reply(&tailers[tailer].reply().unwrap());
+    assert!(entries(0).contains("old"));
+    assert_eq!(popper.run("XADD s 2-0 field new"), bulk("2-0"));
+    let newest = entries(1);
+    assert!(
+        newest.contains("new") && !newest.contains("old"),
+        "{newest}"
+    );
     cluster.expect_equal_digests();
 }
 
@@ -145,6 +168,100 @@ fn pops_that_commit_after_an_outage_are_undone_and_blocked_clients_keep_waiting(
             scope.spawn(move || check_outage(cores));
         }
     });
+}
+
+#[test]
+fn pops_that_their_node_skips_by_installing_a_checkpoint_are_undone() {
+    let Some(mut cluster) = Cluster::with_network(3, 3, &SMALL_LOG_ARGS) else {
+        return;
+    };
+    cluster.bootstrap(3);
+    let (leader, deaf) = (cluster.leader(), cluster.follower());
+    fill(&cluster, leader);
+    let mut popper = cluster.connect(deaf);
+    // A follower forwards one call at a time, so no response to a write may be outstanding.
+    assert_eq!(popper.run("LLEN job"), integer(1));
+    cluster.network().partition_one_way(leader, deaf);
+    let request = POPS.join("\r\n") + "\r\n";
+    popper.send(request.as_bytes()).unwrap();
+    eventually("the pops to commit", || {
+        calls(&cluster, leader, "blpop") == 1
+    });
+    cluster.network().isolate(deaf);
+    let popped = cluster.raft_number(leader, "raft_last_index");
+    let filler = "x".repeat(100_000);
+    cluster.poll_until_some("the log to be purged", |cluster| {
+        for number in 0..10 {
+            cluster.try_run(leader, &format!("SET filler:{number} {filler}"))?;
+        }
+        cluster.try_run(leader, "RAFT SNAPSHOT")?;
+        (cluster.raft_number(leader, "raft_purged_index") > popped).then_some(())
+    });
+    cluster.network().heal();
+
+    for pop in &POPS[..POPS.len() - 1] {
+        let reply = popper.reply().unwrap();
+        assert!(reply.is_error("UNCERTAIN"), "{pop}: {reply:?}");
+    }
+    assert_eq!(popper.reply().unwrap().elements()[1], bulk("only"));
+    eventually("the elements to go back", || {
+        contents(&cluster, deaf) == FILLED
+    });
+    assert_eq!(
+        calls(&cluster, deaf, "lpop"),
+        0,
+        "the node applied the pops"
+    );
+    assert_eq!(popper.run("EXISTS job"), integer(0));
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn pops_at_durability_all_are_undone_if_a_voter_does_not_answer() {
+    let mut cluster = start_cluster(3, &[]);
+    fill(&cluster, 0);
+    let (leader, silent) = (cluster.leader(), cluster.follower());
+    let mut popper = cluster.connect(leader);
+    assert_eq!(popper.run("CLIENT DURABILITY all"), ok());
+    assert_eq!(popper.run("SET key value"), ok());
+    cluster.pause(silent);
+    for (reply, pop) in popper.pipeline(&POPS).unwrap().iter().zip(POPS) {
+        assert!(reply.is_error("UNCERTAIN"), "{pop}: {reply:?}");
+    }
+    eventually("the elements to go back", || {
+        contents(&cluster, leader) == FILLED
+            && cluster.try_run(leader, "LLEN job") == Some(integer(1))
+    });
+}
+
+/// The server closes such a connection in the same flush that sends the reply.
+#[test]
+fn last_pop_of_a_connection_is_not_redelivered() {
+    let cluster = start_cluster(1, &["--pop-redelivery", "yes"]);
+    let node = cluster.leader();
+    let mut control = cluster.connect(node);
+    eventually("the setting to apply", || {
+        control.run("CONFIG GET pop-redelivery").elements()[1] == bulk("yes")
+    });
+    assert_eq!(control.run("RPUSH q a b c"), integer(3));
+    let mut quitting = send(&cluster, node, &["LPOP q", "QUIT"]);
+    assert_eq!(quitting.reply().unwrap(), bulk("a"));
+    let mut half_closed = send(&cluster, node, &["LPOP q"]);
+    half_closed.stream().shutdown(Shutdown::Write).unwrap();
+    assert_eq!(half_closed.reply().unwrap(), bulk("b"));
+    // This reply is larger than the socket's buffers, so it stays unconfirmed, and goes back no earlier than those.
+    let large = "x".repeat(32 << 20);
+    assert_eq!(
+        control.call(&["RPUSH", "unread", &large]).unwrap(),
+        integer(1)
+    );
+    let _idle = send(&cluster, node, &["LPOP unread"]);
+    for length in [0, 1] {
+        eventually("the unread pop to run and go back", || {
+            control.run("LLEN unread") == integer(length)
+        });
+    }
+    assert_eq!(control.run("LRANGE q 0 -1"), Value::Array(vec![bulk("c")]));
 }
 
 #[test]

@@ -1,16 +1,13 @@
-//! A job queue workload with blocking pops. No job may be delivered twice, and a job may be lost only if its pop had
-//! an unknown outcome.
+//! A job queue workload with blocking pops. No job may be delivered twice, and a job may be lost only if the reply to
+//! its pop was lost.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::client::{Outcome, WorkloadClient, WorkloadRun};
 use crate::kit::{Cluster, NodeEndpoint, SeededRng, Value};
 
 const QUEUE_COUNT: usize = 3;
-
-/// A node's shortest timeout for a write. The pops' own timeouts are shorter.
-const INTERRUPTED_AFTER: Duration = Duration::from_secs(1);
 
 /// The record of one client's pushes and pops.
 #[derive(Default)]
@@ -20,8 +17,7 @@ pub struct QueueHistory {
     /// Jobs whose push has an unknown outcome.
     pushes_in_doubt: BTreeSet<u64>,
     popped: Vec<u64>,
-    /// The number of pops with an unknown outcome, or that an outage has interrupted. The client of such a pop keeps
-    /// waiting, and its job goes back unless the node is killed or skips the pop by installing a checkpoint.
+    /// The number of pops with an unknown outcome.
     pub pops_in_doubt: usize,
 }
 
@@ -73,12 +69,8 @@ pub fn run_consumer(endpoint: NodeEndpoint, number: u64, run: &WorkloadRun) -> Q
             1 => format!("BRPOP {one} 0.2"),
             _ => format!("BLMPOP 0.3 2 {one} {other} LEFT"),
         };
-        let started = Instant::now();
         match client.execute(&[line]) {
-            Outcome::Done(replies) => {
-                history.popped.extend(popped_job(&replies[0]));
-                history.pops_in_doubt += usize::from(started.elapsed() > INTERRUPTED_AFTER);
-            }
+            Outcome::Done(replies) => history.popped.extend(popped_job(&replies[0])),
             Outcome::Unknown => history.pops_in_doubt += 1,
             Outcome::Refused => {}
         }

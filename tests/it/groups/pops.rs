@@ -1,18 +1,15 @@
-//! `pop-redelivery` and `no-quorum-error` for the slots of another group.
+//! Undelivered pops and `no-quorum-error` for the slots of another group.
 
 use super::{HIGH_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
-use crate::kit::{Cluster, Value, bulk, ok};
+use crate::kit::{Cluster, Value, bulk, eventually, ok};
 
 #[test]
-fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reported_as_loading() {
+fn pops_for_another_group_are_confirmed_or_undone_and_its_outage_is_reported_as_loading() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let [near, far] = [0, 8192].map(|slot| group_nodes(&cluster, slot)[0]);
     let (mut connection, tag) = (cluster.connect(near), HIGH_SLOT_TAG);
-    assert_eq!(
-        connection.run("CONFIG SET pop-redelivery yes no-quorum-error loading"),
-        ok()
-    );
+    assert_eq!(connection.run("CONFIG SET no-quorum-error loading"), ok());
     let script = format!("EVAL_RO return(redis.error_reply('CLUSTERDOWN\\32mine')) 1 {tag}");
     expect_replies(
         &mut connection,
@@ -27,7 +24,7 @@ fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reporte
     assert_eq!(subscriber.run("CONFIG SET notify-keyspace-events El"), ok());
     subscriber.run("SUBSCRIBE __keyevent@0__:lpush");
 
-    // The client gives up while the other group hangs, so the second pop is never confirmed.
+    // The client gives up while the other group hangs, so the second pop goes back.
     cluster.pause(far);
     let mut impatient = cluster.connect(near);
     impatient
@@ -41,6 +38,21 @@ fn pops_for_another_group_are_confirmed_or_redelivered_and_its_outage_is_reporte
         connection.run(&format!("LRANGE {tag} 0 -1")),
         Value::Array(vec![bulk("b"), bulk("c")])
     );
+
+    // Now the client stays, but its node gives up.
+    cluster.pause(far);
+    let pops = [
+        format!("RPOP {tag}"),
+        format!("LMPOP 2 {tag}none {tag} LEFT"),
+    ];
+    for reply in connection.pipeline(&pops).unwrap() {
+        assert!(reply.is_error("UNCERTAIN"), "{reply:?}");
+    }
+    cluster.resume(far);
+    assert_eq!(subscriber.reply().unwrap().elements()[2], bulk(tag));
+    eventually("the elements to go back", || {
+        connection.run(&format!("LRANGE {tag} 0 -1")) == Value::Array(vec![bulk("b"), bulk("c")])
+    });
 
     cluster.kill(far);
     expect_replies(

@@ -1,10 +1,11 @@
 //! Single faults that clients on the surviving nodes must not notice, and the loss of a quorum, which they must notice
 //! in time. The clients pipeline writes and reads over the keys of all groups (see the module `pipelines`).
 
+mod pops;
+
 use std::cell::Cell;
 use std::rc::Rc;
 
-use futures::future::join;
 use quorate::rt;
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::sim::{self, Bug, net};
@@ -54,6 +55,12 @@ enum Scenario {
     RetryElsewhere,
     /// Pops commit after their clients were answered, because the followers' disks stall.
     LatePops,
+    /// A consumer's node is cut off after its pops were sent, and then installs a checkpoint that contains them.
+    CheckpointHidesPops,
+    /// The responses to pops in another group are lost until the consumer's node gives up.
+    UnansweredPops,
+    /// Pops reach the leader after their node has given up on them, and has logged that.
+    PopsAfterReturn,
     /// With `pop-redelivery`, a consumer's node is killed before it replies, and the others restart from checkpoints.
     ConsumerNodeKilled,
 }
@@ -184,8 +191,11 @@ impl Scenario {
                 sleep_random_ms(8000, 8500).await;
             }
             Scenario::RetryElsewhere => retry_elsewhere(stage).await?,
-            Scenario::LatePops => commit_pops_late(stage).await?,
-            Scenario::ConsumerNodeKilled => kill_consumer_node(stage).await?,
+            Scenario::LatePops => pops::commit_late(stage).await?,
+            Scenario::CheckpointHidesPops => pops::hide_in_checkpoint(stage).await?,
+            Scenario::UnansweredPops => pops::lose_replies_of_other_group(stage).await?,
+            Scenario::PopsAfterReturn => pops::delay_beyond_return(stage).await?,
+            Scenario::ConsumerNodeKilled => pops::kill_consumer_node(stage).await?,
             Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
         }
         sleep_random_ms(900, 1000).await;
@@ -370,63 +380,6 @@ async fn retry_elsewhere(stage: &Stage) -> Result<(), String> {
     Ok(())
 }
 
-async fn commit_pops_late(stage: &Stage) -> Result<(), String> {
-    let Stage {
-        leader, followers, ..
-    } = stage;
-    stage.ask(leader, "RPUSH q a b c").await?;
-    let set_logs = |health| {
-        followers
-            .iter()
-            .for_each(|one| Device::Log.set_health(one.number, health))
-    };
-    set_logs(Health::Stalled);
-    let (first, last) = join(stage.ask(leader, "LPOP q"), stage.ask(leader, "BRPOP q 1")).await;
-    if first.is_ok() || last != Ok(Reply::Nil) {
-        return Err(format!("pops without a quorum gave {first:?} and {last:?}"));
-    }
-    set_logs(Health::Healthy);
-    sleep_random_ms(2000, 2500).await;
-    expect_whole_queue(stage).await
-}
-
-async fn kill_consumer_node(stage: &Stage) -> Result<(), String> {
-    let Stage {
-        cluster,
-        leader,
-        followers,
-        ..
-    } = stage;
-    stage.ask(leader, "CONFIG SET pop-redelivery yes").await?;
-    stage.ask(&followers[0], "RPUSH q delivered a b c").await?;
-    stage.ask(&followers[0], "LPOP q").await?;
-    sleep_random_ms(200, 250).await;
-    let session = followers[0].connect().ok_or("the node is down")?;
-    let _unanswered = session.send(&["LPOP q 2".to_string(), "BRPOP q 0".to_string()]);
-    lose_responses(&[leader], &[&followers[0]], async {
-        cluster.kill(&followers[0])
-    })
-    .await;
-    for machine in [leader, &followers[1]] {
-        spawn_on_node(machine, |node| async move { drop(node.checkpoint().await) });
-    }
-    sleep_random_ms(200, 250).await;
-    for machine in [leader, &followers[1]] {
-        cluster.kill(machine);
-        cluster.start(machine);
-    }
-    sleep_random_ms(9000, 9500).await;
-    expect_whole_queue(stage).await
-}
-
-async fn expect_whole_queue(stage: &Stage) -> Result<(), String> {
-    let reply = stage.ask(&stage.leader, "LRANGE q 0 -1").await?;
-    match String::from_iter(reply.elements().iter().map(Reply::text)) {
-        elements if elements == "abc" => Ok(()),
-        elements => Err(format!("the queue holds '{elements}'")),
-    }
-}
-
 /// Runs `scenario` with each seed. `is_expected` must hold for what the clients see.
 fn expect(scenario: Scenario, groups: u64, is_expected: impl Fn(&Observed) -> bool) {
     for seed in 0..SEED_COUNT {
@@ -547,20 +500,6 @@ fn retry_with_once_gets_the_first_reply_on_any_node() {
         1,
         "applied twice",
     );
-}
-
-#[test]
-fn elements_that_reach_no_client_go_back() {
-    for (scenario, bug) in [
-        (Scenario::LatePops, Bug::KeepAbandonedPops),
-        (
-            Scenario::ConsumerNodeKilled,
-            Bug::CheckpointOmitsUnconfirmedPops,
-        ),
-    ] {
-        expect(scenario, 1, |seen| seen.errors == 0);
-        expect_bug_detected(bug, scenario, 1, "the queue holds");
-    }
 }
 
 #[test]
