@@ -58,7 +58,7 @@ pub trait Clients {
     /// The state of a connection's output, also just after it has closed.
     fn output_state(&mut self, id: u64) -> OutputState {
         self.client(id)
-            .map_or(OutputState::Broken, |_| OutputState::Idle)
+            .map_or(OutputState::Broken, |_| OutputState::InProcess)
     }
 
     /// Sets the ACL user as which new connections are initially authenticated. `None` until the node has loaded its
@@ -76,6 +76,8 @@ pub trait Clients {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputState {
+    /// The next flush hands all buffered replies to the client itself.
+    InProcess,
     /// No send is in flight, so the next flush sends all buffered replies.
     Idle,
     Sending,

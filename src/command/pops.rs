@@ -18,7 +18,7 @@
 use std::ops::RangeInclusive;
 
 use crate::base::limits::POP_RETURN_BYTES_MAX;
-use crate::base::slot::slot_of;
+use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::version;
 use crate::data::keyspace::UnconfirmedPops;
 use crate::data::value::chunk::{CancelledPop, PopInfo, PopRecord, PopSource};
@@ -90,11 +90,13 @@ pub struct PopCutoffs {
 }
 
 impl PopCutoffs {
-    /// Whether `__redeliver` has anything to settle. O(pops).
-    pub fn is_any_overdue(self, pops: &UnconfirmedPops) -> bool {
+    /// Whether `__redeliver` has anything to settle in the group that serves `slots`. O(pops).
+    pub fn is_any_overdue(self, pops: &UnconfirmedPops, slots: SlotRange) -> bool {
         let oldest_cancellation_ms = pops.oldest_cancellation_ms();
         oldest_cancellation_ms.is_some_and(|at_ms| at_ms <= self.drop_ms)
-            || pops.iter().any(|pop| self.is_overdue(&pop.info))
+            || pops
+                .iter()
+                .any(|pop| self.is_overdue(&pop.info) && slots.contains(slot_of(pop.key)))
     }
 
     /// Appends the `__redeliver` command to `out`.

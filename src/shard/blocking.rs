@@ -173,7 +173,9 @@ impl Shard {
         // If any of the keys exists, retry immediately, whatever its type: the retry reports `WRONGTYPE` if necessary.
         let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
         // A resumed wait has not seen the current state, so it is always retried.
-        let resumed = command.local_batch.and_then(|local| local.resumed_wait);
+        let resumed = command
+            .local_batch
+            .and_then(|local| local.resumed_wait.as_ref());
         let retries_immediately =
             request.is_check_only && (resumed.is_some() || request.keys.iter().any(exists));
         if !host.on_blocked(command.origin, &request.caller, id, retries_immediately) {
@@ -186,11 +188,8 @@ impl Shard {
             origin: command.origin,
             caller: request.caller,
             spec: command.spec,
-            command: match resumed {
-                Some(_) => command.bytes[..command.header.length].into(),
-                None => self.encode_retry_command(command),
-            },
-            is_unstarted: resumed.is_some(),
+            command: self.encode_retry_command(command),
+            read_error: resumed.and_then(|wait| wait.read_error.clone()),
             keys: request.keys,
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
@@ -277,15 +276,10 @@ impl Shard {
     ) -> (Option<WaitQueueEntry>, Option<HeldReply>) {
         let retry_at_ms = self.retry_at_ms(command);
         self.waiting.waiters.set_retry_timer(id, retry_at_ms);
-        let waiter = self.waiting.waiters.get_mut(id);
-        let is_first_run = waiter.is_some_and(|waiter| std::mem::take(&mut waiter.is_unstarted));
-        let resolved = is_first_run.then(|| self.encode_retry_command(command));
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return (None, None);
         };
-        if let Some(resolved) = resolved {
-            waiter.command = resolved;
-        }
+        waiter.read_error = None;
         waiter.pending_acks += isize::from(needs_all_voters(command));
         let Some(reason) = waiter.take_unblock_reason(clock::monotonic_ms()) else {
             waiter.stage = WaiterStage::Blocked;

@@ -12,7 +12,7 @@ use crate::command::{
     EXEC_ID, Group, KEY_VERSION_ID, ONCE_ID, Spec, decode_queued_command, transaction_args,
 };
 use crate::data::keyspace::ScanOrderRange;
-use crate::net::resp::{Args, Protocol};
+use crate::net::resp::{Args, Error, Protocol};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
 use super::plan::{Plan, PlanOptions};
@@ -102,12 +102,14 @@ pub struct BatchOrigin {
 
 /// The terms on which a client keeps waiting after its blocking command failed for lack of a quorum. The command is
 /// submitted as a read, which needs no quorum and only registers the waiter.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ResumedWait {
     /// When the client sent the command, on the monotonic clock.
     pub started_ms: u64,
     /// The durability level that the client asked for, if any.
     pub durability: Option<Durability>,
+    /// For a read: the reply if the wait times out before the read has run. A null would claim that there is no data.
+    pub read_error: Option<Error>,
 }
 
 impl BatchOrigin {

@@ -380,7 +380,11 @@ pub(super) fn unserved_reply(
         _ => {}
     }
     let mut bytes = Vec::new();
-    if let Some(reply) = reason.reply() {
+    let read_error = waiter
+        .read_error
+        .take()
+        .filter(|_| *reason == UnblockReason::TimedOut);
+    if let Some(reply) = read_error.map(Reply::Error).or_else(|| reason.reply()) {
         encode(&reply, waiter.caller.protocol, &mut bytes);
         record_unserved_command_stats(&waiter, &reply, host);
     }

@@ -8,7 +8,28 @@ pub const POP_CONFIRMATION_TIMEOUT_MS: u64 = 5000;
 /// cancelled one. A node that dies leaves only its last pops behind, so this can be generous.
 pub const POP_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// A core confirms its delivered pops at once, instead of at its next tick, when the replicas keep this much for them.
+/// How long a delivered pop waits for its confirmation, which involves every shard of every replica.
+#[derive(Debug, Clone, Copy)]
+pub struct ConfirmationDelays {
+    /// Until the confirmation joins a batch of other writes.
+    pub with_writes_ms: u64,
+    /// Until the next tick logs it in an entry of its own, which costs an fsync.
+    pub alone_ms: u64,
+}
+
+/// By default a confirmation only frees memory.
+pub const DEFAULT_CONFIRMATION_DELAYS: ConfirmationDelays = ConfirmationDelays {
+    with_writes_ms: 100,
+    alone_ms: 2000,
+};
+
+/// With `pop-redelivery`, the pops that are unconfirmed when their node dies are delivered twice.
+pub const REDELIVERY_CONFIRMATION_DELAYS: ConfirmationDelays = ConfirmationDelays {
+    with_writes_ms: 2,
+    alone_ms: 2,
+};
+
+/// A core confirms its delivered pops without delay when the replicas keep this much for them.
 pub const POP_CONFIRMATION_BYTES: usize = 64 * 1024;
 
 /// About what a replica keeps for a pop besides its elements.

@@ -124,6 +124,7 @@ impl Keyspace {
     pub fn swap(&mut self, a: usize, b: usize, version: u64, sink: &mut ChangeSink) {
         if a != b {
             self.databases.swap(a, b);
+            self.unconfirmed_pops.swap_databases(a as u8, b as u8);
             for db in [a, b] {
                 self.databases[db].mark_swapped(version);
                 sink.record_database_event(Event::Swapped, db as u8);

@@ -1,7 +1,7 @@
 //! The pops whose delivery to a client is not confirmed yet. `command/pops.rs` has the protocol.
 //!
 //! They are replicated state like the keys: they go into checkpoints, and to a new Raft group. No client's command sees
-//! or changes them. A pop stays on the shard that ran it, which need not own its key, so the commands that settle pops
+//! them; a flush drops them, and `SWAPDB` moves them. A pop stays on the shard that ran it, which need not own its key, so the commands that settle pops
 //! visit every shard.
 
 use std::collections::BTreeMap;
@@ -80,6 +80,16 @@ impl UnconfirmedPops {
     /// Drops the pops of keys that now belong to another Raft group, which has its own copy of them.
     pub fn retain_slots(&mut self, slots: SlotRange) {
         self.remove(|pop| !slots.contains(slot_of(pop.key)));
+    }
+
+    pub(super) fn swap_databases(&mut self, a: u8, b: u8) {
+        for pop in self.by_origin.values_mut().flat_map(|one| &mut one.pops) {
+            pop.info.db = match pop.info.db {
+                db if db == a => b,
+                db if db == b => a,
+                db => db,
+            };
+        }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = PopRecord<'_>> {

@@ -120,10 +120,9 @@ pub struct DeferredWork {
     pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
 }
 
-/// When this core confirms pops, and when a leader's shard looks for unconfirmed ones. Times are on the monotonic clock.
+/// When a leader's shard looks for unconfirmed pops. Times are on the monotonic clock.
 #[derive(Default)]
 pub struct RedeliverySchedule {
-    pub last_confirmation_ms: u64,
     pub last_tick_ms: u64,
     /// `None` unless this node leads a quorum.
     pub next_scan_ms: Option<u64>,

@@ -2,6 +2,9 @@
 
 use crate::base::clock;
 use crate::base::config::Durability;
+use crate::base::limits::{
+    ConfirmationDelays, DEFAULT_CONFIRMATION_DELAYS, REDELIVERY_CONFIRMATION_DELAYS,
+};
 use crate::base::slot::Placement;
 use crate::shard::ForwardedCommand;
 
@@ -9,22 +12,31 @@ use super::engine::Engine;
 use super::pop_tracker::{SettlementWrite, Verdict};
 
 impl Engine {
-    /// Adds the confirmations of pops to this iteration's writes, if they must not wait for the tick. Each involves all
-    /// shards, so under `pop-redelivery` they join at most one batch per millisecond.
+    /// Adds the confirmations of pops to this iteration's writes, if they are due.
     #[inline(never)]
     pub(super) fn add_due_confirmations(&mut self) {
         if self.writes.requires_all_voters() && self.writes.has_writes() {
             return;
         }
         let has_writes = self.writes.has_writes() || !self.outbox.routing.forwards.is_empty();
-        let is_due = self.outbox.pops.settlements.is_confirmation_urgent()
-            || has_writes && self.catalog.redelivers_pops() && {
-                let (now_ms, schedule) = (clock::monotonic_ms(), &mut self.deferred.redelivery);
-                std::mem::replace(&mut schedule.last_confirmation_ms, now_ms) != now_ms
-            };
-        if is_due {
+        if self.outbox.pops.settlements.is_confirmation_urgent()
+            || has_writes && self.is_confirmation_due(|delays| delays.with_writes_ms)
+        {
             self.push_settlements(Verdict::Confirm);
         }
+    }
+
+    /// Whether the oldest delivered pop has waited for the delay that `delay_ms` selects.
+    pub(in crate::node) fn is_confirmation_due(
+        &self,
+        delay_ms: fn(ConfirmationDelays) -> u64,
+    ) -> bool {
+        let delays = match self.catalog.redelivers_pops() {
+            true => REDELIVERY_CONFIRMATION_DELAYS,
+            false => DEFAULT_CONFIRMATION_DELAYS,
+        };
+        let since_ms = self.outbox.pops.settlements.oldest_delivered_ms();
+        since_ms.is_some_and(|since_ms| since_ms + delay_ms(delays) <= clock::monotonic_ms())
     }
 
     /// Submits the pending verdicts of one kind as a batch of their own.
@@ -34,7 +46,7 @@ impl Engine {
         self.submit_batch();
     }
 
-    /// Whether a write that puts elements back must be on disk before it counts as done. It never waits for every voter.
+    /// Whether a write that settles pops must be on disk before it counts as done. It never waits for every voter.
     pub(in crate::node) fn syncs_settlements(&self) -> bool {
         let level = self.default_guarantees.durability;
         level.max(self.catalog.min_durability()) >= Durability::High
@@ -42,10 +54,7 @@ impl Engine {
 
     /// Adds the pending verdicts of one kind to the current batch, or forwards them to the Raft groups of their keys.
     fn push_settlements(&mut self, verdict: Verdict) {
-        // A lost confirmation matters only under `pop-redelivery`. It never adds an fsync to the clients' batch.
-        let sync = self.syncs_settlements()
-            && (verdict == Verdict::Return
-                || self.catalog.redelivers_pops() && !self.writes.has_writes());
+        let sync = self.syncs_settlements();
         let routing = &mut self.outbox.routing;
         let (slots, routes) = (routing.slots, &routing.routes);
         let is_local = |slot| slots.is_none_or(|slots| slots.contains(slot));
@@ -60,7 +69,9 @@ impl Engine {
             } = write;
             if is_local(slot) {
                 let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&command);
-                self.writes.push(caller, sync, write);
+                // A confirmation adds no fsync to the clients' batch. Alone, it is synced like any internal write.
+                self.writes
+                    .push(caller, sync && verdict == Verdict::Return, write);
             } else {
                 routing.forwards.push(ForwardedCommand {
                     caller,

@@ -508,7 +508,7 @@ impl Engine {
         {
             if caller.waiter().is_some() {
                 self.on_waiter_rejected(caller, reason, clients);
-            } else if !self.resume_wait(caller, reason, clients) {
+            } else if !self.resume_wait(caller, (reason, &error), clients) {
                 self.complete_and_release(caller, &mut |out| encode_error(&error, out), clients);
             }
         }
@@ -545,7 +545,9 @@ impl Engine {
         for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
             if caller.waiter().is_some() {
                 self.on_waiter_rejected(caller, &proxied.reason, clients);
-            } else if reply.is_some() || !self.resume_wait(caller, &proxied.reason, clients) {
+            } else if reply.is_some()
+                || !self.resume_wait(caller, (&proxied.reason, &error), clients)
+            {
                 let mut write = |out: &mut Vec<u8>| match reply {
                     Some(reply) => out.extend_from_slice(reply),
                     None => encode_error(&error, out),

@@ -107,7 +107,10 @@ impl<F: Frontend> CoreTask<F> {
                 // Keep running until the connections are closed: the kernel may still be sending from their buffers.
                 let is_closed =
                     core.frontend.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_TIMEOUT_MS;
-                if !drained && is_closed && is_leadership_released && !iteration.holds_replies {
+                let are_pops_settled =
+                    has_fatal_error || now_ms >= until_ms || core.engine.flush_pop_settlements();
+                let is_done = is_closed && is_leadership_released && are_pops_settled;
+                if !drained && is_done && !iteration.holds_replies {
                     drained = true;
                     core.cores_with_connections.fetch_sub(1, Ordering::SeqCst);
                 }

@@ -24,12 +24,22 @@ impl Engine {
         must_return
     }
 
+    /// Submits all pending verdicts, before the node stops. Returns whether the log has them all.
+    pub(super) fn flush_pop_settlements(&mut self) -> bool {
+        for verdict in [Verdict::Confirm, Verdict::Return] {
+            if self.outbox.pops.settlements.has_pending(verdict) {
+                self.submit_settlements(verdict);
+            }
+        }
+        self.outbox.pops.is_settled()
+    }
+
     /// Lets waiters retry after an outage. Submits the confirmations that found no batch to join, and the verdicts whose
     /// writes have failed. On the leader, redelivers. Called about ten times a second.
     pub(super) fn tick_pops(&mut self) {
         self.deferred.are_waiters_backing_off = false;
         self.outbox.pops.settlements.retry_failed();
-        if self.outbox.pops.settlements.has_pending(Verdict::Confirm) {
+        if self.is_confirmation_due(|delays| delays.alone_ms) {
             self.submit_settlements(Verdict::Confirm);
         }
         self.put_back_undelivered_pops();
@@ -67,7 +77,7 @@ impl Engine {
             redeliver_ms: self.now_ms.saturating_sub(POP_CONFIRMATION_TIMEOUT_MS),
             drop_ms: self.now_ms.saturating_sub(POP_RETENTION_MS),
         };
-        if cutoffs.is_any_overdue(&shard.keyspace().unconfirmed_pops) {
+        if cutoffs.is_any_overdue(&shard.keyspace().unconfirmed_pops, self.catalog.slots()) {
             let (caller, sync) = (internal_caller(self.core), self.syncs_settlements());
             self.writes
                 .push(caller, sync, |commands| cutoffs.write_command(commands));

@@ -2,7 +2,7 @@
 
 use crate::client::INTERNAL_CLIENT;
 use crate::net::resp::Protocol;
-use crate::shard::{BatchOrigin, Caller, Plan, PlanOptions};
+use crate::shard::{BatchOrigin, Caller, POP_TRACKER_CLIENT, Plan, PlanOptions};
 
 use super::entry::RESERVED_HEADER_BYTES;
 
@@ -36,7 +36,9 @@ impl Submission {
     /// Whether all writes come from the server itself, such as the deletion of expired keys, rather than from clients.
     pub fn is_internal(&self) -> bool {
         let mut callers = self.local.callers.iter();
-        callers.all(|caller| caller.is_read || caller.client == INTERNAL_CLIENT)
+        callers.all(|caller| {
+            caller.is_read || matches!(caller.client, INTERNAL_CLIENT | POP_TRACKER_CLIENT)
+        })
     }
 
     /// The total size of the encoded writes and reads.

@@ -182,11 +182,11 @@ impl Engine {
     }
 
     /// Keeps a client waiting whose blocking command has failed for lack of a quorum. Returns false if the caller's
-    /// command does not block, and must get the error.
+    /// command does not block, and must get `error`.
     pub(in crate::node) fn resume_wait(
         &mut self,
         caller: &Caller,
-        reason: &Unavailable,
+        (reason, error): (&Unavailable, &Error),
         clients: &mut impl Clients,
     ) -> bool {
         let pops = &mut self.outbox.pops;
@@ -194,7 +194,7 @@ impl Engine {
         let is_abandoned = is_uncertain && !caller.is_read && pops.has_pop_id(caller);
         let can_wait =
             (is_abandoned || is_uncertain && caller.is_read || is_refused_in_outage(reason))
-                && pops.blocking_command(caller).is_some();
+                && pops.resumable_command(caller, error).is_some();
         // A command with an invalid timeout was not dispatched as blocking.
         let client = clients.client(caller.client);
         let client = client.filter(|client| can_wait && client.blocking.is_submitted(caller.seq));
@@ -210,7 +210,7 @@ impl Engine {
             client.read_window.start();
             client.release_held_reply(caller.seq, None);
         }
-        if let Some((command, wait)) = pops.blocking_command(caller)
+        if let Some((command, wait)) = pops.resumable_command(caller, error)
             && let Some(submission) = self.writes.resume_wait(*caller, command, wait)
         {
             self.submit(submission);

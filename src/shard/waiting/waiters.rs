@@ -20,8 +20,8 @@ pub struct Waiter {
     pub spec: &'static Spec,
     /// The command to retry, in the encoding that the Raft log uses for commands (`command::mutation`).
     pub command: Arc<[u8]>,
-    /// An outage has kept `command` from running so far, so this node's state may be too old for it.
-    pub is_unstarted: bool,
+    /// Set while an outage has kept a read from running; see `ResumedWait::read_error`.
+    pub read_error: Option<Error>,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
     /// See [`WaitQueueEntry::min_idle_ms`].
@@ -125,7 +125,7 @@ pub struct WaiterRetry {
     pub caller: Caller,
     pub command: Arc<[u8]>,
     pub is_read: bool,
-    /// See [`Waiter::is_unstarted`].
+    /// The command is a read that has not run yet, so this node's state may be too old for it.
     pub needs_read_index: bool,
     pub durability: Option<Durability>,
 }
@@ -262,7 +262,7 @@ impl Waiters {
                 caller: waiter.caller,
                 command: waiter.command.clone(),
                 is_read: waiter.spec.route == Route::Read,
-                needs_read_index: waiter.is_unstarted,
+                needs_read_index: waiter.read_error.is_some(),
                 durability: waiter.durability,
             });
         }

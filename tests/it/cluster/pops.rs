@@ -108,26 +108,18 @@ fn check_outage(cores: usize) {
     });
     let mut reader = send(&cluster, leader, &["GET key"]);
     let mut writer = send(&cluster, leader, &["SET key value"]);
-    let mut brief = [
-        "BRPOP list 0.1",
-        "BZPOPMIN set 4.5",
-        "XREAD BLOCK 100 STREAMS s 0",
-    ]
-    .map(|line| send(&cluster, leader, &[line]));
+    let mut brief =
+        ["BRPOP list 0.1", "BZPOPMIN set 4.5"].map(|line| send(&cluster, leader, &[line]));
     let mut mover = send(&cluster, leader, &["BLMOVE source target LEFT LEFT 0"]);
-    let mut tailers = ["0", "$"].map(|id| {
-        send(
-            &cluster,
-            leader,
-            &[&format!("XREAD BLOCK 0 STREAMS s {id}")],
-        )
-    });
+    let [mut tailer, mut brief_tailer, mut new_tailer] =
+        ["0 STREAMS s 0", "100 STREAMS s 0", "0 STREAMS s $"]
+            .map(|args| send(&cluster, leader, &[&format!("XREAD BLOCK {args}")]));
 
     for pop in &POPS[..POPS.len() - 1] {
         let reply = popper.reply().unwrap();
         assert!(reply.is_error("UNCERTAIN"), "{pop}: {reply:?}");
     }
-    for connection in [&mut reader, &mut writer] {
+    for connection in [&mut reader, &mut writer, &mut brief_tailer, &mut new_tailer] {
         assert!(connection.reply().unwrap().is_error("LOADING no leader"));
     }
     for connection in &mut brief {
@@ -135,7 +127,7 @@ fn check_outage(cores: usize) {
     }
     assert_eq!(
         cluster.info_field(leader, "clients", "blocked_clients"),
-        "4"
+        "3"
     );
 
     cluster.start(followers[0], &[]);
@@ -150,14 +142,7 @@ fn check_outage(cores: usize) {
     assert_eq!(popper.run("EXISTS job"), integer(0));
     assert_eq!(popper.run("RPUSH source moved"), integer(1));
     assert_eq!(mover.reply().unwrap(), bulk("moved"));
-    let mut entries = |tailer: usize| format_reply(&tailers[tailer].reply().unwrap());
-    assert!(entries(0).contains("old"));
-    assert_eq!(popper.run("XADD s 2-0 field new"), bulk("2-0"));
-    let newest = entries(1);
-    assert!(
-        newest.contains("new") && !newest.contains("old"),
-        "{newest}"
-    );
+    assert!(format_reply(&tailer.reply().unwrap()).contains("old"));
     cluster.expect_equal_digests();
 }
 
@@ -265,6 +250,51 @@ fn last_pop_of_a_connection_is_not_redelivered() {
 }
 
 #[test]
+fn a_stopping_node_confirms_its_last_pops_and_a_flush_drops_unconfirmed_ones() {
+    let mut cluster = start_cluster(1, &["--pop-redelivery", "yes"]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut control = cluster.connect(leader);
+    eventually("the setting to apply", || {
+        cluster
+            .connect(follower)
+            .run("CONFIG GET pop-redelivery")
+            .elements()[1]
+            == bulk("yes")
+    });
+    assert_eq!(control.run("RPUSH q a b"), integer(2));
+    let mut consumer = send(&cluster, follower, &["LPOP q", "SHUTDOWN"]);
+    assert_eq!(consumer.reply().unwrap(), bulk("a"));
+    cluster.await_stop(follower);
+
+    // Unread replies that are larger than the socket's buffers stay unconfirmed.
+    let large = "x".repeat(32 << 20);
+    let _idle = ["1", "2"].map(|db| {
+        assert_eq!(control.run(&format!("SELECT {db}")), ok());
+        assert_eq!(
+            control.call(&["RPUSH", "unread", &large]).unwrap(),
+            integer(1)
+        );
+        let idle = send(&cluster, leader, &[&format!("SELECT {db}"), "LPOP unread"]);
+        eventually("the pop to run", || {
+            control.run("LLEN unread") == integer(0)
+        });
+        assert_eq!(
+            control.run(if db == "1" { "FLUSHDB" } else { "SWAPDB 2 3" }),
+            ok()
+        );
+        idle
+    });
+    assert_eq!(control.run("SELECT 3"), ok());
+    eventually("the last pop to go back", || {
+        control.run("LLEN unread") == integer(1)
+    });
+    for (db, line, reply) in [("0", "LLEN q", 1), ("1", "DBSIZE", 0), ("2", "DBSIZE", 0)] {
+        assert_eq!(control.run(&format!("SELECT {db}")), ok());
+        assert_eq!(control.run(line), integer(reply), "database {db}");
+    }
+}
+
+#[test]
 fn pops_of_a_client_that_has_disconnected_are_undone() {
     let mut cluster = start_cluster(1, &[]);
     fill(&cluster, 0);
@@ -297,10 +327,6 @@ fn unconfirmed_pops_are_redelivered_after_a_crash_a_checkpoint_and_a_restart() {
         connection
             .send(b"CLIENT REPLY SKIP\r\nLPOP delivered\r\n")
             .unwrap();
-        // The confirmations join the first of these writes that follows the replies.
-        for _ in 0..2 {
-            assert_eq!(connection.run("SET key value"), ok());
-        }
     }
     // Redelivery also keeps the order of several pops from one end.
     let pops = [&["LPOP list", "LMPOP 2 none list RIGHT"][..], &POPS].concat();

@@ -38,6 +38,8 @@ fn clear_database(context: &mut Context<'_>, db: usize) {
     // Clear the database even if it is empty on this shard: another shard may have keys in it, and the key versions
     // that WATCH compares must not depend on the shard count.
     context.write_handle_of(db).clear();
+    let pops = &mut context.keyspace.unconfirmed_pops;
+    pops.remove(|pop| usize::from(pop.info.db) == db);
 }
 
 pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

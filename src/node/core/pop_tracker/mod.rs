@@ -17,11 +17,11 @@ use crate::base::config::Durability;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, version};
-use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputState};
+use crate::client::{Client, Clients, INTERNAL_CLIENT, OutputState};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
 use crate::command::{Flags, Spec};
-use crate::net::resp::{Error, encode_error};
+use crate::net::resp::{Args, Error, Span, encode_error};
 use crate::shard::{Caller, POP_TRACKER_CLIENT, ResumedWait};
 
 use settlements::PopRef;
@@ -128,15 +128,25 @@ impl PopTracker {
         *self.last_pop_id.insert(last.wrapping_add(1))
     }
 
-    /// The caller's command, if it may block, with the terms of its wait.
-    pub fn blocking_command(&self, caller: &Caller) -> Option<(&[u8], ResumedWait)> {
+    /// The caller's command, if it may block and can be resumed after it failed with `error`, with the terms of its wait.
+    pub fn resumable_command(
+        &self,
+        caller: &Caller,
+        error: &Error,
+    ) -> Option<(&[u8], ResumedWait)> {
         let request = self.requests.get(&(caller.client, caller.seq))?;
         let command = request.command.as_ref()?;
+        let mut spans = Vec::new();
+        let args = command.args(&mut spans);
+        // The ids `$` and `+` of `XREAD` mean the end of the stream at the time of the request, which is unknown.
+        let is_relative = command.spec.blocking?.retry_args.is_some()
+            && args.iter_from(1).any(|arg| matches!(arg, b"$" | b"+"));
         let wait = ResumedWait {
             started_ms: request.started_ms,
             durability: command.durability,
+            read_error: (!command.spec.writes()).then(|| error.clone()),
         };
-        command.spec.blocking.map(|_| (&command.bytes[..], wait))
+        (!is_relative).then_some((&command.bytes, wait))
     }
 
     /// Whether the caller's command is a pop that can be undone.
@@ -155,6 +165,11 @@ impl PopTracker {
                 replace_pop_id(&mut command.bytes, next_id);
             }
         }
+    }
+
+    /// Whether every pop that has a reply is confirmed or returned in the log.
+    pub fn is_settled(&self) -> bool {
+        self.unsent.is_empty() && self.settlements.is_empty()
     }
 
     /// Stops following the request of a client that has gone, and that will get no reply.
@@ -310,11 +325,8 @@ impl RepliedPop {
         let output = clients.output_state(self.client);
         match output {
             OutputState::Drained => return Some(true),
-            // An in-process call ends with the flush that delivers its reply.
-            OutputState::Broken => {
-                return Some(self.stage == ReplyStage::Transport && self.client & CALL_ID_BIT != 0);
-            }
-            OutputState::Idle | OutputState::Sending => {}
+            OutputState::Broken => return Some(false),
+            OutputState::InProcess | OutputState::Idle | OutputState::Sending => {}
         }
         if self.stage == ReplyStage::Slot && clients.client(self.client)?.has_output_reply(self.seq)
         {
@@ -322,6 +334,7 @@ impl RepliedPop {
         }
         match (self.stage, output) {
             (ReplyStage::Buffer, _) if !self.awaits_socket => return Some(true),
+            (ReplyStage::Buffer, OutputState::InProcess) => return Some(true),
             (ReplyStage::Buffer, OutputState::Idle) => self.stage = ReplyStage::Transport,
             (ReplyStage::Transport, OutputState::Idle) => return Some(true),
             _ => {}
@@ -336,6 +349,14 @@ enum PopOutcome {
     Nothing,
     Popped { slot: u16 },
     Unknown,
+}
+
+impl KeptCommand {
+    fn args<'a>(&'a self, spans: &'a mut Vec<Span>) -> Args<'a> {
+        let header = mutation::parse_header(&self.bytes);
+        let args = header.and_then(|header| mutation::parse_args(&self.bytes, header, spans));
+        args.expect("an encoded command")
+    }
 }
 
 impl TrackedRequest {
@@ -357,10 +378,7 @@ impl TrackedRequest {
             return add(self.slot);
         };
         let mut spans = Vec::new();
-        let header = mutation::parse_header(&command.bytes);
-        let args =
-            header.and_then(|header| mutation::parse_args(&command.bytes, header, &mut spans));
-        let args = args.expect("an encoded command");
+        let args = command.args(&mut spans);
         command
             .spec
             .for_each_key(args, |index| add(slot_of(args.get(index))));

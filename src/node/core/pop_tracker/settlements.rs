@@ -2,6 +2,7 @@
 
 use foldhash::HashMap;
 
+use crate::base::clock;
 use crate::base::limits::{POP_CONFIRMATION_BYTES, POP_RECORD_OVERHEAD_BYTES};
 use crate::command::pops::{CONFIRM_ID, RETURN_ID, encode_settlement};
 use crate::node::order::submission::internal_caller;
@@ -32,6 +33,8 @@ pub struct Settlements {
     delivered: Vec<PopRef>,
     /// About how much memory the pops in `delivered` hold on each replica.
     delivered_bytes: usize,
+    /// When the first pop in `delivered` was added, on the monotonic clock.
+    delivered_since_ms: u64,
     undelivered: Vec<PopRef>,
     /// The writes in flight, by sequence number.
     writes: HashMap<u32, (Verdict, Vec<PopRef>)>,
@@ -42,6 +45,9 @@ pub struct Settlements {
 impl Settlements {
     #[inline]
     pub(super) fn add_delivered(&mut self, pop: PopRef, reply_bytes: usize) {
+        if self.delivered.is_empty() {
+            self.delivered_since_ms = clock::monotonic_ms();
+        }
         self.delivered.push(pop);
         self.delivered_bytes += reply_bytes + POP_RECORD_OVERHEAD_BYTES;
     }
@@ -60,6 +66,19 @@ impl Settlements {
             Verdict::Confirm => !self.delivered.is_empty(),
             Verdict::Return => !self.undelivered.is_empty(),
         }
+    }
+
+    pub fn oldest_delivered_ms(&self) -> Option<u64> {
+        self.has_pending(Verdict::Confirm)
+            .then_some(self.delivered_since_ms)
+    }
+
+    /// Whether the log has every verdict.
+    pub(super) fn is_empty(&self) -> bool {
+        self.delivered.is_empty()
+            && self.undelivered.is_empty()
+            && self.writes.is_empty()
+            && self.failed.is_empty()
     }
 
     /// Whether the replicas keep so much for delivered pops that their confirmation must not wait.
