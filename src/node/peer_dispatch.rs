@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
 use crate::node::cluster::membership::{BootstrapMode, Cluster};
-use crate::node::cluster::rpc::{self, ready_response as ready};
+use crate::node::cluster::rpc::ready_response as ready;
 use crate::node::groups::Groups;
 use crate::raft::response::{error, unsupported};
 use crate::raft::{PeerCall, PeerHandler};
@@ -61,7 +61,7 @@ impl PeerDispatcher {
                 Box::pin(rpc.acks.clone().handle_progress_query(request))
             }
             PeerCall::SyncLog => Box::pin(rpc.acks.clone().handle_sync_request(request)),
-            PeerCall::IsBusyWithScript => ready(rpc::handle_script_busy_query()),
+            PeerCall::IsBusyWithScript => ready(rpc.handle_busy_query()),
             PeerCall::RunOnLeader => rpc.handle_proxy(request.slice(1..), None),
             PeerCall::RunOnLeaderWithId => {
                 rpc.with_call_id(request.slice(1..), |rest, id| rpc.handle_proxy(rest, id))

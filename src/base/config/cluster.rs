@@ -40,6 +40,11 @@ impl Config {
         self.show(Name::NoQuorumError) == "loading"
     }
 
+    /// How long a command waits for a quorum.
+    pub fn no_quorum_timeout_ms(&self) -> u64 {
+        self.int_value(Name::NoQuorumTimeout) as u64
+    }
+
     /// Whether lease reads are enabled (`read-lease`): a leader that recently heard from a quorum may issue a read
     /// index without another round trip. This is safe if all clocks run at nearly the same rate and all nodes have the
     /// same election timeout.

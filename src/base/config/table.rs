@@ -1,6 +1,9 @@
 //! The table of configuration directives.
 
-use crate::base::limits::{CORES_MAX, HANDOFF_TIMEOUT_S_MAX, MEMBERS_MAX};
+use crate::base::limits::{
+    CORES_MAX, HANDOFF_TIMEOUT_S_MAX, MEMBERS_MAX, NO_QUORUM_TIMEOUT_MS_MAX,
+    NO_QUORUM_TIMEOUT_MS_MIN,
+};
 
 use super::directive::{Directive, Effect, ValueKind};
 use super::eviction::POLICY_NAMES;
@@ -68,6 +71,7 @@ pub enum Name {
     ChangeFeedSize,
     FollowerMode,
     NoQuorumError,
+    NoQuorumTimeout,
     SentinelMasterName,
     HandoffTimeout,
     HandoffAddress,
@@ -300,6 +304,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::ChangeFeedSize, "change-feed-size", "0", memory(0, 1 << 40), Startup, "Bytes of key changes that the change feed retains; 0 disables the feed."),
     directive(Name::FollowerMode, "follower-mode", "forward", Word(&["forward", "redirect"]), Runtime, "Whether a follower forwards commands to the leader or replies MOVED."),
     directive(Name::NoQuorumError, "no-quorum-error", "clusterdown", Word(&["clusterdown", "loading"]), Runtime, "Error code for a command that was not applied because there is no quorum."),
+    directive(Name::NoQuorumTimeout, "no-quorum-timeout", "3500", int(NO_QUORUM_TIMEOUT_MS_MIN, NO_QUORUM_TIMEOUT_MS_MAX), Runtime, "Milliseconds that a command waits for a quorum before it gets an error."),
     directive(Name::SentinelMasterName, "sentinel-master-name", "mymaster", Text, Runtime, "Master name under which Sentinel clients look up the leader."),
     directive(Name::HandoffTimeout, "handoff-timeout", "5", int(0, HANDOFF_TIMEOUT_S_MAX), Runtime, "Seconds that a stopping node waits for notified clients to move; 0: notify none."),
     directive(Name::HandoffAddress, "handoff-address", "\"\"", Endpoint, Runtime, "Where a stopping node sends its clients, such as a load balancer; empty: another member."),

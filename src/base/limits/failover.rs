@@ -4,9 +4,14 @@
 /// clients time out, after 5 s, and silently send the command again.
 pub const BATCH_TIMEOUT_MS: u64 = 4700;
 
-/// The timeout that replaces [`BATCH_TIMEOUT_MS`] while there is no quorum. It is long enough for several elections,
-/// and lets the error leave within 4 s.
+/// The default of `no-quorum-timeout`, which replaces [`BATCH_TIMEOUT_MS`] while there is no quorum. It is long enough
+/// for several elections, and lets the error leave within 4 s.
 pub const NO_QUORUM_TIMEOUT_MS: u64 = 3500;
+
+/// The range of `no-quorum-timeout`. A shorter timeout would fail commands during an election. The maximum bounds how
+/// long a command can still run after its client has given up.
+pub const NO_QUORUM_TIMEOUT_MS_MIN: i64 = 1000;
+pub const NO_QUORUM_TIMEOUT_MS_MAX: i64 = 3_600_000;
 
 /// For how long a quorum must have been missing before [`NO_QUORUM_TIMEOUT_MS`] applies: longer than an election.
 pub const NO_QUORUM_MS_MIN: u64 = 400;
@@ -23,5 +28,6 @@ pub const SETTLE_POLL_MS_MAX: u64 = 40;
 /// call may take half of it. A healthy sender needs only the replies to its last few calls.
 pub const CALL_OUTCOME_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// How long such replies are kept at most: longer than a sender waits for them.
+/// How long such replies are kept at most: longer than a sender waits for them. A `no-quorum-timeout` above the default
+/// extends it.
 pub const CALL_OUTCOME_MS_MAX: u64 = 2 * super::FORWARD_TIMEOUT_MS;

@@ -19,7 +19,8 @@
 //!   voters). The response has the leader's synced index (u64), then for each follower flags (u8: 1 if it is a voter, 2
 //!   if its match index is known) and its match index (u64).
 //! - `SyncLog` (8): a log index (u64). The empty response means that the log is applied and on disk up to that index.
-//! - `IsBusyWithScript` (16) has no payload. The response is 1 if a long script is running on the node, else 0.
+//! - `IsBusyWithScript` (16) has no payload. The response is 1 if a long script is running on the node, 2 if it
+//!   leads without a quorum, else 0.
 //! - `RunOnLeader` (24): client requests that a node cannot execute itself, for the leader to execute. The response has
 //!   the replies. See `order::remote`.
 //! - `FenceWrites` (25): as `ForwardWrites`, with one empty batch. See `order::forward`.
@@ -78,6 +79,10 @@ const FLAG_ALL_VOTERS: u8 = 2;
 /// Flag of a read index request: the response should include the leader's time.
 const FLAG_WITH_TIME: u8 = 1;
 
+/// Responses to `IsBusyWithScript`.
+const RUNS_SCRIPT: u8 = 1;
+const LEADS_WITHOUT_QUORUM: u8 = 2;
+
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 const FORWARD_HEADER_BYTES: usize = 10;
@@ -133,8 +138,8 @@ impl Rpc {
         }
     }
 
-    /// If responses from the leader are overdue, asks it whether it is busy running a long script. Called about ten
-    /// times a second.
+    /// If responses from the leader are overdue, asks it whether it runs a long script or lacks a quorum. Called about
+    /// ten times a second.
     pub fn poll_leader_busy(self: &Rc<Self>) {
         let leader = self.sequencer.leader_due_for_busy_check();
         let Some(leader) = leader.and_then(|leader| self.group.address_of(leader)) else {
@@ -146,10 +151,25 @@ impl Rpc {
                 .call(&leader, vec![PeerCall::IsBusyWithScript as u8].into()),
         );
         rt::spawn(async move {
-            if call.await.is_ok_and(|response| response[..] == [OK, 1]) {
-                rpc.sequencer.on_leader_busy();
+            if let [OK, state] = call.await.unwrap_or_default()[..] {
+                rpc.sequencer
+                    .on_leader_quorum(state != LEADS_WITHOUT_QUORUM);
+                if state == RUNS_SCRIPT {
+                    rpc.sequencer.on_leader_busy();
+                }
             }
         });
+    }
+
+    /// Tells a follower what delays its requests.
+    pub fn handle_busy_query(&self) -> Bytes {
+        let status = self.group.status();
+        let state = match lua::is_long_script_running() {
+            true => RUNS_SCRIPT,
+            false if status.is_leader && !status.has_quorum => LEADS_WITHOUT_QUORUM,
+            false => 0,
+        };
+        vec![OK, state].into()
     }
 
     async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardCallResult> {
@@ -483,11 +503,6 @@ impl Rpc {
             })
         })
     }
-}
-
-/// Reports whether a long script runs on this node.
-pub fn handle_script_busy_query() -> Bytes {
-    vec![OK, lua::is_long_script_running().into()].into()
 }
 
 /// Decodes the caller's current vote: its term and leader.

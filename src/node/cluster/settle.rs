@@ -22,8 +22,7 @@ use futures::future::{Either, pending, select, select_all};
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, NO_QUORUM_MS_MIN, NO_QUORUM_TIMEOUT_MS, SETTLE_AFTER_MS, SETTLE_POLL_MS_MAX,
-    SETTLE_POLL_MS_MIN,
+    BATCH_TIMEOUT_MS, NO_QUORUM_MS_MIN, SETTLE_AFTER_MS, SETTLE_POLL_MS_MAX, SETTLE_POLL_MS_MIN,
 };
 use crate::command::lua;
 use crate::node::order::call_id::CallId;
@@ -31,6 +30,7 @@ use crate::node::order::outcomes::CallOutcome;
 use crate::node::order::remote::{
     Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies,
 };
+use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::raft::PeerCall;
 use crate::raft::response::{OK, error};
 use crate::rt::{self, net};
@@ -55,8 +55,28 @@ pub struct SentCall {
 struct SignsOfProgress {
     /// A member saw a quorum.
     quorum_ms: Cell<u64>,
+    /// The leader saw no quorum, which overrules the followers that it still reaches. `None` unless it last said so.
+    leader_without_quorum_ms: Cell<Option<u64>>,
     /// The leader was working on the call, whose timeout it enforces itself, or a member ran a long script.
     work_ms: Cell<u64>,
+}
+
+impl SignsOfProgress {
+    /// Records the flags of an undecided member, which may be the leader that the call was sent to.
+    fn record(&self, flags: u8, is_leader: bool) {
+        let (now_ms, has_quorum) = (clock::monotonic_ms(), flags & FLAG_HAS_QUORUM != 0);
+        if is_leader {
+            self.leader_without_quorum_ms
+                .set((!has_quorum).then_some(now_ms));
+        }
+        let denied_ms = self.leader_without_quorum_ms.get();
+        if has_quorum && denied_ms.is_none_or(|denied_ms| now_ms > denied_ms + NO_QUORUM_MS_MIN) {
+            self.quorum_ms.set(now_ms);
+        }
+        if is_leader || flags & FLAG_RUNS_SCRIPT != 0 {
+            self.work_ms.set(now_ms);
+        }
+    }
 }
 
 impl Rpc {
@@ -87,12 +107,14 @@ impl Rpc {
         members.push(call.leader.clone());
         let signs = SignsOfProgress {
             quorum_ms: Cell::new(clock::monotonic_ms()),
+            leader_without_quorum_ms: Cell::new(None),
             work_ms: Cell::new(clock::monotonic_ms()),
         };
         let polls = members
             .iter()
             .map(|member| Box::pin(self.poll_member(&call, member, &signs)));
-        let timeout = pin!(wait_for_timeout(call.since_ms, &signs, is_wanted));
+        let setting = || self.sequencer.no_quorum_timeout();
+        let timeout = pin!(wait_for_timeout(call.since_ms, &signs, setting, is_wanted));
         match select(late, select(select_all(polls), timeout)).await {
             Either::Left((outcome, _)) | Either::Right((Either::Left(((outcome, ..), _)), _)) => {
                 outcome
@@ -126,14 +148,7 @@ impl Rpc {
                         .map_or(Outcome::Unknown, Outcome::Done);
                 }
                 [STATUS_REFUSED] => return Outcome::Refused,
-                [STATUS_PENDING, flags] => {
-                    if flags & FLAG_HAS_QUORUM != 0 {
-                        signs.quorum_ms.set(clock::monotonic_ms());
-                    }
-                    if flags & FLAG_RUNS_SCRIPT != 0 || *id == call.leader.0 {
-                        signs.work_ms.set(clock::monotonic_ms());
-                    }
-                }
+                [STATUS_PENDING, flags] => signs.record(flags, *id == call.leader.0),
                 _ => {}
             }
             rt::sleep(Duration::from_millis(pause_ms)).await;
@@ -188,15 +203,26 @@ impl Rpc {
 }
 
 /// Resolves when the clients of a call should get an error, or no longer wait for it.
-async fn wait_for_timeout(since_ms: u64, signs: &SignsOfProgress, is_wanted: impl Fn() -> bool) {
+async fn wait_for_timeout(
+    since_ms: u64,
+    signs: &SignsOfProgress,
+    setting: impl Fn() -> NoQuorumTimeout,
+    is_wanted: impl Fn() -> bool,
+) {
+    let mut checked_ms = clock::monotonic_ms();
+    // The commands may have waited through an outage before they were sent.
+    let mut outage_ms = checked_ms.saturating_sub(since_ms);
     while is_wanted() {
-        let now_ms = clock::monotonic_ms();
+        let (now_ms, timeout) = (clock::monotonic_ms(), setting());
+        if now_ms > signs.quorum_ms.get() + NO_QUORUM_MS_MIN {
+            outage_ms += now_ms - checked_ms;
+        }
+        checked_ms = now_ms;
+        let since_ms = since_ms + timeout.extension_ms(outage_ms);
         let is_due = |timeout_ms, sign_ms: &Cell<u64>| {
             now_ms > since_ms + timeout_ms && now_ms > sign_ms.get() + NO_QUORUM_MS_MIN
         };
-        if is_due(NO_QUORUM_TIMEOUT_MS, &signs.quorum_ms)
-            || is_due(BATCH_TIMEOUT_MS, &signs.work_ms)
-        {
+        if is_due(timeout.base_ms(), &signs.quorum_ms) || is_due(BATCH_TIMEOUT_MS, &signs.work_ms) {
             return;
         }
         rt::sleep(Duration::from_millis(SETTLE_POLL_MS_MAX)).await;

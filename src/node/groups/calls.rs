@@ -88,6 +88,7 @@ impl Groups {
         let leader_of = |id| self.leader_of(id).map(|(leader, _)| leader);
         let map = self.cluster.group_map.borrow();
         let mut forwarder = self.forwarder.borrow_mut();
+        forwarder.set_timeout(self.rpc().sequencer.no_quorum_timeout());
         forwarder.expire(&map, leader_of, clock::monotonic_ms());
     }
 

@@ -14,13 +14,14 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
-    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS,
+    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
 use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
+use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::{Caller, ForwardedCommand};
 
 const SPLIT_ABORTED_ERROR: &str =
@@ -57,6 +58,7 @@ pub struct Forwarder {
     /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
     replies: Vec<ForwardedCommandReply>,
+    timeout: NoQuorumTimeout,
 }
 
 #[derive(Default)]
@@ -123,10 +125,15 @@ impl QueuedCommand {
 
 impl GroupQueue {
     /// Fails the commands that have timed out, if the group that serves `slots` is unreachable.
-    fn expire(&mut self, slots: SlotRange, now_ms: u64, replies: &mut Vec<ForwardedCommandReply>) {
+    fn expire(
+        &mut self,
+        slots: SlotRange,
+        timeout: NoQuorumTimeout,
+        now_ms: u64,
+        replies: &mut Vec<ForwardedCommandReply>,
+    ) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
-        let is_due =
-            |item: &QueuedCommand| is_down && now_ms > item.queued_ms + NO_QUORUM_TIMEOUT_MS;
+        let is_due = |item: &QueuedCommand| is_down && now_ms > item.queued_ms + timeout.0;
         while self.items.front().is_some_and(is_due)
             && let Some(item) = self.items.pop_front()
         {
@@ -153,6 +160,10 @@ impl Forwarder {
     /// Makes the next [`Forwarder::take_calls`] check the queues again, for example after the group map has changed.
     pub fn schedule_poll(&mut self) {
         self.needs_poll |= self.queues.values().any(|queue| !queue.items.is_empty());
+    }
+
+    pub fn set_timeout(&mut self, timeout: NoQuorumTimeout) {
+        self.timeout = timeout;
     }
 
     pub fn has_work(&self) -> bool {
@@ -185,7 +196,7 @@ impl Forwarder {
                 (queue.is_finding_leader, queue.must_find_leader) = (true, false);
                 // The periodic `expire` fails commands only while the leader is being looked up, and may never run at
                 // such a moment. So expire them here too.
-                queue.expire(map.route(*id), now_ms, &mut self.replies);
+                queue.expire(map.route(*id), self.timeout, now_ms, &mut self.replies);
                 let longer_ms = queue.backoff_ms * 3 / 2;
                 queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
                 leaderless.push((*id, queue.backoff_ms));
@@ -256,7 +267,8 @@ impl Forwarder {
             .for_each(|item| queue.items.push_front(item));
         let changes_shared_catalog = changes_shared_catalog?;
         let transfer_ms = call.bytes() as u64 / FORWARD_BYTES_PER_MS;
-        let deadline_ms = now_ms + FORWARD_TIMEOUT_MS + transfer_ms;
+        let deadline_ms =
+            now_ms + FORWARD_TIMEOUT_MS + self.timeout.extension_ms_max() + transfer_ms;
         Some(GroupCall {
             since_ms: call.items().first()?.queued_ms + transfer_ms,
             id: self.sender.start(call, Some(deadline_ms)),
@@ -330,7 +342,7 @@ impl Forwarder {
             self.on_call_done(id, Outcome::Unknown, map);
         }
         for (id, queue) in &mut self.queues {
-            queue.expire(map.route(*id), now_ms, &mut self.replies);
+            queue.expire(map.route(*id), self.timeout, now_ms, &mut self.replies);
         }
     }
 

@@ -32,4 +32,4 @@ pub mod remote;
 pub mod sender;
 pub mod sequencer;
 pub mod submission;
-mod timeouts;
+pub mod timeouts;

@@ -30,6 +30,8 @@ pub struct Batch {
     pub script_wait_ms: u64,
     /// Time spent waiting while this node saw no quorum.
     pub no_quorum_ms: u64,
+    /// Like `no_quorum_ms`, but including the time for which this core was blocked.
+    pub outage_ms: u64,
     /// See [`Submission::required_term`].
     pub required_term: Option<u64>,
     state: BatchState,
@@ -104,6 +106,7 @@ impl Batch {
             submitted_ms: now_ms,
             script_wait_ms: 0,
             no_quorum_ms: 0,
+            outage_ms: 0,
             required_term: submission.required_term,
             state,
         }

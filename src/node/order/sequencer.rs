@@ -77,7 +77,7 @@ use super::queue::{Batch, BatchQueue, BatchState};
 use super::read_index::ReadRounds;
 use super::remote::{Outcome, RemoteReplies};
 use super::submission::Submission;
-use super::timeouts::Timeouts;
+use super::timeouts::{NoQuorumTimeout, Timeouts};
 
 #[cfg(test)]
 mod model_tests;
@@ -309,7 +309,18 @@ impl Sequencer {
             now_ms,
         );
         state.check_timeouts(now_ms);
-        self.proxied_clients.expire_outcomes(now_ms);
+        let extension_ms = state.timeouts.no_quorum.extension_ms_max();
+        self.proxied_clients
+            .expire_outcomes(now_ms.saturating_sub(extension_ms));
+    }
+
+    pub fn no_quorum_timeout(&self) -> NoQuorumTimeout {
+        self.state.borrow().timeouts.no_quorum
+    }
+
+    /// Sets the timeout, also for the batches that already wait.
+    pub fn set_no_quorum_timeout(&self, timeout: NoQuorumTimeout) {
+        self.state.borrow_mut().timeouts.no_quorum = timeout;
     }
 
     /// Takes the next delivery or batch outcome for the event loop to send to the cores.
@@ -406,7 +417,7 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Returns the leader's id if it is time to ask the leader whether a long script is delaying this node's batches.
+    /// Returns the leader's id if it is time to ask the leader what is delaying this node's batches.
     pub fn leader_due_for_busy_check(&self) -> Option<u64> {
         let state = &mut *self.state.borrow_mut();
         let (role, now_ms) = (state.raft_status.role, clock::monotonic_ms());
@@ -419,6 +430,12 @@ impl Sequencer {
     pub fn on_leader_busy(&self) {
         let now_ms = clock::monotonic_ms();
         self.state.borrow_mut().timeouts.on_leader_busy(now_ms);
+    }
+
+    /// Records whether the leader, which this node still hears from, has a quorum.
+    pub fn on_leader_quorum(&self, has_quorum: bool) {
+        let timeouts = &mut self.state.borrow_mut().timeouts;
+        timeouts.on_leader_quorum(has_quorum, clock::monotonic_ms());
     }
 
     /// The remaining group commit delay.

@@ -18,9 +18,39 @@ use super::queue::{Batch, BatchQueue, BatchState};
 /// A longer gap between two timeout checks means that a script has blocked this core.
 const CORE_BLOCKED_GAP_MS: u64 = 1000;
 
-/// Tracks the delays that extend timeouts: long scripts and large entries.
+/// The setting `no-quorum-timeout`, in milliseconds.
+///
+/// The part of it above the default is time without a quorum that counts towards no timeout. So a command that has
+/// waited through an outage still has the usual time to complete, and other failures are reported as early as ever.
+#[derive(Debug, Clone, Copy)]
+pub struct NoQuorumTimeout(pub u64);
+
+impl Default for NoQuorumTimeout {
+    fn default() -> Self {
+        NoQuorumTimeout(NO_QUORUM_TIMEOUT_MS)
+    }
+}
+
+impl NoQuorumTimeout {
+    /// The timeout without its extension.
+    pub fn base_ms(self) -> u64 {
+        self.0.min(NO_QUORUM_TIMEOUT_MS)
+    }
+
+    pub fn extension_ms_max(self) -> u64 {
+        self.0 - self.base_ms()
+    }
+
+    /// By how much the timeouts of a command are extended that has waited `outage_ms` for a quorum.
+    pub fn extension_ms(self, outage_ms: u64) -> u64 {
+        outage_ms.min(self.extension_ms_max())
+    }
+}
+
+/// Tracks the delays that extend timeouts: long scripts, large entries and outages.
 #[derive(Default)]
 pub(super) struct Timeouts {
+    pub no_quorum: NoQuorumTimeout,
     /// When timeouts were last checked.
     last_check_ms: u64,
     /// When a fragment of a large log entry was last applied. A large entry is replicated in several fragments.
@@ -29,6 +59,8 @@ pub(super) struct Timeouts {
     leader_polled_ms: u64,
     /// Until this time, the leader is assumed to be running a long script.
     leader_busy_until_ms: u64,
+    /// Until this time, the leader is assumed to lack a quorum, although it still reaches this node.
+    leader_lacks_quorum_until_ms: u64,
     /// No leader can be elected, because a voter refuses to vote after a machine crash that may have lost log entries.
     are_votes_withheld: bool,
 }
@@ -40,6 +72,22 @@ impl Timeouts {
 
     pub fn on_leader_busy(&mut self, now_ms: u64) {
         self.leader_busy_until_ms = now_ms + SCRIPT_TIMEOUT_SUSPENSION_MS;
+    }
+
+    /// Records whether the leader has reported that it lacks a quorum.
+    pub fn on_leader_quorum(&mut self, has_quorum: bool, now_ms: u64) {
+        self.leader_lacks_quorum_until_ms = match has_quorum {
+            true => 0,
+            false => now_ms + 2 * SCRIPT_POLL_LEADER_MS,
+        };
+    }
+
+    fn lacks_quorum(&self, role: RaftRole, now_ms: u64) -> bool {
+        match role {
+            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false } => true,
+            RaftRole::Follower { .. } => now_ms < self.leader_lacks_quorum_until_ms,
+            RaftRole::Standalone | RaftRole::Leader { has_quorum: true } | RaftRole::Down => false,
+        }
     }
 
     pub fn set_votes_withheld(&mut self, are_withheld: bool) {
@@ -62,10 +110,7 @@ impl Timeouts {
             RaftRole::Leader { has_quorum: true } => is_busy,
             _ => is_busy && elapsed_ms > CORE_BLOCKED_GAP_MS,
         };
-        let lacks_quorum = matches!(
-            role,
-            RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
-        );
+        let lacks_quorum = self.lacks_quorum(role, now_ms);
         for batch in queue.iter_mut() {
             let waited_ms = elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
             if is_script_wait {
@@ -75,12 +120,13 @@ impl Timeouts {
             } else if lacks_quorum {
                 // A core that was blocked has yet to read its peers' messages, so one check is not conclusive.
                 batch.no_quorum_ms += waited_ms.min(NO_QUORUM_MS_MIN / 2);
+                batch.outage_ms += waited_ms;
             }
         }
     }
 
     /// Returns the leader's id if the oldest batch has waited so long that this node should ask the leader whether it
-    /// is running a long script.
+    /// is running a long script, or lacks a quorum.
     pub fn leader_due_for_busy_check(
         &mut self,
         queue: &BatchQueue,
@@ -129,7 +175,7 @@ impl Timeouts {
                 _ => sent_timeout_ms,
             };
             let timeout_ms = match batch.no_quorum_ms >= NO_QUORUM_MS_MIN {
-                true => timeout_ms.min(NO_QUORUM_TIMEOUT_MS),
+                true => timeout_ms.min(self.no_quorum.base_ms()),
                 false => timeout_ms,
             };
             // A batch in doubt may never appear in the log, and it blocks the batches queued after it. So other nodes'
@@ -140,7 +186,12 @@ impl Timeouts {
                 }
                 _ => (batch.submitted_ms + batch.script_wait_ms).max(since_ms),
             };
-            since_ms + timeout_ms + transfer_ms < now_ms
+            let extension_ms = match degraded {
+                // A quorum would not help.
+                Some(Unavailable::Poisoned(_)) => 0,
+                _ => self.no_quorum.extension_ms(batch.outage_ms),
+            };
+            since_ms + timeout_ms + extension_ms + transfer_ms < now_ms
         };
         let no_leader = match self.are_votes_withheld {
             true => Unavailable::VotesWithheld,

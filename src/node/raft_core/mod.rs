@@ -68,6 +68,7 @@ use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::referral::Listeners;
 use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
+use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::raft::{Group, Member, group_of};
 use crate::rt;
 use crate::storage::log::{Log, Position};
@@ -158,6 +159,8 @@ impl RaftCore {
     /// Applies the settings that can change at runtime.
     pub fn configure(&self, config: &Config) {
         self.apply_maxmemory(config);
+        self.sequencer
+            .set_no_quorum_timeout(NoQuorumTimeout(config.no_quorum_timeout_ms()));
         lua::set_slow_script_threshold_ms(config.slow_script_ms());
         let slow_ms_min = config.latency_ms_min().unwrap_or(0);
         self.timers.latency_threshold_ms.set(slow_ms_min);

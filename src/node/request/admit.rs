@@ -99,7 +99,12 @@ impl Engine {
             return Err(Flow::Retry);
         }
         if self.lacks_catalog(client, spec) {
-            if self.is_within_startup_timeout() {
+            let timeout_ms = match is_operator_command(spec) {
+                // An operator must be able to act on an outage while the clients wait.
+                true => self.config.no_quorum_timeout_ms().min(NO_QUORUM_TIMEOUT_MS),
+                false => self.config.no_quorum_timeout_ms(),
+            };
+            if self.serving_ms() < timeout_ms {
                 client.is_postponed = true;
                 return Err(Flow::Retry);
             }
@@ -384,7 +389,12 @@ impl Engine {
     }
 
     fn is_within_startup_timeout(&self) -> bool {
-        clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms) < NO_QUORUM_TIMEOUT_MS
+        self.serving_ms() < self.config.no_quorum_timeout_ms()
+    }
+
+    /// The time since this node started to serve clients.
+    fn serving_ms(&self) -> u64 {
+        clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms)
     }
 
     /// Whether clients can be authenticated: see `user_source`. A standalone node always knows its users.

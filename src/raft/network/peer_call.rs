@@ -42,7 +42,7 @@ peer_calls! {
     ReplicationProgress = 7,
     /// Makes a node fsync its log up to a given index.
     SyncLog = 8,
-    /// Asks whether a node is busy with a long-running script.
+    /// Asks whether a node is busy with a long-running script, or leads without a quorum.
     IsBusyWithScript = 16,
     /// Runs client requests on the leader, on behalf of a node that cannot apply the log.
     RunOnLeader = 24,

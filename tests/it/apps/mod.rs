@@ -8,6 +8,8 @@
 //! `scripts/install` installs the applications into `.venv`, and into `node_modules` in this folder. To run a script
 //! against an empty Redis instead: `.venv/bin/python tests/it/apps/celery_jobs.py HOST:PORT`.
 
+mod outage;
+
 use std::path::{Path, PathBuf};
 
 use crate::clients::{python, run_program, timed_command};
@@ -169,33 +171,6 @@ fn rq_huey_and_dramatiq_survive_a_leader_crash() {
     for script in ["rq_jobs.py", "huey_jobs.py", "dramatiq_jobs.py"] {
         check_failover(&python(), script, Failover::Proxied);
     }
-}
-
-/// The workers' node stays up while the leader is killed, and then the third node.
-#[test]
-#[ignore = "takes long"]
-fn celery_and_rq_lose_no_job_and_no_worker_through_kills_and_an_outage() {
-    let settings = ["--no-quorum-error", "loading", "--pop-redelivery", "yes"];
-    let mut cluster = Cluster::start_three_nodes(&settings);
-    let (leader, home) = (cluster.leader(), cluster.follower());
-    let third = 3 - leader - home;
-    let mut command = timed_command(&python());
-    command
-        .arg(script_path("outage.py"))
-        .arg(cluster.address(home));
-    cluster.set_namespace(home, &mut command);
-    let mut script = ChildProgram::start(command);
-    for node in [leader, third] {
-        assert_eq!(script.read_line(), "kill");
-        cluster.kill(node);
-        script.send_line("killed");
-    }
-    std::thread::sleep(std::time::Duration::from_secs(10));
-    for node in [leader, third] {
-        cluster.start(node, &[]);
-    }
-    let output = script.read_line();
-    assert!(output.contains("all well"), "{output}");
 }
 
 #[test]

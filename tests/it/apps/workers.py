@@ -48,11 +48,12 @@ def workers(*commands):
     Yields the list of the processes, which may be changed. What they said is shown when something fails."""
     # By default Python would end at once, and leave the directory.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("it took too long"))
+    path = os.pathsep.join(filter(None, [str(HERE), os.environ.get("PYTHONPATH")]))
     with tempfile.TemporaryDirectory() as directory:
         processes = []
         try:
             for number, (servers, *command) in enumerate(commands):
-                environment = {**os.environ, "PYTHONPATH": str(HERE), "SERVERS": ",".join(servers)}
+                environment = {**os.environ, "PYTHONPATH": path, "SERVERS": ",".join(servers)}
                 output = open(Path(directory, f"output{number}"), "a+")
                 process = Worker(
                     [sys.executable, "-m", *command],

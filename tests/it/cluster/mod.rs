@@ -9,6 +9,7 @@
 //! - `script_pubsub`, `pubsub_gaps`: publishing from scripts; no subscriber silently misses a message.
 //! - `clients`: real client libraries follow the leader.
 //! - `minority`: what a node without a quorum serves and rejects.
+//! - `outages`: how long commands and pipelines wait for a quorum.
 //! - `log_lines`: diagnostic log messages for cluster events.
 //! - `recover`: forced recovery after nodes are permanently lost.
 //! - `reboots`: voting after a machine crash.
@@ -55,6 +56,7 @@ mod lifecycle;
 mod log_lines;
 mod minority;
 mod nemesis;
+pub mod outages;
 mod pops;
 mod pubsub;
 mod pubsub_gaps;

@@ -9,6 +9,7 @@
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
+//! - `outages`: commands for a group without a quorum.
 //! - `aborts`: splits whose new group does not start.
 //! - `disasters`: forced recoveries, and groups that lose all their data.
 //! - `generations`: change feed positions and key versions across a forced recovery.
@@ -19,6 +20,7 @@ mod commands;
 mod disasters;
 mod failover;
 mod generations;
+mod outages;
 mod pops;
 mod split_checks;
 mod splits;

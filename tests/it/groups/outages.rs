@@ -1,0 +1,36 @@
+//! How long commands for another group wait while it has no quorum.
+
+use super::{HIGH_SLOT_TAG, bootstrap_groups, group_nodes};
+use crate::cluster::outages::{OUTAGE, send};
+use crate::kit::{Cluster, bulk, integer, ok};
+
+/// Starts two groups of `size` nodes. Returns a node of the first, and the nodes of the second with its leader last.
+fn start_groups(size: usize, args: &[&str]) -> (Cluster, usize, Vec<usize>) {
+    let mut cluster = Cluster::on_loopback(2 * size, 1, args);
+    bootstrap_groups(&mut cluster, 2, |_| "one".into());
+    let (near, mut far) = (group_nodes(&cluster, 0)[0], group_nodes(&cluster, 8192));
+    let line = format!("SET {HIGH_SLOT_TAG}key value");
+    assert_eq!(cluster.connect(near).run(&line), ok());
+    far.sort_by_key(|node| cluster.raft_field(*node, "raft_role") == "leader");
+    (cluster, near, far)
+}
+
+/// The first write is in the leader's log when that is killed too. The second is never sent during the outage.
+#[test]
+fn commands_for_another_group_wait_through_its_outage_and_run_once() {
+    let (mut cluster, near, far) = start_groups(3, &["--no-quorum-timeout", "60000"]);
+    let tag = HIGH_SLOT_TAG;
+    far[..2].iter().for_each(|node| cluster.kill(*node));
+    let mut first = send(&cluster, near, &[&format!("INCR {tag}first")]);
+    std::thread::sleep(OUTAGE / 10);
+    cluster.kill(far[2]);
+    let mut second = send(&cluster, near, &[&format!("INCR {tag}second")]);
+    let mut reader = send(&cluster, near, &[&format!("GET {tag}key")]);
+    std::thread::sleep(OUTAGE);
+
+    far[1..].iter().for_each(|node| cluster.start(*node, &[]));
+    assert_eq!(first.reply().unwrap(), integer(1));
+    assert_eq!(second.reply().unwrap(), integer(1));
+    assert_eq!(reader.reply().unwrap(), bulk("value"));
+    assert_eq!(reader.run(&format!("GET {tag}first")), bulk("1"));
+}
