@@ -20,6 +20,7 @@ use crate::net::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error
 use crate::psync;
 use crate::shard::{Caller, DEMOTED_TO_REPLICA_ERROR};
 
+use super::backlog::Backlog;
 use super::blocking::{BlockingState, WaitHandle};
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
@@ -106,6 +107,7 @@ pub struct Client {
     /// Log index of the last write that unblocked this client.
     pub unblocking_write_index: u64,
     pub blocking: BlockingState,
+    pub backlog: Backlog,
     /// The pops and blocking commands in flight, whose replies the core inspects.
     pub tracked_requests: u32,
     /// The client has closed its side of the connection, or has dropped its blocked in-process call.

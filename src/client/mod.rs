@@ -7,6 +7,7 @@
 //!
 //! Sockets are handled in `server`, the in-process API in `server/inprocess/`, and commands run in `node`.
 
+mod backlog;
 mod blocking;
 mod connection;
 mod forwarding;
@@ -16,6 +17,7 @@ mod source_link;
 mod splices;
 mod view;
 
+pub use backlog::Backlog;
 pub use blocking::WaitHandle;
 pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
 pub use request::{

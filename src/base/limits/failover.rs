@@ -16,6 +16,13 @@ pub const NO_QUORUM_TIMEOUT_MS_MAX: i64 = 3_600_000;
 /// For how long a quorum must have been missing before [`NO_QUORUM_TIMEOUT_MS`] applies: longer than an election.
 pub const NO_QUORUM_MS_MIN: u64 = 400;
 
+/// For how long after a request has failed in an outage those that waited behind it are refused without a timeout of
+/// their own. Each refusal starts this time again.
+pub const OVERDUE_BACKLOG_MS: u64 = 1000;
+
+/// How long such a request waits for another group that is unreachable, but for which no command has timed out yet.
+pub const OVERDUE_FORWARD_TIMEOUT_MS: u64 = NO_QUORUM_MS_MIN / 2;
+
 /// How long a node waits for the response to commands that it sent to a leader before it also asks that leader's group
 /// for their outcome. It is longer than a commit under load, and shorter than it takes to replace a silent leader.
 pub const SETTLE_AFTER_MS: u64 = 250;

@@ -82,6 +82,7 @@ pub struct Engine {
     pub(in crate::node) eventual: EventualState,
     pub(in crate::node) outbox: Outboxes,
     pub(in crate::node) deferred: DeferredWork,
+    pub(in crate::node) overdue: OverdueRequests,
     pub(in crate::node) scatter_gather: ScatterGather,
     pub(in crate::node) auth_throttle: AuthThrottle,
     pub(in crate::node) sentinel_clients: SentinelClients,
@@ -118,6 +119,24 @@ pub struct DeferredWork {
     pub is_waiting_for_checkpoint_chunk: Rc<Cell<bool>>,
     /// A task is waiting for the checkpoint writer to accept more chunks.
     pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
+}
+
+/// Which of the requests that this core submits have already waited for a quorum: see `event_loop::overdue`.
+#[derive(Default)]
+pub struct OverdueRequests {
+    /// Those of the client that is being dispatched.
+    pub is_dispatching: bool,
+    /// All, until this monotonic time: every client had to wait, because the core was at its limit of bytes in flight.
+    pub all_until_ms: Option<u64>,
+}
+
+impl OverdueRequests {
+    #[inline]
+    fn is_batch_overdue(&mut self) -> bool {
+        self.all_until_ms
+            .take_if(|until_ms| clock::monotonic_ms() > *until_ms);
+        self.is_dispatching || self.all_until_ms.is_some()
+    }
 }
 
 /// When a leader's shard looks for unconfirmed pops. Times are on the monotonic clock.
@@ -227,6 +246,7 @@ impl Engine {
             eventual: EventualState::new(core, layout, KEY_HASH_SEED, sync),
             outbox,
             deferred: DeferredWork::default(),
+            overdue: OverdueRequests::default(),
             scatter_gather: ScatterGather::default(),
             auth_throttle: AuthThrottle::default(),
             sentinel_clients,
@@ -436,6 +456,7 @@ impl Engine {
     #[inline]
     pub(in crate::node) fn submit(&mut self, mut submission: Submission) {
         submission.plan(self.plan_options());
+        submission.is_overdue = self.overdue.is_batch_overdue();
         submission.local.sync |= self.may_not_know_min_durability();
         match &self.raft {
             Some(raft) => raft.sequencer.submit(submission),

@@ -94,8 +94,8 @@ pub enum Message {
     Unblock(WaiterId, UnblockReason),
     /// To the core whose shard holds the waiter: its ACL user has changed.
     UserChanged(WaiterId, Arc<User>),
-    /// To the Raft core: commands to forward to other Raft groups.
-    Forward(Vec<ForwardedCommand>),
+    /// To the Raft core: commands to forward to other Raft groups, and whether they are overdue.
+    Forward(Vec<ForwardedCommand>, bool),
     /// Replies from other Raft groups, for the receiver's connections.
     ForwardReplies(Vec<ForwardedCommandReply>),
     /// From the Raft core: the address of each Raft group's leader.

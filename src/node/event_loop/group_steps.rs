@@ -16,19 +16,21 @@ impl Engine {
     pub(super) fn submit_forwards(&mut self) {
         if !self.outbox.routing.forwards.is_empty() {
             let forwards = std::mem::take(&mut self.outbox.routing.forwards);
+            let is_overdue = self.overdue.is_dispatching;
             match self.raft {
-                Some(_) => self.queue_forwards(forwards),
-                None => self
-                    .outbox
-                    .send(self.layout.raft_core, Message::Forward(forwards)),
+                Some(_) => self.queue_forwards(forwards, is_overdue),
+                None => self.outbox.send(
+                    self.layout.raft_core,
+                    Message::Forward(forwards, is_overdue),
+                ),
             }
         }
     }
 
     /// Raft core: queues commands for other groups.
-    pub(super) fn queue_forwards(&mut self, forwards: Vec<ForwardedCommand>) {
+    pub(super) fn queue_forwards(&mut self, forwards: Vec<ForwardedCommand>, is_overdue: bool) {
         if let Some(groups) = self.raft.as_ref().and_then(|raft| raft.groups.as_ref()) {
-            return groups.queue_for_forwarding(forwards);
+            return groups.queue_for_forwarding(forwards, is_overdue);
         }
         let refuse = |forward: ForwardedCommand| ForwardedCommandReply {
             caller: forward.caller,
@@ -80,6 +82,11 @@ impl Engine {
         {
             if is_local_error {
                 let text = String::from_utf8_lossy(&reply[1..]);
+                if !text.starts_with("MOVED")
+                    && let Some(client) = clients.client(caller.client)
+                {
+                    client.backlog.mark_overdue();
+                }
                 reply = format!("-{}\r\n", self.refusal_error(text.trim_end()).0).into();
             }
             let mut client = clients.client(caller.client);

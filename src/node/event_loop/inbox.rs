@@ -283,7 +283,7 @@ impl Engine {
             Message::CaughtUp => self.user_source.on_first_read_index(),
             Message::StartServing => self.startup.start_serving(),
             Message::Status(status) => self.on_status(status),
-            Message::Forward(forwards) => self.queue_forwards(forwards),
+            Message::Forward(forwards, overdue) => self.queue_forwards(forwards, overdue),
             Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),
             Message::Routes(routes) => self.outbox.routing.routes = routes,
             Message::Catalog(catalog) => self.on_catalog_change(catalog),
@@ -498,6 +498,9 @@ impl Engine {
         self.deferred.expiry.on_batch_done(batch.sequence);
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
+        if !reads_continue {
+            self.mark_backlogs_overdue(&batch.callers, clients);
+        }
         let read_bytes = if reads_continue { batch.reads.len() } else { 0 };
         self.writes
             .on_rejected(batch.bytes.saturating_sub(read_bytes));

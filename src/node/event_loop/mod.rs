@@ -20,6 +20,7 @@ mod inbox;
 mod install_tests;
 mod iteration;
 mod main_task;
+mod overdue;
 mod pops;
 mod reclaim;
 #[cfg(feature = "sim")]

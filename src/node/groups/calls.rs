@@ -30,11 +30,11 @@ type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
 impl Groups {
     /// Queues commands for other groups. [`Groups::send_pending_calls`] sends them.
-    pub fn queue_for_forwarding(&self, commands: Vec<ForwardedCommand>) {
+    pub fn queue_for_forwarding(&self, commands: Vec<ForwardedCommand>, is_overdue: bool) {
         let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.group_map.borrow());
         let now_ms = clock::monotonic_ms();
         for command in commands {
-            forwarder.push(command, &map, now_ms);
+            forwarder.push(command, is_overdue, &map, now_ms);
         }
     }
 

@@ -14,7 +14,8 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
-    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS,
+    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, NO_QUORUM_MS_MIN, OVERDUE_BACKLOG_MS,
+    OVERDUE_FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
@@ -59,6 +60,8 @@ pub struct Forwarder {
     needs_poll: bool,
     replies: Vec<ForwardedCommandReply>,
     timeout: NoQuorumTimeout,
+    /// The time of the last [`Forwarder::expire`].
+    last_tick_ms: u64,
 }
 
 #[derive(Default)]
@@ -70,11 +73,14 @@ struct GroupQueue {
     is_finding_leader: bool,
     /// The last call has failed, so the leader must be looked up before the next one.
     must_find_leader: bool,
+    /// When a command last timed out, unless the group has responded since.
+    timed_out_ms: Option<u64>,
 }
 
 struct QueuedCommand {
     sequence: u64,
     queued_ms: u64,
+    is_overdue: bool,
     forwarded_command: ForwardedCommand,
 }
 
@@ -113,6 +119,12 @@ impl QueuedCommand {
         self.forwarded_command.placement == Placement::FirstGroup
     }
 
+    fn into_refusal(self, slots: SlotRange) -> ForwardedCommandReply {
+        self.into_error_reply(&format_args!(
+            "CLUSTERDOWN no leader is known for slots {slots}"
+        ))
+    }
+
     fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
         ForwardedCommandReply {
             caller: self.forwarded_command.caller,
@@ -133,26 +145,47 @@ impl GroupQueue {
         replies: &mut Vec<ForwardedCommandReply>,
     ) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
-        let is_due = |item: &QueuedCommand| is_down && now_ms > item.queued_ms + timeout.0;
-        while self.items.front().is_some_and(is_due)
-            && let Some(item) = self.items.pop_front()
-        {
-            let message = format!("CLUSTERDOWN no leader is known for slots {slots}");
-            replies.push(item.into_error_reply(&message));
+        let is_due = |item: &QueuedCommand| match item.is_overdue {
+            true => now_ms > item.queued_ms + OVERDUE_FORWARD_TIMEOUT_MS,
+            false => now_ms > item.queued_ms + timeout.0,
+        };
+        if !is_down || !self.items.iter().any(is_due) {
+            return;
+        }
+        self.timed_out_ms = Some(now_ms);
+        for item in std::mem::take(&mut self.items) {
+            match is_due(&item) {
+                true => replies.push(item.into_refusal(slots)),
+                false => self.items.push_back(item),
+            }
         }
     }
 }
 
 impl Forwarder {
-    pub fn push(&mut self, forwarded_command: ForwardedCommand, map: &GroupMap, now_ms: u64) {
+    /// Queues a command. One that `is_overdue` has waited behind a command that failed in an outage, and is refused if
+    /// its group has just let a command time out.
+    pub fn push(
+        &mut self,
+        forwarded_command: ForwardedCommand,
+        is_overdue: bool,
+        map: &GroupMap,
+        now_ms: u64,
+    ) {
         self.requeue_if_map_changed(map);
         self.next_sequence += 1;
         let item = QueuedCommand {
             sequence: self.next_sequence,
             queued_ms: now_ms,
+            is_overdue,
             forwarded_command,
         };
-        let queue = self.queues.entry(map.route(item.slot()).start).or_default();
+        let slots = map.route(item.slot());
+        let queue = self.queues.entry(slots.start).or_default();
+        if is_overdue && { queue.timed_out_ms }.is_some_and(|ms| now_ms <= ms + OVERDUE_BACKLOG_MS)
+        {
+            return self.replies.push(item.into_refusal(slots));
+        }
         queue.items.push_back(item);
         self.needs_poll = true;
     }
@@ -299,7 +332,7 @@ impl Forwarder {
 
     /// Handles the outcome of a call, unless the call has already timed out.
     pub fn on_call_done(&mut self, id: u64, outcome: Outcome<RemoteReplies>, map: &GroupMap) {
-        let mut retries = Vec::new();
+        let (mut retries, mut has_timed_out) = (Vec::new(), false);
         let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
             let caller = item.forwarded_command.caller;
             match result {
@@ -313,9 +346,13 @@ impl Forwarder {
                     write_position: (!caller.is_read).then_some((target.slots.start, index)),
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),
-                ItemResult::Uncertain => self
-                    .replies
-                    .push(item.into_error_reply(&Unavailable::Uncertain)),
+                ItemResult::Uncertain => {
+                    // The margin covers the time since the last tick.
+                    has_timed_out |=
+                        self.last_tick_ms + NO_QUORUM_MS_MIN > item.queued_ms + self.timeout.0;
+                    self.replies
+                        .push(item.into_error_reply(&Unavailable::Uncertain));
+                }
             }
         };
         let Some((target, has_replied)) = self.sender.finish(id, outcome, on_command) else {
@@ -325,6 +362,9 @@ impl Forwarder {
         // If the group has declined a slot that the map still assigns to it, the map is outdated.
         let mut declined = retries.iter().map(|item| map.route(item.slot()).start);
         let queue = self.queues.entry(group).or_default();
+        if has_replied || has_timed_out {
+            queue.timed_out_ms = (!has_replied).then_some(self.last_tick_ms);
+        }
         match has_replied && !declined.any(|owner| owner == group) {
             true => queue.backoff_ms = 0,
             false => queue.must_find_leader = true,
@@ -337,6 +377,7 @@ impl Forwarder {
 
     /// Times out calls and queued commands. Called about ten times a second.
     pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
+        self.last_tick_ms = now_ms;
         let is_deposed = |target: &CallTarget| leader_of(target.slots.start) != Some(target.leader);
         for id in self.sender.overdue_calls(is_deposed, now_ms) {
             self.on_call_done(id, Outcome::Unknown, map);

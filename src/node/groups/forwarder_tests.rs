@@ -4,7 +4,9 @@
 use bytes::Bytes;
 
 use crate::base::config::Durability;
-use crate::base::limits::{DEPOSED_LEADER_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS};
+use crate::base::limits::{
+    DEPOSED_LEADER_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS, OVERDUE_FORWARD_TIMEOUT_MS,
+};
 use crate::base::slot::Placement;
 use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
@@ -18,6 +20,7 @@ struct Harness {
     forwarder: Forwarder,
     map: GroupMap,
     now_ms: u64,
+    is_overdue: bool,
 }
 
 impl Harness {
@@ -31,6 +34,7 @@ impl Harness {
             forwarder,
             map,
             now_ms: 0,
+            is_overdue: false,
         }
     }
 
@@ -51,7 +55,8 @@ impl Harness {
             durability: Durability::High,
             returned_by_group: None,
         };
-        self.forwarder.push(forward, &self.map, self.now_ms);
+        self.forwarder
+            .push(forward, self.is_overdue, &self.map, self.now_ms);
     }
 
     /// Takes the next calls. Returns their ids, and each call rendered as `group:commands`. Leader lookups complete at
@@ -204,4 +209,28 @@ fn queued_command_times_out_even_if_no_timer_tick_occurs_during_a_leader_lookup(
             ["-CLUSTERDOWN no leader is known for slots 100-16383"]
         );
     }
+}
+
+#[test]
+fn overdue_commands_fail_early_only_while_their_group_is_down() {
+    const REFUSAL: &str = "-CLUSTERDOWN no leader is known for slots 100-16383";
+    let mut harness = Harness::new();
+    harness.map.invalidate_leader(100, 2);
+    harness.push(1, 200, "A");
+    harness.is_overdue = true;
+    harness.push(2, 200, "B");
+    harness.push(2, 5, "C");
+    assert_eq!(harness.take_calls().1, ["0:C"]);
+    harness.advance_time(OVERDUE_FORWARD_TIMEOUT_MS + 1);
+    assert_eq!(harness.take_replies(), [REFUSAL]);
+    harness.push(2, 200, "D");
+    assert_eq!(harness.take_replies(), [REFUSAL]);
+
+    harness.map.merge(group_led_by(100..16384, 4, 0));
+    harness.forwarder.on_lookup_done(100);
+    let (ids, calls) = harness.take_calls();
+    assert_eq!(calls, ["100:A"]);
+    harness.complete_call(ids[0], &["+OK"]);
+    harness.push(2, 200, "E");
+    assert_eq!(harness.take_calls().1, ["100:E"]);
 }

@@ -530,6 +530,14 @@ impl SequencerState {
         if submission.is_immediate {
             return self.deliver_without_entry(vec![read_only_batch(Arc::new(submission.local))]);
         }
+        if submission.is_overdue
+            && self
+                .timeouts
+                .rejects_overdue(&submission.local, self.raft_status.role, now_ms)
+        {
+            let reason = self.timeouts.refusal(self.degraded_reason.as_ref());
+            return self.output.push_failure(Arc::new(submission.local), reason);
+        }
         let number = self.queue.allocate_number();
         self.batcher.decide_fsync(&mut submission, now_ms);
         self.queue.push(Batch::new(number, submission, now_ms));

@@ -9,7 +9,7 @@ use crate::base::limits::{
     SCRIPT_TIMEOUT_SUSPENSION_MS,
 };
 use crate::node::raft_status::RaftRole;
-use crate::shard::POP_TRACKER_CLIENT;
+use crate::shard::{BatchOrigin, POP_TRACKER_CLIENT};
 
 use super::output::Output;
 use super::proxy::must_proxy;
@@ -115,7 +115,7 @@ impl Timeouts {
             let waited_ms = elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
             if is_script_wait {
                 batch.script_wait_ms += waited_ms;
-            } else if lacks_quorum && outlasts_outages(batch) {
+            } else if lacks_quorum && outlasts_outages(&batch.origin) {
                 batch.submitted_ms = now_ms;
             } else if lacks_quorum {
                 // A core that was blocked has yet to read its peers' messages, so one check is not conclusive.
@@ -140,6 +140,20 @@ impl Timeouts {
         let is_due = now_ms >= oldest_ms.max(self.leader_polled_ms) + SCRIPT_POLL_LEADER_MS;
         is_due.then(|| self.leader_polled_ms = now_ms)?;
         Some(leader)
+    }
+
+    /// Whether a batch of commands that have already waited in an outage fails at once.
+    pub fn rejects_overdue(&self, batch: &BatchOrigin, role: RaftRole, now_ms: u64) -> bool {
+        self.lacks_quorum(role, now_ms) && !outlasts_outages(batch)
+    }
+
+    /// The error for a batch that has timed out without any effect.
+    pub fn refusal(&self, degraded: Option<&Unavailable>) -> Unavailable {
+        match degraded {
+            Some(reason) => reason.clone(),
+            None if self.are_votes_withheld => Unavailable::VotesWithheld,
+            None => Unavailable::NoLeader,
+        }
     }
 
     /// Fails the batches that have timed out.
@@ -193,14 +207,10 @@ impl Timeouts {
             };
             since_ms + timeout_ms + extension_ms + transfer_ms < now_ms
         };
-        let no_leader = match self.are_votes_withheld {
-            true => Unavailable::VotesWithheld,
-            false => Unavailable::NoLeader,
-        };
         queue.expire(is_due, |batch| {
             let had_no_effect = batch.is_unsent() || batch.commands().is_empty();
             let reason = match had_no_effect {
-                true => degraded.cloned().unwrap_or_else(|| no_leader.clone()),
+                true => self.refusal(degraded),
                 false => Unavailable::Uncertain,
             };
             output.push_failure_front(batch.origin, reason);
@@ -210,7 +220,7 @@ impl Timeouts {
 
 /// Whether a batch waits for a quorum without a timeout. One that puts popped elements back does: no client waits for
 /// it, and after an unknown outcome it could not be sent again without the risk of duplicates.
-fn outlasts_outages(batch: &Batch) -> bool {
-    let mut callers = batch.origin.callers.iter();
+fn outlasts_outages(batch: &BatchOrigin) -> bool {
+    let mut callers = batch.callers.iter();
     callers.len() > 0 && callers.all(|caller| caller.client == POP_TRACKER_CLIENT)
 }

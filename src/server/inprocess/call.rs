@@ -24,7 +24,7 @@ use super::{Reply, parse};
 ///
 /// # Errors
 /// The [`Error`] says whether the command failed, was not executed, or may have been executed. A node without a leader
-/// or quorum returns an error within seconds.
+/// or quorum returns an error after `no-quorum-timeout`, by default within 4 seconds.
 ///
 /// # Cancel safety
 /// A call that is dropped while still queued is not executed. If it is dropped later, it may or may not be executed.

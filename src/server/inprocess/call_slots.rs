@@ -11,7 +11,7 @@ use crate::base::limits::{
     SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::base::metrics::Counters;
-use crate::client::{CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
+use crate::client::{Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
 use crate::net::resp::{Protocol, reply_len};
 use crate::node::{Engine, Frontend, ResolvedCommand};
@@ -122,6 +122,7 @@ impl CallSlots {
         let slot = &mut self.slots[index as usize];
         (slot.is_used, slot.session, slot.client.last_write_batch) = (true, session, 0);
         slot.client.forwarding.write_positions.clear();
+        slot.client.backlog = Backlog::default();
         slot.client.session = Session {
             // A standalone call gets no `CLIENT ID`, because no command can refer to it.
             id: session.map_or(0, |_| self.shared.next_client_id()),
@@ -249,6 +250,15 @@ impl CallSlots {
     fn dispatch_session_calls(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         for id in std::mem::take(&mut self.waiting_sessions) {
+            let is_overdue = self.get(id).is_some_and(|slot| {
+                if slot.undispatched_calls.len() >= SESSION_CALLS_DEQUEUED_MAX {
+                    slot.client.backlog.on_buffer_full();
+                }
+                slot.client.backlog.is_overdue()
+            });
+            if is_overdue {
+                engine.set_dispatching_overdue(true);
+            }
             while let Some(dequeued) = self
                 .get(id)
                 .and_then(|slot| slot.undispatched_calls.pop_front())
@@ -261,6 +271,9 @@ impl CallSlots {
                     break;
                 }
                 any = true;
+            }
+            if is_overdue {
+                engine.set_dispatching_overdue(false);
             }
         }
         any
@@ -400,6 +413,7 @@ impl CallSink for CallSlots {
         };
         slot.undispatched_calls.push_back(dequeued);
         if slot.undispatched_calls.len() == 1 {
+            slot.client.backlog.on_new_request();
             self.waiting_sessions.push(id);
         }
     }

@@ -115,6 +115,9 @@ impl Connection {
         }
         self.client.session.last_active_ms = engine.now_ms();
         self.is_pipelining |= !self.client.is_idle();
+        if !self.is_waiting {
+            self.client.backlog.on_new_request();
+        }
         self.is_waiting |= has_deferred_connections;
         if self.input.is_empty() && !self.is_waiting {
             let used = self.dispatch_requests(bytes, id, engine, scratch);
@@ -134,6 +137,9 @@ impl Connection {
 
     /// Resumes dispatching the buffered input.
     pub fn resume(&mut self, id: u64, engine: &mut Engine, scratch: &mut DecodeScratch) {
+        if self.input.len() > INPUT_PAUSE_BYTES {
+            self.client.backlog.on_buffer_full();
+        }
         let mut input = std::mem::take(&mut self.input);
         input.consume_with(|bytes| {
             self.is_waiting = false;
@@ -164,9 +170,16 @@ impl Connection {
         }
         let output_max = OUTPUT_PAUSE_BYTES.saturating_sub(self.transport.unsent_bytes());
         let client = &mut self.client;
+        let is_overdue = client.backlog.is_overdue();
+        if is_overdue {
+            engine.set_dispatching_overdue(true);
+        }
         let (used, flow) = self
             .requests
             .dispatch(bytes, client, id, engine, scratch, output_max);
+        if is_overdue {
+            engine.set_dispatching_overdue(false);
+        }
         let is_finished =
             client.closes_after_input && used == bytes.len() && !client.session.is_in_transaction();
         match flow {

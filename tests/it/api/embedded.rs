@@ -326,3 +326,40 @@ fn the_shared_map_example_counts_words() {
     lines.sort_unstable();
     assert_eq!(lines, ["a: 3", "is: 2", "rose: 3"]);
 }
+
+#[test]
+fn all_calls_of_a_session_fail_after_one_no_quorum_timeout() {
+    register_custom_commands();
+    let folder = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}@{}", free_port(), free_port());
+    let builder = Node::builder()
+        .dir(folder.path())
+        .address(&address)
+        .secret("s3");
+    let node = builder
+        .setting("no-quorum-timeout", "2000")
+        .start()
+        .unwrap();
+    node.ready().wait().unwrap();
+    let server = Server::start(1, &["--join", &address, "--cluster-secret", "s3"]);
+    eventually("the server becomes a voter", || {
+        node.cluster()
+            .members
+            .iter()
+            .filter(|one| one.voter)
+            .count()
+            == 2
+    });
+    assert_eq!(server.client().run("SET a 1"), ok());
+    drop(server);
+
+    let started = std::time::Instant::now();
+    let replies = node.session().execute_all([["GET", "a"]; 3000]).wait();
+    let elapsed_ms = started.elapsed().as_millis();
+    assert!((2000..3900).contains(&elapsed_ms), "{elapsed_ms} ms");
+    let is_refused = |reply: &_| matches!(reply, Err(quorate::Error::Unavailable(_)));
+    assert_eq!(
+        replies.iter().filter(|reply| is_refused(*reply)).count(),
+        3000
+    );
+}

@@ -1,8 +1,8 @@
 //! How long commands for another group wait while it has no quorum.
 
-use super::{HIGH_SLOT_TAG, bootstrap_groups, group_nodes};
-use crate::cluster::outages::{OUTAGE, send};
-use crate::kit::{Cluster, bulk, integer, ok};
+use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, bootstrap_groups, group_nodes};
+use crate::cluster::outages::{ONE_TIMEOUT, OUTAGE, repeat, run_pipelines, send};
+use crate::kit::{Cluster, Value, bulk, integer, ok};
 
 /// Starts two groups of `size` nodes. Returns a node of the first, and the nodes of the second with its leader last.
 fn start_groups(size: usize, args: &[&str]) -> (Cluster, usize, Vec<usize>) {
@@ -33,4 +33,28 @@ fn commands_for_another_group_wait_through_its_outage_and_run_once() {
     assert_eq!(second.reply().unwrap(), integer(1));
     assert_eq!(reader.reply().unwrap(), bulk("value"));
     assert_eq!(reader.run(&format!("GET {tag}first")), bulk("1"));
+}
+
+#[test]
+fn a_pipeline_fails_after_one_timeout_only_for_the_group_that_is_down() {
+    for fault in [Cluster::pause, Cluster::kill] {
+        let (mut cluster, near, far) = start_groups(1, &[]);
+        fault(&mut cluster, far[0]);
+        let [read, write] = ["GET", "INCR"].map(|name| format!("{name} {HIGH_SLOT_TAG}"));
+        let local = format!("INCR {LOW_SLOT_TAG}");
+        let pipelines = [
+            (near, repeat(&[&read], 100)),
+            (near, repeat(&[&read, &write, &local], 30)),
+        ];
+        let replies = run_pipelines(&cluster, &pipelines, ONE_TIMEOUT);
+        assert!(replies[0].iter().all(|reply| reply.is_error("CLUSTERDOWN")));
+        for (count, replies) in (1..).zip(replies[1].chunks(3)) {
+            let has_failed = |reply: &Value| {
+                // Only the first read window was sent.
+                reply.is_error("CLUSTERDOWN") || count <= 4 && reply.is_error("UNCERTAIN")
+            };
+            assert!(replies[..2].iter().all(has_failed), "{replies:?}");
+            assert_eq!(replies[2], integer(count));
+        }
+    }
 }

@@ -1,0 +1,44 @@
+//! A client's *backlog*: the requests that it has sent, and that wait behind its requests in flight.
+//!
+//! When one of those fails for lack of a quorum, the backlog has waited too, and is *overdue*. Its requests that need
+//! the missing quorum fail at once, instead of waiting for another timeout (`node::event_loop::overdue`).
+
+use crate::base::clock;
+use crate::base::limits::OVERDUE_BACKLOG_MS;
+
+/// Whether a client's backlog is overdue.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    /// When a request last failed, on the monotonic clock; `None` unless the backlog is overdue.
+    failed_ms: Option<u64>,
+    /// The transport stopped reading, so some of the backlog arrives after the failure.
+    is_partly_unread: bool,
+}
+
+impl Backlog {
+    /// Records that a request has failed in an outage.
+    pub fn mark_overdue(&mut self) {
+        self.is_partly_unread &= self.is_overdue();
+        self.failed_ms = Some(clock::monotonic_ms());
+    }
+
+    /// Records that the backlog fills the transport's buffer.
+    pub fn on_buffer_full(&mut self) {
+        self.is_partly_unread = true;
+    }
+
+    #[inline]
+    pub fn is_overdue(&mut self) -> bool {
+        self.failed_ms
+            .take_if(|failed_ms| clock::monotonic_ms() > *failed_ms + OVERDUE_BACKLOG_MS);
+        self.failed_ms.is_some()
+    }
+
+    /// Records that a request has arrived while none was waiting. It gets a full timeout.
+    #[inline]
+    pub fn on_new_request(&mut self) {
+        if self.failed_ms.is_some() && !self.is_partly_unread {
+            self.failed_ms = None;
+        }
+    }
+}
