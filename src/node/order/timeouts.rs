@@ -218,8 +218,8 @@ impl Timeouts {
     }
 }
 
-/// Whether a batch waits for a quorum without a timeout. One that puts popped elements back does: no client waits for
-/// it, and after an unknown outcome it could not be sent again without the risk of duplicates.
+/// Whether a batch waits for a quorum without a timeout. One that only settles pops does: no client waits for it, and
+/// after a failure it would be submitted again.
 fn outlasts_outages(batch: &BatchOrigin) -> bool {
     let mut callers = batch.callers.iter();
     callers.len() > 0 && callers.all(|caller| caller.client == POP_TRACKER_CLIENT)
