@@ -7,6 +7,9 @@ static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 static FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// The sum of all [`ExemptBytes`].
+static EXEMPT_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// The lowest fragmentation sampled since [`FRAGMENTED_BYTES`] was last updated.
 static LOWEST_FRAGMENTED_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
@@ -73,6 +76,35 @@ pub fn used_bytes() -> u64 {
         return SIMULATED_USED_BYTES;
     }
     super::allocator::allocated_bytes().unwrap_or(0)
+}
+
+/// The part of [`used_bytes`] that does not count towards `maxmemory`.
+#[inline]
+pub fn exempt_bytes() -> u64 {
+    match cfg!(feature = "sim") {
+        true => 0,
+        false => EXEMPT_BYTES.load(Ordering::Relaxed),
+    }
+}
+
+/// Exempts some of its owner's memory from `maxmemory`, until it is dropped.
+#[derive(Debug, Default)]
+pub struct ExemptBytes(u64);
+
+impl ExemptBytes {
+    #[inline]
+    pub fn set(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.0, bytes);
+        if bytes != before {
+            EXEMPT_BYTES.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for ExemptBytes {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 /// The highest usage that [`sample_usage`] has seen.

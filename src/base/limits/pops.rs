@@ -35,6 +35,9 @@ pub const POP_CONFIRMATION_BYTES: usize = 64 * 1024;
 /// About what a replica keeps for a pop besides its elements.
 pub const POP_RECORD_OVERHEAD_BYTES: usize = 64;
 
+/// About how much unused capacity a replica keeps for one core's next pops.
+pub const POP_BUFFER_SPARE_BYTES_MAX: usize = 256 * 1024;
+
 /// For how long a leader must have been serving before it redelivers, so that the confirmations that an outage held up
 /// come first.
 pub const REDELIVERY_GRACE_MS: u64 = 3000;

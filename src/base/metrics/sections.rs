@@ -122,10 +122,10 @@ pub(super) fn write_memory(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         .add("number_of_cached_scripts", memory.scripts)
         .add("number_of_functions", memory.functions)
         .add("number_of_libraries", memory.libraries)
+        .add("mem_not_counted_for_evict", memory.exempt_bytes)
         .add_zeros(&[
             "mem_clients_slaves",
             "mem_overhead_db_hashtable_rehashing",
-            "mem_not_counted_for_evict",
             "active_defrag_running",
             "used_memory_lua",
             "used_memory_vm_eval",

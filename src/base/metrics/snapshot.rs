@@ -113,6 +113,8 @@ pub struct MemoryInfo {
     /// Bytes that the allocator has handed out; 0 when it is not known.
     pub used_bytes: u64,
     pub used_bytes_peak: u64,
+    /// The part of `used_bytes` that does not count towards `maxmemory`.
+    pub exempt_bytes: u64,
     /// Resident set of the process.
     pub rss_bytes: u64,
     pub system_bytes: u64,

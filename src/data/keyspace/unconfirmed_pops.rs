@@ -1,20 +1,23 @@
 //! The pops whose delivery to a client is not confirmed yet. `command/pops.rs` has the protocol.
 //!
 //! They are replicated state like the keys: they go into checkpoints, and to a new Raft group. No client's command sees
-//! them; a flush drops them, and `SWAPDB` moves them. A pop stays on the shard that ran it, which need not own its key, so the commands that settle pops
-//! visit every shard.
+//! them; a flush drops them, and `SWAPDB` moves them. They do not count towards `maxmemory`, so that a pop frees memory
+//! for the next write. A pop stays on the shard that ran it, which need not own its key, so the commands that settle
+//! pops visit every shard.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use crate::base::limits::POP_BUFFER_SPARE_BYTES_MAX;
 use crate::base::slot::{SlotRange, slot_of};
 use crate::data::value::chunk::{self, CancelledPop, PopInfo, PopRecord};
+use crate::rt::memory::{ExemptBytes, round_up_to_size_class};
 
 /// One core numbers its pops consecutively, so the bits above these tell the cores apart.
 const POP_SEQUENCE_BITS: u32 = 40;
 
 /// One shard's unconfirmed pops.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 pub struct UnconfirmedPops {
     /// A confirmation comes from one core, and touches only that core's buffer. No buffer is empty.
     by_origin: BTreeMap<u64, PopBuffer>,
@@ -23,10 +26,17 @@ pub struct UnconfirmedPops {
 }
 
 /// Pops, with their keys and elements in one allocation.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 struct PopBuffer {
     pops: Vec<StoredPop>,
     bytes: Vec<u8>,
+    exempt: ExemptBytes,
+}
+
+impl PartialEq for PopBuffer {
+    fn eq(&self, other: &Self) -> bool {
+        self.pops == other.pops && self.bytes == other.bytes
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +58,7 @@ impl UnconfirmedPops {
     #[inline]
     pub fn push(&mut self, info: PopInfo, key: &[u8], write_elements: impl FnOnce(&mut Vec<u8>)) {
         let buffer = self.by_origin.entry(origin_of(info.id)).or_default();
+        let capacities = (buffer.pops.capacity(), buffer.bytes.capacity());
         buffer.bytes.extend_from_slice(key);
         let start = buffer.bytes.len();
         write_elements(&mut buffer.bytes);
@@ -56,6 +67,9 @@ impl UnconfirmedPops {
             key_bytes: key.len(),
             element_bytes: buffer.bytes.len() - start,
         });
+        if capacities != (buffer.pops.capacity(), buffer.bytes.capacity()) {
+            buffer.exempt_from_maxmemory();
+        }
     }
 
     /// Drops the pops whose ids are in `ranges`, which are sorted. O(pops of the cores that chose those ids).
@@ -159,7 +173,7 @@ impl UnconfirmedPops {
 
 impl PopBuffer {
     fn remove(&mut self, is_removed: &mut impl FnMut(PopRecord<'_>) -> bool) {
-        let PopBuffer { pops, bytes } = self;
+        let PopBuffer { pops, bytes, .. } = self;
         let (mut read_offset, mut write_offset) = (0, 0);
         pops.retain(|pop| {
             let start = read_offset;
@@ -175,12 +189,16 @@ impl PopBuffer {
         });
         bytes.truncate(write_offset);
         // Keep the capacity that was just in use, but not that of a large pop before it.
-        bytes.shrink_to(2 * read_offset.min(write_offset + BUFFER_SPARE_BYTES_MAX));
+        bytes.shrink_to(2 * read_offset.min(write_offset + POP_BUFFER_SPARE_BYTES_MAX));
+        self.exempt_from_maxmemory();
+    }
+
+    fn exempt_from_maxmemory(&mut self) {
+        let pops_bytes = self.pops.capacity() * size_of::<StoredPop>();
+        let sizes = [pops_bytes, self.bytes.capacity()].map(round_up_to_size_class);
+        self.exempt.set(sizes.iter().sum::<usize>() as u64);
     }
 }
-
-/// About how much unused capacity a buffer keeps for its core's next pops.
-const BUFFER_SPARE_BYTES_MAX: usize = 256 * 1024;
 
 impl StoredPop {
     fn bytes(&self) -> usize {

@@ -1,8 +1,8 @@
 //! The memory that counts toward a node's `maxmemory`.
 //!
-//! The server owns its process, so every allocation counts. An embedded node shares the process with the
-//! application and other nodes, under an allocator that it cannot query, so only its dataset counts: each core
-//! publishes the size of its own data.
+//! The server owns its process, so every allocation counts, except those of unconfirmed pops. An embedded node shares
+//! the process with the application and other nodes, under an allocator that it cannot query, so only its dataset
+//! counts: each core publishes the size of its own data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -47,16 +47,24 @@ impl MemoryUsage {
         }))
     }
 
-    /// Bytes in use. O(cores).
+    /// Bytes in use that count towards `maxmemory`. O(cores).
     #[inline]
     pub fn bytes(&self) -> u64 {
         let MemoryUsage::Dataset(dataset) = self else {
-            return memory::used_bytes();
+            return memory::used_bytes().saturating_sub(memory::exempt_bytes());
         };
         let cores = dataset.cores.iter();
         cores
             .map(|core| core.shard_bytes.load(Relaxed) + core.eventual_db_bytes.load(Relaxed))
             .sum()
+    }
+
+    /// Bytes in use beyond [`MemoryUsage::bytes`].
+    pub fn exempt_bytes(&self) -> u64 {
+        match self {
+            MemoryUsage::Process => memory::exempt_bytes(),
+            MemoryUsage::Dataset(_) => 0,
+        }
     }
 
     /// The highest usage that [`MemoryUsage::sample`] has seen.

@@ -285,7 +285,8 @@ impl Engine {
         snapshot.server = self.server_info();
         snapshot.cpu = cpu_usage();
         fill_process_memory_info(&mut snapshot.memory, self.memory.peak_bytes());
-        snapshot.memory.used_bytes = used_bytes;
+        snapshot.memory.exempt_bytes = self.memory.exempt_bytes();
+        snapshot.memory.used_bytes = used_bytes + snapshot.memory.exempt_bytes;
         snapshot.memory.startup_bytes = self.startup.used_bytes;
         let memory = &mut snapshot.memory;
         memory.log_bytes = snapshot.persistence.log_cache_bytes;

@@ -97,3 +97,29 @@ fn freed_memory_is_usable_immediately_through_a_follower() {
     set_all("1gb");
     assert_eq!(connection.run("SET a 1"), ok());
 }
+
+/// The reply is larger than the socket's buffers and is not read, so the pop stays unconfirmed.
+#[test]
+fn an_unconfirmed_pop_does_not_count_towards_maxmemory() {
+    const ELEMENT_BYTES: u64 = 32 << 20;
+    let cluster = Cluster::start_three_nodes(&["--pop-redelivery", "yes"]);
+    let leader = cluster.leader();
+    let memory = |name| -> u64 { cluster.info_field(leader, "memory", name).parse().unwrap() };
+    let (mut producer, mut consumer) = (cluster.connect(leader), cluster.connect(leader));
+    let element = "x".repeat(ELEMENT_BYTES as usize);
+    let pushed = producer.call(&["RPUSH", "queue", &element]);
+    assert_eq!(pushed.unwrap(), integer(1));
+    consumer.send(b"LPOP queue\r\n").unwrap();
+    eventually("the pop to run", || {
+        memory("mem_not_counted_for_evict") >= ELEMENT_BYTES
+    });
+    let limit = memory("used_memory") - ELEMENT_BYTES / 2;
+    assert_eq!(producer.run(&format!("CONFIG SET maxmemory {limit}")), ok());
+    for _ in 0..10 {
+        assert_eq!(producer.run("SET a 1"), ok());
+    }
+    assert!(consumer.reply().unwrap().text() == element);
+    eventually("the pop to be confirmed", || {
+        memory("mem_not_counted_for_evict") == 0
+    });
+}
