@@ -90,9 +90,9 @@ impl BlockingState {
         matches!(self.phase, BlockingPhase::Blocked(blocked, _) if blocked == seq)
     }
 
-    /// Whether the wait is being cancelled.
-    pub fn is_cancelling(&self) -> bool {
-        matches!(self.phase, BlockingPhase::Cancelling(_))
+    /// Whether the reply `seq` belongs to a command whose wait is being cancelled.
+    pub fn is_cancelling(&self, seq: u32) -> bool {
+        matches!(self.phase, BlockingPhase::Cancelling(cancelled) if cancelled == seq)
     }
 
     /// Clears the state if `replied_seq` is the sequence number of the blocking command's reply.

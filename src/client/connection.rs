@@ -378,6 +378,13 @@ impl Client {
         }
     }
 
+    /// Whether the reply `seq` is discarded, as under `CLIENT REPLY OFF`.
+    #[inline]
+    pub fn is_reply_muted(&self, seq: u32) -> bool {
+        let index = seq.wrapping_sub(self.oldest_seq) as usize;
+        matches!(self.reply_slots.get(index), Some(ReplySlot::Muted))
+    }
+
     /// Reserves a slot for the reply to a remote request, and returns its sequence number.
     pub fn reserve_remote_reply(&mut self) -> u32 {
         self.remote_in_flight += 1;

@@ -244,7 +244,8 @@ pub(super) fn redeliver(
 
 /// Removes the pops in this group's slots for which `goes_back` returns a value, and returns their ids. If the value is
 /// true, the elements go back: those of the newest pop first, which restores the order of a list. They are dropped if
-/// the key now holds another type, or if the cluster replicates from another server.
+/// the key now holds another type, if its database has become eventual, or if the cluster replicates from another
+/// server.
 fn put_back(
     context: &mut Context<'_>,
     nested: &mut impl RunNested,
@@ -252,12 +253,13 @@ fn put_back(
 ) -> Vec<u64> {
     let catalog = context.latest_catalog();
     let (slots, is_replica) = (catalog.slots(), catalog.has_active_source());
+    let eventual_dbs = catalog.eventually_consistent_db_mask();
     let (mut ids, mut pushes) = (Vec::new(), Vec::new());
     for_each_shard(context, |pops| {
         pops.remove(|pop| {
             let verdict = goes_back(&pop.info).filter(|_| slots.contains(slot_of(pop.key)));
             ids.extend(verdict.map(|_| pop.info.id));
-            if verdict == Some(true) && !is_replica {
+            if verdict == Some(true) && !is_replica && eventual_dbs >> pop.info.db & 1 == 0 {
                 pushes.push((pop.info, push_command(pop)));
             }
             verdict.is_some()

@@ -298,7 +298,9 @@ fn a_stopping_node_confirms_its_last_pops_and_a_flush_drops_unconfirmed_ones() {
 fn pops_of_a_client_that_has_disconnected_are_undone() {
     let mut cluster = start_cluster(1, &[]);
     fill(&cluster, 0);
-    let (popper, leader, followers) = log_without_quorum(&mut cluster, &POPS);
+    assert_eq!(cluster.connect(0).run("RPUSH capped a b"), integer(2));
+    let lines = [&["CLIENT REPLY SKIP", "LPOP capped"], &POPS[..]].concat();
+    let (popper, leader, followers) = log_without_quorum(&mut cluster, &lines);
     drop(popper);
     // Until a pop is this old, its client may only have closed its sending side.
     std::thread::sleep(Duration::from_millis(1100));
@@ -308,6 +310,8 @@ fn pops_of_a_client_that_has_disconnected_are_undone() {
         contents(&cluster, leader) == FILLED
             && cluster.try_run(leader, "LLEN job") == Some(integer(1))
     });
+    let capped = cluster.connect(leader).run("LLEN capped");
+    assert_eq!(capped, integer(1), "a pop without a reply stays");
 }
 
 #[test]

@@ -33,7 +33,7 @@ const HALF_CLOSED_ERROR: Error = Error::from_static(
 
 /// A pop or blocking command that awaits its reply.
 struct TrackedRequest {
-    /// Set for a pop, from cluster version 3 on.
+    /// Set for a pop whose client expects a reply, from cluster version 3 on.
     pop_id: Option<u64>,
     /// When the client sent the command, on the monotonic clock.
     started_ms: u64,
@@ -97,7 +97,10 @@ impl PopTracker {
         (commands, start): (&mut Vec<u8>, usize),
         catalog: &Catalog,
     ) {
-        let has_id = spec.flags.has(Flags::POP) && catalog.version() >= version::THIRD;
+        // A client that has turned its replies off wants the elements dropped.
+        let has_id = spec.flags.has(Flags::POP)
+            && catalog.version() >= version::THIRD
+            && !client.is_reply_muted(caller.seq);
         let pop_id = has_id.then(|| self.next_pop_id());
         if let Some(id) = pop_id {
             mutation::add_trailer(commands, start, Trailer::PopId, &id.to_le_bytes());
@@ -167,9 +170,12 @@ impl PopTracker {
         }
     }
 
-    /// Whether every pop that has a reply is confirmed or returned in the log.
+    /// Whether every pop is confirmed or returned in the log.
     pub fn is_settled(&self) -> bool {
-        self.unsent.is_empty() && self.settlements.is_empty()
+        let mut in_flight = self.requests.values();
+        self.unsent.is_empty()
+            && self.settlements.is_empty()
+            && in_flight.all(|request| request.pop_id.is_none())
     }
 
     /// Stops following the request of a client that has gone, and that will get no reply.
@@ -213,7 +219,9 @@ impl PopTracker {
             return client.map_or(0, |client| client.complete_request(caller, write));
         };
         match client {
-            Some(client) if !request.is_reply_replaced && !has_given_up(client, &request) => {
+            Some(client)
+                if !request.is_reply_replaced && !has_given_up(client, caller, &request) =>
+            {
                 self.deliver((client, caller), (id, &request), write)
             }
             client => self.withhold((client, caller), (id, &request), write),
@@ -234,7 +242,6 @@ impl PopTracker {
             write(out);
             outcome = Some(request.outcome(&out[start..]));
         });
-        // A client that has turned its replies off wants the elements dropped.
         match outcome.unwrap_or_else(|| request.outcome(&encoded(write))) {
             PopOutcome::Nothing => {}
             PopOutcome::Unknown => request.return_pop(id, &mut self.settlements),
@@ -278,7 +285,7 @@ impl PopTracker {
         };
         if matches!(outcome, PopOutcome::Popped { .. }) {
             reply.clear();
-            if !client.blocking.is_cancelling() {
+            if !client.blocking.is_cancelling(caller.seq) {
                 encode_error(&HALF_CLOSED_ERROR, &mut reply);
             }
         }
@@ -387,9 +394,9 @@ impl TrackedRequest {
 
 /// Whether a client that has closed its side of the connection is assumed to read no more.
 #[inline]
-fn has_given_up(client: &Client, request: &TrackedRequest) -> bool {
+fn has_given_up(client: &Client, caller: &Caller, request: &TrackedRequest) -> bool {
     client.has_peer_closed
-        && (client.blocking.is_cancelling()
+        && (client.blocking.is_cancelling(caller.seq)
             || clock::monotonic_ms() > request.started_ms + HALF_CLOSED_POP_MS_MAX)
 }
 
