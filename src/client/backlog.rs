@@ -11,20 +11,19 @@ use crate::base::limits::OVERDUE_BACKLOG_MS;
 pub struct Backlog {
     /// When a request last failed, on the monotonic clock; `None` unless the backlog is overdue.
     failed_ms: Option<u64>,
-    /// The transport stopped reading, so some of the backlog arrives after the failure.
-    is_partly_unread: bool,
+    /// When the transport's buffer was last full. The requests that arrive soon after it have waited in the socket.
+    buffer_full_ms: Option<u64>,
 }
 
 impl Backlog {
     /// Records that a request has failed in an outage.
     pub fn mark_overdue(&mut self) {
-        self.is_partly_unread &= self.is_overdue();
         self.failed_ms = Some(clock::monotonic_ms());
     }
 
     /// Records that the backlog fills the transport's buffer.
     pub fn on_buffer_full(&mut self) {
-        self.is_partly_unread = true;
+        self.buffer_full_ms = Some(clock::monotonic_ms());
     }
 
     #[inline]
@@ -37,7 +36,8 @@ impl Backlog {
     /// Records that a request has arrived while none was waiting. It gets a full timeout.
     #[inline]
     pub fn on_new_request(&mut self) {
-        if self.failed_ms.is_some() && !self.is_partly_unread {
+        let is_recent = |full_ms| clock::monotonic_ms() <= full_ms + OVERDUE_BACKLOG_MS;
+        if self.failed_ms.is_some() && !self.buffer_full_ms.is_some_and(is_recent) {
             self.failed_ms = None;
         }
     }

@@ -98,6 +98,10 @@ pub struct BatchOrigin {
     pub plan: Option<Box<Plan>>,
     /// Set if the batch's only command is a blocking one that an outage has interrupted.
     pub resumed_wait: Option<ResumedWait>,
+    /// When the core submitted the batch, on the monotonic clock.
+    pub submitted_ms: u64,
+    /// The commands have waited behind others that timed out, so they do not wait for a quorum.
+    pub is_overdue: bool,
 }
 
 /// The terms on which a client keeps waiting after its blocking command failed for lack of a quorum. The command is
@@ -139,6 +143,8 @@ impl BatchOrigin {
             reads: self.reads.clone(),
             plan: None,
             resumed_wait: None,
+            submitted_ms: self.submitted_ms,
+            is_overdue: self.is_overdue,
         }
     }
 }

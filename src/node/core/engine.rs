@@ -456,7 +456,8 @@ impl Engine {
     #[inline]
     pub(in crate::node) fn submit(&mut self, mut submission: Submission) {
         submission.plan(self.plan_options());
-        submission.is_overdue = self.overdue.is_batch_overdue();
+        submission.local.submitted_ms = clock::monotonic_ms();
+        submission.local.is_overdue = self.overdue.is_batch_overdue();
         submission.local.sync |= self.may_not_know_min_durability();
         match &self.raft {
             Some(raft) => raft.sequencer.submit(submission),

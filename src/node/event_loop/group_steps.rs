@@ -36,6 +36,7 @@ impl Engine {
             caller: forward.caller,
             reply: "-CLUSTERDOWN this node has no peer port to reach other groups\r\n".into(),
             is_local_error: true,
+            has_timed_out: false,
             write_position: None,
         };
         self.send_forwarded_replies_to_cores(forwards.into_iter().map(refuse).collect());
@@ -77,14 +78,13 @@ impl Engine {
             caller,
             mut reply,
             is_local_error,
+            has_timed_out,
             write_position,
         } in replies
         {
             if is_local_error {
                 let text = String::from_utf8_lossy(&reply[1..]);
-                if !text.starts_with("MOVED")
-                    && let Some(client) = clients.client(caller.client)
-                {
+                if has_timed_out && let Some(client) = clients.client(caller.client) {
                     client.backlog.mark_overdue();
                 }
                 reply = format!("-{}\r\n", self.refusal_error(text.trim_end()).0).into();

@@ -499,7 +499,7 @@ impl Engine {
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         if !reads_continue {
-            self.mark_backlogs_overdue(&batch.callers, clients);
+            self.mark_backlogs_overdue(batch, clients);
         }
         let read_bytes = if reads_continue { batch.reads.len() } else { 0 };
         self.writes

@@ -9,7 +9,8 @@ use crate::base::clock;
 use crate::base::limits::OVERDUE_BACKLOG_MS;
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
-use crate::shard::Caller;
+use crate::node::order::timeouts::NoQuorumTimeout;
+use crate::shard::BatchOrigin;
 
 impl Engine {
     /// Starts or ends the dispatch of overdue requests. They share no batch with those before and after them.
@@ -20,13 +21,25 @@ impl Engine {
         self.overdue.is_dispatching = is_overdue;
     }
 
-    /// Marks the requests as overdue that have waited for a rejected batch. Call it while that still counts as in
-    /// flight.
-    pub(super) fn mark_backlogs_overdue(&mut self, callers: &[Caller], clients: &mut impl Clients) {
+    /// Marks the requests as overdue that have waited for a rejected batch, unless it failed before its timeout, as it
+    /// can in an election. Call it while the batch still counts as in flight.
+    pub(super) fn mark_backlogs_overdue(
+        &mut self,
+        batch: &BatchOrigin,
+        clients: &mut impl Clients,
+    ) {
+        let timeout_ms = NoQuorumTimeout(self.config.no_quorum_timeout_ms()).base_ms();
+        if !batch.is_overdue && clock::monotonic_ms() < batch.submitted_ms + timeout_ms {
+            return;
+        }
         if !self.has_capacity() {
             self.overdue.all_until_ms = Some(clock::monotonic_ms() + OVERDUE_BACKLOG_MS);
         }
-        for caller in callers.iter().filter(|caller| caller.waiter().is_none()) {
+        for caller in batch
+            .callers
+            .iter()
+            .filter(|caller| caller.waiter().is_none())
+        {
             if let Some(client) = clients.client(caller.client) {
                 client.backlog.mark_overdue();
             }

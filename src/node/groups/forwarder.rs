@@ -35,6 +35,8 @@ pub struct ForwardedCommandReply {
     pub reply: Bytes,
     /// The reply is an error from this node, rather than the command's result.
     pub is_local_error: bool,
+    /// The error ends a wait for the group's quorum.
+    pub has_timed_out: bool,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
     pub write_position: Option<(u16, u64)>,
 }
@@ -120,9 +122,11 @@ impl QueuedCommand {
     }
 
     fn into_refusal(self, slots: SlotRange) -> ForwardedCommandReply {
-        self.into_error_reply(&format_args!(
-            "CLUSTERDOWN no leader is known for slots {slots}"
-        ))
+        let text = format!("CLUSTERDOWN no leader is known for slots {slots}");
+        ForwardedCommandReply {
+            has_timed_out: true,
+            ..self.into_error_reply(&text)
+        }
     }
 
     fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
@@ -130,6 +134,7 @@ impl QueuedCommand {
             caller: self.forwarded_command.caller,
             reply: format!("-{text}\r\n").into(),
             is_local_error: true,
+            has_timed_out: false,
             write_position: None,
         }
     }
@@ -343,15 +348,19 @@ impl Forwarder {
                     caller,
                     reply: std::mem::take(reply),
                     is_local_error: false,
+                    has_timed_out: false,
                     write_position: (!caller.is_read).then_some((target.slots.start, index)),
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),
                 ItemResult::Uncertain => {
                     // The margin covers the time since the last tick.
-                    has_timed_out |=
+                    let is_due =
                         self.last_tick_ms + NO_QUORUM_MS_MIN > item.queued_ms + self.timeout.0;
-                    self.replies
-                        .push(item.into_error_reply(&Unavailable::Uncertain));
+                    has_timed_out |= is_due;
+                    self.replies.push(ForwardedCommandReply {
+                        has_timed_out: is_due,
+                        ..item.into_error_reply(&Unavailable::Uncertain)
+                    });
                 }
             }
         };

@@ -435,7 +435,10 @@ impl Sequencer {
     /// Records whether the leader, which this node still hears from, has a quorum.
     pub fn on_leader_quorum(&self, has_quorum: bool) {
         let timeouts = &mut self.state.borrow_mut().timeouts;
-        timeouts.on_leader_quorum(has_quorum, clock::monotonic_ms());
+        match has_quorum {
+            true => timeouts.on_quorum(),
+            false => timeouts.on_leader_without_quorum(clock::monotonic_ms()),
+        }
     }
 
     /// The remaining group commit delay.
@@ -530,10 +533,7 @@ impl SequencerState {
         if submission.is_immediate {
             return self.deliver_without_entry(vec![read_only_batch(Arc::new(submission.local))]);
         }
-        if submission.is_overdue
-            && self
-                .timeouts
-                .rejects_overdue(&submission.local, self.raft_status.role, now_ms)
+        if submission.local.is_overdue && self.timeouts.lacks_quorum(self.raft_status.role, now_ms)
         {
             let reason = self.timeouts.refusal(self.degraded_reason.as_ref());
             return self.output.push_failure(Arc::new(submission.local), reason);
@@ -658,6 +658,7 @@ impl SequencerState {
     }
 
     fn on_committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
+        self.timeouts.on_quorum();
         let (mut batches, mut digest, mut answered) = (Vec::new(), None, 0);
         match entry::decode_batches(&payload) {
             Some(found) => {
@@ -863,6 +864,7 @@ impl SequencerState {
     /// Stops waiting for the previous term's leader, which may hang. Batches sent to it are in doubt until the first
     /// entry of a newer term is applied, and reads request a new index.
     fn on_new_term(&mut self) {
+        self.timeouts.on_quorum();
         self.forwarder.abandon(&mut self.queue);
         // The new term's first entry may already be applied, in which case the batches can be requeued now.
         self.requeue_batches_in_doubt(self.applied.position.term);
@@ -881,6 +883,9 @@ impl SequencerState {
     }
 
     fn on_read_round_done(&mut self, round: u64, index: Option<u64>, now_ms: u64) {
+        if index.is_some() {
+            self.timeouts.on_quorum();
+        }
         self.read_rounds
             .on_done(round, index, &mut self.queue, now_ms);
         self.schedule.needs_poll = true;

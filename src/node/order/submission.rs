@@ -17,8 +17,6 @@ pub struct Submission {
     /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
     /// current log position.
     pub is_immediate: bool,
-    /// The commands have waited behind others that failed in an outage, so they do not wait for a quorum.
-    pub is_overdue: bool,
     /// If set, the batch is rejected rather than sent unless this node is the leader in this term.
     pub required_term: Option<u64>,
 }

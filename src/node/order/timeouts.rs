@@ -9,7 +9,6 @@ use crate::base::limits::{
     SCRIPT_TIMEOUT_SUSPENSION_MS,
 };
 use crate::node::raft_status::RaftRole;
-use crate::shard::{BatchOrigin, POP_TRACKER_CLIENT};
 
 use super::output::Output;
 use super::proxy::must_proxy;
@@ -74,15 +73,17 @@ impl Timeouts {
         self.leader_busy_until_ms = now_ms + SCRIPT_TIMEOUT_SUSPENSION_MS;
     }
 
-    /// Records whether the leader has reported that it lacks a quorum.
-    pub fn on_leader_quorum(&mut self, has_quorum: bool, now_ms: u64) {
-        self.leader_lacks_quorum_until_ms = match has_quorum {
-            true => 0,
-            false => now_ms + 2 * SCRIPT_POLL_LEADER_MS,
-        };
+    pub fn on_leader_without_quorum(&mut self, now_ms: u64) {
+        self.leader_lacks_quorum_until_ms = now_ms + 2 * SCRIPT_POLL_LEADER_MS;
     }
 
-    fn lacks_quorum(&self, role: RaftRole, now_ms: u64) -> bool {
+    /// Records a sign of a quorum, such as a commit.
+    #[inline]
+    pub fn on_quorum(&mut self) {
+        self.leader_lacks_quorum_until_ms = 0;
+    }
+
+    pub fn lacks_quorum(&self, role: RaftRole, now_ms: u64) -> bool {
         match role {
             RaftRole::Leaderless | RaftRole::Leader { has_quorum: false } => true,
             RaftRole::Follower { .. } => now_ms < self.leader_lacks_quorum_until_ms,
@@ -115,8 +116,6 @@ impl Timeouts {
             let waited_ms = elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
             if is_script_wait {
                 batch.script_wait_ms += waited_ms;
-            } else if lacks_quorum && outlasts_outages(&batch.origin) {
-                batch.submitted_ms = now_ms;
             } else if lacks_quorum {
                 // A core that was blocked has yet to read its peers' messages, so one check is not conclusive.
                 batch.no_quorum_ms += waited_ms.min(NO_QUORUM_MS_MIN / 2);
@@ -140,11 +139,6 @@ impl Timeouts {
         let is_due = now_ms >= oldest_ms.max(self.leader_polled_ms) + SCRIPT_POLL_LEADER_MS;
         is_due.then(|| self.leader_polled_ms = now_ms)?;
         Some(leader)
-    }
-
-    /// Whether a batch of commands that have already waited in an outage fails at once.
-    pub fn rejects_overdue(&self, batch: &BatchOrigin, role: RaftRole, now_ms: u64) -> bool {
-        self.lacks_quorum(role, now_ms) && !outlasts_outages(batch)
     }
 
     /// The error for a batch that has timed out without any effect.
@@ -216,11 +210,4 @@ impl Timeouts {
             output.push_failure_front(batch.origin, reason);
         });
     }
-}
-
-/// Whether a batch waits for a quorum without a timeout. One that only settles pops does: no client waits for it, and
-/// after a failure it would be submitted again.
-fn outlasts_outages(batch: &BatchOrigin) -> bool {
-    let mut callers = batch.callers.iter();
-    callers.len() > 0 && callers.all(|caller| caller.client == POP_TRACKER_CLIENT)
 }
