@@ -98,14 +98,22 @@ def idle():
 
 
 def own_node():
-    """The node of a busy Celery worker is killed. The worker has the addresses of the others."""
+    """The node of a busy Celery worker is killed. The worker has the addresses of the others.
+
+    kombu can crash while it closes the broken connection, so the worker is restarted as by a service manager."""
     with workers(CELERY) as processes:
         for number in range(JOBS):
             job.delay(number)
         await_jobs(processes, 5)
         kill()
         assert len(done()) < JOBS, "the worker was idle"
-        await_jobs(processes, JOBS)
+
+        def are_done():
+            if processes[0].poll() is not None:
+                processes[0] = processes[0].again()
+            return len(set(done())) == JOBS
+
+        eventually("all jobs", are_done)
 
 
 if __name__ == "__main__":

@@ -74,7 +74,7 @@ fn idle_celery_and_rq_workers_survive_an_outage_that_is_reported_as_loading() {
 
 #[test]
 #[ignore = "takes long"]
-fn a_celery_worker_moves_on_when_its_node_is_killed() {
+fn celery_loses_no_job_when_the_node_of_its_worker_is_killed() {
     for redis_py in REDIS_PY_PATHS {
         let settings = ["--no-quorum-timeout", "60000", "--pop-redelivery", "yes"];
         let mut cluster = Cluster::start_three_nodes(&settings);
