@@ -29,7 +29,8 @@ pub const REDELIVERY_CONFIRMATION_DELAYS: ConfirmationDelays = ConfirmationDelay
     alone_ms: 2,
 };
 
-/// A core confirms its delivered pops without delay when the replicas keep this much for them.
+/// When the replicas keep this much for a core's delivered pops, it confirms them with its next write or tick. An entry
+/// of their own right after the replies would hold up the clients' next requests for an fsync.
 pub const POP_CONFIRMATION_BYTES: usize = 64 * 1024;
 
 /// About what a replica keeps for a pop besides its elements.

@@ -19,14 +19,12 @@ impl Engine {
             return;
         }
         let has_writes = self.writes.has_writes() || !self.outbox.routing.forwards.is_empty();
-        if self.outbox.pops.settlements.is_confirmation_urgent()
-            || has_writes && self.is_confirmation_due(|delays| delays.with_writes_ms)
-        {
+        if has_writes && self.is_confirmation_due(|delays| delays.with_writes_ms) {
             self.push_settlements(Verdict::Confirm);
         }
     }
 
-    /// Whether the oldest delivered pop has waited for the delay that `delay_ms` selects.
+    /// Whether the delivered pops are large, or the oldest has waited for the delay that `delay_ms` selects.
     pub(in crate::node) fn is_confirmation_due(
         &self,
         delay_ms: fn(ConfirmationDelays) -> u64,
@@ -35,8 +33,10 @@ impl Engine {
             true => REDELIVERY_CONFIRMATION_DELAYS,
             false => DEFAULT_CONFIRMATION_DELAYS,
         };
-        let since_ms = self.outbox.pops.settlements.oldest_delivered_ms();
-        since_ms.is_some_and(|since_ms| since_ms + delay_ms(delays) <= clock::monotonic_ms())
+        let settlements = &self.outbox.pops.settlements;
+        let is_due = |since_ms| since_ms + delay_ms(delays) <= clock::monotonic_ms();
+        settlements.is_confirmation_urgent()
+            || settlements.oldest_delivered_ms().is_some_and(is_due)
     }
 
     /// Submits the pending verdicts of one kind as a batch of their own.
