@@ -371,8 +371,9 @@ impl Shard {
             self.spans = spans;
             return;
         }
-        // The reply borrows the keyspace.
-        let mut pop = pop_id.map(|id| (id, std::mem::take(&mut self.keyspace.unconfirmed_pops)));
+        if pop_id.is_some() {
+            std::mem::swap(&mut self.detached_pops, &mut self.keyspace.unconfirmed_pops);
+        }
         let mut log_rng = Rng::new(command.seed);
         let rng = command.rng(&mut self.rng, &mut log_rng);
         let resources = ExecResources {
@@ -391,16 +392,16 @@ impl Shard {
             &mut listener,
             |listener, reply| {
                 finish_command(command, args, timing, reply, listener.host);
-                if let Some((id, unconfirmed)) = &mut pop {
-                    let info = || command.pop_info(*id, args, &self.catalog);
-                    pops::keep_elements(unconfirmed, info, (command.spec, args), reply);
+                if let Some(id) = pop_id {
+                    let info = || command.pop_info(id, args, &self.catalog);
+                    pops::keep_elements(&mut self.detached_pops, info, (command.spec, args), reply);
                 }
             },
         );
         let version = context.version;
         self.spans = spans;
-        if let Some((_, unconfirmed)) = pop {
-            self.keyspace.unconfirmed_pops = unconfirmed;
+        if pop_id.is_some() {
+            std::mem::swap(&mut self.detached_pops, &mut self.keyspace.unconfirmed_pops);
         }
         self.adopt_changed_catalog(version, host);
     }

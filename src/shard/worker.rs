@@ -24,7 +24,7 @@ use crate::command::{
 };
 use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionProgress, EvictionPool, Keyspace, PREFETCH_BATCH_LEN,
-    PropagationBuffer, ScanOrderRange, VictimSearch, Victims,
+    PropagationBuffer, ScanOrderRange, UnconfirmedPops, VictimSearch, Victims,
 };
 use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
@@ -110,6 +110,8 @@ pub struct Shard {
     pub(super) is_interrupted: bool,
     /// Scratch space for parsing a command's arguments.
     pub(super) spans: Vec<Span>,
+    /// The keyspace's unconfirmed pops while a pop runs, because its reply borrows the keyspace. Otherwise empty.
+    pub(super) detached_pops: UnconfirmedPops,
     /// The cluster version, if the cluster replicates from another server (`REPLICAOF`) during the current delivery.
     /// Client writes are then rejected by the rules of that version.
     cluster_version_if_replica: Option<u16>,
@@ -187,6 +189,7 @@ impl Shard {
             is_installing_snapshot: false,
             is_interrupted: false,
             spans: Vec::new(),
+            detached_pops: UnconfirmedPops::new(),
             cluster_version_if_replica: None,
             served_slots: None,
             fatal_error: None,

@@ -174,22 +174,24 @@ impl UnconfirmedPops {
 impl PopBuffer {
     fn remove(&mut self, is_removed: &mut impl FnMut(PopRecord<'_>) -> bool) {
         let PopBuffer { pops, bytes, .. } = self;
-        let (mut read_offset, mut write_offset) = (0, 0);
+        // The pops in `kept` are adjacent, and move to `write_offset` in one copy.
+        let (mut kept, mut write_offset) = (0..0, 0);
         pops.retain(|pop| {
-            let start = read_offset;
-            read_offset += pop.bytes();
-            let is_kept = !is_removed(pop.record(&bytes[start..]));
-            if is_kept {
-                if write_offset != start {
-                    bytes.copy_within(start..read_offset, write_offset);
-                }
-                write_offset += pop.bytes();
+            let end = kept.end + pop.bytes();
+            if !is_removed(pop.record(&bytes[kept.end..])) {
+                kept.end = end;
+                return true;
             }
-            is_kept
+            if !kept.is_empty() {
+                bytes.copy_within(kept.clone(), write_offset);
+                write_offset += kept.len();
+            }
+            kept = end..end;
+            false
         });
-        bytes.truncate(write_offset);
+        bytes.drain(write_offset..kept.start);
         // Keep the capacity that was just in use, but not that of a large pop before it.
-        bytes.shrink_to(2 * read_offset.min(write_offset + POP_BUFFER_SPARE_BYTES_MAX));
+        bytes.shrink_to(2 * kept.end.min(bytes.len() + POP_BUFFER_SPARE_BYTES_MAX));
         self.exempt_from_maxmemory();
     }
 
