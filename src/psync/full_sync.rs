@@ -10,9 +10,11 @@ use crate::base::limits::RDB_PART_BYTES;
 use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::{Catalog, SourcePhase, version_of_setting};
 use crate::command::users;
-use crate::data::rdb::{FileWriter, RdbFormat, TargetServer};
+use crate::data::rdb::{
+    FileWriter, LargeEntry, Parts, RdbFormat, TargetServer, corrupt_value_error,
+};
 use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
-use crate::data::value::{ByteReader, DeserializeError, Value, ValueRef, string_from_serialized};
+use crate::data::value::{ByteReader, Value, ValueRef, string_from_serialized};
 use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
 use crate::storage::checkpoint::{CheckpointReader, Store};
 
@@ -150,14 +152,31 @@ impl SnapshotJob {
             FileWriter::new(RdbFormat::ForServer(self.receiver), self.has_functions, aux);
         let (mut losses, mut eventual) = (LossCounter::default(), 0);
         let mut is_connected = true;
+        let mut flush = |writer: &mut FileWriter| {
+            is_connected = writer.len() < RDB_PART_BYTES || pipe.put(writer.take());
+            let disconnected = || Fatal::Setup("the client disconnected".into());
+            is_connected.then_some(()).ok_or_else(disconnected)
+        };
+        // A leftover key whose slot has moved to another Raft group is skipped.
+        let is_owned = |key: &[u8]| has_all_slots || self.slots.contains(slot_of(key));
         let read = scan.read(|chunk| {
             let mut reader = ChunkReader::new(&chunk).map_err(corrupt_value_error)?;
             while let Some((record, _)) = reader.next_record().map_err(corrupt_value_error)? {
                 match record {
-                    // Skip a leftover key whose slot has moved to another Raft group.
-                    Record::Entry(entry)
-                        if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
-                    Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
+                    Record::Entry(entry) if is_owned(entry.key) => {
+                        self.write_entry(&entry, &mut writer, &mut losses)?;
+                    }
+                    // The entry reads its parts itself, so those that follow here are ignored.
+                    Record::ValueStart(start) if is_owned(start.head.key) => {
+                        let entry = LargeEntry {
+                            head: start.head,
+                            read_parts: &|| -> Parts<'_> { Box::new(scan.read_value(start)) },
+                            flush: &mut flush,
+                        };
+                        let name = self.destination_name();
+                        let mut lose = |loss| losses.add(name, loss, start.head.key);
+                        entry.write(&mut writer, self.receiver, &mut lose)?;
+                    }
                     Record::Catalog(bytes) => {
                         let catalog = Catalog::from_bytes(bytes).map_err(Fatal::Setup)?;
                         eventual = catalog.eventually_consistent_db_mask().count_ones();
@@ -165,10 +184,7 @@ impl SnapshotJob {
                     }
                     _ => {}
                 }
-                if writer.len() >= RDB_PART_BYTES && !pipe.put(writer.take()) {
-                    is_connected = false;
-                    return Err(Fatal::Setup("the client disconnected".into()));
-                }
+                flush(&mut writer)?;
             }
             Ok(())
         });
@@ -245,11 +261,5 @@ fn backup_metadata(catalog: &Catalog) -> BackupMetadata {
     BackupMetadata {
         users: users.collect(),
         settings: settings.collect(),
-    }
-}
-
-fn corrupt_value_error(error: DeserializeError) -> Fatal {
-    Fatal::Corrupt {
-        what: format!("corrupt value in the checkpoint: {}", error.0),
     }
 }

@@ -16,6 +16,12 @@ const QUEUE_LEN_MAX: usize = 1024;
 /// The nice(1) value of background threads.
 const NICENESS: i32 = 10;
 
+/// What [`defer_to_cores`] adds to a thread's nice(1) value, and the time slice that it asks for.
+const DEFERRING_NICENESS: i32 = 5;
+const DEFERRING_SLICE_NS: u64 = 200_000;
+
+const NICENESS_MAX: i32 = 19;
+
 /// The number of values that are queued or being freed.
 static PENDING_DROPS: AtomicUsize = AtomicUsize::new(0);
 
@@ -59,6 +65,23 @@ pub fn lower_priority() {
             libc::sched_setaffinity(0, size_of_val(&set), &set);
         }
         libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS);
+    }
+}
+
+/// Lets a core that shares a CPU with this thread run first. Unlike after [`lower_priority`], the thread keeps a quarter
+/// of a contended CPU, since writes may wait for its work. Its time slice is shortened too, from Linux 6.12 on.
+pub fn defer_to_cores() {
+    // SAFETY: `attributes` is plain data that states its own size, and only this thread's scheduling changes.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        let size = size_of_val(&attributes);
+        if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) == 0
+            && attributes.sched_policy == libc::SCHED_OTHER as u32
+        {
+            attributes.sched_nice = (attributes.sched_nice + DEFERRING_NICENESS).min(NICENESS_MAX);
+            attributes.sched_runtime = DEFERRING_SLICE_NS;
+            libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+        }
     }
 }
 

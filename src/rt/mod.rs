@@ -65,7 +65,7 @@ pub use backend::{Backend, Runtime};
 pub use core_instant::CoreInstant;
 pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
-pub use discard::{discard, is_discarding, lower_priority};
+pub use discard::{defer_to_cores, discard, is_discarding, lower_priority};
 pub use executor::{count_polls, sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
 pub use park::{Doorbell, Parker};

@@ -20,7 +20,7 @@ fn add_key_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
     };
     while let Ok(Some((record, _))) = reader.next_record() {
         match record {
-            Record::Entry(_) => return true,
+            Record::Entry(_) | Record::ValueStart(_) => return true,
             Record::Database { db, entries, .. } if usize::from(db) < DATABASES => {
                 counts[usize::from(db)] += entries as usize;
             }

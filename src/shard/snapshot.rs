@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use crate::base::key_version::Version;
-use crate::base::limits::SNAPSHOT_PRE_IMAGE_BYTES_MAX;
 use crate::base::slot::slots_of;
 use crate::data::keyspace::SnapshotProgress;
 use crate::data::value::chunk::{self, InheritedRange};
@@ -24,6 +23,9 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(8);
 
 /// The slice size while catching up.
 const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
+
+/// Pre-images of this size are passed on at once. Smaller ones wait for the next slice.
+const PRE_IMAGE_FLUSH_BYTES: usize = 256 << 10;
 
 /// A snapshot that is being written.
 pub struct RunningSnapshot {
@@ -104,9 +106,9 @@ impl Shard {
         self.advance_applied(index);
     }
 
-    /// Whether applying further log entries must wait until the saved pre-images of changed keys are written out.
+    /// Whether applying further log entries must wait until the snapshot has written out the old data that it holds.
     pub(super) fn is_snapshot_lagging(&self) -> bool {
-        self.snapshot.is_some() && self.keyspace.pre_image_bytes() > SNAPSHOT_PRE_IMAGE_BYTES_MAX
+        self.snapshot.is_some() && self.keyspace.is_snapshot_lagging()
     }
 
     /// Whether a snapshot is being written, or its result has not been collected yet.
@@ -124,11 +126,13 @@ impl Shard {
             .snapshot
             .as_ref()
             .filter(|_| self.suspended_by.is_none())?;
-        Some(match self.keyspace.pre_image_bytes() {
-            0 => snapshot
+        let is_urgent = self.keyspace.pre_image_bytes() >= PRE_IMAGE_FLUSH_BYTES
+            || self.keyspace.is_snapshot_lagging();
+        Some(match is_urgent {
+            true => Duration::ZERO,
+            false => snapshot
                 .next_slice_at
                 .saturating_duration_since(Instant::now()),
-            _ => Duration::ZERO,
         })
     }
 
@@ -155,7 +159,7 @@ impl Shard {
         }
     }
 
-    /// Writes the next slice of about `slice_bytes`, if one is due.
+    /// Writes the next slice of about `slice_bytes`, if one is due. Otherwise passes on the pre-images, if they are many.
     pub fn snapshot_step(&mut self, slice_bytes: usize) -> SnapshotStep {
         if let Some(result) = self.snapshot_result.take() {
             return SnapshotStep::Finished(result);
@@ -168,15 +172,18 @@ impl Shard {
             return SnapshotStep::Idle;
         };
         let started = Instant::now();
-        if started < snapshot.next_slice_at && self.keyspace.pre_image_bytes() == 0 {
+        let pre_image_bytes = self.keyspace.pre_image_bytes();
+        let is_due = started >= snapshot.next_slice_at || self.keyspace.is_snapshot_lagging();
+        if !is_due && pre_image_bytes < PRE_IMAGE_FLUSH_BYTES {
             return SnapshotStep::Idle;
         }
         let chunk = match snapshot.pending_chunk.take() {
             Some(chunk) => chunk,
             None if snapshot.scan_done => return self.end_snapshot(Ok(())),
             None => {
-                let mut chunk = Vec::with_capacity(slice_bytes + slice_bytes / 8);
-                match self.keyspace.next_snapshot_chunk(slice_bytes, &mut chunk) {
+                let limit = pre_image_bytes + if is_due { slice_bytes } else { 0 };
+                let mut chunk = Vec::with_capacity(limit + slice_bytes / 8);
+                match self.keyspace.next_snapshot_chunk(limit, &mut chunk) {
                     SnapshotProgress::NotRunning => return SnapshotStep::Idle,
                     SnapshotProgress::Done => snapshot.scan_done = true,
                     SnapshotProgress::More => {}
@@ -187,8 +194,10 @@ impl Shard {
         let bytes = chunk.len();
         match snapshot.sink.try_put(chunk) {
             Ok(()) => {
-                snapshot.next_slice_at = started
-                    + started.elapsed().max(Duration::from_micros(1)) * SNAPSHOT_TIME_DIVISOR;
+                if is_due {
+                    let elapsed = started.elapsed().max(Duration::from_micros(1));
+                    snapshot.next_slice_at = started + elapsed * SNAPSHOT_TIME_DIVISOR;
+                }
                 SnapshotStep::SliceWritten
             }
             Err(PutError::Full(chunk)) => {

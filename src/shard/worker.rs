@@ -16,7 +16,7 @@ use hashbrown::HashSet;
 use crate::base::clock;
 use crate::base::config::EvictionOrder;
 use crate::base::slot::SlotRange;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, version};
 use crate::command::group_split::FINISH_KEY_DROP_ID;
 use crate::command::{
     ConfinementCache, Context, KeyScope, Rng, Spec, by_id, custom, for_each_db_key,
@@ -26,6 +26,7 @@ use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionProgress, EvictionPool, Keyspace, PREFETCH_BATCH_LEN,
     PropagationBuffer, ScanOrderRange, UnconfirmedPops, VictimSearch, Victims,
 };
+use crate::data::value::SampleRound;
 use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
 
@@ -313,7 +314,11 @@ impl Shard {
         }
         let started = Instant::now();
         let slots = self.catalog.digest_slots();
-        let mut digest = self.keyspace.sampled_digest(slice, slots, index);
+        let round = SampleRound {
+            number: index,
+            limits_elements: self.catalog.version() >= version::THIRD,
+        };
+        let mut digest = self.keyspace.sampled_digest(slice, slots, round);
         if self.id == 0 {
             digest += self.catalog.digest();
         }

@@ -3,6 +3,9 @@
 /// The amount of fragmented memory below which defragmentation does not run.
 pub const DEFRAG_BYTES_MIN: u64 = 16 << 20;
 
+/// The longest string that defragmentation moves.
+pub const DEFRAG_STRING_BYTES_MAX: usize = 128 * 1024;
+
 /// The number of keys that a shard samples in one search for keys to evict: about 0.3 ms of work.
 pub const EVICTION_SCAN_KEYS: usize = 2048;
 

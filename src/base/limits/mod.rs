@@ -8,6 +8,7 @@
 //! - `eventual.rs`: eventually consistent databases
 //! - `apply.rs`: the backlog between the log and the shards
 //! - `disk.rs`: full and stalled disks
+//! - `snapshot.rs`: a shard's snapshot for a checkpoint
 //! - `pubsub.rs`: pub/sub
 //! - `receipts.rs`: the stored replies of `WITH ONCE`
 //! - `replicaof.rs`: replication from another server (`REPLICAOF`)
@@ -44,6 +45,7 @@ mod receipts;
 mod replicaof;
 mod restart;
 mod scripts;
+mod snapshot;
 
 pub use apply::*;
 pub use descriptors::*;
@@ -60,6 +62,7 @@ pub use receipts::*;
 pub use replicaof::*;
 pub use restart::*;
 pub use scripts::*;
+pub use snapshot::*;
 
 /// Number of databases (Redis' default).
 pub const DATABASES: usize = 16;
@@ -219,8 +222,8 @@ const _: () = assert!(LOG_CACHE_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
 /// enough for the disk's full throughput, and small enough not to delay the frame's first record.
 pub const LOG_FRAME_BYTES_SOFT: usize = 4 * 1024 * 1024;
 
-/// A log frame up to this size suggests one or two clients on an idle machine; frames are larger under load. Such a
-/// frame is written and synced in one operation, which is faster on an idle CPU: see `rt::file::write_direct`.
+/// A log frame up to this size suggests one or two clients; frames are larger under load. Only such a frame may be
+/// written and synced in one operation; see `storage/log/segment/sync_method.rs`.
 pub const LOG_FRAME_BYTES_SMALL: usize = 512;
 
 /// The largest log frame that a core may write and sync *inline*, by a blocking system call (see `rt::blocking`). That
@@ -243,6 +246,14 @@ pub const LOG_RESERVE_BYTES: u64 = 1024 * 1024;
 
 /// How often the log polls for free space while the disk is full.
 pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
+
+/// If the next segment is not ready, the last one grows in steps of this size. On a busy disk, the syncs that create a
+/// segment take longer than filling one. A segment smaller than two steps does not grow.
+pub const LOG_EXTENSION_BYTES: u64 = 8 * 1024 * 1024;
+
+/// The most steps by which a segment grows. Writes then wait for the next segment, which limits them to the disk's
+/// speed.
+pub const LOG_EXTENSIONS_MAX: u64 = 64;
 
 /// The maximum number of purged segment files that are kept for reuse; further ones are deleted.
 pub const LOG_SPARE_SEGMENTS_MAX: usize = 4;
@@ -467,10 +478,6 @@ const _: () = assert!(ENTRY_BYTES_SOFT <= LOG_FRAME_BYTES_SOFT);
 const _: () = assert!(LOG_FRAME_BYTES_SOFT < LOG_FRAME_BYTES_LARGE);
 const _: () = assert!((LOG_FRAME_BYTES_LARGE as u64) < SEGMENT_BYTES);
 
-/// Limit on buffered pre-images, which are keys serialized for a checkpoint just before they change. Above the limit, a
-/// shard stops applying writes until the pre-images are flushed.
-pub const SNAPSHOT_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-
 /// The total size of the chunks that all shards may queue for the thread that writes checkpoints. This throttles
 /// serialization to the disk's speed.
 pub const CHECKPOINT_QUEUE_BYTES: usize = 4 * 1024 * 1024;
@@ -508,6 +515,14 @@ pub const CHANGED_KEYS_MAX: usize = 1 << 20;
 /// a row. Above these sizes, the per-row overhead no longer matters.
 pub const CHECKPOINT_PACKED_RECORD_BYTES_MAX: usize = 2048;
 pub const CHECKPOINT_PACKED_ROW_BYTES: usize = 32 * 1024;
+
+/// The largest serialized key and value that a reader or receiver of a checkpoint holds in memory at once. A larger one
+/// is passed on in parts.
+pub const CHECKPOINT_WHOLE_ENTRY_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// How long a voter's turn to write a checkpoint lasts unless it is renewed, and how long a voter waits for the leader's
+/// answer before it goes ahead.
+pub const CHECKPOINT_TURN_TIMEOUT_MS: u64 = 1000;
 
 /// The chunk size for reading a checkpoint.
 pub const CHECKPOINT_READ_BYTES: usize = 256 * 1024;
@@ -585,6 +600,9 @@ pub const DIGEST_SLICE_US: u64 = 300;
 /// cover different parts of a larger value.
 pub const DIGEST_SAMPLE_ELEMENTS: usize = 1024;
 pub const DIGEST_SAMPLE_BYTES: usize = 128 * 1024;
+
+/// The most bytes of one element that a digest covers.
+pub const DIGEST_ELEMENT_BYTES: usize = 1024;
 
 const _: () = assert!(DIGEST_SAMPLE_BYTES.is_multiple_of(DIGEST_SAMPLE_ELEMENTS));
 

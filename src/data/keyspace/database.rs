@@ -212,7 +212,7 @@ impl Database {
     ) -> Option<OccupiedSlot<'_>> {
         let mut entry = self.table.slot(hash, key)?;
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.before_change(hash, entry.view());
+            entry.modify(|entry| snapshot.before_change(hash, entry));
         }
         self.dirty_keys.record_change(hash, entry.view().version());
         let delta_bytes = self
@@ -258,9 +258,9 @@ impl Database {
     /// Removes the entry of `key` from the table, saving its old value for a running checkpoint.
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
-        let entry = self.table.remove(hash, key)?;
+        let mut entry = self.table.remove(hash, key)?;
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.before_change(hash, entry.view());
+            snapshot.before_change(hash, &mut entry);
         }
         self.heap_bytes -= entry.view().allocated_bytes();
         self.volatile_keys -= usize::from(entry.view().expires_at_ms() != 0);
@@ -424,6 +424,7 @@ impl Database {
             .filter(|_| !self.is_empty());
         let is_incremental = changes.is_some();
         let mut snapshot = DbSnapshot::new(db, upto_version, &self.table, &self.tombstones);
+        snapshot.record_live_bytes(self.heap_bytes);
         if let Some(changes) = changes {
             snapshot.set_incremental(since_version, changes);
         }
@@ -434,9 +435,18 @@ impl Database {
     /// Writes the next chunk of the snapshot. Returns whether it was the last.
     pub(super) fn next_snapshot_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
         match &mut self.snapshot {
-            Some(snapshot) => snapshot.write_next_chunk(&self.table, limit, out),
+            Some(snapshot) => {
+                snapshot.record_live_bytes(self.heap_bytes);
+                snapshot.write_next_chunk(&mut self.table, limit, out)
+            }
             None => true,
         }
+    }
+
+    /// The memory beyond the database's peak that deleted values take until the running snapshot has written them.
+    pub(super) fn snapshot_excess_bytes(&self) -> usize {
+        let snapshot = self.snapshot();
+        snapshot.map_or(0, |snapshot| snapshot.excess_bytes(self.heap_bytes))
     }
 
     pub(super) fn snapshot(&self) -> Option<&DbSnapshot> {

@@ -15,14 +15,19 @@
 //! - A table that is flushed during the scan is retained and scanned to its end. The table that replaces it holds no
 //!   entry of the snapshot.
 //!
-//! A value is never split across chunks: the shard is blocked while one is serialized, however large it is.
+//! Of a large value, the scan or the pre-image writes only a start record. The value then follows in parts
+//! (`data/value/parts/`), whatever happens to its key, and the scan pauses until it is complete.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 
-use crate::data::value::chunk;
+use crate::base::limits::SNAPSHOT_WHOLE_VALUE_BYTES_MAX;
+use crate::base::slot::slot_of;
+use crate::data::value::chunk::{self, EntryHead, ValueStart};
+use crate::data::value::{PartSink, ValueSnapshot};
 
 use super::dirty_keys::{DirtyHashes, keys_in_block};
-use super::entry::EntryRef;
+use super::entry::{Entry, EntryRef};
 use super::table::{Hash64, Table};
 use super::tombstones::{Block, Tombstones};
 
@@ -59,6 +64,26 @@ pub(super) struct DbSnapshot {
     reinserted_keys: HashSet<Box<[u8]>>,
     /// The table that the snapshot started on, if the database has since been flushed.
     flushed_table: Option<Table>,
+    large_values: LargeValues,
+    /// The highest memory use of the database's entries that was seen during the snapshot.
+    peak_live_bytes: usize,
+}
+
+/// The values that are being written in parts.
+#[derive(Default)]
+struct LargeValues {
+    running: VecDeque<ValueSnapshot>,
+    sink: Arc<PartSink>,
+    started_count: u32,
+}
+
+/// What a step of the scan has produced.
+struct ScanOutput<'o> {
+    chunk: &'o mut Vec<u8>,
+    db: u8,
+    /// The keys of the large values that the scan has reached. Their snapshots need mutable access to the table.
+    large_keys: Vec<Box<[u8]>>,
+    large_bytes: usize,
 }
 
 /// Versions of the entries that are to be written.
@@ -106,6 +131,8 @@ impl DbSnapshot {
             pre_images: Vec::new(),
             reinserted_keys: HashSet::new(),
             flushed_table: None,
+            large_values: LargeValues::default(),
+            peak_live_bytes: 0,
         }
     }
 
@@ -122,7 +149,19 @@ impl DbSnapshot {
 
     /// The size of the buffered pre-images.
     pub fn pre_image_bytes(&self) -> usize {
-        self.pre_images.len()
+        self.pre_images.len() + self.large_values.sink.saved_bytes()
+    }
+
+    /// Records the current memory use of the database's entries.
+    pub fn record_live_bytes(&mut self, live_bytes: usize) {
+        self.peak_live_bytes = self.peak_live_bytes.max(live_bytes);
+    }
+
+    /// By how much the deleted values that this snapshot retains raise the memory use above its peak. Deleting a value
+    /// thus costs nothing until new data takes its place.
+    pub fn excess_bytes(&self, live_bytes: usize) -> usize {
+        let retained = self.large_values.sink.retained_bytes();
+        retained.saturating_sub(self.peak_live_bytes.saturating_sub(live_bytes))
     }
 
     /// Whether an entry of the database's current table belongs to the snapshot and has not been written yet.
@@ -136,9 +175,14 @@ impl DbSnapshot {
 
     /// Saves the entry's pre-image if needed. Call this before an entry changes or leaves the table.
     #[inline]
-    pub fn before_change(&mut self, hash: Hash64, entry: EntryRef<'_>) {
-        if self.is_pending(hash, entry) {
-            write_entry(&mut self.pre_images, self.db, entry);
+    pub fn before_change(&mut self, hash: Hash64, entry: &mut Entry) {
+        if self.is_pending(hash, entry.view()) {
+            match is_large(entry.view()) {
+                true => self
+                    .large_values
+                    .start(self.db, entry, &mut self.pre_images),
+                false => write_entry(&mut self.pre_images, self.db, entry.view()),
+            }
         }
     }
 
@@ -159,8 +203,8 @@ impl DbSnapshot {
 
     /// Writes until `out` has `limit` bytes or the snapshot is complete. Returns whether it is complete.
     ///
-    /// O(limit + a segment of the table); a single value is written whole, whatever its size.
-    pub fn write_next_chunk(&mut self, live: &Table, limit: usize, out: &mut Vec<u8>) -> bool {
+    /// O(limit + a segment of the table).
+    pub fn write_next_chunk(&mut self, live: &mut Table, limit: usize, out: &mut Vec<u8>) -> bool {
         if let Some(header) = self.header.take() {
             chunk::put_database(out, self.db, header.entry_count, header.last_flush_version);
         }
@@ -169,23 +213,52 @@ impl DbSnapshot {
         {
             keys_in_block(&block).for_each(|key| chunk::put_removed_key(out, self.db, key));
         }
+        // The pre-images come first, because they hold the start records of the saved parts.
         out.append(&mut self.pre_images);
+        self.large_values.sink.drain_into(out);
         while out.len() < limit
             && let Some((slot, block)) = self.tombstones.pop_front()
         {
             chunk::put_tombstones(out, self.db, slot, &*block);
         }
-        let flushed_table = self.flushed_table.take();
-        let table = flushed_table.as_ref().unwrap_or(live);
+        if self.large_values.running.is_empty() && !self.is_scan_done {
+            let mut flushed_table = self.flushed_table.take();
+            self.scan(flushed_table.as_mut().unwrap_or(live), limit, out);
+            self.flushed_table = flushed_table;
+        }
+        let running = &mut self.large_values.running;
+        while running
+            .front_mut()
+            .is_some_and(|value| value.write(limit, out))
+        {
+            running.pop_front();
+        }
+        self.is_scan_done
+            && running.is_empty()
+            && self.tombstones.is_empty()
+            && self.removed_keys.is_empty()
+    }
+
+    /// Continues the scan until the chunk is full, and starts the large values that it has reached.
+    fn scan(&mut self, table: &mut Table, limit: usize, chunk: &mut Vec<u8>) {
+        let mut out = ScanOutput {
+            chunk,
+            db: self.db,
+            large_keys: Vec::new(),
+            large_bytes: 0,
+        };
         match self.changed_hashes.take() {
-            Some(mut changed) if !self.is_scan_done => {
-                self.scan_changed(table, &mut changed, limit, out);
+            Some(mut changed) => {
+                self.scan_changed(table, &mut changed, limit, &mut out);
                 self.changed_hashes = Some(changed);
             }
-            _ => self.scan_all(table, limit, out),
+            None => self.scan_all(table, limit, &mut out),
         }
-        self.flushed_table = flushed_table;
-        self.is_scan_done && self.tombstones.is_empty() && self.removed_keys.is_empty()
+        for key in out.large_keys {
+            let slot = table.slot(table.hash(&key), &key);
+            let mut slot = slot.expect("the scan has just found the key");
+            slot.modify(|entry| self.large_values.start(self.db, entry, out.chunk));
+        }
     }
 
     /// Like [`DbSnapshot::scan_all`], but visits only the entries whose key hashes are in `changed`.
@@ -194,7 +267,7 @@ impl DbSnapshot {
         table: &Table,
         changed: &mut DirtyHashes,
         limit: usize,
-        out: &mut Vec<u8>,
+        out: &mut ScanOutput<'_>,
     ) {
         let versions = self.versions;
         let mut visit_cost = 0;
@@ -212,7 +285,7 @@ impl DbSnapshot {
                     && (self.reinserted_keys.is_empty()
                         || !self.reinserted_keys.remove(entry.key()));
                 if is_pending {
-                    write_entry(out, self.db, entry);
+                    out.add(entry);
                 }
             });
         }
@@ -220,7 +293,7 @@ impl DbSnapshot {
     }
 
     /// Continues the scan of the whole table, and writes the snapshot's entries to `out` until the chunk is full.
-    fn scan_all(&mut self, table: &Table, limit: usize, out: &mut Vec<u8>) {
+    fn scan_all(&mut self, table: &Table, limit: usize, out: &mut ScanOutput<'_>) {
         let versions = self.versions;
         let mut visit_cost = 0;
         let mut pending: Vec<(u64, EntryRef<'_>)> = Vec::new();
@@ -240,13 +313,63 @@ impl DbSnapshot {
                 }
                 self.cursor = position;
                 if self.reinserted_keys.is_empty() || !self.reinserted_keys.remove(entry.key()) {
-                    write_entry(out, self.db, entry);
+                    out.add(entry);
                 }
             }
             self.cursor = next;
             self.is_scan_done = next == 0;
         }
     }
+}
+
+impl ScanOutput<'_> {
+    /// The size of the chunk, counting the large values as if they were in it.
+    fn len(&self) -> usize {
+        self.chunk.len() + self.large_bytes
+    }
+
+    #[inline]
+    fn add(&mut self, entry: EntryRef<'_>) {
+        if is_large(entry) {
+            self.large_keys.push(entry.key().into());
+            self.large_bytes += entry.allocated_bytes();
+        } else {
+            write_entry(self.chunk, self.db, entry);
+        }
+    }
+}
+
+impl LargeValues {
+    /// Starts the snapshot of a value, and writes its start record. Writes the whole entry if it has no parts.
+    #[cold]
+    fn start(&mut self, db: u8, entry: &mut Entry, out: &mut Vec<u8>) {
+        // A slot has one shard, so the id is unique among all shards.
+        let slot = slot_of(entry.view().key());
+        let id = u64::from(db) << 48 | u64::from(slot) << 32 | u64::from(self.started_count);
+        let mut value = ValueSnapshot::new(id, self.sink.clone());
+        if entry.add_to_snapshot(&mut value).is_err() {
+            return write_entry(out, db, entry.view());
+        }
+        self.started_count += 1;
+        self.running.push_back(value);
+        let entry = entry.view();
+        let start = ValueStart {
+            id,
+            head: EntryHead {
+                db,
+                key: entry.key(),
+                expires_at_ms: entry.expires_at_ms(),
+                version: entry.version(),
+            },
+            value_len: None,
+        };
+        chunk::put_value_start(out, start);
+    }
+}
+
+#[inline]
+fn is_large(entry: EntryRef<'_>) -> bool {
+    entry.heap_bytes() > SNAPSHOT_WHOLE_VALUE_BYTES_MAX
 }
 
 fn write_entry(out: &mut Vec<u8>, db: u8, entry: EntryRef<'_>) {

@@ -6,8 +6,8 @@
 //! is the same on every node with any number of shards.
 
 use crate::base::slot::{SlotRange, slot_of};
-use crate::data::value::Digest;
 use crate::data::value::chunk::{self, Record};
+use crate::data::value::{Digest, SampleRound};
 
 use super::Keyspace;
 use super::entry::EntryRef;
@@ -109,14 +109,14 @@ impl Keyspace {
     }
 
     /// The digest of the entries that are in both the range and `slots`, for comparing replicas. Only a sample of a
-    /// large value is hashed; `round`, which may be any number, selects the sample. For the same `round`, the digests
+    /// large value is hashed; `round` selects the sample. For the same `round`, the digests
     /// of all ranges add up to that of [`ScanOrderRange::ALL`]. Changes nothing. O(bytes in the range + one hash table
     /// segment per database).
     pub fn sampled_digest(
         &mut self,
         range: ScanOrderRange,
         slots: SlotRange,
-        round: u64,
+        round: SampleRound,
     ) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         let (first, last) = range.bounds();
@@ -169,6 +169,11 @@ fn digest_of_entry(db: u8, entry: EntryRef<'_>, bytes: &mut Vec<u8>) -> Digest {
 mod tests {
     use super::*;
 
+    const ROUND: SampleRound = SampleRound {
+        number: 3,
+        limits_elements: true,
+    };
+
     fn populated_keyspace(keys: u64) -> Keyspace {
         let mut keyspace = Keyspace::new(7);
         for n in 0..keys {
@@ -182,7 +187,7 @@ mod tests {
     fn range_digests_add_up_to_the_total_for_any_range_size() {
         for keys in [0, 1, 10, 5000] {
             let mut keyspace = populated_keyspace(keys);
-            let total = keyspace.sampled_digest(ScanOrderRange::ALL, SlotRange::ALL, 3);
+            let total = keyspace.sampled_digest(ScanOrderRange::ALL, SlotRange::ALL, ROUND);
             assert_eq!(total.entry_count(), keys);
             for prefix_bits in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut ranges) = (Digest::default(), Some(0), 0);
@@ -191,7 +196,7 @@ mod tests {
                     let finer = u8::from(ranges % 3 == 1 && prefix_bits > 0);
                     let range = ScanOrderRange::starting_at(at, prefix_bits + finer);
                     assert_eq!(ScanOrderRange::from_u64(range.to_u64()), Some(range));
-                    sum += keyspace.sampled_digest(range, SlotRange::ALL, 3);
+                    sum += keyspace.sampled_digest(range, SlotRange::ALL, ROUND);
                     start = range.end();
                     ranges += 1;
                 }
@@ -212,7 +217,7 @@ mod tests {
         let digests = |keyspace: &mut Keyspace| -> Vec<Digest> {
             ranges
                 .iter()
-                .map(|range| keyspace.sampled_digest(*range, SlotRange::ALL, 3))
+                .map(|range| keyspace.sampled_digest(*range, SlotRange::ALL, ROUND))
                 .collect()
         };
         let before = digests(&mut keyspace);

@@ -56,11 +56,14 @@ pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 use crate::base::limits::DATABASES;
 
 use dirty_keys::DirtyKeys;
+use snapshot::LoadingValue;
 
 /// The databases of one shard.
 pub struct Keyspace {
     databases: Vec<Database>,
     pub unconfirmed_pops: UnconfirmedPops,
+    /// While a checkpoint is loaded: the large value whose parts are arriving.
+    loading_value: Option<Box<LoadingValue>>,
 }
 
 impl Keyspace {
@@ -70,6 +73,7 @@ impl Keyspace {
         Keyspace {
             databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
             unconfirmed_pops: UnconfirmedPops::new(),
+            loading_value: None,
         }
     }
 
@@ -78,6 +82,7 @@ impl Keyspace {
         Keyspace {
             databases: Vec::new(),
             unconfirmed_pops: UnconfirmedPops::new(),
+            loading_value: None,
         }
     }
 
@@ -109,6 +114,7 @@ impl Keyspace {
         Keyspace {
             databases: std::mem::replace(&mut self.databases, empty),
             unconfirmed_pops: std::mem::take(&mut self.unconfirmed_pops),
+            loading_value: self.loading_value.take(),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Serializes a snapshot of a keyspace at one log position, chunk by chunk, and loads a keyspace from chunks.
 
-use crate::base::limits::DATABASES;
-use crate::data::value::chunk::{self, ChunkReader, EntryRecord, Record};
-use crate::data::value::{ByteReader, DeserializeError, Value};
+use crate::base::limits::{DATABASES, SNAPSHOT_PRE_IMAGE_BYTES_MAX, SNAPSHOT_RETAINED_BYTES_MAX};
+use crate::data::value::chunk::{self, ChunkReader, EntryHead, EntryRecord, Record, ValuePart};
+use crate::data::value::{ByteReader, DeserializeError, Value, ValueBuilder};
 
 use super::database::Database;
 use super::entry::{Entry, EntryMeta};
@@ -19,6 +19,18 @@ pub enum SnapshotProgress {
     /// shard.
     NotRunning,
 }
+
+/// An entry whose value is being loaded from its parts.
+pub(super) struct LoadingValue {
+    id: u64,
+    db: usize,
+    key: Box<[u8]>,
+    meta: EntryMeta,
+    builder: ValueBuilder,
+    part_count: u32,
+}
+
+const PART_OUT_OF_ORDER: DeserializeError = DeserializeError("a value's parts are out of order");
 
 impl Keyspace {
     /// Starts a copy-on-write snapshot of the current state, aborting any running snapshot. All existing keys must have
@@ -41,7 +53,7 @@ impl Keyspace {
     /// Appends the snapshot's next records to the chunk `out`, until it has about `limit` bytes.
     ///
     /// O(limit). May exceed `limit` by the buffered old values of changed keys ([`Keyspace::pre_image_bytes`]) and by
-    /// one large value.
+    /// one part of a large value.
     pub fn next_snapshot_chunk(&mut self, limit: usize, out: &mut Vec<u8>) -> SnapshotProgress {
         if self
             .databases
@@ -61,13 +73,20 @@ impl Keyspace {
     }
 
     /// The size of the pre-images (old values of changed keys) buffered for the next chunk, or 0 if no snapshot is
-    /// running. The shard pauses mutations while this exceeds [`crate::base::limits::SNAPSHOT_PRE_IMAGE_BYTES_MAX`].
+    /// running.
     pub fn pre_image_bytes(&self) -> usize {
         self.databases
             .iter()
             .filter_map(|database| database.snapshot())
             .map(|snapshot| snapshot.pre_image_bytes())
             .sum()
+    }
+
+    /// Whether the running snapshot holds so much old data that writes must wait for it.
+    pub fn is_snapshot_lagging(&self) -> bool {
+        let excess_bytes = self.databases.iter().map(Database::snapshot_excess_bytes);
+        self.pre_image_bytes() > SNAPSHOT_PRE_IMAGE_BYTES_MAX
+            || excess_bytes.sum::<usize>() > SNAPSHOT_RETAINED_BYTES_MAX
     }
 
     /// Ends the running snapshot, complete or not.
@@ -97,6 +116,9 @@ impl Keyspace {
                         self.put_entries(&mut pending);
                     }
                 }
+                Record::ValueStart(start) => self.start_large_value(start.id, start.head)?,
+                Record::ValuePart(part) => self.add_to_large_value(part)?,
+                Record::ValueEnd { id, part_count } => self.end_large_value(id, part_count)?,
                 Record::Tombstones(tombs) => {
                     let db = checked_db_index(tombs.db)?;
                     self.databases[db].restore_tombstones(0, tombs.iter());
@@ -126,6 +148,39 @@ impl Keyspace {
         Ok(catalog)
     }
 
+    fn start_large_value(&mut self, id: u64, head: EntryHead<'_>) -> Result<(), DeserializeError> {
+        let value = LoadingValue {
+            id,
+            db: checked_db_index(head.db)?,
+            key: head.key.into(),
+            meta: metadata_of(head),
+            builder: ValueBuilder::default(),
+            part_count: 0,
+        };
+        match self.loading_value.replace(Box::new(value)) {
+            None => Ok(()),
+            Some(_) => Err(PART_OUT_OF_ORDER),
+        }
+    }
+
+    fn add_to_large_value(&mut self, part: ValuePart<'_>) -> Result<(), DeserializeError> {
+        let value = self.loading_value.as_mut();
+        let value =
+            value.filter(|value| (value.id, value.part_count + 1) == (part.id, part.number));
+        let value = value.ok_or(PART_OUT_OF_ORDER)?;
+        value.part_count += 1;
+        value.builder.push(part.bytes)
+    }
+
+    fn end_large_value(&mut self, id: u64, part_count: u32) -> Result<(), DeserializeError> {
+        let value = self.loading_value.take();
+        let value = value.filter(|value| (value.id, value.part_count) == (id, part_count));
+        let value = value.ok_or(PART_OUT_OF_ORDER)?;
+        let entry = Entry::new(&value.key, value.builder.finish()?, value.meta);
+        self.databases[value.db].put_entry(entry);
+        Ok(())
+    }
+
     /// Reserves capacity for about `keys` keys in an empty database. Call [`Keyspace::shrink_to_fit`] after loading.
     pub fn reserve(&mut self, db: usize, keys: usize) {
         self.databases[db].table.reserve(keys);
@@ -145,21 +200,23 @@ impl Keyspace {
     }
 }
 
-fn decode_entry(record: &EntryRecord<'_>) -> Result<Entry, DeserializeError> {
-    let meta = EntryMeta {
-        version: record.version,
-        expires_at_ms: record.expires_at_ms,
+fn metadata_of(head: EntryHead<'_>) -> EntryMeta {
+    EntryMeta {
+        version: head.version,
+        expires_at_ms: head.expires_at_ms,
         clock: None,
-    };
+    }
+}
+
+fn decode_entry(record: &EntryRecord<'_>) -> Result<Entry, DeserializeError> {
+    let meta = metadata_of(record.head());
     if let Some(bytes) = Value::string_from_serialized(record.value) {
         return Ok(Entry::from_string(record.key, bytes, meta));
     }
     let mut reader = ByteReader::new(record.value);
     let value = Value::deserialize(&mut reader)?;
-    match reader.rest().is_empty() {
-        true => Ok(Entry::new(record.key, value, meta)),
-        false => Err(DeserializeError("trailing bytes after a value")),
-    }
+    reader.expect_end()?;
+    Ok(Entry::new(record.key, value, meta))
 }
 
 fn checked_db_index(db: u8) -> Result<usize, DeserializeError> {

@@ -87,8 +87,11 @@ impl DecodedSnapshot {
                 Record::Catalog(_)
                 | Record::InheritedRange(_)
                 | Record::UnconfirmedPop(_)
-                | Record::CancelledPop(_) => {
-                    panic!("not a keyspace record")
+                | Record::CancelledPop(_)
+                | Record::ValueStart(_)
+                | Record::ValuePart(_)
+                | Record::ValueEnd { .. } => {
+                    panic!("unexpected record {record:?}")
                 }
             }
         }

@@ -5,7 +5,7 @@
 //! such as keyspace notifications. This module does that for all commands, together with `Database::prepare_write`,
 //! `insert` and `unlink`.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 
 use crate::base::slot::slot_of;
 use crate::data::value::{NonStringValue, Text, Value, ValueVariant};
@@ -362,7 +362,9 @@ impl<'g> EntryMut<'g> {
     #[inline]
     fn prepare_write(&mut self) {
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.before_change(self.hash, self.entry.view());
+            let hash = self.hash;
+            self.entry
+                .modify(|entry| snapshot.before_change(hash, entry));
         }
         self.dirty_keys
             .record_change(self.hash, self.entry.view().version());
@@ -409,6 +411,17 @@ impl<'g> StringMut<'g> {
     #[inline]
     pub fn make_mut(&mut self) -> &mut Vec<u8> {
         self.entry.text_mut().make_mut()
+    }
+
+    /// Like [`StringMut::make_mut`], for a string that may be large; see [`Text::update`].
+    #[inline]
+    pub fn update(&mut self, range: Range<usize>, change: impl FnOnce(&mut [u8])) {
+        self.entry.text_mut().update(range, change);
+    }
+
+    #[inline]
+    pub fn append(&mut self, tail: &[u8]) {
+        self.entry.text_mut().append(tail);
     }
 }
 

@@ -31,6 +31,7 @@ mod custom;
 pub mod file;
 #[cfg(test)]
 mod file_tests;
+mod large_entry;
 mod lzf;
 mod packed;
 mod reader;
@@ -49,6 +50,7 @@ pub use annotate::{AUX_FIELDS_RDB_VERSION, AuxFieldInserter};
 pub use convert::Converter;
 pub use custom::custom_load_error;
 pub use file::{Entry, FileReader, Item, SkippedEntry};
+pub use large_entry::{LargeEntry, Parts, corrupt_value_error};
 pub use reader::{Reader, put_length, put_string};
 pub use receiver::{LostState, TargetServer};
 pub use source::RdbError;

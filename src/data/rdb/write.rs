@@ -13,11 +13,11 @@ use super::packed::ListpackWriter;
 use super::reader::{put_length, put_number, put_string};
 use super::receiver::TargetServer;
 
-const STRING: u8 = 0;
-const LIST: u8 = 1;
-const SET: u8 = 2;
-const HASH: u8 = 4;
-const SORTED_SET: u8 = 5;
+pub(super) const STRING: u8 = 0;
+pub(super) const LIST: u8 = 1;
+pub(super) const SET: u8 = 2;
+pub(super) const HASH: u8 = 4;
+pub(super) const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 15;
 
 /// The stream types of Redis 7.0, 7.2 and 8.6, which successively add counters, consumers' active times and idempotent
@@ -175,8 +175,7 @@ pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut Rd
         ValueRef::SortedSet(set) => {
             put_length(set.len() as u64, out);
             for (member, score) in set.iter() {
-                out.write_string(member);
-                out.extend_from_slice(&score.to_le_bytes());
+                write_scored(member, score, out);
             }
         }
         ValueRef::Stream(stream) => write_stream(stream, format, out),
@@ -184,32 +183,57 @@ pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut Rd
     }
 }
 
-fn write_hash(hash: &Hash, kind: u8, out: &mut RdbOutput<'_>) {
-    let earliest_ms = hash.next_expiry_ms().filter(|_| kind == HASH_METADATA);
-    if let Some(earliest_ms) = earliest_ms {
-        out.extend_from_slice(&earliest_ms.to_le_bytes());
-    }
-    put_length(hash.len() as u64, out);
-    for (field, value) in hash.iter() {
+pub(super) fn write_scored(member: &[u8], score: f64, out: &mut RdbOutput<'_>) {
+    out.write_string(member);
+    out.extend_from_slice(&score.to_le_bytes());
+}
+
+/// How the fields of one hash are encoded.
+pub(super) struct HashEncoding {
+    kind: u8,
+    /// The time to which expiries are relative, in the type `HASH_METADATA`.
+    earliest_ms: Option<u64>,
+}
+
+impl HashEncoding {
+    /// Appends what precedes the `len` fields of a hash of the RDB type `kind`.
+    pub fn start(kind: u8, len: usize, earliest_ms: Option<u64>, out: &mut RdbOutput<'_>) -> Self {
+        let earliest_ms = earliest_ms.filter(|_| kind == HASH_METADATA);
         if let Some(earliest_ms) = earliest_ms {
-            let at_ms = hash.expiry_ms(field);
-            put_length(
-                at_ms.map_or(0, |at_ms| (at_ms - earliest_ms).saturating_add(1)),
-                out,
-            );
+            out.extend_from_slice(&earliest_ms.to_le_bytes());
+        }
+        put_length(len as u64, out);
+        HashEncoding { kind, earliest_ms }
+    }
+
+    pub fn write_field(
+        &self,
+        field: &[u8],
+        value: &[u8],
+        expiry_ms: impl Fn() -> Option<u64>,
+        out: &mut RdbOutput<'_>,
+    ) {
+        if let Some(earliest_ms) = self.earliest_ms {
+            let relative = |at_ms: u64| (at_ms - earliest_ms).saturating_add(1);
+            put_length(expiry_ms().map_or(0, relative), out);
         }
         out.write_string(field);
         out.write_string(value);
-        if kind == VALKEY_EXPIRING_HASH {
+        if self.kind == VALKEY_EXPIRING_HASH {
             // -1 stands for never.
-            let at_ms = hash.expiry_ms(field).unwrap_or(u64::MAX);
-            out.extend_from_slice(&at_ms.to_le_bytes());
+            out.extend_from_slice(&expiry_ms().unwrap_or(u64::MAX).to_le_bytes());
         }
     }
 }
 
+fn write_hash(hash: &Hash, kind: u8, out: &mut RdbOutput<'_>) {
+    let encoding = HashEncoding::start(kind, hash.len(), hash.next_expiry_ms(), out);
+    for (field, value) in hash.iter() {
+        encoding.write_field(field, value, || hash.expiry_ms(field), out);
+    }
+}
+
 fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
-    let kind = stream_rdb_type(stream, format);
     let (mut nodes, mut count) = (Vec::new(), 0);
     let mut entries = stream.range(StreamId::MIN, StreamId::MAX).peekable();
     while entries.peek().is_some() {
@@ -217,11 +241,17 @@ fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
             bytes: &mut nodes,
             compressor: out.compressor.as_deref_mut(),
         };
-        write_stream_node(&mut entries, &mut nodes);
+        write_stream_node(&take_stream_node(&mut entries), &mut nodes);
         count += 1;
     }
     put_length(count, out);
     out.append(&mut nodes);
+    write_stream_metadata(stream, format, out);
+}
+
+/// Appends what follows a stream's listpacks.
+pub(super) fn write_stream_metadata(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
+    let kind = stream_rdb_type(stream, format);
     put_length(stream.len() as u64, out);
     put_id(stream.last_id(), out);
     if kind >= STREAM_LISTPACKS_2 {
@@ -257,11 +287,10 @@ fn write_idempotency(idempotency: &IdempotencyState, out: &mut RdbOutput<'_>) {
     put_length(idempotency.duplicate_count, out);
 }
 
-/// Appends the next entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
-fn write_stream_node<'s>(
+/// Takes the entries for the next listpack.
+fn take_stream_node<'s>(
     entries: &mut impl Iterator<Item = StreamEntry<'s>>,
-    out: &mut RdbOutput<'_>,
-) {
+) -> Vec<StreamEntry<'s>> {
     let (mut node, mut bytes) = (Vec::new(), 0);
     while node.len() < STREAM_NODE_ENTRIES_MAX
         && bytes < STREAM_NODE_BYTES_MAX
@@ -271,6 +300,11 @@ fn write_stream_node<'s>(
         bytes += texts.sum::<usize>();
         node.push(entry);
     }
+    node
+}
+
+/// Appends entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
+pub(super) fn write_stream_node(node: &[StreamEntry<'_>], out: &mut RdbOutput<'_>) {
     let Some(first) = node.first().copied() else {
         return;
     };

@@ -82,6 +82,18 @@ impl FileWriter {
 
     /// Appends a key with its value. An `expires_at_ms` of 0 means no expiry.
     pub fn write_entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
+        let format = self.start_entry(db, key, expires_at_ms, value);
+        write_content(value, format, &mut self.output());
+    }
+
+    /// Appends what precedes a value's content. Returns the format in which the content must follow.
+    pub(super) fn start_entry(
+        &mut self,
+        db: u64,
+        key: &[u8],
+        expires_at_ms: u64,
+        value: ValueRef<'_>,
+    ) -> RdbFormat {
         let (mut format, mut kind) = (self.format, rdb_type(value, self.format));
         if let ValueRef::Stream(stream) = value
             && (format, kind)
@@ -95,11 +107,14 @@ impl FileWriter {
             kind = rdb_type(value, format);
         }
         self.write_encoded_entry(db, key, expires_at_ms, kind, &[]);
-        let mut out = RdbOutput {
+        format
+    }
+
+    pub(super) fn output(&mut self) -> RdbOutput<'_> {
+        RdbOutput {
             bytes: &mut self.out,
             compressor: Some(&mut self.compressor),
-        };
-        write_content(value, format, &mut out);
+        }
     }
 
     /// Appends a key whose value is already encoded as the RDB type `kind`.

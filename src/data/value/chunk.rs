@@ -18,6 +18,13 @@
 //! | 6 inherited range | database bit mask u16, first hash slot u16, exclusive end slot u16 |
 //! | 7 unconfirmed pop | db u8, id u64, version u64, popped_ms u64, source u8, is_redelivered u8, key length u32, key, length u32, elements |
 //! | 8 cancelled pop | id u64, cancelled_ms u64 |
+//! | 9 value start | value id u64, then an entry record without its value; a value length of all ones is unknown |
+//! | 10 value part | value id u64, part number u32 (big-endian, from 1), length u64, bytes of the serialized value |
+//! | 11 value end | value id u64, part count u32 |
+//!
+//! Kinds 9 to 11 stand for one entry with a large value, and may span chunks. They are neither stored nor sent. A shard
+//! writes the parts in any order, among other records (`parts/mod.rs`). A reader of a checkpoint gets them in order,
+//! with nothing in between, and with the value's length.
 //!
 //! Kinds 7 and 8 occur from cluster version 3 on. Every checkpoint has all such records.
 //!
@@ -28,8 +35,10 @@
 //! An entry's digest (checksum) covers `db` and all fields after it. A database record holds one shard's entry count,
 //! which readers verify.
 
+use xxhash_rust::xxh3::Xxh3;
+
 use super::field::{ByteReader, DeserializeError, put_field};
-use super::{Digest, Value, ValueRef};
+use super::{Digest, SampleRound, Value, ValueRef};
 use crate::base::limits::DATABASES;
 
 /// The format version of chunks and of the serialized values in them.
@@ -43,6 +52,11 @@ const REMOVED_KEY: u8 = 5;
 const INHERITED_RANGE: u8 = 6;
 const UNCONFIRMED_POP: u8 = 7;
 const CANCELLED_POP: u8 = 8;
+const VALUE_START: u8 = 9;
+const VALUE_PART: u8 = 10;
+const VALUE_END: u8 = 11;
+
+const UNKNOWN_LENGTH: u64 = u64::MAX;
 
 /// The offset in an entry record at which the bytes covered by its digest start, after the kind and the version.
 const DIGEST_INPUT_OFFSET: usize = 9;
@@ -52,6 +66,10 @@ pub const ENTRY_KEY_OFFSET: usize = DIGEST_INPUT_OFFSET + 1 + 8 + 4 + 8;
 
 /// The offset of the key in a removed-key record.
 pub const REMOVED_KEY_OFFSET: usize = 2 + 4;
+
+/// The offsets of the part number and of the bytes in a value-part record.
+pub const PART_NUMBER_OFFSET: usize = 1 + 8;
+pub const PART_BYTES_OFFSET: usize = PART_NUMBER_OFFSET + 4 + 8;
 
 /// One record of a chunk.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +94,39 @@ pub enum Record<'c> {
     InheritedRange(InheritedRange),
     UnconfirmedPop(PopRecord<'c>),
     CancelledPop(CancelledPop),
+    ValueStart(ValueStart<'c>),
+    ValuePart(ValuePart<'c>),
+    ValueEnd {
+        id: u64,
+        part_count: u32,
+    },
+}
+
+/// An entry without its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EntryHead<'c> {
+    pub db: u8,
+    pub key: &'c [u8],
+    /// The expiry, in Unix ms; 0 = never.
+    pub expires_at_ms: u64,
+    pub version: u64,
+}
+
+/// Announces an entry whose value follows in parts.
+#[derive(Debug, Clone, Copy)]
+pub struct ValueStart<'c> {
+    /// Unique within the checkpoint.
+    pub id: u64,
+    pub head: EntryHead<'c>,
+    /// The length of the serialized value. If it is known, the parts follow in order.
+    pub value_len: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct ValuePart<'c> {
+    pub id: u64,
+    pub number: u32,
+    pub bytes: &'c [u8],
 }
 
 /// A pop whose delivery is not confirmed; see `data/keyspace/unconfirmed_pops.rs`.
@@ -142,7 +193,16 @@ pub struct EntryRecord<'c> {
     digest_input: &'c [u8],
 }
 
-impl EntryRecord<'_> {
+impl<'c> EntryRecord<'c> {
+    pub fn head(&self) -> EntryHead<'c> {
+        EntryHead {
+            db: self.db,
+            key: self.key,
+            expires_at_ms: self.expires_at_ms,
+            version: self.version,
+        }
+    }
+
     /// The entry's contribution to the keyspace's digest. O(length).
     pub fn digest(&self) -> Digest {
         Digest::of_entry(self.digest_input)
@@ -183,30 +243,78 @@ pub fn put_entry(
     version: u64,
     value: ValueRef<'_>,
 ) {
+    let head = EntryHead {
+        db,
+        key,
+        expires_at_ms,
+        version,
+    };
+    put_entry_head(out, head, 0);
+    let length_offset = out.len() - key.len() - 8;
+    put_with_length_at(out, length_offset, |out| value.serialize(out));
+}
+
+/// Appends an entry record up to its value.
+#[inline]
+pub fn put_entry_head(out: &mut Vec<u8>, head: EntryHead<'_>, value_len: u64) {
     out.push(ENTRY);
-    out.extend_from_slice(&version.to_le_bytes());
-    out.push(db);
-    out.extend_from_slice(&expires_at_ms.to_le_bytes());
-    out.extend_from_slice(&(key.len() as u32).to_le_bytes());
-    let length_offset = out.len();
-    out.extend_from_slice(&0u64.to_le_bytes());
-    out.extend_from_slice(key);
-    let value_offset = out.len();
-    value.serialize(out);
-    // Backpatch the value's length.
-    let length = (out.len() - value_offset) as u64;
+    out.extend_from_slice(&head.version.to_le_bytes());
+    out.push(head.db);
+    out.extend_from_slice(&head.expires_at_ms.to_le_bytes());
+    out.extend_from_slice(&(head.key.len() as u32).to_le_bytes());
+    out.extend_from_slice(&value_len.to_le_bytes());
+    out.extend_from_slice(head.key);
+}
+
+/// Calls `serialize`, and then stores the length of what it appended in the 8 bytes at `length_offset`.
+#[inline]
+fn put_with_length_at(
+    out: &mut Vec<u8>,
+    length_offset: usize,
+    serialize: impl FnOnce(&mut Vec<u8>),
+) {
+    let start = out.len();
+    serialize(out);
+    let length = (out.len() - start) as u64;
     out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
 }
 
+pub fn put_value_start(out: &mut Vec<u8>, start: ValueStart<'_>) {
+    out.push(VALUE_START);
+    out.extend_from_slice(&start.id.to_le_bytes());
+    put_entry_head(out, start.head, start.value_len.unwrap_or(UNKNOWN_LENGTH));
+}
+
+/// Appends a part with the bytes that `serialize` appends.
+pub fn put_value_part(
+    out: &mut Vec<u8>,
+    id: u64,
+    number: u32,
+    serialize: impl FnOnce(&mut Vec<u8>),
+) {
+    out.push(VALUE_PART);
+    out.extend_from_slice(&id.to_le_bytes());
+    out.extend_from_slice(&number.to_be_bytes());
+    out.extend_from_slice(&[0; 8]);
+    let length_offset = out.len() - 8;
+    put_with_length_at(out, length_offset, serialize);
+}
+
+pub fn put_value_end(out: &mut Vec<u8>, id: u64, part_count: u32) {
+    out.push(VALUE_END);
+    out.extend_from_slice(&id.to_le_bytes());
+    out.extend_from_slice(&part_count.to_le_bytes());
+}
+
 /// An entry's contribution to the digest that replicas compare to detect divergence. Only a sample of a large value is
-/// hashed; `round`, the number of the comparison, selects which part. `bytes` is scratch space.
+/// hashed; `round` selects which part. `bytes` is scratch space.
 pub fn sampled_entry_digest(
     bytes: &mut Vec<u8>,
     db: u8,
     key: &[u8],
     expires_at_ms: u64,
     value: &Value,
-    round: u64,
+    round: SampleRound,
 ) -> Digest {
     bytes.clear();
     bytes.push(db);
@@ -277,6 +385,26 @@ pub fn put_cancelled_pop(out: &mut Vec<u8>, pop: CancelledPop) {
     out.extend_from_slice(&pop.cancelled_ms.to_le_bytes());
 }
 
+/// Computes [`EntryRecord::digest`] from the value's parts, in order.
+pub struct EntryHasher(Box<Xxh3>);
+
+impl EntryHasher {
+    pub fn new(head: EntryHead<'_>, value_len: u64) -> EntryHasher {
+        let (mut hasher, mut bytes) = (Box::new(Xxh3::new()), Vec::new());
+        put_entry_head(&mut bytes, head, value_len);
+        hasher.update(&bytes[DIGEST_INPUT_OFFSET..]);
+        EntryHasher(hasher)
+    }
+
+    pub fn update(&mut self, part: &[u8]) {
+        self.0.update(part);
+    }
+
+    pub fn finish(&self) -> Digest {
+        Digest::of_entry_hash(self.0.digest128())
+    }
+}
+
 /// Reads a chunk record by record.
 pub struct ChunkReader<'c>(ByteReader<'c>);
 
@@ -319,23 +447,37 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
     let mut reader = ByteReader::new(bytes);
     let record = match reader.byte()? {
         ENTRY => {
-            let version = reader.u64()?;
-            let db = reader.byte()?;
-            let expires_at_ms = reader.u64()?;
-            let key_length = reader.u32()? as usize;
-            let value_length =
-                usize::try_from(reader.u64()?).map_err(|_| DeserializeError("too long"))?;
-            let key = reader.take(key_length)?;
-            let value = reader.take(value_length)?;
+            reader = ByteReader::new(bytes);
+            let (head, value_length) = read_entry_head(&mut reader)?;
+            let value = take_long(&mut reader, value_length)?;
             Record::Entry(EntryRecord {
-                db,
-                key,
-                expires_at_ms,
-                version,
+                db: head.db,
+                key: head.key,
+                expires_at_ms: head.expires_at_ms,
+                version: head.version,
                 value,
                 digest_input: &bytes[DIGEST_INPUT_OFFSET..bytes.len() - reader.rest().len()],
             })
         }
+        VALUE_START => {
+            let id = reader.u64()?;
+            let (head, value_len) = read_entry_head(&mut reader)?;
+            Record::ValueStart(ValueStart {
+                id,
+                head,
+                value_len: (value_len != UNKNOWN_LENGTH).then_some(value_len),
+            })
+        }
+        VALUE_PART => {
+            let (id, number) = (reader.u64()?, reader.u32()?.swap_bytes());
+            let length = reader.u64()?;
+            let bytes = take_long(&mut reader, length)?;
+            Record::ValuePart(ValuePart { id, number, bytes })
+        }
+        VALUE_END => Record::ValueEnd {
+            id: reader.u64()?,
+            part_count: reader.u32()?,
+        },
         TOMBSTONES => {
             let db = reader.byte()?;
             let slot_first = reader.u16()?;
@@ -377,6 +519,33 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
         _ => return Err(DeserializeError("unknown record type")),
     };
     Ok((record, bytes.len() - reader.rest().len()))
+}
+
+/// Reads an entry record up to its value, and returns the value's length too.
+///
+/// # Errors
+/// The record is truncated, or is not an entry.
+#[inline]
+pub fn read_entry_head<'c>(
+    reader: &mut ByteReader<'c>,
+) -> Result<(EntryHead<'c>, u64), DeserializeError> {
+    if reader.byte()? != ENTRY {
+        return Err(DeserializeError("not an entry"));
+    }
+    let (version, db, expires_at_ms) = (reader.u64()?, reader.byte()?, reader.u64()?);
+    let (key_length, value_length) = (reader.u32()? as usize, reader.u64()?);
+    let head = EntryHead {
+        db,
+        key: reader.take(key_length)?,
+        expires_at_ms,
+        version,
+    };
+    Ok((head, value_length))
+}
+
+#[inline]
+fn take_long<'c>(reader: &mut ByteReader<'c>, length: u64) -> Result<&'c [u8], DeserializeError> {
+    reader.take(usize::try_from(length).map_err(|_| DeserializeError("too long"))?)
 }
 
 fn read_pop_info(reader: &mut ByteReader<'_>) -> Result<PopInfo, DeserializeError> {

@@ -20,8 +20,13 @@ pub struct Digest {
 impl Digest {
     /// The digest of one serialized entry.
     pub(super) fn of_entry(bytes: &[u8]) -> Self {
+        Self::of_entry_hash(xxhash_rust::xxh3::xxh3_128(bytes))
+    }
+
+    /// The digest of one entry with this hash.
+    pub fn of_entry_hash(hash: u128) -> Self {
         Digest {
-            sum: xxhash_rust::xxh3::xxh3_128(bytes),
+            sum: hash,
             entry_count: 1,
         }
     }

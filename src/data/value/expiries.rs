@@ -1,9 +1,10 @@
 //! Expiry times of hash fields.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::field::{put_count, put_field};
+use super::parts::{Indivisible, NameMap, ValueSnapshot};
 
 /// The estimated overhead per field: its entries in `by_field` and `by_time`, and the `Arc` header of its name.
 const FIELD_OVERHEAD_BYTES: usize = 88;
@@ -11,7 +12,7 @@ const FIELD_OVERHEAD_BYTES: usize = 88;
 /// The expiry, in Unix ms, of each field that has one.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FieldExpiries {
-    by_field: BTreeMap<Arc<[u8]>, u64>,
+    by_field: NameMap<u64>,
     by_time: BTreeSet<(u64, Arc<[u8]>)>,
     name_bytes: usize,
     /// The time at which the keyspace's expiry index will next check this hash, or 0 if none. This field is local to
@@ -44,7 +45,9 @@ impl FieldExpiries {
 
     /// Sets or removes a field's expiry, and returns the previous one. O(log n).
     pub fn set(&mut self, field: &[u8], at_ms: Option<u64>) -> Option<u64> {
-        let before = self.by_field.remove_entry(field);
+        let before = self
+            .by_field
+            .update(field, |expiries| expiries.remove_entry(field));
         let before_ms = before.as_ref().map(|before| before.1);
         let name = match before {
             Some((name, before_ms)) => {
@@ -57,7 +60,8 @@ impl FieldExpiries {
         if let Some(at_ms) = at_ms {
             self.name_bytes += field.len();
             self.by_time.insert((at_ms, name.clone()));
-            self.by_field.insert(name, at_ms);
+            self.by_field
+                .update(field, |expiries| expiries.insert(name, at_ms));
         }
         before_ms
     }
@@ -78,24 +82,20 @@ impl FieldExpiries {
 
     pub fn serialize(&self, out: &mut Vec<u8>) {
         put_count(self.len(), out);
-        for (field, at_ms) in &self.by_field {
-            put_field(field, out);
-            out.extend_from_slice(&at_ms.to_le_bytes());
+        for (field, at_ms) in self.by_field.iter() {
+            serialize_expiry(field, at_ms, out);
         }
     }
 
-    /// Reads serialized expiries, and calls `visit` with each field and its expiry.
-    ///
-    /// # Errors
-    /// `visit` fails, or the input is truncated.
-    pub fn deserialize(
-        reader: &mut ByteReader<'_>,
-        mut visit: impl FnMut(&[u8], u64) -> Result<(), DeserializeError>,
-    ) -> Result<(), DeserializeError> {
-        for _ in 0..reader.u32()? {
-            let field = reader.field()?;
-            visit(field, reader.u64()?)?;
-        }
-        Ok(())
+    pub fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        put_count(self.len(), snapshot.literal());
+        let bytes = self.heap_bytes();
+        self.by_field
+            .add_to_snapshot(snapshot, bytes, serialize_expiry)
     }
+}
+
+fn serialize_expiry(field: &[u8], at_ms: &u64, out: &mut Vec<u8>) {
+    put_field(field, out);
+    out.extend_from_slice(&at_ms.to_le_bytes());
 }

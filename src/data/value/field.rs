@@ -5,6 +5,11 @@
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeserializeError(pub &'static str);
 
+impl DeserializeError {
+    /// The input ends early.
+    pub const TOO_SHORT: DeserializeError = DeserializeError("too short");
+}
+
 /// A cursor that reads little-endian integers and length-prefixed fields from serialized bytes.
 pub struct ByteReader<'a>(&'a [u8]);
 
@@ -17,11 +22,19 @@ impl<'a> ByteReader<'a> {
         self.0
     }
 
+    /// Checks that a value has used all the bytes.
+    pub fn expect_end(&self) -> Result<(), DeserializeError> {
+        match self.0.is_empty() {
+            true => Ok(()),
+            false => Err(DeserializeError("trailing bytes after a value")),
+        }
+    }
+
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], DeserializeError> {
         let (head, tail) = self
             .0
             .split_at_checked(count)
-            .ok_or(DeserializeError("too short"))?;
+            .ok_or(DeserializeError::TOO_SHORT)?;
         self.0 = tail;
         Ok(head)
     }
@@ -38,7 +51,7 @@ impl<'a> ByteReader<'a> {
         let bytes = self
             .take(4)?
             .try_into()
-            .map_err(|_| DeserializeError("too short"))?;
+            .map_err(|_| DeserializeError::TOO_SHORT)?;
         Ok(u32::from_le_bytes(bytes))
     }
 
@@ -46,7 +59,7 @@ impl<'a> ByteReader<'a> {
         let bytes = self
             .take(8)?
             .try_into()
-            .map_err(|_| DeserializeError("too short"))?;
+            .map_err(|_| DeserializeError::TOO_SHORT)?;
         Ok(u64::from_le_bytes(bytes))
     }
 

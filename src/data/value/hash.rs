@@ -6,12 +6,14 @@ use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
 use super::expiries::FieldExpiries;
-use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::field::{put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::packed::{
     Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, REPACK_MEMBERS_MAX, View, ViewMut,
     records, should_try_repack,
 };
+use super::parts::{Indivisible, ValueSnapshot};
+use super::serialize::TYPE_HASH;
 use super::{Value, ValueVariant};
 
 /// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
@@ -33,7 +35,7 @@ struct LargeHash {
 const FLAG_HASHTABLE: u8 = 1;
 
 /// Flag in the serialized form: expiries follow the fields.
-const FLAG_HAS_EXPIRIES: u8 = 2;
+pub(super) const FLAG_HAS_EXPIRIES: u8 = 2;
 
 /// A view of a hash at a given time, which hides expired fields.
 #[derive(Clone, Copy)]
@@ -310,41 +312,26 @@ impl Hash {
         }
     }
 
-    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
-        let expiries = self.expiries();
-        let expires = if expiries.is_some() {
-            FLAG_HAS_EXPIRIES
-        } else {
-            0
-        };
-        out.push((self.reports_hashtable() as u8 * FLAG_HASHTABLE) | expires);
+    fn serialize_header(&self, out: &mut Vec<u8>) {
+        let expiries = self.expiries().map_or(0, |_| FLAG_HAS_EXPIRIES);
+        out.push((self.reports_hashtable() as u8 * FLAG_HASHTABLE) | expiries);
         put_count(self.len(), out);
+    }
+
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+        self.serialize_header(out);
         for (field, value) in self.iter() {
             put_field(field, out);
             put_field(value, out);
         }
-        if let Some(expiries) = expiries {
+        if let Some(expiries) = self.expiries() {
             expiries.serialize(out);
         }
     }
 
-    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Hash, DeserializeError> {
-        let flags = reader.byte()?;
-        let mut hash = Hash::default();
-        for _ in 0..reader.u32()? {
-            let field = reader.field()?;
-            hash.insert(field, reader.field()?, &EncodingLimits::UNLIMITED);
-        }
-        hash.set_reports_hashtable(flags & FLAG_HASHTABLE != 0);
-        if flags & FLAG_HAS_EXPIRIES != 0 {
-            FieldExpiries::deserialize(reader, |field, at_ms| {
-                hash.get(field)
-                    .ok_or(DeserializeError("an expiry without a field"))?;
-                hash.set_expiry(field, Some(at_ms));
-                Ok(())
-            })?;
-        }
-        Ok(hash)
+    pub(super) fn with_serialized_flags(mut self, flags: u8) -> Hash {
+        self.set_reports_hashtable(flags & FLAG_HASHTABLE != 0);
+        self
     }
 
     /// Copies the fields into the large representation.
@@ -394,6 +381,20 @@ impl Drop for LargeHash {
 }
 
 impl ValueVariant for Hash {
+    fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        snapshot.literal().push(TYPE_HASH);
+        self.serialize_header(snapshot.literal());
+        let ViewMut::Large(large) = self.0.view_mut() else {
+            return Err(Indivisible);
+        };
+        large.fields.add_to_snapshot(snapshot, |record, out| {
+            put_field(record.name(), out);
+            put_field(record.value(), out);
+        })?;
+        let expiries = large.expiries.as_mut();
+        expiries.map_or(Ok(()), |expiries| expiries.add_to_snapshot(snapshot))
+    }
+
     #[inline]
     fn has_volatile_fields(&self) -> bool {
         self.next_expiry_ms().is_some()
@@ -423,6 +424,16 @@ impl ValueVariant for Hash {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::value::{ByteReader, ValueRef};
+
+    fn round_trip(hash: &Hash) -> Hash {
+        let mut serialized = Vec::new();
+        ValueRef::Hash(hash).serialize(&mut serialized);
+        match Value::deserialize(&mut ByteReader::new(&serialized)) {
+            Ok(Value::Hash(hash)) => hash,
+            other => panic!("{other:?}"),
+        }
+    }
 
     #[test]
     fn fields_expire_independently() {
@@ -451,9 +462,7 @@ mod tests {
         assert_eq!(hash.live_fields_at(20).get(b"c"), None);
         assert_eq!(hash.live_fields_at(20).get(b"a"), Some(&b"value"[..]));
         assert!(hash.expired_fields(20).eq([&b"b"[..], b"c"]));
-        let mut serialized = Vec::new();
-        hash.serialize(&mut serialized);
-        let mut restored = Hash::deserialize(&mut ByteReader::new(&serialized)).unwrap();
+        let mut restored = round_trip(&hash);
         assert_eq!(restored.expiry_ms(b"c"), Some(20));
         assert_eq!(live(&restored, 10), "acd");
         // Overwriting keeps the expiry; removing and reinserting clears it.
@@ -509,9 +518,7 @@ mod tests {
         for number in (0..600).step_by(5) {
             assert!(hash.remove(format!("field {number}").as_bytes()));
         }
-        let mut serialized = Vec::new();
-        hash.serialize(&mut serialized);
-        let restored = Hash::deserialize(&mut ByteReader::new(&serialized)).unwrap();
+        let restored = round_trip(&hash);
         assert!(hash.iter().eq(restored.iter()));
         assert_eq!(restored.encoding(), "hashtable");
         assert_eq!(restored.get(b"field 39"), Some(&[b'v'; 39][..]));

@@ -2,16 +2,18 @@
 //! large list is a deque of packed nodes, like Redis' quicklist. This is independent of the encoding that
 //! `OBJECT ENCODING` reports.
 
-use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 use crate::rt::memory::round_up_to_size_class;
 
 use super::encoding::EncodingLimits;
-use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::field::{put_count, put_field};
 use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, View, ViewMut};
+use super::parts::{Indivisible, Pages, ValueSnapshot};
+use super::serialize::TYPE_LIST;
 use super::{Text, Value, ValueVariant};
 
 /// The size limit of a packed list, so that its block with the header takes at most 2 KB.
@@ -24,7 +26,7 @@ pub struct List(CollectionPtr<LargeList>);
 /// A list too large for one block. No node is empty.
 #[derive(Debug, Clone)]
 struct LargeList {
-    nodes: VecDeque<ListNode>,
+    nodes: Pages<ListNode>,
     len: usize,
     /// The encoded size of all elements.
     packed_bytes: usize,
@@ -235,22 +237,21 @@ impl List {
         }
     }
 
-    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+    fn serialize_header(&self, out: &mut Vec<u8>) {
         out.push(self.reports_quicklist() as u8);
         put_count(self.len(), out);
+    }
+
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+        self.serialize_header(out);
         for element in self.iter() {
             put_field(element, out);
         }
     }
 
-    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<List, DeserializeError> {
-        let quicklist = reader.byte()? != 0;
-        let mut list = List::default();
-        for _ in 0..reader.u32()? {
-            list.push_back(reader.field()?);
-        }
-        list.set_reports_quicklist(quicklist);
-        Ok(list)
+    pub(super) fn with_serialized_flags(mut self, flags: u8) -> List {
+        self.set_reports_quicklist(flags != 0);
+        self
     }
 
     /// Returns the list as a `LargeList`, converting it first if it is packed.
@@ -291,7 +292,7 @@ impl List {
 impl LargeList {
     fn new(reports_quicklist: bool) -> Self {
         LargeList {
-            nodes: VecDeque::new(),
+            nodes: Pages::default(),
             len: 0,
             packed_bytes: 0,
             node_bytes: 0,
@@ -302,15 +303,16 @@ impl LargeList {
     /// Applies `change` to a node, and updates the list's element and byte counts.
     #[inline]
     fn update_node<R>(&mut self, node_index: usize, change: impl FnOnce(&mut ListNode) -> R) -> R {
-        let node = &mut self.nodes[node_index];
-        self.len -= node.count();
-        self.packed_bytes -= node.bytes().len();
-        self.node_bytes -= node.heap_bytes();
-        let result = change(node);
-        self.len += node.count();
-        self.packed_bytes += node.bytes().len();
-        self.node_bytes += node.heap_bytes();
-        result
+        self.nodes.update(node_index, |node| {
+            self.len -= node.count();
+            self.packed_bytes -= node.bytes().len();
+            self.node_bytes -= node.heap_bytes();
+            let result = change(node);
+            self.len += node.count();
+            self.packed_bytes += node.bytes().len();
+            self.node_bytes += node.heap_bytes();
+            result
+        })
     }
 
     fn insert_node(&mut self, node_index: usize, node: ListNode) {
@@ -320,12 +322,20 @@ impl LargeList {
         self.nodes.insert(node_index, node);
     }
 
-    /// Subtracts a removed node from the list's element and byte counts.
+    /// Subtracts a node that is about to be removed from the list's element and byte counts.
     #[inline]
-    fn subtract_node_from_counts(&mut self, node: &ListNode) {
+    fn subtract_node_from_counts(&mut self, node_index: usize) {
+        let node = &self.nodes[node_index];
         self.len -= node.count();
         self.packed_bytes -= node.bytes().len();
         self.node_bytes -= node.heap_bytes();
+    }
+
+    fn remove_nodes(&mut self, nodes: Range<usize>) {
+        for node_index in nodes.clone() {
+            self.subtract_node_from_counts(node_index);
+        }
+        self.nodes.remove_range(nodes);
     }
 
     #[inline]
@@ -352,10 +362,9 @@ impl LargeList {
         let element = self.update_node(node_index, |node| {
             elements::pop(node, end, Text::from_bytes)
         });
-        if self.nodes[node_index].count() == 0
-            && let Some(node) = self.nodes.remove(node_index)
-        {
-            self.subtract_node_from_counts(&node);
+        if self.nodes[node_index].count() == 0 {
+            self.subtract_node_from_counts(node_index);
+            self.nodes.remove(node_index);
         }
         element
     }
@@ -408,21 +417,28 @@ impl LargeList {
     }
 
     fn remove_equal(&mut self, bytes: &[u8], limit: usize, from: End) -> usize {
-        let mut remaining = limit;
-        for step in 0..self.nodes.len() {
+        let (mut remaining, node_count) = (limit, self.nodes.len());
+        let (mut first_changed, mut last_changed) = (node_count, 0);
+        for step in 0..node_count {
             let node_index = match from {
                 End::Front => step,
-                End::Back => self.nodes.len() - 1 - step,
+                End::Back => node_count - 1 - step,
             };
             if remaining == 0 {
                 break;
             }
+            // A running checkpoint copies each node that is updated.
+            if elements::iter(&self.nodes[node_index]).all(|element| element != bytes) {
+                continue;
+            }
             remaining -= self.update_node(node_index, |node| {
                 elements::remove_equal(node, bytes, remaining, from)
             });
+            first_changed = first_changed.min(node_index);
+            last_changed = last_changed.max(node_index);
         }
         if remaining < limit {
-            self.compact();
+            self.compact(first_changed.saturating_sub(1)..node_count.min(last_changed + 2));
         }
         limit - remaining
     }
@@ -435,17 +451,11 @@ impl LargeList {
             return *self = LargeList::new(self.reports_quicklist);
         };
         self.update_node(last, |node| elements::trim(node, 0, last_offset + 1));
-        let mut removed = self.nodes.split_off(last + 1);
+        self.remove_nodes(last + 1..self.nodes.len());
         let count = self.nodes[first].count();
         self.update_node(first, |node| elements::trim(node, first_offset, count));
-        let kept = self.nodes.split_off(first);
-        removed.extend(std::mem::replace(&mut self.nodes, kept));
-        removed
-            .iter()
-            .for_each(|node| self.subtract_node_from_counts(node));
-        if removed.len() > INLINE_FREE_ELEMENTS_MAX {
-            discard(removed);
-        }
+        self.remove_nodes(0..first);
+        self.nodes.shrink_if_sparse();
     }
 
     /// Returns the index of the node that holds element `index`, and the element's index within that node. Walks from
@@ -474,23 +484,24 @@ impl LargeList {
         None
     }
 
-    /// Drops empty nodes and merges small adjacent nodes, so that a lookup by index walks fewer nodes.
-    fn compact(&mut self) {
-        for node in std::mem::take(&mut self.nodes) {
-            let len = node.bytes().len();
-            let last = self.nodes.back();
-            let should_merge =
-                last.is_some_and(|last| last.bytes().len() + len <= LIST_NODE_BYTES / 2);
-            if node.count() > 0 && !should_merge {
-                self.nodes.push_back(node);
-                continue;
-            }
-            self.subtract_node_from_counts(&node);
-            if node.count() > 0 {
-                let last = self.nodes.len() - 1;
+    /// Among `nodes`, drops the empty ones and merges small neighbours, so that a lookup by index walks fewer nodes.
+    fn compact(&mut self, nodes: Range<usize>) {
+        let mut last_kept: Option<usize> = None;
+        for node_index in nodes.clone() {
+            let bytes_of = |index: usize| self.nodes[index].bytes().len();
+            let fits = |last: &usize| bytes_of(*last) + bytes_of(node_index) <= LIST_NODE_BYTES / 2;
+            if self.nodes[node_index].count() > 0 {
+                let Some(last) = last_kept.filter(fits) else {
+                    last_kept = Some(node_index);
+                    continue;
+                };
+                let node = self.update_node(node_index, std::mem::take);
                 self.update_node(last, |last| elements::append(last, &node));
             }
+            self.subtract_node_from_counts(node_index);
         }
+        self.nodes.remove_matching(nodes, |node| node.count() == 0);
+        self.nodes.shrink_if_sparse();
     }
 }
 
@@ -504,6 +515,19 @@ impl Drop for LargeList {
 }
 
 impl ValueVariant for List {
+    fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        snapshot.literal().push(TYPE_LIST);
+        self.serialize_header(snapshot.literal());
+        let ViewMut::Large(large) = self.0.view_mut() else {
+            return Err(Indivisible);
+        };
+        large
+            .nodes
+            .add_to_snapshot(snapshot, large.node_bytes, |node, out| {
+                elements::iter(node).for_each(|element| put_field(element, out));
+            })
+    }
+
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }

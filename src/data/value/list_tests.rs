@@ -1,4 +1,5 @@
 use super::*;
+use crate::data::value::{ByteReader, ValueRef};
 
 /// Asserts that the list has the same elements as `model`, and that its cached byte counts are correct.
 fn assert_matches_model(list: &List, model: &[Vec<u8>]) {
@@ -92,8 +93,10 @@ fn list_matches_a_vector_model() {
     }
     assert_matches_model(&list, &model);
     let mut serialized = Vec::new();
-    list.serialize(&mut serialized);
-    let restored = List::deserialize(&mut ByteReader::new(&serialized)).unwrap();
+    ValueRef::List(&list).serialize(&mut serialized);
+    let Ok(Value::List(restored)) = Value::deserialize(&mut ByteReader::new(&serialized)) else {
+        panic!("expected a list");
+    };
     assert_matches_model(&restored, &model);
 }
 

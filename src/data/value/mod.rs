@@ -11,22 +11,25 @@
 //!   shrinks, and tracks its allocated size.
 //!
 //! A small collection is packed into one allocation (`packed`). A large one has one allocation per member (`members`),
-//! and all its lookup structures point to that one copy.
+//! and all its lookup structures point to that one copy. A checkpoint writes a large value in parts (`parts`).
 //!
 //! Commands are in `command/`, and key expiry is in `data/keyspace/`.
 
 pub mod chunk;
 pub mod custom;
+mod deserialize;
 mod digest;
 mod encoding;
 mod expiries;
 mod extended;
 mod field;
 mod hash;
+pub mod items;
 mod list;
 mod member;
 mod members;
 mod packed;
+mod parts;
 mod receipt;
 mod sample;
 mod score_tree;
@@ -38,6 +41,7 @@ mod view;
 mod zset;
 
 pub use custom::{Custom, CustomType};
+pub use deserialize::ValueBuilder;
 pub use digest::{DIGEST_BYTES, Digest};
 pub use encoding::{EncodingLimits, IdempotencyWindow};
 pub use extended::LongDouble;
@@ -45,13 +49,17 @@ pub use field::{ByteReader, DeserializeError};
 pub use hash::{Hash, LiveFields};
 pub use list::List;
 pub use member::Member;
+#[cfg(any(test, feature = "sim"))]
+pub use parts::PartJoiner;
+pub use parts::{Indivisible, PartSink, ValueSnapshot};
 pub use receipt::{Fingerprint, Receipt};
+pub use sample::SampleRound;
 pub use serialize::string_from_serialized;
 pub use set::Set;
 pub use stream::{
     ClaimParameters, ClaimResult, Consumer, ConsumerGroup, IdempotencyState, PendingEntry,
-    ReferencePolicy, Stream, StreamEntry, StreamId, StreamRules, TrimOptions, TrimPlan,
-    TrimThreshold,
+    ReferencePolicy, Stream, StreamEntry, StreamId, StreamOutline, StreamRules, TrimOptions,
+    TrimPlan, TrimThreshold,
 };
 pub use text::Text;
 pub use view::{NonStringType, NonStringValue, StringRef, ValueRef};
@@ -125,15 +133,12 @@ pub trait ValueVariant: Sized {
     /// Defragmentation: reallocates the value if `is_sparse` reports that its address is in an underused allocator
     /// page, so that the page can be freed. Large values are not moved.
     fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
-}
 
-impl ValueVariant for Text {
-    #[inline]
-    fn heap_bytes(&self) -> usize {
-        Text::heap_bytes(self)
-    }
-
-    fn into_value(self) -> Value {
-        Value::String(self)
+    /// Adds the value's current state to `snapshot`, which then writes it in parts.
+    ///
+    /// # Errors
+    /// The value must be serialized whole.
+    fn add_to_snapshot(&mut self, _snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        Err(Indivisible)
     }
 }

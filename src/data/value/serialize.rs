@@ -8,7 +8,9 @@
 //! Below, a *field* is a length-prefixed byte string, as `put_field` writes it. A string value is one such field.
 //! Lists, sets, hashes and sorted sets start with a byte for the encoding that `OBJECT ENCODING` reports, and an
 //! element count. Then follow, each as a field: a list's elements, a set's members, a hash's field names and values, or
-//! a sorted set's members. Each sorted set member is followed by its score (the 8 bytes of the double).
+//! a sorted set's members. Each sorted set member is followed by its score (the 8 bytes of the double). If bit 1
+//! of a hash's encoding byte is set, a count follows its fields, and then, in any order, that many field names, each
+//! with its expiry (8 bytes).
 //!
 //! A stream id is two 8-byte integers. A stream consists of:
 //! - its last id, its highest deleted id, and the number of entries ever added (8 bytes);
@@ -28,26 +30,24 @@
 //! Type 7 is a stream followed by the deduplication state of `XADD .. IDMP`: the idempotency window (duration in
 //! seconds, message limit), the counts of added and of duplicate messages (8 bytes each), and the number of tracked
 //! messages. Each message consists of its producer's name (empty if the same as in the previous message), its
-//! idempotent id and its entry id.
+//! idempotent id and its entry id. The producers may be in any order.
 //!
 //! A custom value (a type defined by the embedding application) consists of its type name (a field), its format version
 //! (4 bytes) and its content (a field).
 //!
 //! Changing this layout requires a new [`CHUNK_VERSION`](super::chunk::CHUNK_VERSION).
 
-use super::field::{ByteReader, DeserializeError, put_field};
-use super::{
-    Custom, Hash, List, Set, SortedSet, Stream, StringRef, Text, Value, ValueRef, ValueVariant,
-};
+use super::field::{ByteReader, put_field};
+use super::{StringRef, Value, ValueRef};
 
-const TYPE_STRING: u8 = 0;
-const TYPE_LIST: u8 = 1;
-const TYPE_SET: u8 = 2;
-const TYPE_HASH: u8 = 3;
-const TYPE_SORTED_SET: u8 = 4;
-const TYPE_STREAM: u8 = 5;
-const TYPE_CUSTOM: u8 = 6;
-const TYPE_IDEMPOTENT_STREAM: u8 = 7;
+pub(super) const TYPE_STRING: u8 = 0;
+pub(super) const TYPE_LIST: u8 = 1;
+pub(super) const TYPE_SET: u8 = 2;
+pub(super) const TYPE_HASH: u8 = 3;
+pub(super) const TYPE_SORTED_SET: u8 = 4;
+pub(super) const TYPE_STREAM: u8 = 5;
+pub(super) const TYPE_CUSTOM: u8 = 6;
+pub(super) const TYPE_IDEMPOTENT_STREAM: u8 = 7;
 
 impl ValueRef<'_> {
     /// Serializes the value into `out`. O(size of the value).
@@ -74,11 +74,7 @@ impl ValueRef<'_> {
                 set.serialize(out);
             }
             ValueRef::Stream(stream) => {
-                out.push(
-                    stream
-                        .idempotency()
-                        .map_or(TYPE_STREAM, |_| TYPE_IDEMPOTENT_STREAM),
-                );
+                out.push(stream.serialized_type());
                 stream.serialize(out);
             }
             ValueRef::Custom(custom) => {
@@ -110,25 +106,5 @@ impl Value {
     pub fn string_from_serialized(serialized: &[u8]) -> Option<&[u8]> {
         let mut reader = ByteReader::new(serialized.strip_prefix(&[TYPE_STRING])?);
         reader.field().ok().filter(|_| reader.rest().is_empty())
-    }
-
-    /// Reads one value, leaving any following bytes in `reader`.
-    ///
-    /// # Errors
-    /// The serialized value is malformed.
-    pub fn deserialize(reader: &mut ByteReader<'_>) -> Result<Value, DeserializeError> {
-        match reader.byte()? {
-            TYPE_STRING => Ok(Value::String(Text::from_bytes_detect_int(reader.field()?))),
-            TYPE_LIST => List::deserialize(reader).map(ValueVariant::into_value),
-            TYPE_SET => Set::deserialize(reader).map(ValueVariant::into_value),
-            TYPE_HASH => Hash::deserialize(reader).map(ValueVariant::into_value),
-            TYPE_SORTED_SET => SortedSet::deserialize(reader).map(ValueVariant::into_value),
-            TYPE_STREAM => Stream::deserialize(reader).map(ValueVariant::into_value),
-            TYPE_IDEMPOTENT_STREAM => {
-                Stream::deserialize_with_idempotency(reader).map(ValueVariant::into_value)
-            }
-            TYPE_CUSTOM => Custom::deserialize(reader).map(ValueVariant::into_value),
-            _ => Err(DeserializeError("unknown kind")),
-        }
     }
 }

@@ -5,13 +5,15 @@ use crate::net::resp::parse_int;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
-use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::field::{DeserializeError, put_count, put_field};
 use super::members::{Members, scan_step};
 use super::packed::integers::{self, IntegerWidth};
 use super::packed::{
     Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, View, ViewMut, records,
     should_try_repack,
 };
+use super::parts::{Indivisible, ValueSnapshot};
+use super::serialize::TYPE_SET;
 use super::{Member, Text, Value, ValueVariant};
 
 /// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
@@ -247,24 +249,23 @@ impl Set {
         }
     }
 
-    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+    fn serialize_header(&self, out: &mut Vec<u8>) {
         out.push(self.reported_encoding() as u8);
         put_count(self.len(), out);
+    }
+
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+        self.serialize_header(out);
         let mut digits = itoa::Buffer::new();
         for member in self.iter() {
             put_field(member.bytes(&mut digits), out);
         }
     }
 
-    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Set, DeserializeError> {
-        let encoding = SetEncoding::from_byte(reader.byte()?)
-            .ok_or(DeserializeError("unknown set encoding"))?;
-        let mut set = Set::default();
-        for _ in 0..reader.u32()? {
-            set.insert(reader.field()?, &EncodingLimits::UNLIMITED);
-        }
-        set.set_encoding(encoding);
-        Ok(set)
+    pub(super) fn with_serialized_flags(mut self, flags: u8) -> Result<Set, DeserializeError> {
+        let encoding = SetEncoding::from_byte(flags);
+        self.set_encoding(encoding.ok_or(DeserializeError("unknown set encoding"))?);
+        Ok(self)
     }
 
     #[inline]
@@ -381,6 +382,17 @@ impl Drop for LargeSet {
 }
 
 impl ValueVariant for Set {
+    fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        snapshot.literal().push(TYPE_SET);
+        self.serialize_header(snapshot.literal());
+        let ViewMut::Large(large) = self.0.view_mut() else {
+            return Err(Indivisible);
+        };
+        large
+            .members
+            .add_to_snapshot(snapshot, |record, out| put_field(record.name(), out))
+    }
+
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -402,6 +414,7 @@ impl ValueVariant for Set {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::value::{ByteReader, ValueRef};
 
     fn set_of(members: &[&str], limits: &EncodingLimits) -> Set {
         let mut set = Set::default();
@@ -452,13 +465,16 @@ mod tests {
             assert!(set.remove(format!("member {number}").as_bytes()));
         }
         let mut serialized = Vec::new();
-        set.serialize(&mut serialized);
-        let restored = Set::deserialize(&mut ByteReader::new(&serialized)).unwrap();
+        ValueRef::Set(&set).serialize(&mut serialized);
+        let Ok(Value::Set(restored)) = Value::deserialize(&mut ByteReader::new(&serialized)) else {
+            panic!("expected a set");
+        };
         assert!(set.iter().eq(restored.iter()));
         assert_eq!(restored.encoding(), set.encoding());
         assert!(
-            (0..serialized.len())
-                .all(|cut| { Set::deserialize(&mut ByteReader::new(&serialized[..cut])).is_err() })
+            (0..serialized.len()).all(|cut| {
+                Value::deserialize(&mut ByteReader::new(&serialized[..cut])).is_err()
+            })
         );
     }
 }

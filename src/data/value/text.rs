@@ -2,13 +2,17 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::base::limits::ZERO_COPY_BYTES_MIN;
+use crate::base::limits::{SNAPSHOT_PART_BYTES, ZERO_COPY_BYTES_MIN};
 use crate::rt::memory::round_up_to_size_class;
 
-use super::StringRef;
+use super::field::put_count;
+use super::parts::{Indivisible, Sequence, ValueSnapshot};
+use super::serialize::TYPE_STRING;
+use super::{StringRef, Value, ValueVariant};
 
 const INLINE_BYTES_MAX: usize = 22;
 
@@ -25,10 +29,9 @@ enum Repr {
     },
     Boxed(Box<[u8]>),
     /// A long string, reference-counted so that replies can send it without copying.
-    Shared(Box<Bytes>),
+    Shared(Box<Sequence<Bytes>>),
     /// A string that was modified in place (as by `APPEND`), with spare capacity to grow further.
-    #[allow(clippy::box_collection)]
-    Growable(Box<Vec<u8>>),
+    Growable(Box<Sequence<Vec<u8>>>),
 }
 
 impl Text {
@@ -49,9 +52,17 @@ impl Text {
                 bytes: inline,
             })
         } else if bytes.len() >= ZERO_COPY_BYTES_MIN {
-            Text(Repr::Shared(Box::new(Bytes::copy_from_slice(bytes))))
+            Text::from_vec(bytes.to_vec())
         } else {
             Text(Repr::Boxed(bytes.into()))
+        }
+    }
+
+    /// Like [`Text::from_bytes_detect_int`], but does not copy a long string.
+    pub fn from_vec(bytes: Vec<u8>) -> Text {
+        match bytes.len() >= ZERO_COPY_BYTES_MIN {
+            true => Text(Repr::Shared(Box::new(Sequence::new(bytes.into())))),
+            false => Text::from_bytes_detect_int(&bytes),
         }
     }
 
@@ -71,10 +82,11 @@ impl Text {
         let before = self.heap_bytes();
         if let Repr::Shared(old) = &mut self.0
             && old.len() == bytes.len()
-            && let Ok(mut unique) = std::mem::take(&mut **old).try_into_mut()
+            && let Some(old) = old.get_mut()
+            && let Ok(mut unique) = std::mem::take(old).try_into_mut()
         {
             unique.copy_from_slice(bytes);
-            **old = unique.freeze();
+            *old = unique.freeze();
             return 0;
         }
         *self = Text::from_bytes_detect_int(bytes);
@@ -130,15 +142,45 @@ impl Text {
         self.len() == 0
     }
 
-    /// Borrows the content mutably, first converting it to the growable representation.
-    pub fn make_mut(&mut self) -> &mut Vec<u8> {
+    /// Converts to the growable representation.
+    fn make_growable(&mut self) -> &mut Sequence<Vec<u8>> {
         if !matches!(self.0, Repr::Growable(_)) {
-            self.0 = Repr::Growable(Box::new(self.as_bytes().into_owned()));
+            let unshared = match &mut self.0 {
+                Repr::Shared(bytes) => bytes.get_mut().map(std::mem::take),
+                _ => None,
+            };
+            let bytes = unshared.map_or_else(|| self.as_bytes().into_owned(), Vec::from);
+            self.0 = Repr::Growable(Box::new(Sequence::new(bytes)));
         }
         match &mut self.0 {
             Repr::Growable(bytes) => bytes,
             _ => unreachable!("converted to `Growable` above"),
         }
+    }
+
+    /// Borrows the whole content mutably. If a checkpoint is writing the string, this copies it; see [`Text::update`].
+    pub fn make_mut(&mut self) -> &mut Vec<u8> {
+        let bytes = self.make_growable();
+        if bytes.get_mut().is_none() {
+            *bytes = bytes.clone();
+        }
+        bytes.get_mut().expect("no snapshot reads a new copy")
+    }
+
+    /// Applies `change` to a range of the bytes, after padding the string with zeros up to the end of that range.
+    #[inline]
+    pub fn update(&mut self, range: Range<usize>, change: impl FnOnce(&mut [u8])) {
+        self.make_growable().update([range.clone()], |bytes| {
+            if bytes.len() < range.end {
+                bytes.resize(range.end, 0);
+            }
+            change(&mut bytes[range]);
+        });
+    }
+
+    pub fn append(&mut self, tail: &[u8]) {
+        let bytes = self.make_growable();
+        bytes.append(|bytes| bytes.extend_from_slice(tail));
     }
 
     /// The bytes of a `Boxed` or `Shared` string; `None` for the other representations.
@@ -162,6 +204,33 @@ impl Text {
                 round_up_to_size_class(bytes.capacity())
                     + round_up_to_size_class(size_of::<Vec<u8>>())
             }
+        }
+    }
+}
+
+impl ValueVariant for Text {
+    #[inline]
+    fn heap_bytes(&self) -> usize {
+        Text::heap_bytes(self)
+    }
+
+    fn into_value(self) -> Value {
+        Value::String(self)
+    }
+
+    fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        fn copy(bytes: &impl AsRef<[u8]>, range: Range<usize>, out: &mut Vec<u8>) {
+            out.extend_from_slice(&bytes.as_ref()[range]);
+        }
+        let size = (self.len(), self.heap_bytes());
+        snapshot.literal().push(TYPE_STRING);
+        put_count(self.len(), snapshot.literal());
+        match &mut self.0 {
+            Repr::Shared(bytes) => bytes.add_to_snapshot(snapshot, size, SNAPSHOT_PART_BYTES, copy),
+            Repr::Growable(bytes) => {
+                bytes.add_to_snapshot(snapshot, size, SNAPSHOT_PART_BYTES, copy)
+            }
+            _ => Err(Indivisible),
         }
     }
 }

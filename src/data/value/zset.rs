@@ -4,13 +4,15 @@ use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::EncodingLimits;
-use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::field::{put_count, put_field};
 use super::members::{Members, Record, scan_step};
 use super::packed::{
     Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, View, ViewMut, scored,
     should_try_repack,
 };
+use super::parts::{Indivisible, ValueSnapshot};
 use super::score_tree::{Item, ScoreTree};
+use super::serialize::TYPE_SORTED_SET;
 use super::{Text, Value, ValueVariant};
 
 /// A sorted set: members with scores, none of which is NaN.
@@ -204,28 +206,21 @@ impl SortedSet {
         }
     }
 
-    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+    fn serialize_header(&self, out: &mut Vec<u8>) {
         out.push(self.reports_skiplist() as u8);
         put_count(self.len(), out);
+    }
+
+    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
+        self.serialize_header(out);
         for (member, score) in self.iter() {
-            put_field(member, out);
-            out.extend_from_slice(&score.to_bits().to_le_bytes());
+            serialize_member(member, score, out);
         }
     }
 
-    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<SortedSet, DeserializeError> {
-        let reports_skiplist = reader.byte()? != 0;
-        let mut set = SortedSet::default();
-        for _ in 0..reader.u32()? {
-            let member = reader.field()?;
-            let score = reader.f64()?;
-            if score.is_nan() {
-                return Err(DeserializeError("a score is not a number"));
-            }
-            set.insert(member, score, &EncodingLimits::UNLIMITED);
-        }
-        set.set_reports_skiplist(reports_skiplist);
-        Ok(set)
+    pub(super) fn with_serialized_flags(mut self, flags: u8) -> SortedSet {
+        self.set_reports_skiplist(flags != 0);
+        self
     }
 
     /// Converts to the large form.
@@ -268,6 +263,12 @@ impl SortedSet {
 }
 
 #[inline]
+fn serialize_member(member: &[u8], score: f64, out: &mut Vec<u8>) {
+    put_field(member, out);
+    out.extend_from_slice(&score.to_le_bytes());
+}
+
+#[inline]
 fn record_score(record: &Record<true>) -> f64 {
     record
         .value()
@@ -278,15 +279,16 @@ fn record_score(record: &Record<true>) -> f64 {
 impl LargeSortedSet {
     /// Sets a member's score. Returns the previous score.
     fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
-        let (record, is_new) = self.scores.get_or_push(member, &score.to_le_bytes());
+        let (index, is_new) = self.scores.find_or_push(member, &score.to_le_bytes());
+        let record = &self.scores[index];
         if is_new {
             self.score_tree.insert(tree_item(record));
             return None;
         }
         let before = record_score(record);
         if before != score {
-            record.set_value(&score.to_le_bytes());
-            let item = tree_item(record);
+            self.scores.set_value(index, &score.to_le_bytes());
+            let item = tree_item(&self.scores[index]);
             self.score_tree.remove(before, member);
             self.score_tree.insert(item);
         }
@@ -341,6 +343,17 @@ impl Drop for LargeSortedSet {
 }
 
 impl ValueVariant for SortedSet {
+    fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        snapshot.literal().push(TYPE_SORTED_SET);
+        self.serialize_header(snapshot.literal());
+        let ViewMut::Large(large) = self.0.view_mut() else {
+            return Err(Indivisible);
+        };
+        large.scores.add_to_snapshot(snapshot, |record, out| {
+            serialize_member(record.name(), record_score(record), out);
+        })
+    }
+
     fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         self.0.defrag(is_sparse);
     }
@@ -364,6 +377,7 @@ impl ValueVariant for SortedSet {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::value::{ByteReader, ValueRef};
 
     #[test]
     fn ranks_match_score_order_and_survive_serialization() {
@@ -384,8 +398,11 @@ mod tests {
         assert!(by_rank.is_sorted_by(|a, b| (a.1, a.0) < (b.1, b.0)));
 
         let mut serialized = Vec::new();
-        set.serialize(&mut serialized);
-        let restored = SortedSet::deserialize(&mut ByteReader::new(&serialized)).unwrap();
+        ValueRef::SortedSet(&set).serialize(&mut serialized);
+        let Ok(Value::SortedSet(restored)) = Value::deserialize(&mut ByteReader::new(&serialized))
+        else {
+            panic!("expected a sorted set");
+        };
         assert!(set.iter().eq(restored.iter()));
         assert!(
             set.range(0, set.len())

@@ -169,7 +169,7 @@ fn writes_resumed_by_a_snapshot_step_stop_counting_as_in_flight() {
         let mut engine = engine(&doorbell);
         let store = Store::open(&dir).unwrap();
         let writer = store.start(CheckpointPosition::default()).unwrap();
-        deliver(&mut engine, 1, build_set_batch(0..8, &vec![1; 1 << 20]));
+        deliver(&mut engine, 1, build_set_batch(0..80, &vec![1; 100_000]));
         let snapshot = Delivery {
             id: 2,
             index: 1,
@@ -184,8 +184,8 @@ fn writes_resumed_by_a_snapshot_step_stop_counting_as_in_flight() {
         let message = Message::Deliver(Arc::new(snapshot));
         engine.outbox.mailbox.to_self.push_back(message);
         // The overwritten values exceed the snapshot's memory limit for copies of old values, so the last batch waits.
-        deliver(&mut engine, 3, build_set_batch(0..8, b"new"));
-        deliver(&mut engine, 4, build_set_batch(0..8, b"newer"));
+        deliver(&mut engine, 3, build_set_batch(0..80, b"new"));
+        deliver(&mut engine, 4, build_set_batch(0..80, b"newer"));
         assert!(engine.shard.as_ref().unwrap().backlog() > 0);
         assert!(engine.writes.in_flight_bytes() > 0);
         while engine.shard.as_ref().unwrap().backlog() > 0 {

@@ -13,12 +13,15 @@ use futures::Stream;
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_EXPORT_MESSAGES;
 use crate::base::sync::{Mutex, unpoisoned};
+use crate::data::value::chunk::{ENTRY_KEY_OFFSET, ValueStart};
 use crate::rt::WakeRegistration;
 
 use super::database::CheckpointDb;
 use super::frame::FrameEncoder;
-use super::load::read_checkpoint;
+use super::load::{read_checkpoint, to_fatal};
+use super::merge::read_rows;
 use super::meta::CheckpointMeta;
+use super::row::{CHECKSUM_BYTES, RowPrefix};
 use super::store::Store;
 
 /// A stream of one checkpoint's frames. The checkpoint is *pinned*: its files are kept even when newer checkpoints
@@ -97,12 +100,12 @@ impl CheckpointReader {
     ///
     /// # Errors
     /// The errors of [`Store::load`], including those from `sink`.
-    pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
+    pub fn read(&self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
         let PinnedCheckpoint {
             checkpoint_db,
             meta,
             keyspaces,
-        } = self.0;
+        } = &self.0;
         // A single thread reads, so the lock is uncontended.
         let sink = Mutex::new(sink);
         let take = |_| {
@@ -111,7 +114,31 @@ impl CheckpointReader {
                 sink(chunk)
             }
         };
-        read_checkpoint(&checkpoint_db, &meta, &keyspaces, 1, take, |_, _| {})
+        read_checkpoint(checkpoint_db, meta, keyspaces, 1, take, |_, _| {})
+    }
+
+    /// Reads, any number of times, the parts of a serialized value that [`CheckpointReader::read`] has announced.
+    pub fn read_value(&self, start: ValueStart<'_>) -> impl Iterator<Item = Result<Bytes, Fatal>> {
+        let PinnedCheckpoint {
+            checkpoint_db,
+            meta,
+            keyspaces,
+        } = &self.0;
+        // The value id is the record's number, whose upper half is the generation of its layer.
+        let mut layers = meta.layers.iter();
+        let layer = layers.position(|layer| layer.generation == start.id >> 32);
+        let [first, end] = [start.id, start.id + 1].map(|number| {
+            let prefix = RowPrefix::for_multipart(start.head.db, start.head.key, number);
+            prefix.as_bytes().into()
+        });
+        let rows = layer.map(|layer| read_rows(layer, &keyspaces[layer], first..end));
+        let mut bytes_to_skip = size_of::<u64>() + ENTRY_KEY_OFFSET + start.head.key.len();
+        rows.into_iter().flatten().map(move |row| {
+            let row = row.map_err(|error| to_fatal(checkpoint_db, meta, error))?;
+            let skipped = bytes_to_skip.min(row.len() - CHECKSUM_BYTES);
+            bytes_to_skip -= skipped;
+            Ok(Bytes::from_owner(row).slice(CHECKSUM_BYTES + skipped..))
+        })
     }
 }
 
@@ -168,13 +195,13 @@ impl PinnedCheckpoint {
         queue.put(lock_encoder().encode_start())?;
         let sink = |_| {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
-                let mut encoder = lock_encoder();
-                let mut frames = encoder
-                    .encode_chunk(&chunk)
-                    .map_err(|reason| Fatal::Corrupt {
-                        what: format!("invalid checkpoint chunk: {}", reason.0),
-                    })?;
-                frames.try_for_each(|frame| queue.put(frame))
+                let frames =
+                    lock_encoder()
+                        .encode_chunk(&chunk)
+                        .map_err(|reason| Fatal::Corrupt {
+                            what: format!("invalid checkpoint chunk: {}", reason.0),
+                        })?;
+                frames.into_iter().try_for_each(|frame| queue.put(frame))
             }
         };
         read_checkpoint(

@@ -12,13 +12,18 @@
 //!
 //! Integers are little-endian. Checksums are chained, so a frame that is corrupt, out of sequence or from another
 //! checkpoint is rejected.
+//!
+//! A large entry is sent as one record, but neither side holds it whole: the sender joins its parts as they go out, and
+//! the receiver splits it again.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::limits::CHECKPOINT_MESSAGE_BYTES;
-use crate::data::value::chunk::{CHUNK_VERSION, ChunkReader, Record};
+use crate::base::limits::{CHECKPOINT_MESSAGE_BYTES, CHECKPOINT_WHOLE_ENTRY_BYTES_MAX};
+use crate::data::value::chunk::{self, CHUNK_VERSION, ChunkReader, EntryHasher, Record};
 use crate::data::value::{ByteReader, DeserializeError, Digest};
+
+use super::large_entry::EntrySplitter;
 
 const FRAME_VERSION: u8 = 2;
 
@@ -27,6 +32,9 @@ const KIND_CHUNK_PART: u8 = 2;
 const KIND_CHUNK_END: u8 = 3;
 const KIND_END: u8 = 4;
 
+/// The most bytes that splitting adds to one frame's content: for the end of a large value and the start of the next.
+const SPLIT_OVERHEAD_BYTES_MAX: usize = 128;
+
 const CHECKSUM_BYTES: usize = 8;
 const HEADER_BYTES: usize = CHECKSUM_BYTES + 1 + 8;
 
@@ -34,7 +42,9 @@ const HEADER_BYTES: usize = CHECKSUM_BYTES + 1 + 8;
 #[derive(Default)]
 pub(super) struct FrameEncoder {
     chain: ChecksumChain,
-    digest: Digest,
+    pub digest: Digest,
+    /// Present between the start and the end of a large value, while a chunk is sent in part.
+    large_entry: Option<EntryHasher>,
 }
 
 /// The last frame's checksum and the next frame's sequence number.
@@ -53,23 +63,60 @@ impl FrameEncoder {
     ///
     /// # Errors
     /// The chunk is malformed.
-    pub fn encode_chunk<'c>(
-        &'c mut self,
-        chunk: &'c [u8],
-    ) -> Result<impl Iterator<Item = Vec<u8>> + 'c, DeserializeError> {
-        self.digest += digest_of(chunk)?;
-        let parts = chunk.chunks(CHECKPOINT_MESSAGE_BYTES);
-        let last = parts.len().saturating_sub(1);
-        let kind = move |part| {
-            if part == last {
-                KIND_CHUNK_END
-            } else {
-                KIND_CHUNK_PART
+    pub fn encode_chunk(&mut self, chunk: &[u8]) -> Result<Vec<Vec<u8>>, DeserializeError> {
+        let (mut frames, mut content) = (Vec::new(), Vec::with_capacity(chunk.len()));
+        let mut reader = ChunkReader::new(chunk)?;
+        while let Some((record, bytes)) = reader.next_record()? {
+            if self.large_entry.is_none() {
+                chunk::start_chunk(&mut content);
             }
+            match (record, &mut self.large_entry) {
+                (Record::ValueStart(start), None) => {
+                    let value_len = start.value_len.ok_or(DeserializeError("unknown length"))?;
+                    chunk::put_entry_head(&mut content, start.head, value_len);
+                    self.large_entry = Some(EntryHasher::new(start.head, value_len));
+                }
+                (Record::ValuePart(part), Some(hasher)) => {
+                    hasher.update(part.bytes);
+                    content.extend_from_slice(part.bytes);
+                }
+                // End the chunk here, since a receiver of an earlier release holds a whole chunk in memory.
+                (Record::ValueEnd { .. }, Some(hasher)) => {
+                    self.digest += hasher.finish();
+                    self.large_entry = None;
+                    self.encode_content(&std::mem::take(&mut content), &mut frames);
+                }
+                (Record::ValuePart(_) | Record::ValueEnd { .. }, None) | (_, Some(_)) => {
+                    return Err(DeserializeError("a value's parts are out of order"));
+                }
+                (record, None) => {
+                    match record {
+                        Record::Entry(entry) => self.digest += entry.digest(),
+                        Record::Catalog(catalog) => self.digest += Digest::of_catalog(catalog),
+                        _ => {}
+                    }
+                    content.extend_from_slice(bytes);
+                }
+            }
+        }
+        if !content.is_empty() {
+            self.encode_content(&content, &mut frames);
+        }
+        Ok(frames)
+    }
+
+    /// Appends frames with `content`. They end the chunk, unless a large entry continues.
+    fn encode_content(&mut self, mut content: &[u8], frames: &mut Vec<Vec<u8>>) {
+        while content.len() > CHECKPOINT_MESSAGE_BYTES {
+            let (part, rest) = content.split_at(CHECKPOINT_MESSAGE_BYTES);
+            frames.push(self.encode_frame(KIND_CHUNK_PART, part));
+            content = rest;
+        }
+        let kind = match self.large_entry {
+            Some(_) => KIND_CHUNK_PART,
+            None => KIND_CHUNK_END,
         };
-        Ok(parts
-            .enumerate()
-            .map(move |(part, content)| self.encode_frame(kind(part), content)))
+        frames.push(self.encode_frame(kind, content));
     }
 
     pub fn encode_end(&mut self) -> Vec<u8> {
@@ -90,24 +137,15 @@ impl FrameEncoder {
     }
 }
 
-fn digest_of(chunk: &[u8]) -> Result<Digest, DeserializeError> {
-    let (mut reader, mut digest) = (ChunkReader::new(chunk)?, Digest::default());
-    while let Some((record, _)) = reader.next_record()? {
-        match record {
-            Record::Entry(entry) => digest += entry.digest(),
-            Record::Catalog(catalog) => digest += Digest::of_catalog(catalog),
-            _ => {}
-        }
-    }
-    Ok(digest)
-}
-
 /// Reassembles chunks from frames.
 #[derive(Default)]
 pub(super) struct FrameDecoder {
     chain: ChecksumChain,
-    /// The partially received chunk.
-    chunk: Vec<u8>,
+    /// Whether a chunk continues in the next frame.
+    is_in_chunk: bool,
+    /// The start of that chunk's next record.
+    partial_record: Vec<u8>,
+    large_entry: Option<EntrySplitter>,
 }
 
 /// The result of decoding one frame.
@@ -115,7 +153,7 @@ pub(super) struct FrameDecoder {
 pub(super) enum DecodedFrame {
     Start,
     PartialChunk,
-    /// This chunk is complete.
+    /// A chunk with the records, or parts of a large value, that the frame has completed.
     Chunk(Vec<u8>),
     /// The end of the checkpoint, with its digest.
     End(Digest),
@@ -127,15 +165,15 @@ impl FrameDecoder {
         self.chain.sequence
     }
 
-    /// The size of the partially received chunk.
-    pub fn buffered_bytes(&self) -> usize {
-        self.chunk.len()
+    /// An upper bound on the size of the chunk that `frame` can complete.
+    pub fn chunk_bytes_max(&self, frame: &Bytes) -> usize {
+        self.partial_record.len() + frame.len() + SPLIT_OVERHEAD_BYTES_MAX
     }
 
     /// Decodes the next frame.
     ///
     /// # Errors
-    /// The frame is corrupt or out of sequence. The decoder is unchanged.
+    /// The frame is corrupt or out of sequence, which leaves the decoder unchanged, or its records are malformed.
     pub fn decode(&mut self, frame: &Bytes) -> Result<DecodedFrame, DeserializeError> {
         let mut reader = ByteReader::new(frame);
         let checksum = reader.u64()?;
@@ -154,14 +192,9 @@ impl FrameDecoder {
                 DecodedFrame::Start
             }
             KIND_CHUNK_PART | KIND_CHUNK_END if sequence > 0 => {
-                self.chunk.extend_from_slice(reader.rest());
-                if kind == KIND_CHUNK_PART {
-                    DecodedFrame::PartialChunk
-                } else {
-                    DecodedFrame::Chunk(std::mem::take(&mut self.chunk))
-                }
+                self.decode_chunk_part(reader.rest(), kind == KIND_CHUNK_END, sequence)?
             }
-            KIND_END if sequence > 0 && self.chunk.is_empty() => {
+            KIND_END if sequence > 0 && !self.is_in_chunk => {
                 let digest = reader.rest().try_into();
                 let digest = digest.map_err(|_| DeserializeError("no digest"))?;
                 DecodedFrame::End(Digest::from_bytes(digest))
@@ -173,6 +206,66 @@ impl FrameDecoder {
             sequence: sequence + 1,
         };
         Ok(decoded)
+    }
+
+    fn decode_chunk_part(
+        &mut self,
+        mut content: &[u8],
+        is_last: bool,
+        sequence: u64,
+    ) -> Result<DecodedFrame, DeserializeError> {
+        if !std::mem::replace(&mut self.is_in_chunk, !is_last) {
+            if is_last {
+                return Ok(DecodedFrame::Chunk(content.to_vec()));
+            }
+            content = &content[content.len() - ChunkReader::new(content)?.remaining_bytes()..];
+        }
+        let mut input = std::mem::take(&mut self.partial_record);
+        input.extend_from_slice(content);
+        let (mut rest, mut out) = (&input[..], Vec::new());
+        chunk::start_chunk(&mut out);
+        while !rest.is_empty() && self.take_record(&mut rest, sequence, &mut out)? {}
+        if is_last && (!rest.is_empty() || self.large_entry.is_some()) {
+            return Err(DeserializeError::TOO_SHORT);
+        }
+        input.drain(..input.len() - rest.len());
+        self.partial_record = input;
+        Ok(match out.len() {
+            1 => DecodedFrame::PartialChunk,
+            _ => DecodedFrame::Chunk(out),
+        })
+    }
+
+    /// Moves a record, or a part of a large entry, from `rest` to `out`. Returns false if it needs more bytes.
+    fn take_record(
+        &mut self,
+        rest: &mut &[u8],
+        value_id: u64,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, DeserializeError> {
+        if let Some(splitter) = &mut self.large_entry {
+            if splitter.push(rest, out) {
+                self.large_entry = None;
+            }
+            return Ok(true);
+        }
+        match chunk::read_record(rest) {
+            Ok((_, length)) => {
+                out.extend_from_slice(&rest[..length]);
+                *rest = &rest[length..];
+            }
+            Err(DeserializeError::TOO_SHORT) => {
+                let head = chunk::read_entry_head(&mut ByteReader::new(rest));
+                if !head.is_ok_and(|(_, len)| len > CHECKPOINT_WHOLE_ENTRY_BYTES_MAX as u64) {
+                    return Ok(false);
+                }
+                let mut reader = ByteReader::new(rest);
+                self.large_entry = Some(EntrySplitter::start(value_id, &mut reader, out)?);
+                *rest = reader.rest();
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(true)
     }
 }
 

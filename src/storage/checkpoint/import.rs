@@ -17,7 +17,7 @@ use super::writer::{ChunkSink, Writer};
 /// An incoming checkpoint. Dropping it without [`Import::finish`] aborts it and keeps the previous checkpoint.
 ///
 /// Memory use is bounded by the checkpoint thread's queue, as for a local checkpoint, plus one chunk (a batch of
-/// serialized keys), which can be as large as the largest value.
+/// serialized keys).
 pub struct Import {
     writer: Writer,
     sink: ChunkSink,
@@ -71,7 +71,7 @@ impl Import {
     pub async fn receive_frame(&mut self, frame: &Bytes) -> io::Result<()> {
         // This is the only producer, so the capacity is still available after the wait.
         self.sink
-            .wait_for_capacity(self.decoder.buffered_bytes() + frame.len())
+            .wait_for_capacity(self.decoder.chunk_bytes_max(frame))
             .await;
         let number = self.decoder.frame_count();
         let decoded = self.decoder.decode(frame);

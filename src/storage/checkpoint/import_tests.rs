@@ -11,7 +11,6 @@ use crate::base::limits::CHECKPOINT_MESSAGE_BYTES;
 use crate::base::sync::block_on;
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Digest;
-use crate::data::value::chunk::{put_catalog, start_chunk};
 
 use super::tests::{crash_copy, generate_model, load, write_checkpoint};
 use super::*;
@@ -103,15 +102,10 @@ fn a_digest_mismatch_fails_the_import() {
     for frame in &good {
         if let frame::DecodedFrame::Chunk(chunk) = decoder.decode(frame).unwrap() {
             let frames = encoder.encode_chunk(&chunk).unwrap();
-            forged.extend(frames.map(Bytes::from));
+            forged.extend(frames.into_iter().map(Bytes::from));
         }
     }
-    // Build an extra chunk.
-    let mut chunk = Vec::new();
-    start_chunk(&mut chunk);
-    put_catalog(&mut chunk, b"catalog");
-    // Add the chunk to the digest without sending its frames.
-    drop(encoder.encode_chunk(&chunk).unwrap());
+    encoder.digest += Digest::of_catalog(b"a catalog that is not sent");
     forged.push(encoder.encode_end().into());
     let mut import = start_import(&store, &meta);
     let error = receive_all(&mut import, &forged).unwrap_err();

@@ -188,7 +188,7 @@ impl Loader<'_> {
         }
         for slots in ranges {
             let is_meta = slots.start == META_SLOT;
-            let to_fatal = |error| self.to_fatal(error);
+            let to_fatal = |error| to_fatal(self.checkpoint_db, self.meta, error);
             let mut rows = LayerMerge::new(layers, self.keyspaces, &self.oldest_live_layers, slots)
                 .map_err(to_fatal)?;
             let (mut reader, mut last) = (RowReader::default(), None);
@@ -205,7 +205,7 @@ impl Loader<'_> {
                         chunk.extend_from_slice(bytes);
                     }
                 });
-                read.map_err(|reason| self.corrupt_row(row.layer, &row.key, &reason))?;
+                read.map_err(|reason| corrupt_row(self.meta, row.layer, &row.key, &reason))?;
                 last = Some(row);
                 if chunk.len() >= CHECKPOINT_READ_BYTES {
                     sink(std::mem::take(&mut chunk))?;
@@ -215,7 +215,7 @@ impl Loader<'_> {
                 }
             }
             if let (Err(reason), Some(row)) = (reader.finish(), last) {
-                return Err(self.corrupt_row(row.layer, &row.key, &reason));
+                return Err(corrupt_row(self.meta, row.layer, &row.key, &reason));
             }
             // Every shard reads the metadata rows; count them only once.
             if !is_meta || shard == 0 {
@@ -231,7 +231,7 @@ impl Loader<'_> {
     /// Updates the progress, and returns whether the shard needs this record.
     fn count_record_and_check_needed(&self, shard: usize, record: &Record<'_>) -> bool {
         match record {
-            Record::Entry(_) => {
+            Record::Entry(_) | Record::ValueStart(_) => {
                 let entries = self.loaded_entries.fetch_add(1, Ordering::Relaxed) + 1;
                 if entries.is_multiple_of(PROGRESS_INTERVAL_ENTRIES)
                     || entries == self.meta.entry_count
@@ -276,35 +276,44 @@ impl Loader<'_> {
         }
         Ok(())
     }
+}
 
-    fn corrupt_row(&self, layer: usize, row: &[u8], reason: &DeserializeError) -> Fatal {
-        Fatal::Corrupt {
-            what: format!(
-                "checkpoint {}: row {}: {}",
-                self.meta.layers[layer].keyspace_name(),
-                format_row_key(row),
-                reason.0
-            ),
-        }
+fn corrupt_row(
+    meta: &CheckpointMeta,
+    layer: usize,
+    row: &[u8],
+    reason: &DeserializeError,
+) -> Fatal {
+    Fatal::Corrupt {
+        what: format!(
+            "checkpoint {}: row {}: {}",
+            meta.layers[layer].keyspace_name(),
+            format_row_key(row),
+            reason.0
+        ),
     }
+}
 
-    fn to_fatal(&self, row_error: RowError) -> Fatal {
-        let error = match row_error.kind {
-            RowErrorKind::Corrupt(reason) => {
-                return self.corrupt_row(row_error.layer, &row_error.row, &reason);
-            }
-            RowErrorKind::Unreadable(error) => error,
-        };
-        match self.checkpoint_db.to_fatal(error) {
-            Fatal::Corrupt { what } => Fatal::Corrupt {
-                what: format!(
-                    "{what} ({}, after row {})",
-                    self.meta.layers[row_error.layer].keyspace_name(),
-                    format_row_key(&row_error.row)
-                ),
-            },
-            other => other,
+pub(super) fn to_fatal(
+    checkpoint_db: &CheckpointDb,
+    meta: &CheckpointMeta,
+    row_error: RowError,
+) -> Fatal {
+    let error = match row_error.kind {
+        RowErrorKind::Corrupt(reason) => {
+            return corrupt_row(meta, row_error.layer, &row_error.row, &reason);
         }
+        RowErrorKind::Unreadable(error) => error,
+    };
+    match checkpoint_db.to_fatal(error) {
+        Fatal::Corrupt { what } => Fatal::Corrupt {
+            what: format!(
+                "{what} ({}, after row {})",
+                meta.layers[row_error.layer].keyspace_name(),
+                format_row_key(&row_error.row)
+            ),
+        },
+        other => other,
     }
 }
 

@@ -150,14 +150,7 @@ impl<'l> LayerMerge<'l> {
         keyspace: &Keyspace,
         keys: Range<UserKey>,
     ) -> Result<(), RowError> {
-        let mut cursor = RowCursor {
-            rows: keyspace.range(keys.clone()),
-            range: Box::new((keyspace.clone(), keys)),
-            key: UserKey::new(&[]),
-            value: UserValue::new(&[]),
-            prefix_bytes,
-            layer,
-        };
+        let mut cursor = RowCursor::new(layer, prefix_bytes, keyspace, keys);
         if let Some((key, value)) = cursor.read(&mut self.checksums[layer])? {
             (cursor.key, cursor.value) = (key, value);
             self.cursors.push(cursor);
@@ -209,7 +202,34 @@ impl<'l> LayerMerge<'l> {
     }
 }
 
+/// The verified values of one layer's rows in the range `keys`.
+pub(super) fn read_rows(
+    layer: usize,
+    keyspace: &Keyspace,
+    keys: Range<UserKey>,
+) -> impl Iterator<Item = Result<UserValue, RowError>> + use<> {
+    let mut cursor = RowCursor::new(layer, 0, keyspace, keys);
+    std::iter::from_fn(move || {
+        let row = cursor.read(&mut LayerChecksum::default()).transpose()?;
+        Some(row.map(|(key, value)| {
+            cursor.key = key;
+            value
+        }))
+    })
+}
+
 impl RowCursor {
+    fn new(layer: usize, prefix_bytes: usize, keyspace: &Keyspace, keys: Range<UserKey>) -> Self {
+        RowCursor {
+            rows: keyspace.range(keys.clone()),
+            range: Box::new((keyspace.clone(), keys)),
+            key: UserKey::new(&[]),
+            value: UserValue::new(&[]),
+            prefix_bytes,
+            layer,
+        }
+    }
+
     /// Reads and verifies the row after `self.key`.
     fn read(
         &mut self,

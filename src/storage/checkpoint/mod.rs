@@ -29,6 +29,7 @@
 //!   that a load, an export or a snapshot reader starts, and by [`Store::open`].
 //! - The store thread's queue of chunks is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]).
 //!   Producers wait asynchronously for capacity.
+//! - A large value is written, read and transferred in parts, and is never in memory whole.
 //! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint a key count. A corrupt
 //!   checkpoint is rejected with an error that names the row, and is never repaired.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
@@ -45,6 +46,8 @@ mod export;
 mod frame;
 #[cfg(not(feature = "sim"))]
 mod import;
+#[cfg_attr(feature = "sim", allow(dead_code))]
+mod large_entry;
 #[cfg(not(feature = "sim"))]
 mod load;
 #[cfg(not(feature = "sim"))]
@@ -84,6 +87,8 @@ pub use writer::{ChunkSink, Writer};
 
 #[cfg(test)]
 mod import_tests;
+#[cfg(test)]
+mod large_value_tests;
 #[cfg(test)]
 mod layer_tests;
 #[cfg(test)]

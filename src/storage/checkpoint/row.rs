@@ -27,7 +27,7 @@
 //! A row's value is a checksum followed by the content. The checksum is the content's XXH3-64, seeded with the hash of
 //! the row key. The content is a record or a part of one. If an entry's record is too long for one row, the entry's row
 //! holds a zero byte and the record number, and the record is stored in type 1 rows. The first of these rows starts
-//! with the record's total length (8 bytes).
+//! with the record's total length (8 bytes). They are numbered from 0 without gaps, and may have any size.
 
 use std::collections::HashSet;
 use std::ops::AddAssign;
@@ -35,10 +35,12 @@ use std::ops::AddAssign;
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::base::limits::CHECKPOINT_ROW_BYTES;
+use crate::base::limits::{CHECKPOINT_ROW_BYTES, CHECKPOINT_WHOLE_ENTRY_BYTES_MAX};
 use crate::base::slot::{SLOTS, slot_of};
-use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{Record, read_record};
+use crate::data::value::{ByteReader, DeserializeError};
+
+use super::large_entry::EntrySplitter;
 
 /// The pseudo-slot of metadata records. Sorts after all real slots.
 pub(super) const META_SLOT: u16 = SLOTS as u16;
@@ -63,7 +65,7 @@ pub(super) const SLOT_DB_PREFIX_BYTES: usize = 3;
 /// The first content byte of a row that points to a multi-part record.
 const MULTIPART_REF_TAG: u8 = 0;
 
-const CHECKSUM_BYTES: usize = 8;
+pub(super) const CHECKSUM_BYTES: usize = 8;
 
 /// The leading bytes of a row key, before the entry's name or the part number. Prefixes sort in the same order as their
 /// rows.
@@ -117,7 +119,7 @@ impl RowPrefix {
         RowPrefix { buffer, length: 8 }
     }
 
-    fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.buffer[..self.length as usize]
     }
 }
@@ -269,11 +271,56 @@ struct PartialRecord {
     record_number: u64,
     next_part: u32,
     total_len: usize,
+    /// The bytes so far, until there is a `splitter`.
     bytes: Vec<u8>,
+    /// Passes a large record on in parts, once its head is complete.
+    splitter: Option<EntrySplitter>,
+}
+
+impl PartialRecord {
+    /// Adds a row's content, and emits the records that it completes. Returns whether it was the last.
+    fn push<'r>(
+        &'r mut self,
+        mut content: &'r [u8],
+        mut emit: impl FnMut(Record<'_>, &[u8]),
+    ) -> Result<bool, DeserializeError> {
+        if self.total_len <= CHECKPOINT_WHOLE_ENTRY_BYTES_MAX {
+            self.bytes.extend_from_slice(content);
+            if self.bytes.len() >= self.total_len {
+                emit(read_exact_record(&self.bytes)?, &self.bytes);
+            }
+            return Ok(self.bytes.len() >= self.total_len);
+        }
+        let mut records = Vec::with_capacity(content.len() + 64);
+        let splitter = match &mut self.splitter {
+            Some(splitter) => splitter,
+            None => {
+                self.bytes.extend_from_slice(content);
+                let mut reader = ByteReader::new(&self.bytes);
+                let splitter =
+                    match EntrySplitter::start(self.record_number, &mut reader, &mut records) {
+                        Err(DeserializeError::TOO_SHORT) => return Ok(false),
+                        splitter => splitter?,
+                    };
+                content = reader.rest();
+                self.splitter.insert(splitter)
+            }
+        };
+        let is_complete = splitter.push(&mut content, &mut records);
+        ByteReader::new(content).expect_end()?;
+        let mut rest = &records[..];
+        while !rest.is_empty() {
+            let (record, length) = read_record(rest)?;
+            emit(record, &rest[..length]);
+            rest = &rest[length..];
+        }
+        Ok(is_complete)
+    }
 }
 
 impl RowReader {
-    /// Consumes the next row and emits the records that it completes.
+    /// Consumes the next row and emits the records that it completes. A large entry is emitted in parts, with its record
+    /// number as the value id.
     ///
     /// # Errors
     /// The row is out of sequence or malformed.
@@ -323,7 +370,7 @@ impl RowReader {
         &mut self,
         numbers: &[u8],
         content: &[u8],
-        emit: impl FnOnce(Record<'_>, &[u8]),
+        emit: impl FnMut(Record<'_>, &[u8]),
     ) -> Result<(), DeserializeError> {
         let (record_number, part) = numbers
             .split_first_chunk::<8>()
@@ -351,6 +398,7 @@ impl RowReader {
                 next_part: 0,
                 total_len,
                 bytes: Vec::new(),
+                splitter: None,
             });
         }
         let Some(parts) = &mut self.partial_record else {
@@ -360,15 +408,9 @@ impl RowReader {
             return Err(DeserializeError("the preceding part is missing"));
         }
         parts.next_part += 1;
-        parts.bytes.extend_from_slice(content);
-        if parts.bytes.len() < parts.total_len {
-            return Ok(());
+        if parts.push(content, emit)? {
+            self.partial_record = None;
         }
-        let bytes = self
-            .partial_record
-            .take()
-            .map_or(Vec::new(), |parts| parts.bytes);
-        emit(read_exact_record(&bytes)?, &bytes);
         Ok(())
     }
 

@@ -5,7 +5,11 @@
 //! Chunks arrive in the order of the shards' hash tables. Each run is sorted by row key and ingested directly as
 //! SSTables, bypassing fjall's journal and memtable, so a row is written only once. The key ranges of runs overlap, and
 //! reads merge them.
+//!
+//! Each part of a large value becomes a row of a multi-part record as it arrives. The record's first row follows last,
+//! because it holds the length.
 
+use std::collections::HashMap;
 use std::io;
 
 use fjall::Keyspace;
@@ -16,7 +20,8 @@ use crate::base::limits::{
     CHECKPOINT_SORT_BYTES_MAX, CHECKPOINT_SORT_BYTES_MIN, CHECKPOINT_SORT_MEMORY_DIVISOR,
 };
 use crate::data::value::chunk::{
-    ChunkReader, ENTRY_KEY_OFFSET, REMOVED_KEY_OFFSET, Record, read_record,
+    self, ChunkReader, ENTRY_KEY_OFFSET, EntryHasher, EntryHead, PART_BYTES_OFFSET,
+    PART_NUMBER_OFFSET, REMOVED_KEY_OFFSET, Record, ValuePart, ValueStart, read_record,
 };
 use crate::data::value::{DeserializeError, Digest};
 use crate::rt::memory;
@@ -41,6 +46,22 @@ pub(super) struct SortedRunWriter<'d> {
     expected_entries: u64,
     /// Whether several short entries are packed into one row.
     use_packed_rows: bool,
+    /// The large values that have started and not ended, by value id.
+    open_values: HashMap<u64, OpenValue>,
+}
+
+/// An entry whose value arrives in parts.
+struct OpenValue {
+    db: u8,
+    key: Box<[u8]>,
+    expires_at_ms: u64,
+    version: u64,
+    record_number: u64,
+    part_prefix: RowPrefix,
+    part_count: u32,
+    value_len: u64,
+    /// Only if the parts arrive in order, as in a received checkpoint. No other checkpoint's digest is compared.
+    hasher: Option<EntryHasher>,
 }
 
 /// A summary of the written layer.
@@ -70,6 +91,7 @@ struct PendingRow {
 }
 
 enum RowContent {
+    /// A record, or a part of one.
     Record(ChunkSpan),
     /// A record that is written as several rows. Only the span's start is meaningful.
     Multipart(ChunkSpan),
@@ -108,6 +130,7 @@ impl<'d> SortedRunWriter<'d> {
             digest: Digest::default(),
             expected_entries: 0,
             use_packed_rows,
+            open_values: HashMap::new(),
         }
     }
 
@@ -119,7 +142,7 @@ impl<'d> SortedRunWriter<'d> {
             offset: chunk.len() - reader.remaining_bytes(),
             len: 0,
         };
-        let mut long_names = Vec::new();
+        let mut side_buffers = Vec::new();
         while let Some((record, bytes)) = reader.next_record().map_err(chunk_error)? {
             record_span.len = bytes.len() as u32;
             match record {
@@ -128,13 +151,15 @@ impl<'d> SortedRunWriter<'d> {
                         && bytes.len() <= CHECKPOINT_PACKED_RECORD_BYTES_MAX =>
                 {
                     self.digest += entry.digest();
-                    let name = record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut long_names);
+                    let name =
+                        record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut side_buffers);
                     let prefix = RowPrefix::for_pack(entry.db, entry.key);
                     self.run.add(prefix, name, RowContent::Packed(record_span));
                 }
                 Record::Entry(entry) => {
                     self.digest += entry.digest();
-                    let name = record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut long_names);
+                    let name =
+                        record_span.name_span(ENTRY_KEY_OFFSET, entry.key, &mut side_buffers);
                     let prefix = RowPrefix::for_entry(entry.db, entry.key);
                     if needs_multipart(bytes) {
                         self.last_record_number += 1;
@@ -151,8 +176,13 @@ impl<'d> SortedRunWriter<'d> {
                         self.run.add(prefix, name, RowContent::Record(record_span));
                     }
                 }
+                Record::ValueStart(start) => self.start_value(start)?,
+                Record::ValuePart(part) => self.add_part(part, record_span)?,
+                Record::ValueEnd { id, part_count } => {
+                    self.end_value(id, part_count, record_span, &mut side_buffers)?;
+                }
                 Record::RemovedKey { db, key } => {
-                    let name = record_span.name_span(REMOVED_KEY_OFFSET, key, &mut long_names);
+                    let name = record_span.name_span(REMOVED_KEY_OFFSET, key, &mut side_buffers);
                     let prefix = RowPrefix::for_removal(self.layer.removal_run_count, db, key);
                     self.run.add(prefix, name, RowContent::Removal);
                     self.run.has_removals = true;
@@ -174,10 +204,79 @@ impl<'d> SortedRunWriter<'d> {
         }
         self.run.bytes += chunk.len();
         self.run.chunks.push(chunk);
-        self.run.chunks.append(&mut long_names);
+        self.run.chunks.append(&mut side_buffers);
         if self.run.memory_bytes() >= self.run_bytes_max {
             self.write_run()?;
         }
+        Ok(())
+    }
+
+    fn start_value(&mut self, start: ValueStart<'_>) -> io::Result<()> {
+        let head = start.head;
+        self.last_record_number += 1;
+        let value = OpenValue {
+            db: head.db,
+            key: head.key.into(),
+            expires_at_ms: head.expires_at_ms,
+            version: head.version,
+            record_number: self.last_record_number,
+            part_prefix: RowPrefix::for_multipart(head.db, head.key, self.last_record_number),
+            part_count: 0,
+            value_len: 0,
+            hasher: start.value_len.map(|len| EntryHasher::new(head, len)),
+        };
+        match self.open_values.insert(start.id, value) {
+            None => Ok(()),
+            Some(_) => Err(parts_error()),
+        }
+    }
+
+    fn add_part(&mut self, part: ValuePart<'_>, record: ChunkSpan) -> io::Result<()> {
+        let value = self.open_values.get_mut(&part.id).ok_or_else(parts_error)?;
+        value.part_count += 1;
+        value.value_len += part.bytes.len() as u64;
+        if let Some(hasher) = &mut value.hasher {
+            hasher.update(part.bytes);
+        }
+        let number = record.within(PART_NUMBER_OFFSET, size_of::<u32>());
+        let bytes = record.within(PART_BYTES_OFFSET, part.bytes.len());
+        self.run
+            .add(value.part_prefix, number, RowContent::Record(bytes));
+        Ok(())
+    }
+
+    /// Adds the entry's row, and the first row of its multi-part record.
+    fn end_value(
+        &mut self,
+        id: u64,
+        part_count: u32,
+        record: ChunkSpan,
+        side_buffers: &mut Vec<Vec<u8>>,
+    ) -> io::Result<()> {
+        let value = self.open_values.remove(&id);
+        let value = value.filter(|value| value.part_count == part_count);
+        let value = value.ok_or_else(parts_error)?;
+        let hasher = value.hasher.as_ref();
+        self.digest += hasher.map_or(Digest::of_entry_hash(0), EntryHasher::finish);
+        let head = EntryHead {
+            db: value.db,
+            key: &value.key,
+            expires_at_ms: value.expires_at_ms,
+            version: value.version,
+        };
+        let record_len = (ENTRY_KEY_OFFSET + head.key.len()) as u64 + value.value_len;
+        let mut first_row = record_len.to_le_bytes().to_vec();
+        chunk::put_entry_head(&mut first_row, head, value.value_len);
+        let first_row = record.side_buffer(first_row, side_buffers);
+        let number = record.side_buffer(0u32.to_be_bytes().to_vec(), side_buffers);
+        self.run
+            .add(value.part_prefix, number, RowContent::Record(first_row));
+        let name = hashed_name(head.key).unwrap_or_else(|| head.key.to_vec());
+        self.run.add(
+            RowPrefix::for_entry(head.db, head.key),
+            record.side_buffer(name, side_buffers),
+            RowContent::Reference(value.record_number),
+        );
         Ok(())
     }
 
@@ -193,6 +292,9 @@ impl<'d> SortedRunWriter<'d> {
     /// # Errors
     /// The rows cannot be written, or the entry count differs from what the shards reported.
     pub fn complete(&mut self) -> io::Result<LayerSummary> {
+        if !self.open_values.is_empty() {
+            return Err(parts_error());
+        }
         let (found, announced) = (self.digest.entry_count(), self.expected_entries);
         // An incremental layer may hold fewer entries than the total.
         if found > announced || (found < announced && self.layer.inherited_ranges.is_empty()) {
@@ -307,25 +409,44 @@ impl ChunkSpan {
         bytes.unwrap_or_default()
     }
 
-    /// Returns the span of the name that ends the row key: normally the Redis key at `key_offset` in this record. An
-    /// overlong key is shortened with a hash instead, and that name is pushed to `long_names`, which the caller appends
-    /// to the run's chunks after the current chunk.
-    fn name_span(self, key_offset: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> ChunkSpan {
-        let Some(name) = hashed_name(key) else {
-            return ChunkSpan {
-                offset: self.offset + key_offset,
-                len: key.len() as u32,
-                ..self
-            };
-        };
-        let len = name.len() as u32;
-        long_names.push(name);
+    /// The span of `len` bytes at `offset` in this record.
+    fn within(self, offset: usize, len: usize) -> ChunkSpan {
         ChunkSpan {
-            chunk_index: self.chunk_index + long_names.len() as u32,
+            offset: self.offset + offset,
+            len: len as u32,
+            ..self
+        }
+    }
+
+    /// Pushes `bytes` to `side_buffers`, which the caller appends to the run's chunks after this record's chunk, and
+    /// returns their span.
+    fn side_buffer(self, bytes: Vec<u8>, side_buffers: &mut Vec<Vec<u8>>) -> ChunkSpan {
+        let len = bytes.len() as u32;
+        side_buffers.push(bytes);
+        ChunkSpan {
+            chunk_index: self.chunk_index + side_buffers.len() as u32,
             len,
             offset: 0,
         }
     }
+
+    /// Returns the span of the name that ends the row key: normally the Redis key at `key_offset` in this record. An
+    /// overlong key is shortened with a hash instead.
+    fn name_span(
+        self,
+        key_offset: usize,
+        key: &[u8],
+        side_buffers: &mut Vec<Vec<u8>>,
+    ) -> ChunkSpan {
+        match hashed_name(key) {
+            None => self.within(key_offset, key.len()),
+            Some(name) => self.side_buffer(name, side_buffers),
+        }
+    }
+}
+
+fn parts_error() -> io::Error {
+    io::Error::other("the parts of a large value are incomplete: this is a bug")
 }
 
 fn chunk_error(error: DeserializeError) -> io::Error {

@@ -20,8 +20,8 @@ use futures::stream::{Stream, StreamExt};
 use crate::base::error::Fatal;
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::sync::Mutex;
-use crate::data::value::Digest;
-use crate::data::value::chunk::{ChunkReader, InheritedRange, Record, start_chunk};
+use crate::data::value::chunk::{ChunkReader, InheritedRange, Record, ValueStart, start_chunk};
+use crate::data::value::{Digest, PartJoiner};
 use crate::rt::sim::{self, storage::Device};
 
 use super::meta::{CheckpointMeta, CheckpointPosition, Layer};
@@ -109,8 +109,9 @@ impl MergedCheckpoint {
         chunks: &[Bytes],
         inherited: &mut Vec<InheritedRange>,
     ) -> io::Result<()> {
+        let mut joiner = PartJoiner::default();
         for chunk in chunks {
-            for_each_record(chunk, |record, bytes| match record {
+            for_each_record(&joiner.join(chunk), |record, bytes| match record {
                 Record::Entry(entry) => {
                     let key = (entry.db, entry.key.to_vec());
                     let before = self.entries.insert(key, bytes.to_vec());
@@ -128,6 +129,7 @@ impl MergedCheckpoint {
                 }
             })?;
         }
+        assert!(joiner.is_idle(), "a value's parts are incomplete");
         Ok(())
     }
 
@@ -369,8 +371,13 @@ impl CheckpointReader {
 
     /// # Errors
     /// Any error from `sink`.
-    pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
-        self.chunks.into_iter().try_for_each(sink)
+    pub fn read(&self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
+        self.chunks.iter().cloned().try_for_each(sink)
+    }
+
+    /// Yields nothing: this store holds whole entries, so [`CheckpointReader::read`] announces no value.
+    pub fn read_value(&self, _: ValueStart<'_>) -> impl Iterator<Item = Result<Bytes, Fatal>> {
+        std::iter::empty()
     }
 }
 

@@ -17,7 +17,7 @@ use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_STORE_RETRY_MS;
 use crate::base::sync::Mutex;
 use crate::data::value::Digest;
-use crate::rt::cross_thread;
+use crate::rt::{self, cross_thread};
 
 use super::database::CheckpointDb;
 use super::meta::{CheckpointMeta, CheckpointPosition};
@@ -188,6 +188,7 @@ fn run_jobs(
     jobs: &Receiver<WriteJob>,
     busy: &BusyState,
 ) {
+    rt::defer_to_cores();
     for generation in generation + 1.. {
         let Some(job) = next_job(checkpoint_db, jobs) else {
             return;

@@ -188,7 +188,9 @@ pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMet
         shards,
         |shard| {
             let (all, tombstones) = (&all, &tombstones);
+            let mut joiner = crate::data::value::PartJoiner::default();
             move |chunk: Vec<u8>| {
+                let chunk = joiner.join(&chunk);
                 let mut reader = ChunkReader::new(&chunk).unwrap();
                 while let Some((record, _)) = reader.next_record().unwrap() {
                     match record {

@@ -1,5 +1,6 @@
 //! Tests of how a node executes requests: ordering, parallel shards, `CLIENT PAUSE`, memory limits and durability.
 
+mod large_checkpoints;
 mod memory;
 mod memory_freed;
 mod min_durability;

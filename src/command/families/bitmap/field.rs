@@ -198,7 +198,10 @@ fn run<'k>(context: &mut Context<'_>, key: &[u8], operations: &[Operation]) -> O
         if after != before
             && let Some(mut text) = context.change_string(key)?
         {
-            bits::set_field(text.make_mut(), offset, field_type.bits, after as u64);
+            let end = (offset + field_type.bits as usize).div_ceil(8);
+            text.update(offset / 8..end, |bytes| {
+                bits::set_field(bytes, offset % 8, field_type.bits, after as u64);
+            });
         }
         replies.push(Reply::Int(result));
     }

@@ -46,7 +46,7 @@ fn zero_extend(context: &mut Context<'_>, key: &[u8], length: usize) -> Result<(
     let before = context.peek_string(key)?.map(StringRef::len);
     if before.is_none_or(|before| before < length) {
         let mut string = context.change_or_create_string(key)?;
-        string.make_mut().resize(length, 0);
+        string.update(length..length, |_| {});
     }
     Ok(())
 }
@@ -68,7 +68,8 @@ fn setbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     if before != bit
         && let Some(mut string) = context.change_string(key)?
     {
-        string.make_mut()[offset / 8] ^= 0x80 >> (offset % 8);
+        let index = offset / 8;
+        string.update(index..index + 1, |byte| byte[0] ^= 0x80 >> (offset % 8));
     }
     Ok(Reply::int_from_bool(before))
 }

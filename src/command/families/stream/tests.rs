@@ -166,6 +166,10 @@ fn digest_samples_of_a_large_stream_change_when_one_idempotent_id_differs() {
         let value = Value::deserialize(&mut ByteReader::new(&serialize(&fixture, "s"))).unwrap();
         let sample = |round| {
             let mut out = Vec::new();
+            let round = crate::data::value::SampleRound {
+                number: round,
+                limits_elements: true,
+            };
             value.write_sample(round, &mut out);
             out
         };

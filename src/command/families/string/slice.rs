@@ -18,7 +18,7 @@ pub(super) fn append<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let length = string.len() + tail.len();
     check_length(length)?;
     if let Some(mut string) = context.change_string(key)? {
-        string.make_mut().extend_from_slice(tail);
+        string.append(tail);
     }
     Ok(Reply::count(length))
 }
@@ -64,10 +64,6 @@ pub(super) fn setrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let end = offset.saturating_add(patch.len());
     check_length(end)?;
     let mut string = context.change_or_create_string(key)?;
-    let bytes = string.make_mut();
-    if bytes.len() < end {
-        bytes.resize(end, 0);
-    }
-    bytes[offset..end].copy_from_slice(patch);
-    Ok(Reply::count(bytes.len()))
+    string.update(offset..end, |bytes| bytes.copy_from_slice(patch));
+    Ok(Reply::count(end.max(before.unwrap_or(0))))
 }

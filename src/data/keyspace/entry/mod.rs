@@ -27,7 +27,11 @@ use std::alloc::{alloc, dealloc, handle_alloc_error};
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
-use crate::data::value::{Hash, List, NonStringValue, Set, SortedSet, StringRef, Text, Value};
+use crate::base::limits::DEFRAG_STRING_BYTES_MAX;
+use crate::data::value::{
+    Hash, Indivisible, List, NonStringValue, Set, SortedSet, Stream, StringRef, Text, Value,
+    ValueSnapshot, ValueVariant,
+};
 
 use shape::{
     CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY,
@@ -321,6 +325,26 @@ impl Entry {
         is_match.then(|| unsafe { &mut *self.view().non_string_value_ptr::<K>() })
     }
 
+    /// Adds the value to `snapshot`; see [`ValueVariant::add_to_snapshot`].
+    pub fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        match self.view().shape().type_tag {
+            HEAP_STRING => self.text_mut().add_to_snapshot(snapshot),
+            LIST => self.add_structure_to_snapshot::<List>(snapshot),
+            SET => self.add_structure_to_snapshot::<Set>(snapshot),
+            HASH => self.add_structure_to_snapshot::<Hash>(snapshot),
+            SORTED_SET => self.add_structure_to_snapshot::<SortedSet>(snapshot),
+            _ => self.add_structure_to_snapshot::<Stream>(snapshot),
+        }
+    }
+
+    fn add_structure_to_snapshot<K: NonStringValue>(
+        &mut self,
+        snapshot: &mut ValueSnapshot,
+    ) -> Result<(), Indivisible> {
+        let structure = self.structure_mut::<K>().ok_or(Indivisible)?;
+        structure.add_to_snapshot(snapshot)
+    }
+
     /// Calls `visit` with the key and the value, which is temporarily presented as a [`Value`].
     pub fn with_value<R>(&mut self, visit: impl FnOnce(&[u8], &Value) -> R) -> R {
         let entry = self.view();
@@ -389,7 +413,11 @@ impl Entry {
             INLINE_STRING | INTEGER => {}
             HEAP_STRING => {
                 let text = self.text_mut();
-                if text.bytes().is_some_and(|bytes| is_sparse(bytes.as_ptr())) {
+                // A copy of a large string would block the core, and gain little.
+                let is_movable = |bytes: &[u8]| {
+                    bytes.len() <= DEFRAG_STRING_BYTES_MAX && is_sparse(bytes.as_ptr())
+                };
+                if text.bytes().is_some_and(is_movable) {
                     *text = text.view().to_text();
                 }
             }

@@ -266,12 +266,16 @@ impl<'e> EntryRef<'e> {
     /// The bytes allocated for key and value. O(1).
     #[inline]
     pub fn allocated_bytes(self) -> usize {
-        let shape = self.shape();
-        let heap_bytes = match shape.type_tag {
+        self.shape().size() + self.heap_bytes()
+    }
+
+    /// The bytes that the value has allocated outside the entry. O(1).
+    #[inline]
+    pub fn heap_bytes(self) -> usize {
+        match self.shape().type_tag {
             INLINE_STRING | INTEGER => 0,
             _ => self.heap_value_bytes(),
-        };
-        shape.size() + heap_bytes
+        }
     }
 
     fn heap_value_bytes(self) -> usize {

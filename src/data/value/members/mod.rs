@@ -9,8 +9,14 @@ mod paged_vec;
 mod record;
 
 use std::hash::{BuildHasher, Hasher};
-use std::ops::Range;
+use std::ops::{Index, Range};
 use std::sync::LazyLock;
+
+use crate::base::limits::{
+    SNAPSHOT_PART_BYTES, SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PART_MEMBERS_MAX,
+};
+
+use super::parts::{Indivisible, Sequence, ValueSnapshot};
 
 use index::{IndexSlot, MemberIndex};
 use paged_vec::PagedVec;
@@ -21,18 +27,21 @@ pub(super) use record::{NamePtr, Record};
 /// insertion, removal and access by index are O(1).
 #[derive(Debug, Clone)]
 pub(super) struct Members<const HAS_VALUES: bool> {
-    records: PagedVec<Record<HAS_VALUES>>,
+    records: Sequence<PagedVec<Record<HAS_VALUES>>>,
     index: MemberIndex,
     /// The bytes allocated for the records.
     record_bytes: usize,
+    /// An upper bound on the size of a record.
+    record_bytes_max: usize,
 }
 
 impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     pub(super) fn new() -> Self {
         Members {
-            records: PagedVec::new(),
+            records: Sequence::default(),
             index: MemberIndex::default(),
             record_bytes: 0,
+            record_bytes_max: 0,
         }
     }
 
@@ -56,43 +65,50 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
         self.records.get(found.position as usize)
     }
 
-    /// Returns the member `name` and whether it is new. If it is absent, appends it with `value`. The caller must not
-    /// change the length of the returned member's value.
+    /// Returns the index of the member `name` and whether it is new. If it is absent, appends it with `value`.
     #[inline]
-    pub(super) fn get_or_push(
-        &mut self,
-        name: &[u8],
-        value: &[u8],
-    ) -> (&mut Record<HAS_VALUES>, bool) {
+    pub(super) fn find_or_push(&mut self, name: &[u8], value: &[u8]) -> (usize, bool) {
         let hash = hash(name);
-        let found = self.find(hash, name);
-        if found.is_none() {
-            self.push_record(hash, Record::new(name, value));
+        if let Some(found) = self.find(hash, name) {
+            return (found.position as usize, false);
         }
-        let last = self.records.len() - 1;
-        let position = found.map_or(last, |found| found.position as usize);
-        (&mut self.records[position], found.is_none())
+        self.push_record(hash, Record::new(name, value));
+        (self.records.len() - 1, true)
     }
 
     /// Sets the value of `name`, appending it if absent. Returns whether it is new.
     pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let hash = hash(name);
-        let found = self.find(hash, name);
-        let Some(record) = found.and_then(|at| self.records.get_mut(at.position as usize)) else {
-            self.push_record(hash, Record::new(name, value));
-            return true;
-        };
-        self.record_bytes -= record.heap_bytes();
-        record.set_value(value);
-        self.record_bytes += record.heap_bytes();
-        false
+        let (index, is_new) = self.find_or_push(name, value);
+        if !is_new && HAS_VALUES {
+            self.set_value(index, value);
+        }
+        is_new
+    }
+
+    /// Sets the value of the member at `index`. Its record moves only if the value's length changes.
+    #[inline]
+    pub(super) fn set_value(&mut self, index: usize, value: &[u8]) {
+        let (before, after) = self.records.update([index..index + 1], |records| {
+            let record = &mut records[index];
+            let before = record.heap_bytes();
+            record.set_value(value);
+            (before, record.heap_bytes())
+        });
+        self.record_bytes -= before;
+        self.add_record_bytes(after);
+    }
+
+    #[inline]
+    fn add_record_bytes(&mut self, bytes: usize) {
+        self.record_bytes += bytes;
+        self.record_bytes_max = self.record_bytes_max.max(bytes);
     }
 
     fn push_record(&mut self, hash: u64, record: Record<HAS_VALUES>) {
-        self.record_bytes += record.heap_bytes();
+        self.add_record_bytes(record.heap_bytes());
         let position = self.records.len() as u32;
-        self.records.push(record);
-        let (records, count) = (&self.records, self.records.len());
+        self.records.append(|records| records.push(record));
+        let (records, count) = (&*self.records, self.records.len());
         self.index.insert(hash, position, count, |position| {
             name_hash_at_position(records, position)
         });
@@ -133,12 +149,16 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
         let last_hash = name_hash_at_position(&self.records, last);
         self.index.prefetch(last_hash);
         self.index.remove(hash, found);
-        let record = self.records.swap_remove(found.position as usize)?;
+        let (position, len) = (found.position as usize, self.records.len());
+        let moved = [position..position + 1, len - 1..len];
+        let record = self
+            .records
+            .update(moved, |records| records.swap_remove(position))?;
         self.record_bytes -= record.heap_bytes();
         if found.position != last {
             self.index.update_position(last_hash, last, found.position);
         }
-        let (records, count) = (&self.records, self.records.len());
+        let (records, count) = (&*self.records, self.records.len());
         self.index
             .shrink(count, |position| name_hash_at_position(records, position));
         self.prefetch_next_rehash_step();
@@ -177,6 +197,38 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     /// The total bytes allocated. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
         self.records.heap_bytes() + self.index.heap_bytes() + self.record_bytes
+    }
+
+    /// Appends the members to `snapshot`, each as `serialize` writes it.
+    pub(super) fn add_to_snapshot(
+        &mut self,
+        snapshot: &mut ValueSnapshot,
+        serialize: impl Fn(&Record<HAS_VALUES>, &mut Vec<u8>) + Send + 'static,
+    ) -> Result<(), Indivisible> {
+        let average_bytes = self.record_bytes / self.len().max(1);
+        let members_per_part = (SNAPSHOT_PART_BYTES / average_bytes.max(1))
+            .min(SNAPSHOT_PART_BYTES_MAX / self.record_bytes_max.max(1))
+            .clamp(1, SNAPSHOT_PART_MEMBERS_MAX);
+        let size = (self.len(), self.heap_bytes());
+        self.records.add_to_snapshot(
+            snapshot,
+            size,
+            members_per_part,
+            move |records, positions, out| {
+                let part = || positions.clone().map(|position| &records[position]);
+                part().for_each(Record::prefetch);
+                part().for_each(|record| serialize(record, out));
+            },
+        )
+    }
+}
+
+impl<const HAS_VALUES: bool> Index<usize> for Members<HAS_VALUES> {
+    type Output = Record<HAS_VALUES>;
+
+    #[inline]
+    fn index(&self, index: usize) -> &Record<HAS_VALUES> {
+        &self.records[index]
     }
 }
 

@@ -13,6 +13,12 @@ pub struct PagedVec<T> {
     len: usize,
 }
 
+impl<T> Default for PagedVec<T> {
+    fn default() -> Self {
+        PagedVec::new()
+    }
+}
+
 impl<T> PagedVec<T> {
     pub const fn new() -> Self {
         PagedVec {

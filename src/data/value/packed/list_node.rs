@@ -10,7 +10,7 @@ pub const LIST_NODE_BYTES: usize = 2048;
 
 /// Packed list elements (see `elements.rs`) with spare capacity at both ends, so that pushes and pops move no other
 /// element.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ListNode {
     memory: Vec<u8>,
     /// The elements occupy `memory[start..]`.

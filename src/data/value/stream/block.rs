@@ -53,7 +53,7 @@ impl<'b> StreamEntry<'b> {
 
 /// A contiguous range of a stream's entries.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Block {
+pub struct Block {
     /// A lower bound on this block's ids, greater than every id in the previous block.
     pub first_id: StreamId,
     /// The id of the last appended entry, even if it is deleted.
@@ -219,10 +219,15 @@ impl Block {
     }
 
     pub fn serialize(&self, out: &mut Vec<u8>) {
+        self.serialize_with(out, put_field);
+    }
+
+    /// Like [`Block::serialize`], but `put_entries` appends the encoded entries.
+    pub fn serialize_with(&self, out: &mut Vec<u8>, put_entries: impl Fn(&[u8], &mut Vec<u8>)) {
         for id in [self.first_id, self.last_id] {
             id.serialize(out);
         }
-        put_field(&self.bytes, out);
+        put_entries(&self.bytes, out);
     }
 
     /// # Errors

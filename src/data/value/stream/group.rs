@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
+use crate::data::value::parts::{Indivisible, ValueSnapshot};
 
 use super::id_map::{IdMap, Record};
 use super::{StreamId, StreamRules};
@@ -58,6 +59,33 @@ struct PendingRecord {
     /// `u32::MAX` if the count is in [`ConsumerGroup::large_delivery_counts`].
     delivery_count: u32,
     consumer: u32,
+}
+
+impl PendingRecord {
+    fn large_delivery_count(self, large_counts: &BTreeMap<StreamId, u64>) -> Option<u64> {
+        let may_be_wide = self.delivery_count == u32::MAX;
+        may_be_wide.then(|| large_counts.get(&self.id).copied())?
+    }
+
+    /// `positions` is the result of [`ConsumerGroup::consumer_positions`].
+    fn serialize(
+        self,
+        positions: &[u32],
+        large_counts: &BTreeMap<StreamId, u64>,
+        out: &mut Vec<u8>,
+    ) {
+        let wide = self.large_delivery_count(large_counts);
+        let position = positions.get(self.consumer as usize);
+        let position =
+            position.unwrap_or(&NO_CONSUMER) | wide.map_or(0, |_| LARGE_DELIVERY_COUNT_FLAG);
+        self.id.serialize(out);
+        out.extend_from_slice(&self.delivery_time_or_release_seq.to_le_bytes());
+        out.extend_from_slice(&self.delivery_count.to_le_bytes());
+        out.extend_from_slice(&position.to_le_bytes());
+        if let Some(count) = wide {
+            out.extend_from_slice(&count.to_le_bytes());
+        }
+    }
 }
 
 impl Record for PendingRecord {
@@ -323,11 +351,6 @@ impl ConsumerGroup {
         }
     }
 
-    fn large_delivery_count(&self, stored: PendingRecord) -> Option<u64> {
-        let may_be_wide = stored.delivery_count == u32::MAX;
-        may_be_wide.then(|| self.large_delivery_counts.get(&stored.id).copied())?
-    }
-
     fn to_pending_entry(&self, stored: PendingRecord) -> PendingEntry {
         PendingEntry {
             id: stored.id,
@@ -335,8 +358,8 @@ impl ConsumerGroup {
                 NO_CONSUMER => 0,
                 _ => stored.delivery_time_or_release_seq,
             },
-            delivery_count: self
-                .large_delivery_count(stored)
+            delivery_count: stored
+                .large_delivery_count(&self.large_delivery_counts)
                 .unwrap_or(stored.delivery_count.into()),
             consumer: stored.consumer,
         }
@@ -415,26 +438,32 @@ impl ConsumerGroup {
             out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
             out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE_SENTINEL).to_le_bytes());
         }
-        // A serialized entry refers to its consumer by position in name order, which is the same on every replica.
+        let positions = self.consumer_positions();
+        let (skipped, taken) = within(&(consumers.end..self.serialized_item_count()));
+        for stored in self.pending.iter().skip(skipped).take(taken) {
+            stored.serialize(&positions, &self.large_delivery_counts, out);
+        }
+    }
+
+    /// Each consumer number's position in name order, which is the same on every replica.
+    fn consumer_positions(&self) -> Vec<u32> {
         let mut positions = vec![0; self.consumers.len()];
         for (position, number) in (0u32..).zip(&self.consumers_by_name) {
             positions[*number as usize] = position;
         }
-        let (skipped, taken) = within(&(consumers.end..self.serialized_item_count()));
-        for stored in self.pending.iter().skip(skipped).take(taken) {
-            let wide = self.large_delivery_count(stored);
-            let position = positions
-                .get(stored.consumer as usize)
-                .unwrap_or(&NO_CONSUMER);
-            let position = position | wide.map_or(0, |_| LARGE_DELIVERY_COUNT_FLAG);
-            stored.id.serialize(out);
-            out.extend_from_slice(&stored.delivery_time_or_release_seq.to_le_bytes());
-            out.extend_from_slice(&stored.delivery_count.to_le_bytes());
-            out.extend_from_slice(&position.to_le_bytes());
-            if let Some(count) = wide {
-                out.extend_from_slice(&count.to_le_bytes());
-            }
-        }
+        positions
+    }
+
+    pub(super) fn add_to_snapshot(
+        &mut self,
+        snapshot: &mut ValueSnapshot,
+    ) -> Result<(), Indivisible> {
+        self.serialize_items(0..1 + self.consumers_by_name.len(), snapshot.literal());
+        let positions = self.consumer_positions();
+        let large_counts = self.large_delivery_counts.clone();
+        self.pending.add_to_snapshot(snapshot, move |stored, out| {
+            stored.serialize(&positions, &large_counts, out);
+        })
     }
 
     /// # Errors

@@ -5,9 +5,10 @@
 //! of order, small neighbouring pages are merged.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::data::value::parts::{Indivisible, Pages, ValueSnapshot};
 use crate::rt::discard;
 
 use super::StreamId;
@@ -16,7 +17,7 @@ use super::StreamId;
 const PAGE_RECORDS_MAX: usize = 128;
 
 /// An item keyed by a stream id.
-pub trait Record: Copy + Send + 'static {
+pub trait Record: Copy + Send + Sync + 'static {
     fn id(&self) -> StreamId;
 
     /// The time of the last update, in Unix ms; 0 if the type does not track it.
@@ -50,7 +51,7 @@ impl<R: Record> Page<R> {
 #[derive(Debug, Clone)]
 pub struct IdMap<R: Record> {
     /// No page is empty.
-    pages: VecDeque<Page<R>>,
+    pages: Pages<Page<R>>,
     len: usize,
     /// The total capacity of the pages, in records.
     capacity: usize,
@@ -59,7 +60,7 @@ pub struct IdMap<R: Record> {
 impl<R: Record> Default for IdMap<R> {
     fn default() -> Self {
         IdMap {
-            pages: VecDeque::new(),
+            pages: Pages::default(),
             len: 0,
             capacity: 0,
         }
@@ -90,10 +91,10 @@ impl<R: Record> IdMap<R> {
     pub fn insert(&mut self, record: R) {
         let (mut page_index, mut index) = match self.find(record.id()) {
             Ok((page_index, index)) => {
-                let page = &mut self.pages[page_index];
-                page.records[index] = record;
-                page.min_updated_ms = page.min_updated_ms.min(record.updated_ms());
-                return;
+                return self.pages.update(page_index, |page| {
+                    page.records[index] = record;
+                    page.min_updated_ms = page.min_updated_ms.min(record.updated_ms());
+                });
             }
             Err(index) => index,
         };
@@ -110,32 +111,33 @@ impl<R: Record> IdMap<R> {
             } else {
                 PAGE_RECORDS_MAX / 2
             };
-            let page = &mut self.pages[page_index];
-            let rest = Page {
+            let rest = self.pages.update(page_index, |page| Page {
                 records: page.records.split_off(split_at),
                 min_updated_ms: if is_newest {
                     u64::MAX
                 } else {
                     page.min_updated_ms
                 },
-            };
+            });
             self.capacity += rest.records.capacity();
             self.pages.insert(page_index + 1, rest);
             if index >= split_at {
                 (page_index, index) = (page_index + 1, index - split_at);
             }
         }
-        self.update_page(page_index, |records| records.insert(index, record));
-        let min_updated_ms = &mut self.pages[page_index].min_updated_ms;
-        *min_updated_ms = record.updated_ms().min(*min_updated_ms);
+        self.update_page(page_index, record.updated_ms(), |records| {
+            records.insert(index, record)
+        });
         self.len += 1;
     }
 
     /// O(log n + page size).
     pub fn remove(&mut self, id: StreamId) -> Option<R> {
         let (page_index, index) = self.find(id).ok()?;
-        let records = &mut self.pages[page_index].records;
-        let record = records.remove(index);
+        let record = self
+            .pages
+            .update(page_index, |page| page.records.remove(index));
+        let records = &self.pages[page_index].records;
         self.len -= 1;
         match records.len() {
             0 => {
@@ -145,9 +147,7 @@ impl<R: Record> IdMap<R> {
             len if len < PAGE_RECORDS_MAX / 4 => self.merge_with_neighbour(page_index),
             _ => {}
         }
-        if self.pages.len() < self.pages.capacity() / 4 {
-            self.pages.shrink_to(2 * self.pages.len());
-        }
+        self.pages.shrink_if_sparse();
         Some(record)
     }
 
@@ -195,9 +195,8 @@ impl<R: Record> IdMap<R> {
                 found.push(self.pages[page_index].records[index]);
                 continue;
             }
-            let page = &mut self.pages[page_index];
-            page.refresh_min_updated_ms();
-            for (index, record) in page.records.iter().enumerate() {
+            self.pages.update(page_index, Page::refresh_min_updated_ms);
+            for (index, record) in self.pages[page_index].records.iter().enumerate() {
                 if record.updated_ms() <= until_ms {
                     next.push(Reverse((
                         record.updated_ms(),
@@ -246,18 +245,39 @@ impl<R: Record> IdMap<R> {
         };
         if let Some(other) = self.pages.remove(first + 1) {
             self.capacity -= other.records.capacity();
-            self.update_page(first, |records| records.extend(other.records));
-            let min_updated_ms = &mut self.pages[first].min_updated_ms;
-            *min_updated_ms = other.min_updated_ms.min(*min_updated_ms);
+            self.update_page(first, other.min_updated_ms, |records| {
+                records.extend(other.records)
+            });
         }
     }
 
-    /// Applies `change` to a page's records and updates `self.capacity`.
-    fn update_page(&mut self, page_index: usize, change: impl FnOnce(&mut Vec<R>)) {
-        let records = &mut self.pages[page_index].records;
-        self.capacity -= records.capacity();
-        change(records);
-        self.capacity += records.capacity();
+    /// Applies `change`, which adds records updated at or after `updated_ms`, to a page.
+    fn update_page(
+        &mut self,
+        page_index: usize,
+        updated_ms: u64,
+        change: impl FnOnce(&mut Vec<R>),
+    ) {
+        self.pages.update(page_index, |page| {
+            self.capacity -= page.records.capacity();
+            change(&mut page.records);
+            self.capacity += page.records.capacity();
+            page.min_updated_ms = page.min_updated_ms.min(updated_ms);
+        });
+    }
+
+    /// Appends the records to `snapshot`, each as `serialize` writes it.
+    pub fn add_to_snapshot(
+        &mut self,
+        snapshot: &mut ValueSnapshot,
+        serialize: impl Fn(R, &mut Vec<u8>) + Send + 'static,
+    ) -> Result<(), Indivisible> {
+        let bytes = self.heap_bytes();
+        self.pages
+            .add_to_snapshot(snapshot, bytes, move |page, out| {
+                let records = page.records.iter();
+                records.for_each(|record| serialize(*record, out));
+            })
     }
 }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use crate::data::value::encoding::IdempotencyWindow;
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
+use crate::data::value::parts::{Indivisible, NameMap, ValueSnapshot};
 
 use super::StreamId;
 
@@ -32,6 +33,24 @@ struct Producer {
     entry_ids_by_iid: BTreeMap<Arc<[u8]>, StreamId>,
 }
 
+/// A producer's name, an iid and its entry id.
+type Message<'m> = (&'m [u8], &'m [u8], StreamId);
+
+impl Producer {
+    /// The messages as they are serialized: only the first has the producer's name.
+    fn serialized_messages<'p>(&'p self, name: &'p [u8]) -> impl Iterator<Item = Message<'p>> {
+        let names = std::iter::once(name).chain(std::iter::repeat(&[][..]));
+        let messages = names.zip(&self.queue);
+        messages.map(|(name, (iid, id))| (name, &**iid, *id))
+    }
+}
+
+fn serialize_message((name, iid, id): Message<'_>, out: &mut Vec<u8>) {
+    put_field(name, out);
+    put_field(iid, out);
+    id.serialize(out);
+}
+
 /// A stream's deduplication state for idempotent producers.
 #[derive(Debug, Clone)]
 pub struct IdempotencyState {
@@ -39,7 +58,7 @@ pub struct IdempotencyState {
     /// The number of messages ever recorded.
     pub added_count: u64,
     pub duplicate_count: u64,
-    producers: BTreeMap<Arc<[u8]>, Producer>,
+    producers: NameMap<Producer>,
     /// The producers, ordered by the time of their oldest message.
     producers_by_age: BTreeSet<(u64, Arc<[u8]>)>,
     message_count: usize,
@@ -53,7 +72,7 @@ impl IdempotencyState {
             window,
             added_count: 0,
             duplicate_count: 0,
-            producers: BTreeMap::new(),
+            producers: NameMap::default(),
             producers_by_age: BTreeSet::new(),
             message_count: 0,
             name_and_iid_bytes: 0,
@@ -161,7 +180,10 @@ impl IdempotencyState {
 
     /// Removes a producer so that it can be modified, or creates an empty one.
     fn take_producer(&mut self, name: &[u8]) -> (Arc<[u8]>, Producer) {
-        let Some((name, producer)) = self.producers.remove_entry(name) else {
+        let taken = self
+            .producers
+            .update(name, |producers| producers.remove_entry(name));
+        let Some((name, producer)) = taken else {
             return (name.into(), Producer::default());
         };
         if let Some((_, oldest)) = producer.queue.front() {
@@ -176,7 +198,8 @@ impl IdempotencyState {
         if let Some((_, oldest)) = producer.queue.front() {
             self.name_and_iid_bytes += name.len();
             self.producers_by_age.insert((oldest.ms, name.clone()));
-            self.producers.insert(name, producer);
+            self.producers
+                .update(&name, |producers| producers.insert(name.clone(), producer));
         }
     }
 
@@ -211,16 +234,25 @@ impl IdempotencyState {
             out.extend_from_slice(&self.duplicate_count.to_le_bytes());
             put_count(self.message_count, out);
         }
-        let all = self.producers().flat_map(|(name, messages)| {
-            let names = std::iter::once(name).chain(std::iter::repeat(&[][..]));
-            names.zip(messages)
-        });
+        let producers = self.producers.iter();
+        let all = producers.flat_map(|(name, producer)| producer.serialized_messages(name));
         let wanted = all.take(items.end.saturating_sub(1));
-        for (name, (iid, id)) in wanted.skip(items.start.saturating_sub(1)) {
-            put_field(name, out);
-            put_field(iid, out);
-            id.serialize(out);
+        for message in wanted.skip(items.start.saturating_sub(1)) {
+            serialize_message(message, out);
         }
+    }
+
+    pub(super) fn add_to_snapshot(
+        &mut self,
+        snapshot: &mut ValueSnapshot,
+    ) -> Result<(), Indivisible> {
+        self.serialize_items(0..1, snapshot.literal());
+        let bytes = self.heap_bytes();
+        self.producers
+            .add_to_snapshot(snapshot, bytes, |name, producer, out| {
+                let messages = producer.serialized_messages(name);
+                messages.for_each(|message| serialize_message(message, out));
+            })
     }
 
     /// # Errors

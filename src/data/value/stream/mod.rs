@@ -20,35 +20,36 @@ mod id_map;
 mod idempotency;
 mod lag;
 mod packed;
+mod serialize;
 mod trim;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::collections::BTreeMap;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
-use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::parts::{Indivisible, Pages, ValueSnapshot};
 use super::{Value, ValueVariant};
 
 use block::Block;
 use packed::encoded_string_len;
 
-pub use block::StreamEntry;
+pub use block::{Block as StreamBlock, StreamEntry};
 pub use group::{Consumer, ConsumerGroup, PendingEntry};
 pub use groups::{ClaimParameters, ClaimResult, StreamRules};
 pub use id::StreamId;
 pub use idempotency::IdempotencyState;
+pub use serialize::{StreamHeader, StreamOutline};
 pub use trim::{ReferencePolicy, TrimOptions, TrimPlan, TrimThreshold};
 
 /// A stream with its consumer groups.
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
-    blocks: VecDeque<Block>,
+    blocks: Pages<Block>,
     len: usize,
     /// The total encoded size of the entries in all blocks.
     entry_bytes: usize,
@@ -236,11 +237,12 @@ impl Stream {
 
     /// Applies `change` to a block and updates `entry_bytes`.
     fn update_block<R>(&mut self, block_index: usize, change: impl FnOnce(&mut Block) -> R) -> R {
-        let block = &mut self.blocks[block_index];
-        self.entry_bytes -= block.byte_len();
-        let result = change(block);
-        self.entry_bytes += block.byte_len();
-        result
+        self.blocks.update(block_index, |block| {
+            self.entry_bytes -= block.byte_len();
+            let result = change(block);
+            self.entry_bytes += block.byte_len();
+            result
+        })
     }
 
     /// After entries were deleted from a block: removes the block if it is empty, or compacts it if it is sparse.
@@ -253,67 +255,6 @@ impl Stream {
             // The last block keeps its deleted entries, since they count towards the block's entry and size limits.
             self.update_block(block_index, Block::compact);
         }
-    }
-
-    pub(super) fn serialize(&self, out: &mut Vec<u8>) {
-        self.serialize_header_and_blocks(0..self.blocks.len(), out);
-        put_count(self.groups.len(), out);
-        for (name, group) in &self.groups {
-            put_field(name, out);
-            group.serialize_items(0..group.serialized_item_count(), out);
-        }
-        if let Some(idempotency) = &self.idempotency {
-            idempotency.serialize_items(0..idempotency.serialized_item_count(), out);
-        }
-    }
-
-    /// Serializes the stream's header (last id, highest deleted id, count of added entries) and the given blocks.
-    pub(super) fn serialize_header_and_blocks(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
-        self.last_id.serialize(out);
-        self.max_deleted_id.serialize(out);
-        out.extend_from_slice(&self.entries_added.to_le_bytes());
-        put_count(blocks.len(), out);
-        let blocks = self.blocks.range(blocks);
-        blocks.for_each(|block| block.serialize(out));
-    }
-
-    pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Stream, DeserializeError> {
-        let mut stream = Stream::default();
-        stream.last_id = StreamId::deserialize(reader)?;
-        stream.max_deleted_id = StreamId::deserialize(reader)?;
-        stream.entries_added = reader.u64()?;
-        let mut newest = None;
-        for _ in 0..reader.u32()? {
-            let block = Block::deserialize(reader)?;
-            if newest.is_some_and(|newest| newest >= block.first_id) {
-                return Err(DeserializeError("stream blocks out of order"));
-            }
-            newest = block.entries().last().map(|entry| entry.id);
-            stream.len += block.live_count as usize;
-            stream.entry_bytes += block.byte_len();
-            stream.blocks.push_back(block);
-        }
-        if newest.is_some_and(|newest| newest > stream.last_id) {
-            return Err(DeserializeError("entries after a stream's last id"));
-        }
-        for _ in 0..reader.u32()? {
-            let name = reader.field()?;
-            let last = stream.groups.last_key_value();
-            if last.is_some_and(|(last, _)| &**last >= name) {
-                return Err(DeserializeError("stream groups out of order"));
-            }
-            stream.put_group(name, ConsumerGroup::deserialize(reader)?);
-        }
-        Ok(stream)
-    }
-
-    /// Like [`Stream::deserialize`], for a stream that was serialized with its idempotency state.
-    pub(super) fn deserialize_with_idempotency(
-        reader: &mut ByteReader<'_>,
-    ) -> Result<Stream, DeserializeError> {
-        let mut stream = Stream::deserialize(reader)?;
-        stream.idempotency = Some(Box::new(IdempotencyState::deserialize(reader)?));
-        Ok(stream)
     }
 }
 
@@ -333,6 +274,10 @@ impl Drop for Stream {
 }
 
 impl ValueVariant for Stream {
+    fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
+        self.add_sections(snapshot)
+    }
+
     fn into_value(self) -> Value {
         Value::Stream(Box::new(self))
     }

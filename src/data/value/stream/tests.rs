@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use crate::rt::test_rng::TestRng;
 
 use super::*;
+use crate::data::value::{ByteReader, DeserializeError};
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -34,16 +35,23 @@ fn pairs(fields: &Fields) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
 }
 
 fn serialize(stream: &Stream) -> Vec<u8> {
-    let mut serialized = Vec::new();
+    let mut serialized = vec![stream.serialized_type()];
     stream.serialize(&mut serialized);
     serialized
 }
 
 fn deserialize(serialized: &[u8]) -> Result<Stream, DeserializeError> {
     let mut reader = ByteReader::new(serialized);
-    let stream = Stream::deserialize(&mut reader)?;
+    let stream = read_stream(&mut reader)?;
     assert!(reader.rest().is_empty());
     Ok(stream)
+}
+
+fn read_stream(reader: &mut ByteReader<'_>) -> Result<Stream, DeserializeError> {
+    match Value::deserialize(reader)? {
+        Value::Stream(stream) => Ok(*stream),
+        _ => Err(DeserializeError("not a stream")),
+    }
 }
 
 /// Random fields: mostly common names, and sometimes unique, empty or large ones.
@@ -420,7 +428,7 @@ fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
             };
         }
         let mut reader = ByteReader::new(&forged);
-        let Ok(mut stream) = Stream::deserialize(&mut reader) else {
+        let Ok(mut stream) = read_stream(&mut reader) else {
             continue;
         };
         accepted += 1;

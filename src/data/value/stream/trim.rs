@@ -1,8 +1,5 @@
 //! Trimming: removes a stream's oldest entries.
 
-use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
-use crate::rt::discard;
-
 use super::block::Block;
 use super::{Stream, StreamId};
 
@@ -146,7 +143,7 @@ impl Stream {
 
     fn plan_prefix_trim(&self, trim: &TrimOptions) -> TrimPlan {
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
-        for block in &self.blocks {
+        for block in self.blocks.iter() {
             let live = block.live_count as usize;
             if removed + live > trim.limit {
                 break;
@@ -189,20 +186,13 @@ impl Stream {
             self.len -= block.live_count as usize;
             self.entry_bytes -= block.byte_len();
         }
-        let removed = self.blocks.drain(..plan.leading_blocks);
-        if removed.len() > INLINE_FREE_ELEMENTS_MAX {
-            discard(removed.collect::<Vec<_>>());
-        } else {
-            drop(removed);
-        }
+        self.blocks.remove_range(0..plan.leading_blocks);
         if plan.entries_in_next_block > 0 {
             self.update_block(0, |block| block.delete_oldest(plan.entries_in_next_block));
             self.len -= plan.entries_in_next_block;
             self.reclaim_block(0);
         }
-        if self.blocks.len() < self.blocks.capacity() / 4 {
-            self.blocks.shrink_to(2 * self.blocks.len());
-        }
+        self.blocks.shrink_if_sparse();
         before - self.len
     }
 }

@@ -1,0 +1,197 @@
+//! A container that its owner can share with one snapshot. The owner reads without a lock.
+
+use std::cell::UnsafeCell;
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::base::sync::Mutex;
+use crate::rt::discard;
+
+use super::{Indivisible, PartWriter, Section, ValueSnapshot};
+
+/// A container `T`. While a snapshot reads it, `P` tracks which parts are written.
+pub struct CopyOnWrite<T, P>(State<T, P>);
+
+enum State<T, P> {
+    Exclusive(T),
+    /// The container returns to `Exclusive` at the first change after the snapshot has ended.
+    Shared(Owner<T, P>),
+}
+
+/// Only the owner changes `content`, and only while it holds the lock of `walk`. The snapshot reads `content` only
+/// while it holds that lock.
+struct Shared<T, P> {
+    content: UnsafeCell<T>,
+    /// `None` once the snapshot has ended.
+    walk: Mutex<Option<Walk<P>>>,
+}
+
+// SAFETY: the lock orders the owner's changes and the snapshot's reads. Both may read at once, hence `T: Sync`, and
+// either may drop the content, hence `T: Send`.
+unsafe impl<T: Send + Sync, P: Send> Sync for Shared<T, P> {}
+
+/// The state of a snapshot's pass over a container.
+pub(super) struct Walk<P> {
+    pub progress: P,
+    pub writer: PartWriter,
+}
+
+/// The owner's reference. There is exactly one for each [`Shared`].
+struct Owner<T, P>(Arc<Shared<T, P>>);
+
+/// The snapshot's reference.
+struct Reader<T: Send + 'static, P: Send + 'static> {
+    /// `None` only while the reader is dropped.
+    shared: Option<Arc<Shared<T, P>>>,
+    finished_walk: Option<Walk<P>>,
+}
+
+/// Tracks the parts of a container `T` that a snapshot has written.
+pub(super) trait Progress<T>: Send + Sized + 'static {
+    /// Writes unwritten parts; see [`Section::write`].
+    fn write(walk: &mut Walk<Self>, content: &T, limit: usize, out: &mut Vec<u8>) -> Option<u32>;
+}
+
+impl<T, P> CopyOnWrite<T, P> {
+    pub const fn new(content: T) -> Self {
+        CopyOnWrite(State::Exclusive(content))
+    }
+}
+
+impl<T: Default, P> CopyOnWrite<T, P> {
+    /// The content, unless a snapshot reads it.
+    #[inline]
+    pub fn get_mut(&mut self) -> Option<&mut T> {
+        if matches!(self.0, State::Shared(_)) {
+            self.try_unshare();
+        }
+        match &mut self.0 {
+            State::Exclusive(content) => Some(content),
+            State::Shared(_) => None,
+        }
+    }
+
+    #[cold]
+    fn try_unshare(&mut self) {
+        if let State::Shared(owner) = &mut self.0
+            && let Some(shared) = Arc::get_mut(&mut owner.0)
+        {
+            self.0 = State::Exclusive(std::mem::take(shared.content.get_mut()));
+        }
+    }
+
+    /// Runs `change` on the content. If it gets a walk, it must first save the unwritten parts that it alters.
+    #[inline]
+    pub(super) fn modify<R>(
+        &mut self,
+        change: impl FnOnce(&mut T, Option<&mut Walk<P>>) -> R,
+    ) -> R {
+        match &mut self.0 {
+            State::Exclusive(content) => change(content, None),
+            State::Shared(_) => self.modify_shared(change),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn modify_shared<R>(&mut self, change: impl FnOnce(&mut T, Option<&mut Walk<P>>) -> R) -> R {
+        self.try_unshare();
+        match &mut self.0 {
+            State::Exclusive(content) => change(content, None),
+            State::Shared(owner) => {
+                let mut walk = owner.0.walk.lock();
+                // SAFETY: the lock excludes the snapshot, and the mutable borrow of `self` excludes the owner's reads.
+                change(unsafe { &mut *owner.0.content.get() }, walk.as_mut())
+            }
+        }
+    }
+
+    /// Appends the content to `snapshot` as one section. `content_bytes` is its estimated size.
+    pub(super) fn share(
+        &mut self,
+        snapshot: &mut ValueSnapshot,
+        content_bytes: usize,
+        progress: P,
+    ) -> Result<(), Indivisible>
+    where
+        T: Send + Sync + 'static,
+        P: Progress<T>,
+    {
+        let content = std::mem::take(self.get_mut().ok_or(Indivisible)?);
+        let writer = snapshot.part_writer(content_bytes);
+        let shared = Arc::new(Shared {
+            content: UnsafeCell::new(content),
+            walk: Mutex::new(Some(Walk { progress, writer })),
+        });
+        self.0 = State::Shared(Owner(shared.clone()));
+        snapshot.sections.push_back(Box::new(Reader {
+            shared: Some(shared),
+            finished_walk: None,
+        }));
+        Ok(())
+    }
+}
+
+impl<T, P> Deref for CopyOnWrite<T, P> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        match &self.0 {
+            State::Exclusive(content) => content,
+            // SAFETY: only `modify_shared` changes the content, and it needs `self` mutably.
+            State::Shared(owner) => unsafe { &*owner.0.content.get() },
+        }
+    }
+}
+
+impl<T, P> Drop for Owner<T, P> {
+    fn drop(&mut self) {
+        if let Some(walk) = &mut *self.0.walk.lock() {
+            walk.writer.retain(usize::MAX);
+        }
+    }
+}
+
+impl<T: Send + Sync + 'static, P: Progress<T>> Section for Reader<T, P> {
+    fn write(&mut self, limit: usize, out: &mut Vec<u8>) -> Option<u32> {
+        let shared = self.shared.as_ref()?;
+        let mut walk = shared.walk.lock();
+        // SAFETY: the owner changes the content only under the lock.
+        let content = unsafe { &*shared.content.get() };
+        let end_number = P::write(walk.as_mut()?, content, limit, out)?;
+        // End the walk under the lock, so that the owner saves no part after the last one.
+        self.finished_walk = walk.take();
+        Some(end_number)
+    }
+}
+
+impl<T: Send + 'static, P: Send + 'static> Drop for Reader<T, P> {
+    /// Frees the walk, and the content if its owner is gone, on another thread.
+    fn drop(&mut self) {
+        if let Some(shared) = self.shared.take() {
+            let walk = shared.walk.lock().take().or(self.finished_walk.take());
+            // The walk is dropped last, because it accounts for the content's memory.
+            discard((Arc::into_inner(shared), walk));
+        }
+    }
+}
+
+impl<T: Default, P> Default for CopyOnWrite<T, P> {
+    fn default() -> Self {
+        CopyOnWrite::new(T::default())
+    }
+}
+
+impl<T: Clone, P> Clone for CopyOnWrite<T, P> {
+    fn clone(&self) -> Self {
+        CopyOnWrite::new(T::clone(self))
+    }
+}
+
+impl<T: fmt::Debug, P> fmt::Debug for CopyOnWrite<T, P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        T::fmt(self, f)
+    }
+}
