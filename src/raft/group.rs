@@ -217,6 +217,7 @@ impl Group {
         self.is_stopping.set(true);
         self.voter_client.close();
         self.shut_down_openraft().await;
+        self.wait_for_background_purges().await;
     }
 
     /// The reason why nothing can be proposed any more.

@@ -4,7 +4,7 @@
 //! considers every earlier append durable too. If the vote's write completed before those appends, openraft would
 //! acknowledge entries that are not on disk. So the log store waits here for pending appends before it saves a vote.
 //!
-//! openraft's *core task*, which runs its main loop, awaits the saving of a vote, a truncation or a purge inline. On a
+//! openraft's *core task*, which runs its main loop, awaits the saving of a vote, a truncation, or a purge past the log's end inline. On a
 //! full or stalled disk that task is therefore *blocked*: it handles no message and its metrics freeze. See
 //! `group/stall.rs`.
 
@@ -32,6 +32,8 @@ pub(super) struct PendingIo {
     core_task_waker: Cell<Option<Waker>>,
     /// Counts truncations and purges, so that a log read can detect that entries were removed while it ran.
     pub(super) removal_count: Cell<u64>,
+    /// The number of purges that the core task does not wait for, and that have not completed.
+    pub(super) background_purge_count: Cell<usize>,
 }
 
 struct PendingAppend {

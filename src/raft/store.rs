@@ -15,6 +15,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::rc::Rc;
 
+use futures::FutureExt;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -26,6 +27,7 @@ use super::proposals::Proposals;
 use super::runtime;
 use super::types::{self, Entry, LogId, TypeConfig, Vote};
 use crate::base::limits::{APPLY_READ_BYTES, REPLICATE_BYTES_MAX};
+use crate::rt;
 use crate::storage::log::{Log, Record};
 
 /// Adapts a [`Log`] and a [`VoteStore`] to openraft's storage traits. Clones share the same log.
@@ -301,10 +303,32 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.pending_io.await_inline_write(truncate).await
     }
 
+    /// Waits for the disk only if the purge moves the log's end, as after a received checkpoint. Any other purge just
+    /// frees space, and openraft would commit nothing while it waited for the sync and for the removal of files.
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
         self.pending_io.removal_count.update(|count| count + 1);
-        let purge = async { self.poison_on_error(self.log.purge(through.into()).await) };
-        self.pending_io.await_inline_write(purge).await
+        let store = self.clone();
+        let mut purge =
+            Box::pin(async move { store.poison_on_error(store.log.purge(through.into()).await) });
+        if self
+            .log
+            .last()
+            .is_none_or(|last| last.index < through.index)
+        {
+            return self.pending_io.await_inline_write(purge).await;
+        }
+        // The first poll orders the purge before all later writes.
+        if let Some(result) = purge.as_mut().now_or_never() {
+            return result;
+        }
+        let pending = self.pending_io.clone();
+        pending.background_purge_count.update(|count| count + 1);
+        rt::spawn(async move {
+            // A failure has poisoned the group.
+            let _ = purge.await;
+            pending.background_purge_count.update(|count| count - 1);
+        });
+        Ok(())
     }
 }
 

@@ -103,10 +103,6 @@ impl std::ops::Deref for AlignedBuffer {
 /// [`BLOCK_BYTES`]. Returns the number of bytes written, and the buffer. With `durable`, the data is on disk on
 /// completion. Otherwise an [`fdatasync`] must follow, and only the completion of that sync is reported to the core's
 /// event loop.
-///
-/// If the disk needs a cache flush, the kernel completes a durable write in a kernel worker thread on the CPU that
-/// handles the disk's interrupts. That is 0.05 ms faster than a write and [`fdatasync`] if that CPU is idle, but up to
-/// a scheduler time slice slower if it is busy.
 pub async fn write_direct(
     fd: RawFd,
     buffer: AlignedBuffer,

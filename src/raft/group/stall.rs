@@ -68,6 +68,14 @@ impl Group {
             .then_some(vote.leader_id)
     }
 
+    /// Waits for the purges that run in the background, unless the disk is stalled.
+    pub(super) async fn wait_for_background_purges(&self) {
+        let deadline = Instant::now() + Duration::from_millis(DISK_STALL_MS);
+        while self.pending_io.background_purge_count.get() > 0 && Instant::now() < deadline {
+            Glommio::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
     /// Stops openraft's core task, even if it is blocked on the disk. The write that is then abandoned was never
     /// acknowledged.
     pub(super) async fn shut_down_openraft(&self) {

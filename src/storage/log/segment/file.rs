@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::format::{ChecksumSeed, SEGMENT_HEADER_BYTES, SegmentHeader, ZeroCopyPayload};
 use crate::base::disk;
-use crate::rt::file::AlignedBuffer;
+use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
 
 const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
@@ -131,22 +131,34 @@ impl SegmentFile {
 
     /// Like [`SegmentFile::write_at`], but writes the bytes of `frame` with each of `zero_copy_payloads` inserted at
     /// its offset. Uses `pwritev`, usually a single call, so that the payloads are not copied. Returns the bytes
-    /// written.
+    /// written, without the padding.
+    ///
+    /// A write that enters a new block is padded with zeros to the block's end. For a partial write, the kernel would
+    /// first read the block from the disk, unless it is cached, and the caller would wait for that.
     pub(super) fn write_vectored_at(
         &self,
         frame: &[u8],
         zero_copy_payloads: &[ZeroCopyPayload<'_>],
         offset: u64,
     ) -> io::Result<u64> {
-        if zero_copy_payloads.is_empty() {
-            return self.write_at(frame, offset).map(|()| frame.len() as u64);
+        static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+        let payload_bytes: usize = zero_copy_payloads
+            .iter()
+            .map(|(_, bytes)| bytes.len())
+            .sum();
+        let frame_bytes = (frame.len() + payload_bytes) as u64;
+        let (frame_end, block) = (offset + frame_bytes, BLOCK_BYTES as u64);
+        let enters_block = frame_end > offset.next_multiple_of(block);
+        if zero_copy_payloads.is_empty() && !enters_block {
+            return self.write_at(frame, offset).map(|()| frame_bytes);
         }
-        let (mut slices, mut start) = (Vec::with_capacity(2 * zero_copy_payloads.len() + 1), 0);
+        let (mut slices, mut start) = (Vec::with_capacity(2 * zero_copy_payloads.len() + 2), 0);
         for (at, bytes) in zero_copy_payloads {
             slices.extend([&frame[start..*at], bytes].map(IoSlice::new));
             start = *at;
         }
-        slices.push(IoSlice::new(&frame[start..]));
+        let padding = &ZEROS[..(frame_end.next_multiple_of(block) - frame_end) as usize];
+        slices.extend([&frame[start..], padding].map(IoSlice::new));
         let (mut rest, mut end) = (&mut slices[..], offset);
         while !rest.is_empty() {
             let count = rest.len().min(libc::UIO_MAXIOV as usize) as libc::c_int;
@@ -170,7 +182,7 @@ impl SegmentFile {
             }
         }
         self.update_cached_size(end);
-        Ok(end - offset)
+        Ok(frame_bytes)
     }
 
     /// Allocates blocks for a write that makes the file longer, so that the write cannot run out of space.
@@ -190,6 +202,26 @@ impl SegmentFile {
             // Not every file system supports fallocate. The write reports any real failure.
             false => Ok(()),
         }
+    }
+
+    /// Makes the file `bytes` longer, with allocated blocks that read as zeros. Returns whether it did.
+    pub(super) fn try_extend(&self, bytes: u64, min_free_bytes: u64) -> bool {
+        let end = self.size_bytes();
+        // SAFETY: the call takes no pointers, and `self` keeps the descriptor open.
+        let extend = || unsafe {
+            libc::fallocate(
+                self.buffered_fd(),
+                0,
+                end as libc::off_t,
+                bytes as libc::off_t,
+            ) == 0
+        };
+        let is_extended =
+            disk::require_free(&self.path, bytes + min_free_bytes).is_ok() && extend();
+        if is_extended {
+            self.update_cached_size(end + bytes);
+        }
+        is_extended
     }
 
     /// Raises the cached file size to at least `end`, after a write that ended there.
@@ -237,7 +269,9 @@ impl SegmentFile {
 
     /// Overwrites everything from `offset` on with zeros and syncs.
     pub(super) fn zero_tail(&self, offset: u64) -> io::Result<()> {
-        fill_zeros(&self.buffered_file, offset, self.size_bytes(), &mut || true)?;
+        fill_zeros(&self.buffered_file, offset, self.size_bytes(), &mut || {
+            Ok(())
+        })?;
         self.buffered_file.sync_data()
     }
 }
@@ -248,6 +282,8 @@ impl SegmentFile {
 pub(super) enum Preallocation {
     /// The blocks are written with zeros, so that a durable write changes no file metadata.
     WriteZeros,
+    /// The same, while the log is in use: a little at a time, so that no sync of the log queues behind a whole segment.
+    WriteZerosGradually,
     /// The blocks are only allocated, if the file system supports fallocate.
     Fallocate,
 }
@@ -279,12 +315,21 @@ pub(super) fn initialise(
     // SAFETY: the call takes no pointers, and `file` is open.
     let reserve = || unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0;
     // If fallocate fails for lack of space, so will writing the zeros.
-    if mode == Preallocation::WriteZeros || !reserve() {
+    if mode != Preallocation::Fallocate || !reserve() {
         let (start, end) = (
             existing_bytes.max(SEGMENT_HEADER_BYTES),
             bytes.max(SEGMENT_HEADER_BYTES),
         );
-        fill_zeros(&file, start, end, should_continue)?;
+        let mut after_chunk = || {
+            if mode != Preallocation::WriteZeros {
+                write_back(&file)?;
+            }
+            match should_continue() {
+                true => Ok(()),
+                false => Err(io::ErrorKind::Interrupted.into()),
+            }
+        };
+        fill_zeros(&file, start, end, &mut after_chunk)?;
     }
     file.sync_all()?;
     Ok(header)
@@ -294,19 +339,32 @@ fn fill_zeros(
     file: &File,
     start: u64,
     end: u64,
-    should_continue: &mut dyn FnMut() -> bool,
+    after_chunk: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let zeros = vec![0; ZERO_FILL_CHUNK_BYTES.min(end.saturating_sub(start) as usize)];
     let mut offset = start;
     while offset < end {
-        if !should_continue() {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
         let bytes = zeros.len().min((end - offset) as usize);
         file.write_all_at(&zeros[..bytes], offset)?;
         offset += bytes as u64;
+        after_chunk()?;
     }
     Ok(())
+}
+
+/// Writes the file's dirty pages to the disk and waits for that, without flushing the disk's cache.
+fn write_back(file: &File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes no pointers, and `file` is open.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+        return Ok(());
+    }
+    // The call consumes a write error, which the final sync would then not report.
+    let error = io::Error::last_os_error();
+    match error.raw_os_error() {
+        Some(libc::ENOSYS | libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP) => Ok(()),
+        _ => Err(error),
+    }
 }
 
 /// An unpredictable number, from the standard library's random hash keys.

@@ -3,7 +3,7 @@
 //!
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without gaps, of [`Options::segment_bytes`] each (less on a nearly
-//! full disk, more if a single frame is larger). A dedicated thread (`preallocator`) allocates or zero-fills them ahead
+//! full disk, more if a single frame is larger or the next segment is late). A dedicated thread (`preallocator`) allocates or zero-fills them ahead
 //! of use. Purged segments are renamed to `.spare` and reused. The shutdown marker, `mark`, records the boot id and how
 //! the log was last stopped.
 //!
@@ -72,6 +72,7 @@ mod preallocator;
 mod read;
 mod recovery;
 mod state;
+mod sync_method;
 mod writer;
 
 pub(super) use self::recovery::exists_in;

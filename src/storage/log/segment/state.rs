@@ -24,6 +24,7 @@ use super::format::{
 use super::index::{OFFSET_MAX, RecordIndex};
 use super::preallocator::Preallocator;
 use super::recovery::RecoveredSegments;
+use super::sync_method::SyncMethodChooser;
 
 /// Bytes that an operation takes in a frame.
 fn operation_bytes(operation: &Operation) -> u64 {
@@ -69,6 +70,8 @@ pub(super) struct State {
     pending_preallocation: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
     /// The number of frames in the last segment that were synced as part of their write.
     tail_durable_frame_count: u64,
+    /// How often the last segment has grown because the next one was not ready.
+    tail_extension_count: u64,
     /// Segments with frames that were written and not synced, oldest first.
     unsynced_segments: Vec<Arc<SegmentFile>>,
 
@@ -86,6 +89,7 @@ pub(super) struct State {
     shutdown_marker: ShutdownMarker,
     pub(super) fault_hook: Option<FaultHook>,
     pub(super) throttle: Throttle,
+    pub(super) sync_method: SyncMethodChooser,
 }
 
 /// The end of the written log when a sync started.
@@ -128,6 +132,7 @@ impl State {
             next_segment,
             pending_preallocation: None,
             tail_durable_frame_count: 0,
+            tail_extension_count: 0,
             unsynced_segments: Vec::new(),
             next_frame,
             synced_frame: next_frame - 1,
@@ -138,6 +143,7 @@ impl State {
             shutdown_marker,
             fault_hook: options.fault_hook.clone(),
             throttle: Throttle::new(directory),
+            sync_method: SyncMethodChooser::default(),
         }
     }
 
@@ -248,9 +254,33 @@ impl State {
         {
             return false;
         }
-        self.preallocate_if_half_full(preallocator);
-        let fits = self.fits_in_tail(bytes) || (self.try_rotate() && self.fits_in_tail(bytes));
-        fits && self.allocate(bytes, Priority::Data).is_ok()
+        self.try_make_room(bytes, preallocator) && self.allocate(bytes, Priority::Data).is_ok()
+    }
+
+    /// Rotates to the next segment, or extends the last one, until a frame of `bytes` fits. Returns false if the frame
+    /// must wait for the next segment.
+    pub(super) fn try_make_room(&mut self, bytes: u64, preallocator: &Preallocator) -> bool {
+        loop {
+            self.preallocate_if_half_full(preallocator);
+            if self.fits_in_tail(bytes) {
+                return true;
+            }
+            if !self.try_rotate() && !self.try_extend_tail() {
+                return false;
+            }
+        }
+    }
+
+    /// Extends the last segment by one step, if the next one is being preallocated.
+    fn try_extend_tail(&mut self) -> bool {
+        let (tail, step) = (self.tail(), limits::LOG_EXTENSION_BYTES);
+        let is_extended = self.pending_preallocation.is_some()
+            && self.tail_extension_count < limits::LOG_EXTENSIONS_MAX
+            && (2 * step..=OFFSET_MAX - step).contains(&tail.size_bytes())
+            && self.write_offset <= tail.size_bytes()
+            && tail.try_extend(step, limits::LOG_RESERVE_BYTES);
+        self.tail_extension_count += u64::from(is_extended);
+        is_extended
     }
 
     /// Writes `records` through the page cache. The caller must have checked `can_write_inline`.
@@ -407,11 +437,11 @@ impl State {
         self.synced_index = self.synced_index.max(point.index);
     }
 
-    /// Marks the log as durable up to and including the frame just written. If that frame holds a purge, the purged
-    /// segments may now be dropped.
-    pub(super) fn finish_durable_write(&mut self) {
+    /// Marks the log as durable up to `point`, the end of the frame that the writer task has just written. If that frame
+    /// holds a purge, the purged segments may now be dropped.
+    pub(super) fn finish_durable_write(&mut self, point: SyncPoint) {
         self.tail_durable_frame_count += 1;
-        self.finish_sync(self.sync_point());
+        self.finish_sync(point);
         if let Some(oldest) = self.pending_oldest_segment.take() {
             self.durable_oldest_segment = oldest;
         }
@@ -459,7 +489,7 @@ impl State {
     }
 
     /// Whether a frame of `bytes` fits in the last segment. A frame too large for any segment extends the current file.
-    pub(super) fn fits_in_tail(&self, bytes: u64) -> bool {
+    fn fits_in_tail(&self, bytes: u64) -> bool {
         let tail = self.tail();
         let end = self.write_offset.next_multiple_of(BLOCK_BYTES as u64)
             + bytes.next_multiple_of(BLOCK_BYTES as u64);
@@ -488,7 +518,7 @@ impl State {
     }
 
     /// Starts preallocating the next segment once the last one is half full, and collects a finished preallocation.
-    pub(super) fn preallocate_if_half_full(&mut self, preallocator: &Preallocator) {
+    fn preallocate_if_half_full(&mut self, preallocator: &Preallocator) {
         if let Some(receiver) = &mut self.pending_preallocation {
             match receiver.try_recv() {
                 Ok(None) => {}
@@ -516,7 +546,7 @@ impl State {
         match self.tail_durable_frame_count * limits::LOG_ZERO_FILL_BYTES_PER_SYNC_MAX
             > self.write_offset
         {
-            true => Preallocation::WriteZeros,
+            true => Preallocation::WriteZerosGradually,
             false => Preallocation::Fallocate,
         }
     }
@@ -538,7 +568,7 @@ impl State {
     }
 
     /// Rotates to the next segment if it is ready.
-    pub(super) fn try_rotate(&mut self) -> bool {
+    fn try_rotate(&mut self) -> bool {
         let Some(next) = self.next_segment.take() else {
             return false;
         };
@@ -549,6 +579,7 @@ impl State {
         );
         self.segments.push_back(next);
         self.tail_durable_frame_count = 0;
+        self.tail_extension_count = 0;
         self.write_offset = SEGMENT_HEADER_BYTES;
         true
     }

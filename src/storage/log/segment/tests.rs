@@ -2,9 +2,13 @@
 //! frames, missing files and machine crashes.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::super::fault::DiskAccess;
 use super::super::tests::{
     Random, ScratchDir, append, append_and_wait, kill, open_log, read_all, record,
     small_log_options,
@@ -12,6 +16,7 @@ use super::super::tests::{
 use super::super::{Backend, Log, Options, Recovery};
 use super::format::{FrameHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::base::error::Fatal;
+use crate::base::limits::LOG_EXTENSION_BYTES;
 use crate::rt::file::run_test;
 
 type OpenResult = Result<(Rc<dyn Log>, Recovery), Fatal>;
@@ -386,4 +391,97 @@ fn opening_an_unwritable_directory_reports_its_path() {
         panic!("expected a setup error");
     };
     assert!(text.contains("/proc/quorate-cannot"), "{text}");
+}
+
+#[test]
+fn a_buffered_write_never_leaves_the_rest_of_a_block_to_be_read() {
+    run_test(async {
+        let directory = ScratchDir::new("padding");
+        let (log, _) = open(&directory).expect("opens");
+        let path = &segment_paths(&directory)[0];
+        // Stale bytes, as in a recycled segment.
+        let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+        file.write_all_at(&[0xEE; 32 << 10], SEGMENT_HEADER_BYTES)
+            .unwrap();
+        for (index, bytes) in (1..).zip([10, 10, 5000, 9000]) {
+            append_and_wait(&*log, vec![record(1, index, &vec![1; bytes], false)]).await;
+            let (offset, length, _) = *list_frames(path).last().unwrap();
+            let end = (offset + length) as usize;
+            let rest = &fs::read(path).unwrap()[end..=end.next_multiple_of(4096)];
+            assert!(matches!(rest, [zeros @ .., 0xEE] if zeros.iter().all(|byte| *byte == 0)));
+        }
+    });
+}
+
+#[test]
+fn appends_extend_the_last_segment_while_the_next_one_is_late() {
+    run_test(async {
+        let directory = ScratchDir::new("late");
+        let gate = Arc::new(std::sync::Mutex::new(()));
+        let hook_gate = gate.clone();
+        let options = Options {
+            segment_bytes: 2 * LOG_EXTENSION_BYTES,
+            fault_hook: Some(Arc::new(move |access| {
+                if access == DiskAccess::Preallocate {
+                    drop(hook_gate.lock());
+                }
+                Ok(())
+            })),
+            ..Options::default()
+        };
+        let (log, _) = open_log(&directory, Backend::Segment, options).expect("opens");
+        let payload = vec![7; 1 << 20];
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (lock, locked) = std::sync::mpsc::channel();
+        let holder = std::thread::spawn(move || {
+            let _closed = gate.lock();
+            lock.send(()).unwrap();
+            let _ = released.recv_timeout(std::time::Duration::from_secs(60));
+        });
+        locked.recv().unwrap();
+        for index in 1..=30 {
+            append_and_wait(&*log, vec![record(1, index, &payload, index == 20)]).await;
+        }
+        assert_eq!(segment_paths(&directory).len(), 1);
+        drop(release);
+        holder.join().unwrap();
+        for index in 31..=40 {
+            append_and_wait(&*log, vec![record(1, index, &payload, false)]).await;
+        }
+        let written = read_all(&*log).await;
+        kill(log).await;
+        let (log, recovery) = open(&directory).expect("reopens");
+        assert!(recovery.truncated_tail.is_none());
+        assert!(written.len() == 40 && read_all(&*log).await == written);
+    });
+}
+
+#[test]
+fn an_unsynced_append_does_not_wait_for_the_sync_of_a_purge() {
+    run_test(async {
+        let directory = ScratchDir::new("purge");
+        let syncs = Arc::new(AtomicUsize::new(0));
+        let counted = syncs.clone();
+        let options = Options {
+            fault_hook: Some(Arc::new(move |access| {
+                counted.fetch_add(usize::from(access == DiskAccess::Sync), Ordering::Relaxed);
+                Ok(())
+            })),
+            ..small_log_options()
+        };
+        let (log, _) = open_log(&directory, Backend::Segment, options).expect("opens");
+        let records: Vec<_> = (1..=3).map(|index| record(1, index, b"x", false)).collect();
+        append_and_wait(&*log, records[..2].to_vec()).await;
+        let purge = log.purge(records[0].position);
+        while syncs.load(Ordering::Relaxed) == 0 {
+            crate::rt::yield_now().await;
+        }
+        let mut appended = append(&*log, records[2..].to_vec());
+        assert!(matches!(appended.try_recv(), Ok(Some(Ok(())))));
+        purge.await.expect("a purge");
+        assert_eq!(log.synced_index(), 2, "the sync began before the append");
+        kill(log).await;
+        let (log, _) = open(&directory).expect("reopens");
+        assert_eq!(read_all(&*log).await.len(), 2);
+    });
 }

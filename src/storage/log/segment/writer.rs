@@ -12,7 +12,7 @@ use crate::base::limits;
 use crate::rt::file::{self, AlignedBuffer, BLOCK_BYTES};
 use crate::rt::{self, blocking};
 use crate::storage::log::fault::{self, DiskAccess};
-use crate::storage::log::queue::{self, QueuedOperation};
+use crate::storage::log::queue::{self, Operation, QueuedOperation};
 use crate::storage::log::signal::WakeSignal;
 use crate::storage::log::space::{Priority, Shortage};
 
@@ -20,6 +20,7 @@ use super::file::SegmentFile;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::index::OFFSET_MAX;
 use super::state::WriterPhase;
+use super::sync_method::SyncMethod;
 use super::{Shared, preallocator};
 
 /// Runs until the log's handle is dropped.
@@ -129,8 +130,18 @@ impl Shared {
         }
         self.write_buffered(buffer, large).await?;
         if sync {
-            self.sync_unsynced_segments().await?;
-            self.state.borrow_mut().finish_durable_write();
+            let (segments, point) = {
+                let mut state = self.state.borrow_mut();
+                // The sync may have a second of writes to flush. Appends complete in order, but may overtake a purge.
+                if let [only] = operations
+                    && matches!(only.operation, Operation::Purge(_))
+                {
+                    state.phase = WriterPhase::Syncing;
+                }
+                state.start_sync()
+            };
+            self.sync_segments(&segments).await?;
+            self.state.borrow_mut().finish_durable_write(point);
         }
         Ok(())
     }
@@ -149,12 +160,15 @@ impl Shared {
         let Some(fd) = segment.direct_fd() else {
             return Err(io::Error::other("the segment has no direct descriptor"));
         };
-        let write_syncs =
-            segment.has_write_through() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
+        let needs_flush = !segment.has_write_through();
         let is_short = buffer.len() <= limits::INLINE_SYNC_BYTES_MAX;
-        let is_blocking = !write_syncs && is_short && blocking::should_sync_inline();
+        let is_blocking = needs_flush && is_short && blocking::should_sync_inline();
+        let is_small = buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
         buffer.pad_to(BLOCK_BYTES);
         let (bytes, started) = (buffer.len(), Instant::now());
+        let method = (needs_flush && is_small && !is_blocking)
+            .then(|| self.state.borrow().sync_method.choose(started));
+        let write_syncs = !needs_flush || method == Some(SyncMethod::Combined);
         let (written, buffer) = match is_blocking {
             true => blocking::write(fd, buffer, offset).await,
             false => file::write_direct(fd, buffer, offset, write_syncs).await,
@@ -172,11 +186,16 @@ impl Shared {
         if !write_syncs && !is_blocking {
             file::fdatasync(fd).await?;
         }
-        blocking::record_latency(started.elapsed());
+        let now = Instant::now();
+        blocking::record_latency(now - started);
         segment.update_cached_size(offset + bytes as u64);
         let mut state = self.state.borrow_mut();
+        if let Some(method) = method {
+            state.sync_method.record(method, started, now);
+        }
         state.advance_past_frame(bytes as u64);
-        state.finish_durable_write();
+        let point = state.sync_point();
+        state.finish_durable_write(point);
         Ok(())
     }
 
@@ -252,12 +271,10 @@ impl Shared {
         loop {
             let receiver = {
                 let mut state = self.state.borrow_mut();
-                state.preallocate_if_half_full(&self.preallocator);
-                match state.fits_in_tail(bytes) {
-                    true => return Ok(()),
-                    false if state.try_rotate() => continue,
-                    false => state.take_pending_preallocation(&self.preallocator),
+                if state.try_make_room(bytes, &self.preallocator) {
+                    return Ok(());
                 }
+                state.take_pending_preallocation(&self.preallocator)
             };
             let segment = file::receive_from_thread(receiver).await;
             let segment = segment.unwrap_or_else(|| Err(preallocator::thread_exited_error()))?;
@@ -315,11 +332,6 @@ impl Shared {
                 Err(error) => Err(clone_error(error)),
             });
         }
-    }
-
-    async fn sync_unsynced_segments(&self) -> io::Result<()> {
-        let (segments, _) = self.state.borrow_mut().start_sync();
-        self.sync_segments(&segments).await
     }
 
     async fn sync_segments(&self, segments: &[Arc<SegmentFile>]) -> io::Result<()> {
