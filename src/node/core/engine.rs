@@ -119,6 +119,8 @@ pub struct DeferredWork {
     pub is_waiting_for_checkpoint_chunk: Rc<Cell<bool>>,
     /// A task is waiting for the checkpoint writer to accept more chunks.
     pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
+    /// The serialization speed at which most slices of a snapshot keep to `checkpoint-slice-us`.
+    pub snapshot_bytes_per_us: Option<usize>,
 }
 
 /// Which of the requests that this core submits have already waited for a quorum: see `event_loop::overdue`.

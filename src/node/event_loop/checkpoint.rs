@@ -1,7 +1,7 @@
 //! The checkpoint work of one core's event loop: incrementally writing a copy-on-write snapshot of its shard, or
 //! installing a checkpoint received from the leader.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
@@ -9,9 +9,10 @@ use crate::node::core::message::Message;
 use crate::rt::{self, Parker};
 use crate::shard::{InstallStep, SnapshotStep};
 
-/// Estimated serialization speed, used to convert a time slice into bytes. Measured with small values in a release
-/// build: 64 KiB took 130 us.
-const SNAPSHOT_BYTES_PER_US: usize = 500;
+/// Bounds on the serialization speed that converts a time slice into bytes. Small values reach the upper one while they
+/// are in the CPU's cache.
+const SNAPSHOT_BYTES_PER_US_MIN: usize = 50;
+const SNAPSHOT_BYTES_PER_US_MAX: usize = 500;
 
 impl Engine {
     /// Serializes this shard's snapshot for one time slice, if a checkpoint is running. Returns whether it did any
@@ -24,9 +25,18 @@ impl Engine {
             return false;
         }
         let slice_us = self.config.checkpoint_slice().as_micros() as usize;
-        match shard.snapshot_step(slice_us * SNAPSHOT_BYTES_PER_US) {
+        let speed = self.deferred.snapshot_bytes_per_us;
+        let speed = speed.unwrap_or(SNAPSHOT_BYTES_PER_US_MAX);
+        let started = Instant::now();
+        match shard.snapshot_step(slice_us * speed) {
             SnapshotStep::Idle => return false,
-            SnapshotStep::SliceWritten => {}
+            SnapshotStep::SliceWritten => {
+                let speed = match started.elapsed().as_micros() as usize > slice_us {
+                    true => SNAPSHOT_BYTES_PER_US_MIN.max(speed - speed / 8),
+                    false => SNAPSHOT_BYTES_PER_US_MAX.min(speed + speed / 32),
+                };
+                self.deferred.snapshot_bytes_per_us = Some(speed);
+            }
             SnapshotStep::SinkFull(sink, bytes) => {
                 // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.is_waiting_for_checkpoint_writer.replace(true) {

@@ -43,6 +43,9 @@ impl Engine {
         if wasted > DEFRAG_BYTES_MIN
             && wasted > memory::used_bytes() / DEFRAG_WASTE_DIVISOR
             && let Some(shard) = &mut self.shard
+            // A checkpoint already takes its share of the core, and its freed buffers look like fragmentation. Under
+            // `maxmemory`, though, waiting would cost keys.
+            && (!shard.is_writing_snapshot() || self.status.degraded.memory_limit_bytes > 0)
         {
             shard.compact(self.now_ms, work_units);
         }

@@ -22,6 +22,9 @@ impl Engine {
     pub fn start_iteration(&mut self) {
         self.now_ms = clock::now_ms();
         self.metrics.iteration_budget.reset();
+        if let Some(raft) = &self.raft {
+            raft.sequencer.start_iteration();
+        }
         self.admission.end_pause_when_due();
         let role = self.status.raft.role;
         self.admission.awaits_switch_master = self.sentinel_clients.observe_role(role, self.now_ms);

@@ -8,6 +8,8 @@
 //! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
 //! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,
 //!   because clients may have accessed them since their selection.
+//! - An iteration of the event loop starts one search, and more only to make room for its own writes. So a large excess,
+//!   as after `maxmemory` is lowered, is evicted between requests.
 //!
 //! Outside this module: how a shard selects candidates (`keyspace::Victim`), and which memory limit applies
 //! (`raft_core`).
@@ -25,6 +27,9 @@ use super::sequencer::Sequencer;
 
 /// Spare eviction candidates to keep, in bytes, beyond the need that the size of the last entry predicts.
 const CANDIDATE_RESERVE_BYTES: u64 = 64 * 1024;
+
+/// An estimate of the memory that a byte of writes takes, on the high side.
+const MEMORY_PER_ENTRY_BYTE: u64 = 2;
 
 /// Fragmentation up to 1/16 of the memory limit is not counted as usage.
 const FRAGMENTATION_IGNORED_DIVISOR: u64 = 16;
@@ -65,6 +70,18 @@ pub struct Eviction {
     no_candidates_found: bool,
     /// When the last search ended, if it found nothing.
     last_empty_search_at_ms: Option<u64>,
+    iteration: IterationSearches,
+}
+
+/// The searches of the current event loop iteration.
+#[derive(Debug, Default)]
+struct IterationSearches {
+    has_searched: bool,
+    /// The estimated memory that the iteration's writes take, and that of the candidates that it has found.
+    written_bytes: u64,
+    found_bytes: u64,
+    /// A search waits for the next iteration.
+    is_postponed: bool,
 }
 
 impl Eviction {
@@ -119,8 +136,24 @@ impl Eviction {
         if since_empty_ms.is_some_and(|ms| ms < EVICTION_RETRY_MS) {
             return None;
         }
-        let wanted = self.excess_bytes(2 * self.last_entry_bytes + CANDIDATE_RESERVE_BYTES);
-        (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
+        let expected = MEMORY_PER_ENTRY_BYTE * self.last_entry_bytes + CANDIDATE_RESERVE_BYTES;
+        let wanted = self.excess_bytes(expected);
+        if wanted <= self.candidate_bytes {
+            return None;
+        }
+        let iteration = &mut self.iteration;
+        iteration.is_postponed =
+            iteration.has_searched && iteration.found_bytes >= iteration.written_bytes;
+        (!iteration.is_postponed).then(|| wanted - self.candidate_bytes)
+    }
+
+    pub fn start_iteration(&mut self) {
+        self.iteration = IterationSearches::default();
+    }
+
+    /// Whether the event loop must not sleep, because its next iteration has a search to start.
+    pub fn has_postponed_search(&self) -> bool {
+        self.iteration.is_postponed
     }
 
     /// Starts a search for `bytes` of candidates, and returns the request for each of the `shards` shards.
@@ -130,6 +163,7 @@ impl Eviction {
             self.no_evictable_keys_found,
             self.no_candidates_found,
         ) = (shards, true, true);
+        self.iteration.has_searched = true;
         VictimSearch {
             bytes: bytes.div_ceil(shards as u64),
             reselects: std::mem::take(&mut self.has_discarded_candidates),
@@ -149,7 +183,9 @@ impl Eviction {
         if self.candidates.is_empty() {
             self.candidates_since_ms = now_ms;
         }
-        self.candidate_bytes += victims.iter().map(|victim| victim.bytes).sum::<u64>();
+        let bytes: u64 = victims.iter().map(|victim| victim.bytes).sum();
+        self.candidate_bytes += bytes;
+        self.iteration.found_bytes += bytes;
         self.candidates.extend(victims);
         self.candidates.sort_by_key(|victim| victim.score);
     }
@@ -163,6 +199,7 @@ impl Eviction {
         }
         if incoming > 0 {
             self.last_entry_bytes = incoming as u64;
+            self.iteration.written_bytes += MEMORY_PER_ENTRY_BYTE * incoming as u64;
         }
         let (excess, mut bytes) = (self.excess_bytes(incoming as u64), 0);
         while bytes < excess
@@ -195,6 +232,12 @@ impl Eviction {
 }
 
 impl Sequencer {
+    /// Called at the start of each iteration of the event loop.
+    #[inline]
+    pub fn start_iteration(&self) {
+        self.eviction().start_iteration();
+    }
+
     /// Sets the source of the memory usage that is compared with the limit.
     pub fn set_memory_usage(&self, usage: MemoryUsage) {
         self.eviction().usage = usage;
@@ -243,6 +286,7 @@ mod tests {
             ..Eviction::default()
         };
         let mut count_after_search = |now_ms| {
+            eviction.start_iteration();
             let bytes = eviction.candidate_bytes_wanted(|| now_ms).unwrap();
             let search = eviction.start_search(bytes, 1);
             let victims = keyspace.find_victims(&mut pool, &policy, search, now_ms, rand::random);
@@ -252,6 +296,40 @@ mod tests {
         assert_eq!(count_after_search(1000), 1);
         assert_eq!(count_after_search(1001), 1, "a duplicate candidate");
         assert_eq!(count_after_search(1001 + EVICTION_CANDIDATE_TTL_MS), 1);
+    }
+
+    #[test]
+    fn an_iteration_searches_again_only_for_its_own_writes() {
+        let mut eviction = Eviction {
+            limit_bytes: 1,
+            is_eviction_allowed: true,
+            ..Eviction::default()
+        };
+        let count_searches = |eviction: &mut Eviction| {
+            let mut count = 0;
+            while let Some(bytes) = eviction.candidate_bytes_wanted(|| 0) {
+                eviction.start_search(bytes, 1);
+                let victim = Victim {
+                    score: 0,
+                    db: 0,
+                    bytes: 1000,
+                    version: 1,
+                    key: b"key"[..].into(),
+                };
+                let victims = Victims {
+                    keys: vec![victim],
+                    no_evictable_keys: false,
+                };
+                eviction.add_candidates(victims, 0);
+                count += 1;
+            }
+            count
+        };
+        assert_eq!(count_searches(&mut eviction), 1);
+        assert!(eviction.has_postponed_search());
+        eviction.start_iteration();
+        eviction.take_evictions(2500, 0);
+        assert_eq!(count_searches(&mut eviction), 5);
     }
 
     #[test]
@@ -268,6 +346,7 @@ mod tests {
             "no second search may start while one is running"
         );
         eviction.add_candidates(Victims::default(), 1000);
+        eviction.start_iteration();
         assert!(
             eviction.candidate_bytes_wanted(|| 1001).is_none(),
             "an immediate retry would spin"

@@ -334,6 +334,7 @@ impl Sequencer {
         !state.output.is_empty()
             || state.schedule.needs_poll
             || state.proposals.is_commit_delay_over()
+            || state.eviction.has_postponed_search()
     }
 
     /// Whether a proposal is in flight.
