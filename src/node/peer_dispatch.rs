@@ -78,6 +78,7 @@ impl PeerDispatcher {
             PeerCall::LogEnd => ready(cluster.handle_log_end(&request)),
             PeerCall::ReachableMembers => ready(rpc.handle_reachability_query()),
             PeerCall::AccessReport => ready(rpc.handle_access_report(request.slice(1..))),
+            PeerCall::CheckpointTurn => ready(rpc.handle_checkpoint_turn(from, &request[1..])),
             PeerCall::IsMember => ready(cluster.handle_is_member(&request)),
             PeerCall::BootstrapPromise => Box::pin(cluster.clone().handle_promise(request)),
             PeerCall::HandoffOffer => Box::pin(cluster.clone().handle_handoff_offer()),

@@ -11,6 +11,7 @@ pub mod acks;
 pub mod bootstrap;
 pub mod bootstrap_guard;
 mod change;
+pub mod checkpoint_turn;
 pub mod cluster_id;
 pub mod conditions;
 pub mod digests;

@@ -1,9 +1,12 @@
 //! The trigger for automatic checkpoints. One is due when, since the last one started, the log has grown by more than
 //! both a threshold and the estimated cost of the next checkpoint in bytes. So checkpoints never write more than the
-//! log did.
+//! log did. In a cluster, a due checkpoint waits for its turn (`node/cluster/checkpoint_turn.rs`), but only until the
+//! log has grown twice as much.
 //!
 //! If a checkpoint fails, the log growth that it would have covered is added back to the counter, and the checkpoint is
 //! retried a second later.
+
+use crate::node::cluster::checkpoint_turn::CheckpointPhase;
 
 use super::state_machine::StateMachine;
 
@@ -50,22 +53,37 @@ impl LogGrowth {
 
 impl StateMachine {
     /// Whether to start a checkpoint, given the log's size. Returning true also delays the next attempt. Call it about
-    /// ten times a second.
-    pub fn should_start_checkpoint(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
+    /// ten times a second. `poll_turn` returns whether it is this node's turn.
+    pub fn should_start_checkpoint(
+        &self,
+        log_bytes: u64,
+        log_bytes_max: u64,
+        now_ms: u64,
+        poll_turn: impl FnOnce(CheckpointPhase) -> bool,
+    ) -> bool {
         let next_bytes = self
             .store
             .newest()
             .map_or(0, |meta| meta.next_checkpoint_cost_bytes());
         let mut status = self.status.borrow_mut();
         status.growth.sample(log_bytes);
-        let is_idle = !self.is_writing_checkpoint() && !self.incoming.is_in_progress();
-        let is_due = status.growth.grown_bytes > log_bytes_max.max(next_bytes)
+        let (grown_bytes, due_bytes) = (status.growth.grown_bytes, log_bytes_max.max(next_bytes));
+        let is_due = grown_bytes > due_bytes
+            && !self.incoming.is_in_progress()
+            && !self.is_splitting()
             && self.sequencer.position().index > status.last_index
             && now_ms >= status.growth.next_attempt_ms;
-        if is_idle && is_due {
+        let phase = match self.is_writing_checkpoint() {
+            true => CheckpointPhase::Writing,
+            false if is_due => CheckpointPhase::Due,
+            false => CheckpointPhase::Idle,
+        };
+        let has_turn = poll_turn(phase);
+        let starts = phase == CheckpointPhase::Due && (has_turn || grown_bytes / 2 > due_bytes);
+        if starts {
             status.growth.next_attempt_ms = now_ms + CHECKPOINT_RETRY_DELAY_MS;
         }
-        is_idle && is_due
+        starts
     }
 }
 
@@ -131,6 +149,28 @@ mod tests {
         result.is_ok()
     }
 
+    #[test]
+    fn a_checkpoint_waits_for_its_turn_until_the_log_has_grown_twice_as_much() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        run_test(async move {
+            let machine = state_machine(store);
+            machine.sequencer.set_initial_position(Position {
+                index: 1,
+                ..Position::default()
+            });
+            let starts = |log_bytes, expected_phase| {
+                machine.should_start_checkpoint(log_bytes, LOG_BYTES_MAX, 0, |phase| {
+                    assert_eq!(phase, expected_phase);
+                    false
+                })
+            };
+            assert!(!starts(LOG_BYTES_MAX, CheckpointPhase::Idle));
+            assert!(!starts(2 * LOG_BYTES_MAX, CheckpointPhase::Due));
+            assert!(starts(2 * LOG_BYTES_MAX + 2, CheckpointPhase::Due));
+        });
+    }
+
     /// Also checks that client-requested and installed checkpoints reset the growth counter just as automatic ones do.
     #[test]
     fn failed_checkpoint_is_retried_without_further_log_growth() {
@@ -144,6 +184,7 @@ mod tests {
                     log_bytes,
                     LOG_BYTES_MAX,
                     clock::monotonic_ms() + in_ms,
+                    |_| true,
                 )
             };
             state_machine.sequencer.set_initial_position(Position {

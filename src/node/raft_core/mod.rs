@@ -320,12 +320,13 @@ impl RaftCore {
     /// times a second.
     fn checkpoint_when_due(&self, log_bytes_max: u64) {
         let now_ms = clock::monotonic_ms();
-        let has_grown = !self.state_machine.is_splitting()
-            && self.state_machine.should_start_checkpoint(
-                self.log.disk_bytes(),
-                log_bytes_max,
-                now_ms,
-            );
+        let poll_turn = |phase| {
+            let cluster = self.cluster.as_ref();
+            cluster.is_none_or(|cluster| cluster.rpc.poll_checkpoint_turn(phase))
+        };
+        let (machine, log_bytes) = (&self.state_machine, self.log.disk_bytes());
+        let has_grown =
+            machine.should_start_checkpoint(log_bytes, log_bytes_max, now_ms, poll_turn);
         let needs_space = self.manage_disk_space(now_ms);
         if !has_grown && !needs_space {
             return;

@@ -25,6 +25,7 @@ use crate::node::cluster::access_reports::AccessReports;
 use crate::node::cluster::acks::AckWaiters;
 use crate::node::cluster::bootstrap::BootstrapPromise;
 use crate::node::cluster::bootstrap_guard::BootstrapGuard;
+use crate::node::cluster::checkpoint_turn::CheckpointTurn;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
@@ -333,6 +334,7 @@ fn new_rpc(
         relay: Rc::new(relay),
         eventual: Rc::new(eventual),
         access_reports: AccessReports::default(),
+        checkpoint_turn: CheckpointTurn::default(),
         digests: digests.clone(),
         acks: acks.clone(),
         reads_by_lease: Cell::new(false),

@@ -75,6 +75,10 @@ peer_calls! {
     /// Reports a follower's key accesses to the leader, which uses them to choose the keys to evict.
     AccessReport = 13,
 
+    // node/cluster/checkpoint_turn.rs
+    /// Asks the leader for the turn to write a checkpoint, or releases it.
+    CheckpointTurn = 18,
+
     // node/cluster/removal.rs
     /// Asks whether the caller is still a member.
     IsMember = 23,
@@ -162,6 +166,7 @@ mod tests {
             (15, PeerCall::WaitForScriptMessages),
             (16, PeerCall::IsBusyWithScript),
             (17, PeerCall::AdmitLearner),
+            (18, PeerCall::CheckpointTurn),
             (23, PeerCall::IsMember),
             (24, PeerCall::RunOnLeader),
             (25, PeerCall::FenceWrites),
