@@ -181,8 +181,8 @@ impl Shard {
             Some(chunk) => chunk,
             None if snapshot.scan_done => return self.end_snapshot(Ok(())),
             None => {
-                let limit = pre_image_bytes + if is_due { slice_bytes } else { 0 };
-                let mut chunk = Vec::with_capacity(limit + slice_bytes / 8);
+                let limit = if is_due { slice_bytes } else { 0 };
+                let mut chunk = Vec::with_capacity(pre_image_bytes + limit + slice_bytes / 8);
                 match self.keyspace.next_snapshot_chunk(limit, &mut chunk) {
                     SnapshotProgress::NotRunning => return SnapshotStep::Idle,
                     SnapshotProgress::Done => snapshot.scan_done = true,

@@ -251,9 +251,12 @@ pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
 /// segment take longer than filling one. A segment smaller than two steps does not grow.
 pub const LOG_EXTENSION_BYTES: u64 = 8 * 1024 * 1024;
 
-/// The most steps by which a segment grows. Writes then wait for the next segment, which limits them to the disk's
-/// speed.
-pub const LOG_EXTENSIONS_MAX: u64 = 64;
+/// A segment grows to at most this multiple of its size. Writes then wait for the next segment, which limits them to the
+/// disk's speed.
+pub const LOG_EXTENSION_FACTOR_MAX: u64 = 8;
+
+/// Nor does it grow beyond the machine's memory divided by this, because recovery holds one segment in memory.
+pub const LOG_EXTENSION_MEMORY_DIVISOR: u64 = 16;
 
 /// The maximum number of purged segment files that are kept for reuse; further ones are deleted.
 pub const LOG_SPARE_SEGMENTS_MAX: usize = 4;

@@ -201,6 +201,24 @@ impl DbSnapshot {
         }
     }
 
+    /// Moves the buffered pre-images to `out`. Each chunk must begin with this.
+    pub fn drain_pre_images(&mut self, out: &mut Vec<u8>) {
+        // The whole entries come first, because the start records of the saved parts are among them.
+        out.append(&mut self.pre_images);
+        self.large_values.sink.drain_into(out);
+    }
+
+    /// Writes the large values that keep deleted data in memory, until `out` has `limit` bytes.
+    pub fn write_retained_values(&mut self, limit: usize, out: &mut Vec<u8>) {
+        let LargeValues { running, sink, .. } = &mut self.large_values;
+        while sink.retained_bytes() > 0
+            && let Some(index) = running.iter().position(|value| value.retained_bytes() > 0)
+            && running[index].write(limit, out)
+        {
+            running.remove(index);
+        }
+    }
+
     /// Writes until `out` has `limit` bytes or the snapshot is complete. Returns whether it is complete.
     ///
     /// O(limit + a segment of the table).
@@ -213,9 +231,6 @@ impl DbSnapshot {
         {
             keys_in_block(&block).for_each(|key| chunk::put_removed_key(out, self.db, key));
         }
-        // The pre-images come first, because they hold the start records of the saved parts.
-        out.append(&mut self.pre_images);
-        self.large_values.sink.drain_into(out);
         while out.len() < limit
             && let Some((slot, block)) = self.tombstones.pop_front()
         {

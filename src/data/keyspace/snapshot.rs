@@ -5,6 +5,7 @@ use crate::data::value::chunk::{self, ChunkReader, EntryHead, EntryRecord, Recor
 use crate::data::value::{ByteReader, DeserializeError, Value, ValueBuilder};
 
 use super::database::Database;
+use super::db_snapshot::DbSnapshot;
 use super::entry::{Entry, EntryMeta};
 use super::{Keyspace, PREFETCH_BATCH_LEN};
 
@@ -63,6 +64,13 @@ impl Keyspace {
             return SnapshotProgress::NotRunning;
         }
         chunk::start_chunk(out);
+        let before = out.len();
+        self.running_snapshots()
+            .for_each(|snapshot| snapshot.drain_pre_images(out));
+        let limit = limit.saturating_add(out.len() - before);
+        // Writes may be waiting for these values, whichever database has them.
+        self.running_snapshots()
+            .for_each(|snapshot| snapshot.write_retained_values(limit, out));
         let mut progress = SnapshotProgress::Done;
         for database in &mut self.databases {
             if !database.next_snapshot_chunk(limit, out) {
@@ -70,6 +78,11 @@ impl Keyspace {
             }
         }
         progress
+    }
+
+    fn running_snapshots(&mut self) -> impl Iterator<Item = &mut DbSnapshot> {
+        let databases = self.databases.iter_mut();
+        databases.filter_map(|database| database.snapshot.as_deref_mut())
     }
 
     /// The size of the pre-images (old values of changed keys) buffered for the next chunk, or 0 if no snapshot is

@@ -436,7 +436,7 @@ fn old_values_of_keys_removed_during_a_snapshot_go_into_the_next_chunk() {
     assert!(pre_image_bytes > 30_000);
     let mut chunk = Vec::new();
     assert_eq!(
-        keyspace.next_snapshot_chunk(100, &mut chunk),
+        keyspace.next_snapshot_chunk(0, &mut chunk),
         SnapshotProgress::More
     );
     assert!(chunk.len() > pre_image_bytes);

@@ -37,9 +37,12 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::field::{ByteReader, DeserializeError, put_field};
+use super::field::{ByteReader, DeserializeError, put_field, put_with_length_at};
+use super::parts::record::{VALUE_END, VALUE_PART};
 use super::{Digest, SampleRound, Value, ValueRef};
 use crate::base::limits::DATABASES;
+
+pub use super::parts::record::{put_value_end, put_value_part};
 
 /// The format version of chunks and of the serialized values in them.
 pub const CHUNK_VERSION: u8 = 3;
@@ -53,8 +56,7 @@ const INHERITED_RANGE: u8 = 6;
 const UNCONFIRMED_POP: u8 = 7;
 const CANCELLED_POP: u8 = 8;
 const VALUE_START: u8 = 9;
-const VALUE_PART: u8 = 10;
-const VALUE_END: u8 = 11;
+// 10 and 11 are `VALUE_PART` and `VALUE_END`.
 
 const UNKNOWN_LENGTH: u64 = u64::MAX;
 
@@ -266,44 +268,10 @@ pub fn put_entry_head(out: &mut Vec<u8>, head: EntryHead<'_>, value_len: u64) {
     out.extend_from_slice(head.key);
 }
 
-/// Calls `serialize`, and then stores the length of what it appended in the 8 bytes at `length_offset`.
-#[inline]
-fn put_with_length_at(
-    out: &mut Vec<u8>,
-    length_offset: usize,
-    serialize: impl FnOnce(&mut Vec<u8>),
-) {
-    let start = out.len();
-    serialize(out);
-    let length = (out.len() - start) as u64;
-    out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
-}
-
 pub fn put_value_start(out: &mut Vec<u8>, start: ValueStart<'_>) {
     out.push(VALUE_START);
     out.extend_from_slice(&start.id.to_le_bytes());
     put_entry_head(out, start.head, start.value_len.unwrap_or(UNKNOWN_LENGTH));
-}
-
-/// Appends a part with the bytes that `serialize` appends.
-pub fn put_value_part(
-    out: &mut Vec<u8>,
-    id: u64,
-    number: u32,
-    serialize: impl FnOnce(&mut Vec<u8>),
-) {
-    out.push(VALUE_PART);
-    out.extend_from_slice(&id.to_le_bytes());
-    out.extend_from_slice(&number.to_be_bytes());
-    out.extend_from_slice(&[0; 8]);
-    let length_offset = out.len() - 8;
-    put_with_length_at(out, length_offset, serialize);
-}
-
-pub fn put_value_end(out: &mut Vec<u8>, id: u64, part_count: u32) {
-    out.push(VALUE_END);
-    out.extend_from_slice(&id.to_le_bytes());
-    out.extend_from_slice(&part_count.to_le_bytes());
 }
 
 /// An entry's contribution to the digest that replicas compare to detect divergence. Only a sample of a large value is

@@ -84,3 +84,16 @@ pub(super) fn put_field(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes);
 }
+
+/// Calls `serialize`, and then stores the length of what it appended in the 8 bytes at `length_offset`.
+#[inline]
+pub(super) fn put_with_length_at(
+    out: &mut Vec<u8>,
+    length_offset: usize,
+    serialize: impl FnOnce(&mut Vec<u8>),
+) {
+    let start = out.len();
+    serialize(out);
+    let length = (out.len() - start) as u64;
+    out[length_offset..length_offset + 8].copy_from_slice(&length.to_le_bytes());
+}

@@ -13,7 +13,7 @@ use super::packed::{
     records, should_try_repack,
 };
 use super::parts::{Indivisible, ValueSnapshot};
-use super::serialize::TYPE_HASH;
+use super::type_tag::TYPE_HASH;
 use super::{Value, ValueVariant};
 
 /// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into

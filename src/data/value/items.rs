@@ -5,11 +5,11 @@
 
 use super::field::{ByteReader, DeserializeError};
 use super::hash::FLAG_HAS_EXPIRIES;
-use super::serialize::{
+use super::stream::{StreamBlock, StreamHeader};
+use super::type_tag::{
     TYPE_CUSTOM, TYPE_HASH, TYPE_IDEMPOTENT_STREAM, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET,
     TYPE_STREAM, TYPE_STRING,
 };
-use super::stream::{StreamBlock, StreamHeader};
 
 /// A value's type, with what precedes its items.
 #[derive(Debug, Clone, Copy)]

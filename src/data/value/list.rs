@@ -13,7 +13,7 @@ use super::field::{put_count, put_field};
 use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, View, ViewMut};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
-use super::serialize::TYPE_LIST;
+use super::type_tag::TYPE_LIST;
 use super::{Text, Value, ValueVariant};
 
 /// The size limit of a packed list, so that its block with the header takes at most 2 KB.

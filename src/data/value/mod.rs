@@ -29,6 +29,8 @@ mod list;
 mod member;
 mod members;
 mod packed;
+#[cfg(any(test, feature = "sim"))]
+mod part_joiner;
 mod parts;
 mod receipt;
 mod sample;
@@ -37,6 +39,7 @@ mod serialize;
 mod set;
 mod stream;
 mod text;
+mod type_tag;
 mod view;
 mod zset;
 
@@ -50,7 +53,7 @@ pub use hash::{Hash, LiveFields};
 pub use list::List;
 pub use member::Member;
 #[cfg(any(test, feature = "sim"))]
-pub use parts::PartJoiner;
+pub use part_joiner::PartJoiner;
 pub use parts::{Indivisible, PartSink, ValueSnapshot};
 pub use receipt::{Fingerprint, Receipt};
 pub use sample::SampleRound;

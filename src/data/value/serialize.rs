@@ -38,16 +38,8 @@
 //! Changing this layout requires a new [`CHUNK_VERSION`](super::chunk::CHUNK_VERSION).
 
 use super::field::{ByteReader, put_field};
+use super::type_tag::{TYPE_CUSTOM, TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STRING};
 use super::{StringRef, Value, ValueRef};
-
-pub(super) const TYPE_STRING: u8 = 0;
-pub(super) const TYPE_LIST: u8 = 1;
-pub(super) const TYPE_SET: u8 = 2;
-pub(super) const TYPE_HASH: u8 = 3;
-pub(super) const TYPE_SORTED_SET: u8 = 4;
-pub(super) const TYPE_STREAM: u8 = 5;
-pub(super) const TYPE_CUSTOM: u8 = 6;
-pub(super) const TYPE_IDEMPOTENT_STREAM: u8 = 7;
 
 impl ValueRef<'_> {
     /// Serializes the value into `out`. O(size of the value).

@@ -13,7 +13,7 @@ use super::packed::{
     should_try_repack,
 };
 use super::parts::{Indivisible, ValueSnapshot};
-use super::serialize::TYPE_SET;
+use super::type_tag::TYPE_SET;
 use super::{Member, Text, Value, ValueVariant};
 
 /// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::base::limits::{SNAPSHOT_PART_BYTES, ZERO_COPY_BYTES_MIN};
 use crate::rt::memory::round_up_to_size_class;
 
 use super::field::put_count;
 use super::parts::{Indivisible, Sequence, ValueSnapshot};
-use super::serialize::TYPE_STRING;
+use super::type_tag::TYPE_STRING;
 use super::{StringRef, Value, ValueVariant};
 
 const INLINE_BYTES_MAX: usize = 22;
@@ -170,6 +170,18 @@ impl Text {
     /// Applies `change` to a range of the bytes, after padding the string with zeros up to the end of that range.
     #[inline]
     pub fn update(&mut self, range: Range<usize>, change: impl FnOnce(&mut [u8])) {
+        // While a snapshot reads the buffer, making it growable would copy it.
+        if let Repr::Shared(shared) = &mut self.0
+            && shared.get_mut().is_none()
+            && shared.is_unique()
+            && range.end <= shared.len()
+        {
+            return shared.update([range.clone()], |bytes| {
+                let mut unique = BytesMut::from(std::mem::take(bytes));
+                change(&mut unique[range]);
+                *bytes = unique.freeze();
+            });
+        }
         self.make_growable().update([range.clone()], |bytes| {
             if bytes.len() < range.end {
                 bytes.resize(range.end, 0);

@@ -12,7 +12,7 @@ use super::packed::{
 };
 use super::parts::{Indivisible, ValueSnapshot};
 use super::score_tree::{Item, ScoreTree};
-use super::serialize::TYPE_SORTED_SET;
+use super::type_tag::TYPE_SORTED_SET;
 use super::{Text, Value, ValueVariant};
 
 /// A sorted set: members with scores, none of which is NaN.

@@ -81,7 +81,7 @@ fn write_checkpoint(
     for slice in 0.. {
         between_slices(keyspace, slice);
         let (mut chunk, limit) = (Vec::new(), SLICE_BYTES + keyspace.pre_image_bytes());
-        let progress = keyspace.next_snapshot_chunk(limit, &mut chunk);
+        let progress = keyspace.next_snapshot_chunk(SLICE_BYTES, &mut chunk);
         assert!(chunk.len() < limit + 2 * SLICE_BYTES, "{}", chunk.len());
         if slice == 0 && database_mask != 0 {
             let range = InheritedRange {
@@ -200,7 +200,10 @@ fn a_large_value_is_exported_like_a_small_one() {
     write_checkpoint(&store, &mut keyspace, 5, |_, _| {});
     let reader = store.newest_checkpoint_reader().unwrap();
     let mut chunks = Vec::new();
-    let read = reader.read(|chunk| Ok(chunks.push(chunk)));
+    let read = reader.read(|chunk| {
+        chunks.push(chunk);
+        Ok(())
+    });
     read.unwrap();
     for name in ["redis-6", "redis-8.8", "valkey-9"] {
         let target = TargetServer::from_name(name).unwrap();
@@ -241,18 +244,19 @@ fn deleted_values_delay_writes_only_once_new_data_takes_their_place() {
     let large = vec![0; SNAPSHOT_RETAINED_BYTES_MAX / 2 + 1];
     let mut keyspace = Keyspace::new(1);
     for key in [b"a", b"b"] {
-        keyspace.db_mut(0).set_string(key, &large, 1);
+        keyspace.db_mut(1).set_string(key, &large, 1);
     }
+    keyspace.db_mut(0).set_string(b"ahead", &large, 1);
     keyspace.start_snapshot(None, 1);
     for key in [b"a", b"b"] {
-        keyspace.db_mut(0).remove(key, 0, 2);
+        keyspace.db_mut(1).remove(key, 0, 2);
     }
     for key in [b"a", b"b"] {
         assert!(!keyspace.is_snapshot_lagging());
-        keyspace.db_mut(0).set_string(key, &large, 3);
+        keyspace.db_mut(1).set_string(key, &large, 3);
     }
     assert!(keyspace.is_snapshot_lagging());
-    while keyspace.next_snapshot_chunk(1 << 20, &mut Vec::new()) == SnapshotProgress::More {}
-    keyspace.end_snapshot();
+    // Writes resume after one of the deleted values, and wait for no other.
+    keyspace.next_snapshot_chunk(large.len() + (1 << 20), &mut Vec::new());
     assert!(!keyspace.is_snapshot_lagging());
 }

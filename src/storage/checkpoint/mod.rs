@@ -29,7 +29,7 @@
 //!   that a load, an export or a snapshot reader starts, and by [`Store::open`].
 //! - The store thread's queue of chunks is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]).
 //!   Producers wait asynchronously for capacity.
-//! - A large value is written, read and transferred in parts, and is never in memory whole.
+//! - A large value is written, read and transferred in parts.
 //! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint a key count. A corrupt
 //!   checkpoint is rejected with an error that names the row, and is never repaired.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed

@@ -91,10 +91,14 @@ fn a_follower_installs_large_values() {
 
 /// Reads the snapshot that `SYNC` sends, and returns its size.
 fn read_snapshot(server: &Server) -> usize {
-    let mut stream = server.client().writer();
+    let mut client = server.client();
+    assert_eq!(client.run("REPLCONF capa eof"), ok());
+    assert_eq!(client.run("REPLCONF rdb-only 1"), ok());
+    let mut stream = client.writer();
     stream.write_all(&command(&["SYNC"])).unwrap();
     let (mut reader, mut line) = (BufReader::new(stream), String::new());
     while !line.starts_with("$EOF:") {
+        assert_eq!(line.trim(), "");
         line.clear();
         assert!(reader.read_line(&mut line).unwrap() > 0);
     }

@@ -88,7 +88,8 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     /// Sets the value of the member at `index`. Its record moves only if the value's length changes.
     #[inline]
     pub(super) fn set_value(&mut self, index: usize, value: &[u8]) {
-        let (before, after) = self.records.update([index..index + 1], |records| {
+        let changed = index..index + 1;
+        let (before, after) = self.records.update([changed], |records| {
             let record = &mut records[index];
             let before = record.heap_bytes();
             record.set_value(value);

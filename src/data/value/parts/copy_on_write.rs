@@ -171,8 +171,11 @@ impl<T: Send + 'static, P: Send + 'static> Drop for Reader<T, P> {
     /// Frees the walk, and the content if its owner is gone, on another thread.
     fn drop(&mut self) {
         if let Some(shared) = self.shared.take() {
-            let walk = shared.walk.lock().take().or(self.finished_walk.take());
-            // The walk is dropped last, because it accounts for the content's memory.
+            let mut walk = shared.walk.lock().take().or(self.finished_walk.take());
+            if let Some(walk) = &mut walk {
+                walk.writer.set_retained_bytes(0);
+            }
+            // The walk is dropped last, because it exempts the content from `maxmemory`.
             discard((Arc::into_inner(shared), walk));
         }
     }

@@ -19,10 +19,9 @@
 //!   different times.
 
 mod copy_on_write;
-#[cfg(any(test, feature = "sim"))]
-mod join;
 mod name_map;
 mod pages;
+pub(super) mod record;
 mod sequence;
 
 #[cfg(test)]
@@ -35,11 +34,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::base::sync::Mutex;
 use crate::rt::memory::ExemptBytes;
 
-use super::chunk;
-
 use copy_on_write::CopyOnWrite;
-#[cfg(any(test, feature = "sim"))]
-pub use join::PartJoiner;
 pub(super) use name_map::NameMap;
 pub(super) use pages::Pages;
 pub(super) use sequence::Sequence;
@@ -80,13 +75,15 @@ struct PartWriter {
     /// The container's estimated size when the snapshot started.
     content_bytes: usize,
     retained_bytes: usize,
+    /// The sum of `retained_bytes` over the value's containers.
+    value_retained_bytes: Arc<AtomicUsize>,
     /// Evicting other keys would not free the retained memory any sooner.
     exempt: ExemptBytes,
 }
 
 impl PartWriter {
     fn write(&self, number: u32, out: &mut Vec<u8>, serialize: impl FnOnce(&mut Vec<u8>)) {
-        chunk::put_value_part(out, self.value_id, number, serialize);
+        record::put_value_part(out, self.value_id, number, serialize);
     }
 
     /// Writes a part to the sink.
@@ -96,19 +93,32 @@ impl PartWriter {
         self.sink.saved_bytes.store(records.len(), Relaxed);
     }
 
-    /// Records that the value has given up `bytes` of the container, which stay allocated until the writer is dropped.
+    /// Records that the value has given up `bytes` of the container, which the snapshot still needs.
     fn retain(&mut self, bytes: usize) {
-        let added = bytes.min(self.content_bytes - self.retained_bytes);
-        self.retained_bytes += added;
-        self.sink.retained_bytes.fetch_add(added, Relaxed);
+        let total = self.retained_bytes.saturating_add(bytes);
+        self.set_retained_bytes(total.min(self.content_bytes));
         self.exempt.set(self.retained_bytes as u64);
+    }
+
+    /// Records that `bytes` of what was retained are written and freed.
+    fn release(&mut self, bytes: usize) {
+        let bytes = bytes.min(self.retained_bytes);
+        self.content_bytes -= bytes;
+        self.set_retained_bytes(self.retained_bytes - bytes);
+        self.exempt.set(self.retained_bytes as u64);
+    }
+
+    fn set_retained_bytes(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.retained_bytes, bytes);
+        for sum in [&self.sink.retained_bytes, &self.value_retained_bytes] {
+            sum.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
     }
 }
 
 impl Drop for PartWriter {
     fn drop(&mut self) {
-        let retained = &self.sink.retained_bytes;
-        retained.fetch_sub(self.retained_bytes, Relaxed);
+        self.set_retained_bytes(0);
     }
 }
 
@@ -128,7 +138,7 @@ struct Literal {
 impl Section for Literal {
     fn write(&mut self, _: usize, out: &mut Vec<u8>) -> Option<u32> {
         let serialize = |out: &mut Vec<u8>| out.append(&mut self.bytes);
-        chunk::put_value_part(out, self.value_id, self.number, serialize);
+        record::put_value_part(out, self.value_id, self.number, serialize);
         Some(self.number + 1)
     }
 }
@@ -146,6 +156,7 @@ pub struct ValueSnapshot {
     literal: Vec<u8>,
     /// `None` after a section whose number of parts is not known in advance.
     next_number: Option<u32>,
+    retained_bytes: Arc<AtomicUsize>,
 }
 
 impl ValueSnapshot {
@@ -157,7 +168,13 @@ impl ValueSnapshot {
             sections: VecDeque::new(),
             literal: Vec::new(),
             next_number: Some(1),
+            retained_bytes: Arc::default(),
         }
+    }
+
+    /// The estimated size of the deleted data that only this snapshot keeps in memory.
+    pub fn retained_bytes(&self) -> usize {
+        self.retained_bytes.load(Relaxed)
     }
 
     /// The buffer for bytes that are serialized at once.
@@ -191,6 +208,7 @@ impl ValueSnapshot {
             sink: self.sink.clone(),
             content_bytes,
             retained_bytes: 0,
+            value_retained_bytes: self.retained_bytes.clone(),
             exempt: ExemptBytes::default(),
         }
     }
@@ -206,7 +224,7 @@ impl ValueSnapshot {
             self.sections.pop_front();
             if self.sections.is_empty() {
                 self.sink.drain_into(out);
-                chunk::put_value_end(out, self.value_id, end - 1);
+                record::put_value_end(out, self.value_id, end - 1);
             }
         }
         self.sections.is_empty()

@@ -48,6 +48,7 @@ impl<T: Send + 'static> Progress<VecDeque<T>> for PagesProgress<T> {
         while out.len() < limit {
             if let Some((number, page)) = progress.removed.pop() {
                 writer.write(number, out, |out| (progress.serialize)(&page, out));
+                writer.release(progress.average_page_bytes);
                 continue;
             }
             let Some(page) = pages.get(progress.cursor) else {

@@ -1,10 +1,10 @@
 //! Tests that a value written in parts, while it changes, is the value at the snapshot's start.
 
 use super::*;
-use crate::data::value::chunk::{ChunkReader, EntryHead, Record, ValueStart};
+use crate::data::value::chunk::{self, ChunkReader, EntryHead, Record, ValueStart};
 use crate::data::value::{
-    ByteReader, ConsumerGroup, EncodingLimits, Hash, List, Set, SortedSet, Stream, StreamId,
-    StreamRules, Text, TrimOptions, TrimThreshold, Value, ValueBuilder, ValueVariant,
+    ByteReader, ConsumerGroup, EncodingLimits, Hash, List, PartJoiner, Set, SortedSet, Stream,
+    StreamId, StreamRules, Text, TrimOptions, TrimThreshold, Value, ValueBuilder, ValueVariant,
 };
 use crate::rt::test_rng::TestRng;
 
@@ -323,13 +323,26 @@ fn a_change_saves_only_the_parts_that_it_touches() {
     let mut list = List::default();
     (0..50_000).for_each(|n| list.push_back(format!("element {n}").as_bytes()));
     let expected = serialized(&list.clone().into_value());
-    let run = Run::start(&mut list);
+    let mut run = Run::start(&mut list);
     list.pop_front();
     list.push_back(b"new");
     assert_eq!(list.remove_equal(b"element 40000", 0x7fff, false), 1);
     list.trim(10_000, 20_000);
     assert!((1..20_000).contains(&run.sink.saved_bytes()));
-    assert!(run.sink.retained_bytes() > list.heap_bytes());
+    let retained_bytes = run.sink.retained_bytes();
+    assert!(retained_bytes > list.heap_bytes());
+    assert_eq!(run.step(100_000), None);
+    assert!(run.sink.retained_bytes() < retained_bytes - 50_000);
+    assert!(serialized(&run.finish()) == expected);
+}
+
+#[test]
+fn the_first_change_in_place_does_not_copy_a_string() {
+    let mut text = <Text as Subject>::new();
+    let expected = serialized(&text.clone().into_value());
+    let run = Run::start(&mut text);
+    text.update(5..6, |byte| byte[0] = 1);
+    assert_eq!((text.as_bytes()[5], run.sink.retained_bytes()), (1, 0));
     assert!(serialized(&run.finish()) == expected);
 }
 

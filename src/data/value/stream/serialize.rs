@@ -5,7 +5,7 @@ use std::ops::{Deref, Range};
 use crate::base::limits::STREAM_BLOCK_BYTES_MAX;
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, ValueSnapshot};
-use crate::data::value::serialize::{TYPE_IDEMPOTENT_STREAM, TYPE_STREAM};
+use crate::data::value::type_tag::{TYPE_IDEMPOTENT_STREAM, TYPE_STREAM};
 
 use super::block::Block;
 use super::{ConsumerGroup, IdempotencyState, Stream, StreamId};

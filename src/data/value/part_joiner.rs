@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::data::value::chunk::{self, ChunkReader, Record};
+use super::chunk::{self, ChunkReader, Record};
+
+/// A value's parts, by number.
+type Parts = BTreeMap<u32, Vec<u8>>;
 
 /// Rewrites chunks so that every entry is one record.
 #[derive(Default)]
 pub struct PartJoiner {
-    /// By value id: the entry's head, and the parts so far by number.
-    values: BTreeMap<u64, (Vec<u8>, BTreeMap<u32, Vec<u8>>)>,
+    /// By value id: the entry's head, and the parts so far.
+    values: BTreeMap<u64, (Vec<u8>, Parts)>,
 }
 
 impl PartJoiner {
