@@ -34,6 +34,8 @@ pub(super) struct PendingIo {
     pub(super) removal_count: Cell<u64>,
     /// The number of purges that the core task does not wait for, and that have not completed.
     pub(super) background_purge_count: Cell<usize>,
+    has_purge_failed: Cell<bool>,
+    purge_failure_waker: Cell<Option<Waker>>,
 }
 
 struct PendingAppend {
@@ -118,6 +120,26 @@ impl PendingIo {
     pub(super) fn abort(&self) {
         self.is_aborted.set(true);
         self.wake_core_task();
+    }
+
+    /// Reports the failure of a purge that the core task did not wait for.
+    pub(super) fn report_purge_failure(&self) {
+        self.has_purge_failed.set(true);
+        if let Some(waker) = self.purge_failure_waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Resolves after [`report_purge_failure`](Self::report_purge_failure). Only one task may wait.
+    pub(super) async fn wait_for_purge_failure(&self) {
+        poll_fn(|context| {
+            if self.has_purge_failed.get() {
+                return Poll::Ready(());
+            }
+            self.purge_failure_waker.set(Some(context.waker().clone()));
+            Poll::Pending
+        })
+        .await;
     }
 
     pub(super) fn is_aborted(&self) -> bool {

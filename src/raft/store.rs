@@ -324,8 +324,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let pending = self.pending_io.clone();
         pending.background_purge_count.update(|count| count + 1);
         rt::spawn(async move {
-            // A failure has poisoned the group.
-            let _ = purge.await;
+            if purge.await.is_err() {
+                pending.report_purge_failure();
+            }
             pending.background_purge_count.update(|count| count - 1);
         });
         Ok(())

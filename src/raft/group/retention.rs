@@ -115,6 +115,7 @@ impl Group {
                 group.pending_io.removal_count.update(|count| count + 1);
                 if let Err(error) = log.purge(end).await {
                     group.proposals.poison(&error);
+                    group.pending_io.report_purge_failure();
                 }
             });
         }

@@ -1,5 +1,8 @@
 //! A background task that reacts to changes of leader and membership.
 
+use std::pin::pin;
+
+use futures::future::{Either, select};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -13,26 +16,33 @@ impl Group {
     pub(super) fn spawn_watcher(&self, addresses: MemberAddresses) {
         let group = self.clone();
         drop(Glommio::spawn(async move {
-            let mut server = group.raft.server_metrics();
-            loop {
-                group.on_server_state_change(&addresses);
-                // Poll as well: no metric signals an unfinished joint configuration or leadership transfer, or that
-                // openraft is blocked on the disk.
-                let interval = group.lease();
-                let changed =
-                    match group.is_in_committed_joint_configuration() || group.needs_ticks() {
-                        true => Glommio::timeout(interval, server.changed()).await,
-                        false => Ok(server.changed().await),
-                    };
-                if let Ok(Err(_closed)) = changed {
-                    break;
-                }
-            }
-            // If openraft's core task exited without reporting a reason, it has panicked.
-            if group.raft.metrics().borrow_watched().running_state.is_ok() {
-                group.proposals.poison(&"the raft core panicked");
+            let watch = pin!(group.watch(&addresses));
+            let purge_failure = pin!(group.pending_io.wait_for_purge_failure());
+            // As after any storage failure, openraft must stop, so that the other members elect a leader.
+            if let Either::Right(_) = select(watch, purge_failure).await {
+                group.shut_down_openraft().await;
             }
         }));
+    }
+
+    async fn watch(&self, addresses: &MemberAddresses) {
+        let mut server = self.raft.server_metrics();
+        loop {
+            self.on_server_state_change(addresses);
+            // Poll as well: no metric signals an unfinished joint configuration or leadership transfer, or that
+            // openraft is blocked on the disk.
+            let changed = match self.is_in_committed_joint_configuration() || self.needs_ticks() {
+                true => Glommio::timeout(self.lease(), server.changed()).await,
+                false => Ok(server.changed().await),
+            };
+            if let Ok(Err(_closed)) = changed {
+                break;
+            }
+        }
+        // If openraft's core task exited without reporting a reason, it has panicked.
+        if self.raft.metrics().borrow_watched().running_state.is_ok() {
+            self.proposals.poison(&"the raft core panicked");
+        }
     }
 
     fn on_server_state_change(&self, addresses: &MemberAddresses) {

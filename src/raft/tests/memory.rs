@@ -23,6 +23,8 @@ pub struct MemoryLog {
     write_error: RefCell<Option<String>>,
     /// Makes the next append panic, to simulate a bug in openraft's core task.
     pub panics_on_append: Cell<bool>,
+    /// If set, the next purge takes effect at once, but completes with the result that is sent here.
+    pub purge_result: Cell<Option<oneshot::Receiver<io::Result<()>>>>,
     /// The completion callbacks deferred by a simulated disk stall; `None` if not stalled.
     stalled_completions: RefCell<Option<Vec<AppendCallback>>>,
     /// The last durable log index, which stays frozen during a stall; `None` if not stalled.
@@ -121,7 +123,10 @@ impl Log for MemoryLog {
                 .borrow_mut()
                 .retain(|record| record.position.index > through.index);
         }
-        ready(result).boxed_local()
+        match self.purge_result.take() {
+            Some(later) => later.map(Result::unwrap).boxed_local(),
+            None => ready(result).boxed_local(),
+        }
     }
 
     fn read(

@@ -5,10 +5,11 @@ use std::rc::Rc;
 use openraft::AsyncRuntime;
 
 use super::lan::{Lan, start_on_lan};
-use super::nodes::{Node, member, propose, wait_until};
+use super::nodes::{Cluster, Node, member, propose, wait_until};
 use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::GroupOptions;
 use crate::raft::runtime::Glommio;
+use crate::storage::log::Log;
 
 /// Longer than the timeout of [`wait_until`], so that the test fails if a background task holds on to the group while
 /// it sleeps for one lease period.
@@ -70,6 +71,26 @@ fn a_stopped_group_is_freed_after_a_log_purge() {
         let checkpoint_end = Some(meta.position.index);
         wait_until(|| (node.group.state().purged_index == checkpoint_end).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;
+    });
+}
+
+#[test]
+fn a_leader_commits_during_a_purge_and_is_replaced_if_it_fails() {
+    Glommio::run(async {
+        let cluster = Cluster::start().await;
+        let leader = cluster.wait_for_leader(|_| true).await;
+        let (finish, result) = futures::channel::oneshot::channel();
+        leader.log.purge_result.set(Some(result));
+        propose(leader, 0..10).await;
+        leader.group.checkpoint().await.expect("a checkpoint");
+        wait_until(|| leader.log.last_purged()).await;
+        propose(leader, 10..20).await;
+        let sent = finish.send(Err(std::io::Error::other("cannot rename")));
+        assert!(sent.is_ok(), "the purge is still pending");
+        let next = cluster.wait_for_leader(|id| id != leader.id).await;
+        propose(next, 20..30).await;
+        assert!(leader.group.failure().unwrap().contains("cannot rename"));
+        cluster.stop().await;
     });
 }
 

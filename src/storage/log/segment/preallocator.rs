@@ -93,6 +93,14 @@ impl SegmentPool {
         share.max(limits::SEGMENT_BYTES_MIN).min(self.segment_bytes)
     }
 
+    /// Truncates a segment that has grown, and was just renamed to `spare`, to the usual size.
+    fn shorten_spare(&self, spare: &Path) -> io::Result<()> {
+        // After a crash, the file must not be short under its old name.
+        self.directory_file.sync_all()?;
+        let file = File::options().write(true).open(spare)?;
+        file.set_len(self.segment_bytes)
+    }
+
     fn delete_spares(&mut self) {
         for path in self.spares.drain(..) {
             remove_spare(&path);
@@ -109,10 +117,13 @@ impl SegmentPool {
         }
         for (path, sequence, bytes) in segments {
             let is_wanted = !is_low_on_space && self.spares.len() < limits::LOG_SPARE_SEGMENTS_MAX;
-            if is_wanted && *bytes == self.segment_bytes {
+            if is_wanted && *bytes >= self.segment_bytes {
                 let spare = file::spare_path(&self.directory, *sequence);
                 fs::rename(path, &spare)?;
-                self.spares.push_back(spare);
+                match *bytes == self.segment_bytes || self.shorten_spare(&spare).is_ok() {
+                    true => self.spares.push_back(spare),
+                    false => remove_spare(&spare),
+                }
             } else {
                 fs::remove_file(path)?;
             }
@@ -200,6 +211,7 @@ impl Drop for Preallocator {
 }
 
 fn run_jobs(mut pool: SegmentPool, inbox: &Receiver<Job>, is_stopping: &AtomicBool) {
+    let mut has_retire_failed = false;
     while let Ok(job) = inbox.recv() {
         // A send fails only while the log is being dropped, which is harmless.
         match job {
@@ -218,7 +230,13 @@ fn run_jobs(mut pool: SegmentPool, inbox: &Receiver<Job>, is_stopping: &AtomicBo
                     .map(|segment| (segment.path.clone(), segment.sequence, segment.size_bytes()))
                     .collect();
                 drop(segments);
-                let _ = reply.send(pool.retire(&files));
+                let result = match has_retire_failed {
+                    // Removing later segments would leave a gap.
+                    true => Err(io::Error::other("an earlier segment was not removed")),
+                    false => pool.retire(&files),
+                };
+                has_retire_failed = result.is_err();
+                let _ = reply.send(result);
             }
             Job::DeleteSpares => pool.delete_spares(),
         }

@@ -450,15 +450,9 @@ impl RecoveryScan<'_> {
         if segment.header.recycled {
             return 0;
         }
-        match fs::read(&segment.path) {
-            Ok(bytes) => {
-                let rest = bytes.get(end.offset as usize..).unwrap_or_default();
-                rest.iter()
-                    .rposition(|&byte| byte != 0)
-                    .map_or(0, |last_nonzero| last_nonzero as u64 + 1)
-            }
-            Err(_) => 0,
-        }
+        let rest = segment.read_at(end.offset, usize::MAX).unwrap_or_default();
+        let last_nonzero = rest.iter().rposition(|&byte| byte != 0);
+        last_nonzero.map_or(0, |index| index as u64 + 1)
     }
 
     /// Fails if the start of the log is missing.

@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 
 use crate::base::limits;
 use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
+use crate::rt::memory;
 use crate::storage::log::queue::{self, Operation, QueuedOperation};
 use crate::storage::log::shutdown_marker::ShutdownMarker;
 use crate::storage::log::space::{Priority, Throttle};
@@ -70,8 +71,8 @@ pub(super) struct State {
     pending_preallocation: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
     /// The number of frames in the last segment that were synced as part of their write.
     tail_durable_frame_count: u64,
-    /// How often the last segment has grown because the next one was not ready.
-    tail_extension_count: u64,
+    /// The configured size of a segment.
+    segment_bytes: u64,
     /// Segments with frames that were written and not synced, oldest first.
     unsynced_segments: Vec<Arc<SegmentFile>>,
 
@@ -132,7 +133,7 @@ impl State {
             next_segment,
             pending_preallocation: None,
             tail_durable_frame_count: 0,
-            tail_extension_count: 0,
+            segment_bytes: options.segment_bytes,
             unsynced_segments: Vec::new(),
             next_frame,
             synced_frame: next_frame - 1,
@@ -271,16 +272,16 @@ impl State {
         }
     }
 
-    /// Extends the last segment by one step, if the next one is being preallocated.
-    fn try_extend_tail(&mut self) -> bool {
-        let (tail, step) = (self.tail(), limits::LOG_EXTENSION_BYTES);
-        let is_extended = self.pending_preallocation.is_some()
-            && self.tail_extension_count < limits::LOG_EXTENSIONS_MAX
-            && (2 * step..=OFFSET_MAX - step).contains(&tail.size_bytes())
+    /// Extends the last segment by one step, if the next one is being preallocated and the disk has plenty of space.
+    fn try_extend_tail(&self) -> bool {
+        let (tail, step, size) = (self.tail(), limits::LOG_EXTENSION_BYTES, self.segment_bytes);
+        let size_max = (size * limits::LOG_EXTENSION_FACTOR_MAX)
+            .min(memory::total_bytes() / limits::LOG_EXTENSION_MEMORY_DIVISOR);
+        self.pending_preallocation.is_some()
+            && size >= 2 * step
+            && tail.size_bytes() + step <= size_max
             && self.write_offset <= tail.size_bytes()
-            && tail.try_extend(step, limits::LOG_RESERVE_BYTES);
-        self.tail_extension_count += u64::from(is_extended);
-        is_extended
+            && tail.try_extend(step, size * limits::SEGMENT_FREE_SPACE_DIVISOR)
     }
 
     /// Writes `records` through the page cache. The caller must have checked `can_write_inline`.
@@ -579,7 +580,6 @@ impl State {
         );
         self.segments.push_back(next);
         self.tail_durable_frame_count = 0;
-        self.tail_extension_count = 0;
         self.write_offset = SEGMENT_HEADER_BYTES;
         true
     }
