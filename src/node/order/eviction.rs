@@ -28,7 +28,11 @@ use super::sequencer::Sequencer;
 /// Spare eviction candidates to keep, in bytes, beyond the need that the size of the last entry predicts.
 const CANDIDATE_RESERVE_BYTES: u64 = 64 * 1024;
 
-/// An estimate of the memory that a byte of writes takes, on the high side.
+/// If the usage rises by more than this during an eviction, the writes take more memory than estimated, and no search is
+/// postponed.
+const USAGE_RISE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// An estimate of the memory that a byte of writes takes.
 const MEMORY_PER_ENTRY_BYTE: u64 = 2;
 
 /// Fragmentation up to 1/16 of the memory limit is not counted as usage.
@@ -71,6 +75,8 @@ pub struct Eviction {
     /// When the last search ended, if it found nothing.
     last_empty_search_at_ms: Option<u64>,
     iteration: IterationSearches,
+    /// The lowest usage since candidates have been wanted without interruption.
+    lowest_usage_bytes: Option<u64>,
 }
 
 /// The searches of the current event loop iteration.
@@ -138,12 +144,19 @@ impl Eviction {
         }
         let expected = MEMORY_PER_ENTRY_BYTE * self.last_entry_bytes + CANDIDATE_RESERVE_BYTES;
         let wanted = self.excess_bytes(expected);
+        if wanted == 0 {
+            self.lowest_usage_bytes = None;
+        }
         if wanted <= self.candidate_bytes {
             return None;
         }
+        let usage = self.usage.bytes();
+        let lowest = self.lowest_usage_bytes.unwrap_or(usage).min(usage);
+        self.lowest_usage_bytes = Some(lowest);
         let iteration = &mut self.iteration;
-        iteration.is_postponed =
-            iteration.has_searched && iteration.found_bytes >= iteration.written_bytes;
+        iteration.is_postponed = iteration.has_searched
+            && iteration.found_bytes >= iteration.written_bytes
+            && usage - lowest <= USAGE_RISE_BYTES_MAX;
         (!iteration.is_postponed).then(|| wanted - self.candidate_bytes)
     }
 
@@ -300,14 +313,17 @@ mod tests {
 
     #[test]
     fn an_iteration_searches_again_only_for_its_own_writes() {
+        let usage = MemoryUsage::new(1);
+        usage.publish(0, None, || 1 << 30);
         let mut eviction = Eviction {
+            usage: usage.clone(),
             limit_bytes: 1,
             is_eviction_allowed: true,
             ..Eviction::default()
         };
         let count_searches = |eviction: &mut Eviction| {
             let mut count = 0;
-            while let Some(bytes) = eviction.candidate_bytes_wanted(|| 0) {
+            while let Some(bytes) = eviction.candidate_bytes_wanted(|| 0).filter(|_| count < 99) {
                 eviction.start_search(bytes, 1);
                 let victim = Victim {
                     score: 0,
@@ -330,6 +346,10 @@ mod tests {
         eviction.start_iteration();
         eviction.take_evictions(2500, 0);
         assert_eq!(count_searches(&mut eviction), 5);
+        // A short command has taken much memory.
+        eviction.start_iteration();
+        usage.publish(0, None, || (1 << 30) + 2 * USAGE_RISE_BYTES_MAX as usize);
+        assert!(count_searches(&mut eviction) > 12);
     }
 
     #[test]
