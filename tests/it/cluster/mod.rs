@@ -23,6 +23,7 @@
 //! - `encryption`: confidentiality of the traffic between nodes.
 //! - `flood`: unauthenticated connections to the peer port.
 //! - `large`: large values that could delay other traffic.
+//! - `checkpoints`: voters take turns.
 //! - `lagging`: a node that restarts far behind the leader.
 //! - `disk_full`: a node whose disk is full.
 //! - `disks`: elections while disks are full or stalled.
@@ -36,6 +37,7 @@ mod appends;
 mod architecture;
 mod blocking;
 mod busy;
+mod checkpoints;
 mod client;
 mod clients;
 mod clocks;
