@@ -1,4 +1,4 @@
-"""What perf/cores, perf/workloads, perf/distance and perf/dataset share: servers, loads and CPU time."""
+"""What the benchmarks other than perf/run share: servers, loads and CPU time."""
 
 import argparse
 import json
