@@ -211,14 +211,7 @@ impl SnapshotJob {
         let value =
             Value::deserialize(&mut ByteReader::new(entry.value)).map_err(corrupt_value_error)?;
         let mut lose = |loss| losses.add(self.destination_name(), loss, entry.key);
-        if self.receiver.report_losses(value.view(), &mut lose) {
-            writer.write_entry(
-                entry.db.into(),
-                entry.key,
-                entry.expires_at_ms,
-                value.view(),
-            );
-        }
+        writer.write_entry_for(self.receiver, entry.head(), value.view(), &mut lose);
         Ok(())
     }
 

@@ -135,15 +135,8 @@ impl LargeEntry<'_> {
         for part in (self.read_parts)() {
             builder.push(&part?).map_err(corrupt_value_error)?;
         }
-        let (entry, value) = (self.head, builder.finish().map_err(corrupt_value_error)?);
-        if target.report_losses(value.view(), on_loss) {
-            writer.write_entry(
-                entry.db.into(),
-                entry.key,
-                entry.expires_at_ms,
-                value.view(),
-            );
-        }
+        let value = builder.finish().map_err(corrupt_value_error)?;
+        writer.write_entry_for(target, self.head, value.view(), on_loss);
         Ok(())
     }
 

@@ -4,10 +4,11 @@ use crc::{Digest, Table};
 
 use crate::base::limits::EXPIRY_MS_MAX;
 use crate::data::value::ValueRef;
+use crate::data::value::chunk::EntryHead;
 
 use super::lzf::Compressor;
 use super::reader::{put_length, put_string};
-use super::receiver::TargetServer;
+use super::receiver::{LostState, TargetServer};
 use super::write::{RdbFormat, RdbOutput, STREAM_LISTPACKS_3, rdb_type, write_content};
 use super::{BASE_VERSION, CHECKSUM, FUNCTIONS_VERSION, active_times};
 
@@ -84,6 +85,19 @@ impl FileWriter {
     pub fn write_entry(&mut self, db: u64, key: &[u8], expires_at_ms: u64, value: ValueRef<'_>) {
         let format = self.start_entry(db, key, expires_at_ms, value);
         write_content(value, format, &mut self.output());
+    }
+
+    /// Appends an entry unless `target` cannot store its type, and calls `on_loss` for what `target` cannot store.
+    pub fn write_entry_for(
+        &mut self,
+        target: TargetServer,
+        head: EntryHead<'_>,
+        value: ValueRef<'_>,
+        on_loss: &mut dyn FnMut(LostState),
+    ) {
+        if target.report_losses(value, on_loss) {
+            self.write_entry(head.db.into(), head.key, head.expires_at_ms, value);
+        }
     }
 
     /// Appends what precedes a value's content. Returns the format in which the content must follow.
