@@ -58,6 +58,7 @@ fn values_that_change_during_a_checkpoint_survive_a_crash() {
             assert!(!client.run(&change).is_error(""), "{change}");
         }
         if !is_saving(&mut client) {
+            assert!(round > 0, "no change overlapped the checkpoint");
             break;
         }
     }
