@@ -4,9 +4,9 @@
 //! considers every earlier append durable too. If the vote's write completed before those appends, openraft would
 //! acknowledge entries that are not on disk. So the log store waits here for pending appends before it saves a vote.
 //!
-//! openraft's *core task*, which runs its main loop, awaits the saving of a vote, a truncation, or a purge past the log's end inline. On a
-//! full or stalled disk that task is therefore *blocked*: it handles no message and its metrics freeze. See
-//! `group/stall.rs`.
+//! openraft's *core task*, which runs its main loop, awaits the saving of a vote, a truncation, or a purge past the
+//! log's end inline. On a full or stalled disk that task is therefore *blocked*: it handles no message and its metrics
+//! freeze. See `group/stall.rs`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

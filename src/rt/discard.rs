@@ -68,8 +68,8 @@ pub fn lower_priority() {
     }
 }
 
-/// Lets a core that shares a CPU with this thread run first. Unlike after [`lower_priority`], the thread keeps a quarter
-/// of a contended CPU, since writes may wait for its work. Its time slice is shortened too, from Linux 6.12 on.
+/// Lets a core that shares a CPU with this thread run first. Unlike after [`lower_priority`], the thread keeps a
+/// quarter of a contended CPU, since writes may wait for its work. Its time slice is shortened too, from Linux 6.12 on.
 pub fn defer_to_cores() {
     // SAFETY: `attributes` is plain data that states its own size, and only this thread's scheduling changes.
     unsafe {

@@ -159,7 +159,8 @@ impl Shard {
         }
     }
 
-    /// Writes the next slice of about `slice_bytes`, if one is due. Otherwise passes on the pre-images, if they are many.
+    /// Writes the next slice of about `slice_bytes`, if one is due. Otherwise passes on the pre-images, if they are
+    /// many.
     pub fn snapshot_step(&mut self, slice_bytes: usize) -> SnapshotStep {
         if let Some(result) = self.snapshot_result.take() {
             return SnapshotStep::Finished(result);

@@ -251,8 +251,8 @@ pub const LOG_FREE_SPACE_POLL_MS: u64 = 250;
 /// segment take longer than filling one. A segment smaller than two steps does not grow.
 pub const LOG_EXTENSION_BYTES: u64 = 8 * 1024 * 1024;
 
-/// A segment grows to at most this multiple of its size. Writes then wait for the next segment, which limits them to the
-/// disk's speed.
+/// A segment grows to at most this multiple of its size. Writes then wait for the next segment, which limits them to
+/// the disk's speed.
 pub const LOG_EXTENSION_FACTOR_MAX: u64 = 8;
 
 /// Nor does it grow beyond the machine's memory divided by this, because recovery holds one segment in memory.
@@ -523,8 +523,8 @@ pub const CHECKPOINT_PACKED_ROW_BYTES: usize = 32 * 1024;
 /// is passed on in parts.
 pub const CHECKPOINT_WHOLE_ENTRY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// How long a voter's turn to write a checkpoint lasts unless it is renewed, and how long a voter waits for the leader's
-/// answer before it goes ahead.
+/// How long a voter's turn to write a checkpoint lasts unless it is renewed, and how long a voter waits for the
+/// leader's answer before it goes ahead.
 pub const CHECKPOINT_TURN_TIMEOUT_MS: u64 = 1000;
 
 /// The chunk size for reading a checkpoint.

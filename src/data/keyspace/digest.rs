@@ -109,9 +109,8 @@ impl Keyspace {
     }
 
     /// The digest of the entries that are in both the range and `slots`, for comparing replicas. Only a sample of a
-    /// large value is hashed; `round` selects the sample. For the same `round`, the digests
-    /// of all ranges add up to that of [`ScanOrderRange::ALL`]. Changes nothing. O(bytes in the range + one hash table
-    /// segment per database).
+    /// large value is hashed; `round` selects the sample. For the same `round`, the digests of all ranges add up to
+    /// that of [`ScanOrderRange::ALL`]. Changes nothing. O(bytes in the range + one hash table segment per database).
     pub fn sampled_digest(
         &mut self,
         range: ScanOrderRange,

@@ -8,8 +8,8 @@
 //! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
 //! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,
 //!   because clients may have accessed them since their selection.
-//! - An iteration of the event loop starts one search, and more only to make room for its own writes. So a large excess,
-//!   as after `maxmemory` is lowered, is evicted between requests.
+//! - An iteration of the event loop starts one search, and more only to make room for its own writes. So a large
+//!   excess, as after `maxmemory` is lowered, is evicted between requests.
 //!
 //! Outside this module: how a shard selects candidates (`keyspace::Victim`), and which memory limit applies
 //! (`raft_core`).
@@ -28,8 +28,8 @@ use super::sequencer::Sequencer;
 /// Spare eviction candidates to keep, in bytes, beyond the need that the size of the last entry predicts.
 const CANDIDATE_RESERVE_BYTES: u64 = 64 * 1024;
 
-/// If the usage rises by more than this during an eviction, the writes take more memory than estimated, and no search is
-/// postponed.
+/// If the usage rises by more than this during an eviction, the writes take more memory than estimated, and no search
+/// is postponed.
 const USAGE_RISE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An estimate of the memory that a byte of writes takes.

@@ -319,8 +319,8 @@ impl PartialRecord {
 }
 
 impl RowReader {
-    /// Consumes the next row and emits the records that it completes. A large entry is emitted in parts, with its record
-    /// number as the value id.
+    /// Consumes the next row and emits the records that it completes. A large entry is emitted in parts, with its
+    /// record number as the value id.
     ///
     /// # Errors
     /// The row is out of sequence or malformed.

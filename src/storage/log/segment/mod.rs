@@ -3,9 +3,9 @@
 //!
 //! # Files
 //! `0000000000000001.segment` and so on, numbered without gaps, of [`Options::segment_bytes`] each (less on a nearly
-//! full disk, more if a single frame is larger or the next segment is late). A dedicated thread (`preallocator`) allocates or zero-fills them ahead
-//! of use. Purged segments are renamed to `.spare` and reused. The shutdown marker, `mark`, records the boot id and how
-//! the log was last stopped.
+//! full disk, more if a single frame is larger or the next segment is late). A dedicated thread (`preallocator`)
+//! allocates or zero-fills them ahead of use. Purged segments are renamed to `.spare` and reused. The shutdown marker,
+//! `mark`, records the boot id and how the log was last stopped.
 //!
 //! # Bytes (format version 1; all numbers little-endian)
 //! Segment header, the first 4096 bytes of a file; zero where not listed:

@@ -438,8 +438,8 @@ impl State {
         self.synced_index = self.synced_index.max(point.index);
     }
 
-    /// Marks the log as durable up to `point`, the end of the frame that the writer task has just written. If that frame
-    /// holds a purge, the purged segments may now be dropped.
+    /// Marks the log as durable up to `point`, the end of the frame that the writer task has just written. If that
+    /// frame holds a purge, the purged segments may now be dropped.
     pub(super) fn finish_durable_write(&mut self, point: SyncPoint) {
         self.tail_durable_frame_count += 1;
         self.finish_sync(point);

@@ -1,8 +1,8 @@
 //! Chooses how a small frame is synced on a disk that needs a cache flush, by timing both ways.
 //!
 //! One write with `RWF_DSYNC` is about 0.05 ms faster than a write and an `fdatasync`. But the kernel issues its flush
-//! from a worker on the CPU that takes the disk's interrupt. If another thread keeps that CPU busy, the worker waits for
-//! a scheduler time slice, and the write takes several times as long.
+//! from a worker on the CPU that takes the disk's interrupt. If another thread keeps that CPU busy, the worker waits
+//! for a scheduler time slice, and the write takes several times as long.
 
 use std::time::{Duration, Instant};
 
