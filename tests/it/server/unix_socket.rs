@@ -72,8 +72,9 @@ fn the_unix_socket_works_without_a_tcp_port() {
     let path = folder.path().join("only.sock").display().to_string();
     let data = folder.path().join("data");
     let mut node = crate::kit::Node::start_with_config(None, 0, &data, &["--unixsocket", &path]);
-    crate::kit::eventually("the socket file exists", || {
-        fs::exists(&path).unwrap_or(false)
+    // The file exists from `bind` on, but connections are refused until `listen`.
+    crate::kit::eventually("the socket accepts connections", || {
+        UnixStream::connect(&path).is_ok()
     });
     crate::kit::eventually("the server replies to PING", || {
         UnixClient::connect(&path).query("PING") == "+PONG"
