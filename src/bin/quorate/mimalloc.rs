@@ -9,8 +9,14 @@ use quorate::rt::AllocatorHooks;
 /// A mimalloc page is sparse, and so worth defragmenting, if its utilization is below this percentage.
 const SPARSE_PAGE_UTILIZATION_PERCENT: usize = 80;
 
+/// The alignment of every block: `MI_MAX_ALIGN_SIZE` in `build.rs`. `mi_malloc_aligned` is for larger ones only. It adds
+/// padding, and so takes the next size class, whenever a class has no free block at hand.
+const BLOCK_ALIGNMENT: usize = 8;
+
 #[link(name = "quorate_mimalloc", kind = "static")]
 unsafe extern "C" {
+    safe fn mi_malloc(size: usize) -> *mut u8;
+    safe fn mi_zalloc(size: usize) -> *mut u8;
     safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
     safe fn mi_zalloc_aligned(size: usize, alignment: usize) -> *mut u8;
     fn mi_realloc_aligned(block: *mut u8, size: usize, alignment: usize) -> *mut u8;
@@ -43,12 +49,18 @@ pub struct MiMalloc;
 unsafe impl GlobalAlloc for MiMalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        mi_malloc_aligned(layout.size(), layout.align())
+        match layout.align() <= BLOCK_ALIGNMENT {
+            true => mi_malloc(layout.size()),
+            false => mi_malloc_aligned(layout.size(), layout.align()),
+        }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        mi_zalloc_aligned(layout.size(), layout.align())
+        match layout.align() <= BLOCK_ALIGNMENT {
+            true => mi_zalloc(layout.size()),
+            false => mi_zalloc_aligned(layout.size(), layout.align()),
+        }
     }
 
     #[inline]
@@ -66,10 +78,33 @@ unsafe impl GlobalAlloc for MiMalloc {
 
 #[cfg(test)]
 mod tests {
+    use std::alloc::{GlobalAlloc, Layout};
+
     use quorate::rt::memory::round_up_to_size_class;
+
+    use super::{BLOCK_ALIGNMENT, MiMalloc};
 
     unsafe extern "C" {
         safe fn mi_good_size(size: usize) -> usize;
+        fn mi_usable_size(block: *const u8) -> usize;
+    }
+
+    #[test]
+    fn blocks_are_aligned_and_of_the_size_that_is_counted() {
+        for (bytes, alignment) in (1..5000).flat_map(|bytes| [1, 8, 16, 64].map(|to| (bytes, to))) {
+            let layout = Layout::from_size_align(bytes, alignment).unwrap();
+            // SAFETY: the size is not zero, and each block is freed once, with its layout.
+            unsafe {
+                for block in [MiMalloc.alloc(layout), MiMalloc.alloc_zeroed(layout)] {
+                    assert!(block.addr().is_multiple_of(alignment), "{layout:?}");
+                    if alignment <= BLOCK_ALIGNMENT {
+                        let counted = round_up_to_size_class(bytes);
+                        assert_eq!(mi_usable_size(block), counted, "{layout:?}");
+                    }
+                    MiMalloc.dealloc(block, layout);
+                }
+            }
+        }
     }
 
     #[test]
