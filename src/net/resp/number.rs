@@ -32,6 +32,11 @@ pub fn parse_int(text: &[u8]) -> Option<i64> {
 /// Parses a float like Redis' `getDoubleFromObject`. Accepts signed `inf` and `infinity` in any case. Rejects
 /// surrounding whitespace, hexadecimal, NaN, overflow and underflow.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
+    // Most scores are integers, and those of up to 15 digits are exact.
+    if (1..=15).contains(&text.len()) && text.iter().all(u8::is_ascii_digit) {
+        let digits = text.iter().map(|digit| i64::from(digit - b'0'));
+        return Some(digits.fold(0, |number, digit| number * 10 + digit) as f64);
+    }
     let text = std::str::from_utf8(text).ok()?;
     let value: f64 = text.parse().ok()?;
     let is_out_of_range = if value.is_infinite() {
@@ -147,6 +152,10 @@ mod tests {
         assert_eq!(parse_double(b"-1e-400"), None);
         assert_eq!(parse_double(b"0e-400"), Some(0.0));
         assert_eq!(parse_double(b" 1"), None);
+        assert_eq!(parse_double(b""), None);
+        for text in ["0", "007", "999999999999999", "9007199254740993"] {
+            assert_eq!(parse_double(text.as_bytes()), text.parse().ok(), "{text}");
+        }
         assert_eq!(parse_double(b"1e3"), Some(1000.0));
     }
 }
