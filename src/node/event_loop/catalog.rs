@@ -88,19 +88,20 @@ impl Engine {
         // A witness (a voter that stores no data) builds its own catalog from its configuration, and must not change
         // the replicated one.
         let raft = self.raft.as_ref().filter(|raft| !raft.group.is_witness());
-        let change = raft.and_then(|raft| {
-            let mut change = raft.next_catalog_change(&self.catalog);
-            if let Some(change) = &mut change {
-                raft.report_script_memory(&self.catalog, change);
+        let change = raft.and_then(|raft| match raft.next_catalog_change(&self.catalog) {
+            Some(mut change) => {
+                raft.report_script_memory(&self.catalog, &mut change);
+                Some((change, true))
             }
-            change.or_else(|| raft.next_memory_catalog_change(&self.catalog))
+            // A node publishes its memory state again if it is lost, so unsynced writes need not wait for an fsync.
+            None => Some((raft.next_memory_catalog_change(&self.catalog)?, false)),
         });
-        let Some(change) = change else {
+        let Some((change, sync)) = change else {
             return;
         };
         let change = change.to_bytes();
         self.writes
-            .push(internal_caller(self.core), true, |commands| {
+            .push(internal_caller(self.core), sync, |commands| {
                 mutation::write_slices(
                     commands,
                     CATALOG_CHANGE_ID,
