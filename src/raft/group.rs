@@ -5,9 +5,11 @@ mod apply_lag;
 mod confirm_leader;
 mod failure_detector;
 mod followers;
+mod handle;
 mod install;
 mod membership;
 mod options;
+mod propose;
 mod quorum;
 mod reads;
 mod retention;
@@ -25,26 +27,22 @@ use std::cell::Cell;
 use std::io;
 use std::rc::{Rc, Weak};
 
-use bytes::Bytes;
-use futures::FutureExt;
-use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal as RaftFatal;
 
 use super::applier::{Applier, CheckpointMeta};
 pub use super::member::Member;
-use super::state_machine::StateMachine;
 use crate::base::error::Unavailable;
-use crate::base::limits::PROPOSAL_PART_BYTES;
 use crate::storage::log::Log;
 
 use super::pending_io::PendingIo;
 use super::proposals::Proposals;
-use super::types::{LeaderId, PayloadPart, Proposal, ProposalResponder, TypeConfig};
+use super::types::TypeConfig;
 
 pub use confirm_leader::CurrentVote;
 use confirm_leader::VoterClient;
 pub use followers::MemberProgress;
+use handle::RaftHandle;
 pub use membership::{MembershipChangeError, witness_ratio_error};
 pub use options::GroupOptions;
 pub use quorum::Leadership;
@@ -62,7 +60,7 @@ pub const NOTHING_APPLIED_ERROR: &str = "nothing is applied yet";
 /// Clones are handles to the same member. It runs until [`stop`](Group::stop), even if every clone is dropped.
 #[derive(Clone)]
 pub struct Group {
-    pub(super) raft: Raft<TypeConfig, StateMachine>,
+    pub(super) raft: RaftHandle,
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
     /// Weak, so that a handle that outlives the group does not keep the log's directory locked.
@@ -74,91 +72,6 @@ pub struct Group {
 }
 
 impl Group {
-    /// Proposes `payload` and returns immediately.
-    ///
-    /// After `Ok`, either [`Applier::apply`] or [`Applier::on_proposal_failed`] is called with `tag`, which should be
-    /// unique among the proposals in flight. Proposals are logged in order. With `sync`, this node counts towards the
-    /// commit quorum only once the entry is on its disk. A payload larger than [`PROPOSAL_PART_BYTES`] is divided over
-    /// several entries, so that no single disk write or RPC has to carry all of it.
-    ///
-    /// # Errors
-    /// Nothing was proposed and the applier will not see `tag`. [`Unavailable::Busy`] when too many are in flight,
-    /// [`Unavailable::NoLeader`] while leadership is transferred, [`Unavailable::Poisoned`] after a storage failure,
-    /// [`Unavailable::Stopping`] during shutdown.
-    pub fn propose(&self, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
-        self.propose_in_term(self.leadership().term, tag, payload, sync)
-    }
-
-    /// As [`propose`](Group::propose), but the entry is logged in `term` or not at all.
-    ///
-    /// # Errors
-    /// As [`propose`](Group::propose).
-    pub fn propose_in_term(
-        &self,
-        term: u64,
-        tag: u64,
-        payload: Bytes,
-        sync: bool,
-    ) -> Result<(), Unavailable> {
-        if self.is_stopping.get() {
-            return Err(Unavailable::Stopping);
-        }
-        if self.proposals.is_poisoned() {
-            return Err(self.stop_reason());
-        }
-        if self.vote_state.is_transferring.get() {
-            return Err(Unavailable::NoLeader);
-        }
-        let (mut payload, mut kind) = (payload, PayloadPart::Whole);
-        while payload.len() > PROPOSAL_PART_BYTES {
-            kind = match kind {
-                PayloadPart::Whole => PayloadPart::First,
-                _ => PayloadPart::Middle,
-            };
-            let part = Proposal {
-                payload: payload.split_to(PROPOSAL_PART_BYTES),
-                sync,
-                part: kind,
-            };
-            self.submit_entry(term, part, ProposalResponder::for_non_final_fragment())?;
-        }
-        let last = Proposal {
-            payload,
-            sync,
-            part: match kind {
-                PayloadPart::Whole => PayloadPart::Whole,
-                _ => PayloadPart::Last,
-            },
-        };
-        self.submit_entry(
-            term,
-            last,
-            ProposalResponder::new(tag, self.proposals.clone()),
-        )
-    }
-
-    /// Puts one entry (a whole payload, or a fragment of one) into the queue of openraft's core task.
-    fn submit_entry(
-        &self,
-        term: u64,
-        proposal: Proposal,
-        outcome: ProposalResponder,
-    ) -> Result<(), Unavailable> {
-        let node_id = *self.raft.node_id();
-        // The future does nothing but put the proposal into the core's queue: it is ready at its
-        // first poll, or the queue is full.
-        let submitted = self.proposals.while_submitting(|| {
-            let write = self.raft.write(proposal).responder(outcome);
-            let write = write.with_leader(LeaderId { term, node_id });
-            write.into_future().now_or_never()
-        });
-        match submitted {
-            Some(Ok(())) => Ok(()),
-            Some(Err(fatal)) => Err(self.map_fatal(&fatal)),
-            None => Err(Unavailable::Busy("too many proposals in flight")),
-        }
-    }
-
     /// Whether this node is the leader, as far as it knows.
     pub fn is_leader(&self) -> bool {
         self.raft.is_leader() && self.leader_hint().is_none()
@@ -175,7 +88,7 @@ impl Group {
         has_leader.await.map_err(|_| self.stop_reason())?;
         // Waiting only for recovery would not be enough: openraft considers a node whose checkpoint covers its entire
         // log to be recovered even without a leader.
-        let recovered = self.raft.wait_for_recovery(None).await;
+        let recovered = self.raft.core().wait_for_recovery(None).await;
         recovered.map(|_metrics| ()).map_err(|_| self.stop_reason())
     }
 
@@ -192,7 +105,6 @@ impl Group {
         let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED_ERROR))?;
         let meta = self.applier.build_checkpoint(applied.into()).await?;
         // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
-        self.raft.trigger().snapshot().await.ok();
         self.start_purge(meta.position.index).await;
         Ok(meta)
     }

@@ -11,8 +11,8 @@
 //!            once committed -> state machine -> Applier    the entry is applied, in order
 //! ```
 //!
-//! Everything runs on the executor that started the group, and nothing is `Send`. A single voter takes the same path,
-//! without the peers.
+//! Everything runs on the executor that started the group, and nothing is `Send`. A group's only member writes and
+//! applies most entries itself, and tells openraft later (`fast_path.rs`).
 //!
 //! Invariants
 //! - Every committed index is reported to the applier exactly once and in order, from the checkpoint on.
@@ -38,6 +38,7 @@ mod applier;
 mod codec;
 #[cfg(test)]
 pub mod conformance;
+mod fast_path;
 mod force_new_cluster;
 mod group;
 mod lineage;

@@ -5,11 +5,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::io;
+use std::rc::{Rc, Weak};
 
 use super::applier::Applier;
+use super::fast_path::FastPath;
 use super::types::LogId;
 use crate::base::error::Unavailable;
+use crate::storage::log::Log;
 
 /// The state of this node's proposals. Shared by the Raft group's handle, its log store, its state machine and every
 /// proposal in flight.
@@ -24,6 +27,7 @@ pub(super) struct Proposals {
     /// Set while a proposal is being submitted. A failure is then returned to the proposer, instead of being reported
     /// to the applier.
     is_submitting: Cell<bool>,
+    pub(super) fast_path: FastPath,
 }
 
 impl Proposals {
@@ -34,7 +38,12 @@ impl Proposals {
             poison_reason: RefCell::new(None),
             last_complete_entry: Cell::new(None),
             is_submitting: Cell::new(false),
+            fast_path: FastPath::default(),
         })
+    }
+
+    pub(super) fn applier(&self) -> &dyn Applier {
+        &*self.applier
     }
 
     /// Records that the proposal `tag` is committed at `index` and about to be applied.
@@ -66,10 +75,31 @@ impl Proposals {
 
     /// Runs `submit`. If a proposal fails meanwhile, the applier is not notified, because the proposer gets the error.
     pub(super) fn while_submitting<T>(&self, submit: impl FnOnce() -> T) -> T {
-        self.is_submitting.set(true);
+        let was_submitting = self.is_submitting.replace(true);
         let result = submit();
-        self.is_submitting.set(false);
+        self.is_submitting.set(was_submitting);
         result
+    }
+
+    pub(super) fn is_submitting(&self) -> bool {
+        self.is_submitting.get()
+    }
+
+    /// Marks storage as failed if an append has failed. Otherwise asserts that `log` is durable up to `sync_index`.
+    pub(super) fn check_append(
+        &self,
+        result: &io::Result<()>,
+        log: &Weak<dyn Log>,
+        sync_index: u64,
+    ) {
+        match result {
+            Ok(()) => assert!(
+                log.upgrade()
+                    .is_none_or(|log| log.synced_index() >= sync_index),
+                "the append of entry {sync_index} completed beyond the durable index"
+            ),
+            Err(error) => self.poison(error),
+        }
     }
 
     /// Marks storage as failed. Only the first `reason` is kept.

@@ -112,12 +112,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            let log_id = entry.log_id;
+            if self.proposals.fast_path.skip_if_applied(log_id.index) {
+                self.last_applied = Some(log_id);
+                continue;
+            }
             while !self.applier.has_capacity() {
                 self.applier.wait_for_capacity().await?;
             }
             let tag = responder
                 .as_ref()
-                .and_then(|_| self.proposals.take_committed_tag(entry.log_id.index));
+                .and_then(|_| self.proposals.take_committed_tag(log_id.index));
             let applied = catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry, tag)));
             if let Err(panic) = applied {
                 let error = io::Error::other(JoinError::from_panic(panic).to_string());
@@ -127,31 +132,34 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(responder) = responder {
                 responder.send(());
             }
+            if let Some(tag) = tag
+                && self
+                    .membership
+                    .nodes()
+                    .map(|(id, _)| *id)
+                    .eq([log_id.leader_id.node_id])
+            {
+                self.proposals.fast_path.on_applied_by_openraft(log_id, tag);
+            }
         }
         Ok(())
     }
 
     /// Without `force`, this only reports an already complete checkpoint (`Group::checkpoint`) to openraft, and returns
-    /// `None` if there is none.
+    /// `None` if there is none, or if openraft does not know its last entry yet.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<CheckpointBuilder> {
-        if !force && self.applier.checkpoint().is_none() {
-            return None;
+        if force {
+            return Some(self.get_snapshot_builder().await);
         }
-        let new_checkpoint_log_id = if force {
-            self.proposals.last_complete_entry.get()
-        } else {
-            None
-        };
-        Some(CheckpointBuilder {
-            applier: self.applier.clone(),
-            new_checkpoint_log_id,
-        })
+        let (meta, fast_path) = (self.applier.checkpoint()?, &self.proposals.fast_path);
+        let is_known = !fast_path.is_unknown_to_openraft(meta.position.index);
+        is_known.then_some(CheckpointBuilder::Existing(Some(meta)))
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
-        CheckpointBuilder {
-            applier: self.applier.clone(),
-            new_checkpoint_log_id: self.proposals.last_complete_entry.get(),
+        match self.proposals.last_complete_entry.get() {
+            Some(at) => CheckpointBuilder::New(self.applier.clone(), at),
+            None => CheckpointBuilder::Existing(self.applier.checkpoint()),
         }
     }
 
@@ -183,20 +191,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// openraft's snapshot builder: returns the applier's newest checkpoint.
-pub(super) struct CheckpointBuilder {
-    applier: Rc<dyn Applier>,
-    /// If set, a new checkpoint is built at this log id. Otherwise the existing one is returned.
-    new_checkpoint_log_id: Option<LogId>,
+/// openraft's snapshot builder.
+pub(super) enum CheckpointBuilder {
+    /// Returns the checkpoint that was the applier's newest.
+    Existing(Option<CheckpointMeta>),
+    /// Builds a checkpoint at this log id.
+    New(Rc<dyn Applier>, LogId),
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     type SnapshotData = CheckpointChunks;
 
     async fn build_snapshot(&mut self) -> io::Result<Checkpoint> {
-        let meta = match self.new_checkpoint_log_id {
-            Some(at) => Some(self.applier.build_checkpoint(at.into()).await?),
-            None => self.applier.checkpoint(),
+        let meta = match self {
+            Self::New(applier, at) => Some(applier.build_checkpoint((*at).into()).await?),
+            Self::Existing(meta) => meta.clone(),
         };
         // openraft uses only the metadata of a locally built checkpoint. It requests the content when a follower needs
         // it.

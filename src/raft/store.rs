@@ -18,7 +18,7 @@ use std::rc::Rc;
 use futures::FutureExt;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
 use super::applier::VoteStore;
 use super::codec;
@@ -172,6 +172,16 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let end = self.log.last().map_or(0, |last| last.index + 1);
         let refused = self.error_if_past_end_of_failed_log(end, &range);
         range.end = range.end.min(end);
+        // The state machine skips what the fast path has applied, so none of that is read. openraft expects the
+        // range's last entry, though.
+        let fast_path = &self.proposals.fast_path;
+        let applied_end = fast_path.applied_index().map_or(0, |index| index + 1);
+        let skipped = (range.start..range.end.min(applied_end)).next_back();
+        range.start = skipped.map_or(range.start, |index| index + 1);
+        let skipped = skipped.map(|index| Entry {
+            log_id: LogId::new(fast_path.leader(), index),
+            payload: EntryPayload::Blank,
+        });
         let slices = stream::try_unfold(
             (self.clone(), range),
             async |(store, range)| -> io::Result<_> {
@@ -184,9 +194,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 Ok(Some((records, (store, rest))))
             },
         );
-        slices
+        let read = slices
             .map_ok(|records| stream::iter(records).map(types::record_to_entry))
-            .try_flatten()
+            .try_flatten();
+        stream::iter(skipped.map(Ok))
+            .chain(read)
             .chain(stream::iter(refused.map(Err)))
     }
 
@@ -247,7 +259,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(|mut entry| {
+        let (fast_path, mut entries) = (&self.proposals.fast_path, entries.into_iter().peekable());
+        let mut last_appended = None;
+        while let Some(entry) = entries.next_if(|entry| fast_path.has_appended(entry.log_id)) {
+            assert!(
+                matches!(entry.payload, EntryPayload::Normal(_)),
+                "openraft assigned the index of an appended entry to {entry}"
+            );
+            last_appended = Some(entry.log_id.index);
+        }
+        if let (Some(index), None) = (last_appended, entries.peek()) {
+            let done = move |result| callback.io_completed(result);
+            match self.proposals.poison_reason() {
+                Some(reason) => done(Err(io::Error::other(reason))),
+                None => fast_path.when_written(index, Box::new(done)),
+            }
+            return Ok(());
+        }
+        let entries = entries.map(|mut entry| {
             if self.is_witness {
                 types::strip_payload(&mut entry);
             }
@@ -271,14 +300,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (proposals, pending) = (self.proposals.clone(), self.pending_io.clone());
         let log = Rc::downgrade(&self.log);
         let done = move |result: io::Result<()>| {
-            match &result {
-                Ok(()) => assert!(
-                    log.upgrade()
-                        .is_none_or(|log| log.synced_index() >= sync_index),
-                    "the append of entry {sync_index} completed beyond the durable index"
-                ),
-                Err(error) => proposals.poison(error),
-            }
+            proposals.check_append(&result, &log, sync_index);
             callback.io_completed(result);
             pending.complete_append(first);
         };

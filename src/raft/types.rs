@@ -228,7 +228,7 @@ pub(super) fn record_to_entry(record: Record) -> io::Result<Entry> {
 pub(super) struct ProposalResponder {
     /// The proposer's id for the proposal.
     tag: u64,
-    /// Where the outcome is reported. `None` once that is done, or if there is nothing to report.
+    /// Where the outcome is reported. `None` once that is done.
     proposals: Option<Rc<Proposals>>,
 }
 
@@ -237,14 +237,6 @@ impl ProposalResponder {
         ProposalResponder {
             tag,
             proposals: Some(proposals),
-        }
-    }
-
-    /// A no-op responder for any fragment of a payload but the last. The last fragment's responder reports the outcome.
-    pub(super) fn for_non_final_fragment() -> Self {
-        ProposalResponder {
-            tag: 0,
-            proposals: None,
         }
     }
 }

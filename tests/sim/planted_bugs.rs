@@ -1,6 +1,7 @@
 //! Tests of the simulation's checkers: each test injects a deliberate bug into the server, which they must detect.
 
 use quorate::rt::sim::Bug;
+use quorate::rt::sim::storage::Device;
 
 use crate::nemesis::Fault;
 use crate::run::Plan;
@@ -47,6 +48,22 @@ fn checkers_detect_a_follower_that_acknowledges_before_appending() {
     };
     expect_bug_detected(
         "acknowledged before the append",
+        broken,
+        is_history_violation,
+        |plan| Plan { bug: None, ..plan },
+    );
+}
+
+#[test]
+fn checkers_detect_a_single_node_that_commits_before_its_append_completes() {
+    let broken = |seed| {
+        let mut plan = Plan::three_nodes(seed, &[Fault::Stall(Device::Log), Fault::Crash]);
+        plan.setup.nodes = 1;
+        plan.bug = Some(Bug::FastPathCommitsPendingAppend);
+        plan
+    };
+    expect_bug_detected(
+        "committed before the append completed",
         broken,
         is_history_violation,
         |plan| Plan { bug: None, ..plan },

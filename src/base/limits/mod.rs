@@ -142,7 +142,7 @@ pub const ENTRIES_IN_FLIGHT: usize = 1;
 /// If an entry commits more than this long after it was written to the local log, the other voters are considered far
 /// away in the network, and up to `ENTRIES_PIPELINED_MAX` entries are pipelined. A command then waits 1/32 of a round
 /// trip on average before it is proposed. In the simulator the threshold is near the simulated network latency, so that
-/// both modes occur.
+/// both modes occur. A follower pipelines its forward calls by the same limits.
 pub const DISTANT_QUORUM_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
 pub const ENTRIES_PIPELINED_MAX: usize = 16;
 
@@ -432,6 +432,14 @@ pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
 /// the shards.
 pub const STATE_MACHINE_QUEUED_MAX: u64 = 64 * 1024;
 
+/// A group's only member tells openraft of this many entries at once. That takes about 50 us, which too few requests
+/// meet to show in the p99.
+pub const FAST_PATH_ANNOUNCE_ENTRIES: u64 = 256;
+
+/// A group's only member is at most this many entries ahead of openraft.
+pub const FAST_PATH_LEAD_MAX: u64 = 4 * FAST_PATH_ANNOUNCE_ENTRIES;
+
+const _: () = assert!(FAST_PATH_LEAD_MAX * 2 <= PROPOSALS_QUEUED_MAX);
 const _: () = assert!(ENTRIES_PIPELINED_MAX as u64 * 16 <= PROPOSALS_QUEUED_MAX);
 const _: () = assert!((REQUEST_BYTES_MAX / ENTRY_BYTES_SOFT) as u64 * 2 <= PROPOSALS_QUEUED_MAX);
 

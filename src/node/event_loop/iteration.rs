@@ -119,14 +119,14 @@ impl EventLoop {
         }
         let has_proposed = core.engine().end_iteration();
         if has_proposed || file_op_done {
-            is_busy |= let_raft_run(core).await;
+            is_busy |= let_raft_run(core, has_proposed).await;
         }
         for _ in 0..INLINE_SYNCS_MAX {
             if !core.run_inline_writes()? {
                 break;
             }
             core.engine().on_log_write_done();
-            is_busy |= let_raft_run(core).await;
+            is_busy |= let_raft_run(core, false).await;
         }
         let holds_replies = core.engine().holds_replies();
         if !holds_replies {
@@ -156,17 +156,21 @@ impl EventLoop {
 }
 
 /// Lets this executor's Raft tasks advance the proposed entry as far as possible without I/O, so that its replies are
-/// sent in this iteration. Returns whether the engine received anything.
-async fn let_raft_run(core: &mut impl CoreIo) -> bool {
+/// sent in this iteration. With `has_proposed`, the entry may be committed already. Returns whether the engine received
+/// anything.
+async fn let_raft_run(core: &mut impl CoreIo, mut has_proposed: bool) -> bool {
     let mut has_received = false;
     for _ in 0..RAFT_YIELDS_MAX {
-        if !core.engine().is_proposing() || core.has_unsubmitted_io() {
+        let is_proposing = core.engine().is_proposing();
+        if is_proposing && !core.has_unsubmitted_io() {
+            rt::yield_now().await;
+        } else if is_proposing || !has_proposed {
             break;
         }
-        rt::yield_now().await;
+        has_proposed = false;
         if core.with_clients(Engine::receive) {
             has_received = true;
-            core.engine().end_iteration();
+            has_proposed = core.engine().end_iteration();
         }
     }
     has_received

@@ -178,6 +178,9 @@ impl RaftCore {
     /// Proposes the waiting command batches, or sends them to the leader. Returns whether it proposed any.
     pub fn flush_proposals(&self) -> bool {
         let proposed = self.sequencer.propose(&self.group, clock::monotonic_ms());
+        if proposed {
+            self.group.apply_committed();
+        }
         for (Position { index, term, .. }, local) in
             self.sequencer.take_batches_awaiting_all_voters()
         {

@@ -178,7 +178,7 @@ impl Group {
                 );
                 detector.last_append.set(None);
                 // An error means that openraft has stopped.
-                self.vote_early(leader, self.raft.trigger().elect(false))
+                self.vote_early(leader, self.raft.core().trigger().elect(false))
                     .await
                     .ok();
                 break;
@@ -219,7 +219,12 @@ impl Group {
         request: VoteRequest<TypeConfig>,
     ) -> io::Result<VoteResponse<TypeConfig>> {
         let Some(leader) = self.suspected_leader() else {
-            return self.raft.pre_vote(request).await.map_err(to_io_error);
+            return self
+                .raft
+                .core()
+                .pre_vote(request)
+                .await
+                .map_err(to_io_error);
         };
         let last = self.log_end().map(LogId::from);
         let is_granted = request.vote > leader && request.last_log_id >= last;
@@ -235,14 +240,16 @@ impl Group {
         mut request: VoteRequest<TypeConfig>,
     ) -> io::Result<VoteResponse<TypeConfig>> {
         let Some(leader) = self.suspected_leader() else {
-            return self.raft.vote(request).await.map_err(to_io_error);
+            return self.raft.core().vote(request).await.map_err(to_io_error);
         };
         if request.last_log_id >= self.log_end().map(LogId::from) {
             self.record_candidate(RUNNING_CANDIDATE);
         }
         // The flag has no other effect than to skip the lease check.
         request.leadership_transfer = true;
-        let response = self.vote_early(leader, self.raft.vote(request)).await;
+        let response = self
+            .vote_early(leader, self.raft.core().vote(request))
+            .await;
         response.map_err(to_io_error)
     }
 

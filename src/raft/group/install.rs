@@ -54,12 +54,16 @@ impl Group {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::AcknowledgeCheckpointBeforeInstall) {
             let raft = self.raft.clone();
-            crate::rt::spawn(
-                async move { drop(raft.install_full_snapshot(vote, checkpoint).await) },
-            );
+            crate::rt::spawn(async move {
+                drop(raft.core().install_full_snapshot(vote, checkpoint).await)
+            });
             return Ok(SnapshotResponse::new(vote));
         }
-        let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
+        let installed = self
+            .raft
+            .core()
+            .install_full_snapshot(vote, checkpoint)
+            .await;
         let response = installed.map_err(to_io_error)?;
         check_may_reveal_vote(vote, response.vote)?;
         // openraft responds immediately if it knows the checkpoint's entries to be committed, even while they are still
@@ -80,6 +84,7 @@ impl Group {
     async fn truncate_conflicting_entries(&self, vote: Vote, last: LogId) -> io::Result<()> {
         let local = self
             .raft
+            .core()
             .with_raft_state(move |state| state.log_ids.get(last.index));
         let local = local.await.map_err(to_io_error)?;
         if local.is_some_and(|local| local != last) {
@@ -89,7 +94,11 @@ impl Group {
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            self.raft.append_entries(probe).await.map_err(to_io_error)?;
+            self.raft
+                .core()
+                .append_entries(probe)
+                .await
+                .map_err(to_io_error)?;
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl Group {
         }
         let nodes = voters.iter().map(|member| (member.id, Node::from(member)));
         let nodes: BTreeMap<u64, Node> = nodes.collect();
-        match self.raft.initialize(nodes).await {
+        match self.raft.core().initialize(nodes).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 invalid("this node already belongs to a Raft group")
@@ -259,10 +259,8 @@ impl Group {
         if self.is_stopping.get() || self.failure().is_some() {
             return Err(self.stop_reason());
         }
-        match self.raft.as_leader() {
-            Ok(_leader) => Ok(()),
-            Err(forward) => Err(types::not_leader_error(&forward)),
-        }
+        let leads = self.raft.require_leader();
+        leads.map_err(|forward| types::not_leader_error(&forward))
     }
 
     /// Moves from a joint configuration to its new voter set.
@@ -354,7 +352,7 @@ impl Group {
     ) -> Result<(), MembershipChangeError> {
         let before = *self.current_membership().log_id();
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
-        let change = self.raft.change_membership(changes, true);
+        let change = self.raft.core().change_membership(changes, true);
         let rejection = match Glommio::timeout(timeout, change).await {
             Ok(Ok(_committed)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => map_write_error(&error),

@@ -130,7 +130,7 @@ impl Group {
         self.vote_state.vote_floor.set(Some(end));
         let group = self.clone();
         drop(Glommio::spawn(async move {
-            let mut data = group.raft.data_metrics();
+            let mut data = group.raft.core().data_metrics();
             // A later call to `set_may_vote` or `set_vote_floor` ends this task.
             while group.vote_state.vote_floor.get() == Some(end) {
                 if data.borrow_watched().last_log >= Some(end) {
@@ -158,7 +158,7 @@ impl Group {
 
     /// The position of this node's last log entry.
     pub fn log_end(&self) -> Option<Position> {
-        let data = self.raft.data_metrics();
+        let data = self.raft.core().data_metrics();
         let data = data.borrow_watched();
         data.last_log.map(Position::from)
     }

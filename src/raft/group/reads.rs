@@ -95,7 +95,8 @@ impl Group {
     pub fn applied_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.last_applied.map(|id| id.index)
+        let applied = metrics.last_applied.map(|id| id.index);
+        applied.max(self.proposals.fast_path.applied_index())
     }
 
     /// Waits until `index` is applied here.
@@ -106,10 +107,8 @@ impl Group {
         if self.applied_index() >= Some(index) {
             return Ok(());
         }
-        let applied = |current: &RaftMetrics<TypeConfig>| {
-            let applied = current.last_applied.map(|id| id.index);
-            (applied >= Some(index)).then_some(())
-        };
+        let applied =
+            |_: &RaftMetrics<TypeConfig>| (self.applied_index() >= Some(index)).then_some(());
         let timed_out = Unavailable::Busy("timed out waiting for this node to catch up");
         self.wait_for_metrics(deadline, applied)
             .await?
@@ -203,7 +202,7 @@ impl Group {
         if self.is_blocked_on_disk() {
             return Err(Unavailable::NoLeader);
         }
-        let linearizer = self.raft.get_read_linearizer(policy).await;
+        let linearizer = self.raft.core().get_read_linearizer(policy).await;
         let linearizer = linearizer.map_err(|error| match error {
             RaftError::Fatal(fatal) => self.map_fatal(&fatal),
             RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
@@ -224,7 +223,8 @@ impl Group {
         let applied = metrics.last_applied?;
         let serves = metrics.running_state.is_ok() && metrics.state.is_leader();
         let in_current_term = applied.leader_id.term == metrics.current_term;
-        (is_single_node && serves && in_current_term).then_some(applied.index)
+        self.applied_index()
+            .filter(|_| is_single_node && serves && in_current_term)
     }
 
     /// Waits until `ready` returns a value for the group's metrics. Returns `None` at `deadline`.
@@ -239,6 +239,8 @@ impl Group {
                 if let Some(value) = ready(&metrics.borrow_watched()) {
                     return Ok(value);
                 }
+                // The metrics do not change on the fast path.
+                self.raft.close_fast_path();
                 metrics.changed().await?;
             }
         };

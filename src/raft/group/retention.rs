@@ -78,20 +78,25 @@ impl Group {
     /// are kept.
     pub(super) async fn start_purge(&self, index: u64) {
         let completed = self.vote_state.retention.record_checkpoint(index);
-        self.wait_checkpoint_registered(index).await;
+        self.register_checkpoint(index).await;
         let group = self.clone();
         rt::spawn(async move { group.purge_gradually(completed).await });
     }
 
-    /// Waits, for a limited time, until openraft knows of a checkpoint up to `index`. openraft never purges past the
-    /// newest checkpoint that it knows of.
-    async fn wait_checkpoint_registered(&self, index: u64) {
+    /// Tells openraft of the checkpoint up to `index`, and waits for a limited time until it knows. openraft never
+    /// purges past the newest checkpoint that it knows of. Returns `None` if it has stopped.
+    async fn register_checkpoint(&self, index: u64) -> Option<()> {
+        let deadline = Instant::now() + Duration::from_millis(CHECKPOINT_REGISTER_TIMEOUT_MS);
+        let fast_path = &self.proposals.fast_path;
+        let knows_entries =
+            |_: &RaftMetrics<TypeConfig>| (!fast_path.is_unknown_to_openraft(index)).then_some(());
+        self.wait_for_metrics(deadline, knows_entries).await.ok()?;
+        self.raft.core().trigger().snapshot().await.ok()?;
         let known = |current: &RaftMetrics<TypeConfig>| {
             let end = current.snapshot.as_ref().map(|end| end.index);
             (end >= Some(index)).then_some(())
         };
-        let deadline = Instant::now() + Duration::from_millis(CHECKPOINT_REGISTER_TIMEOUT_MS);
-        self.wait_for_metrics(deadline, known).await.ok();
+        self.wait_for_metrics(deadline, known).await.ok().map(drop)
     }
 
     /// Purges all log entries that the newest checkpoint covers, even those that a follower still needs. Call it
@@ -132,9 +137,8 @@ impl Group {
     async fn purge_to_checkpoint(&self) -> Option<()> {
         while !self.is_stopping.get() {
             let index = self.applier.checkpoint()?.position.index;
-            self.raft.trigger().snapshot().await.ok()?;
-            self.wait_checkpoint_registered(index).await;
-            self.raft.trigger().purge_log(index).await.ok()?;
+            self.register_checkpoint(index).await?;
+            self.raft.core().trigger().purge_log(index).await.ok()?;
             let purged =
                 |current: &RaftMetrics<TypeConfig>| current.purged.map(|purged| purged.index);
             let is_done =
@@ -168,7 +172,7 @@ impl Group {
         while is_newest() && !self.is_stopping.get() {
             let upto = index.min(self.min_matched_index()).max(forced_purge_index);
             // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
-            if upto > purged && self.raft.trigger().purge_log(upto).await.is_err() {
+            if upto > purged && self.raft.core().trigger().purge_log(upto).await.is_err() {
                 return;
             }
             purged = upto.max(purged);

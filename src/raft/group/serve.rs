@@ -38,6 +38,7 @@ impl Group {
         let last = last.or(request.prev_log_id);
         let response = self
             .raft
+            .core()
             .append_entries(self.withhold_commit_index_if_lagging(request))
             .await;
         let response = response.map_err(to_io_error)?;
@@ -151,7 +152,7 @@ impl Group {
         if request.to_node_id() == self.raft.node_id() {
             self.check_may_vote(self.would_accept_leadership())?;
         }
-        let response = self.raft.handle_transfer_leader(request).await;
+        let response = self.raft.core().handle_transfer_leader(request).await;
         response.map_err(to_io_error)
     }
 

@@ -127,6 +127,7 @@ impl Group {
     async fn wait_for_membership_metrics(&self) {
         let query = self
             .raft
+            .core()
             .with_raft_state(|state| *state.membership_state.effective().log_id());
         if let Ok(log_id) = query.await {
             let wait = self.raft.wait(Some(self.lease()));
@@ -141,7 +142,7 @@ impl Group {
 
     /// Restores the split state at startup, if the log ends with a split entry.
     pub(super) async fn restore_split_state(&self) {
-        let query = self.raft.with_raft_state(|state| {
+        let query = self.raft.core().with_raft_state(|state| {
             let effective = state.membership_state.effective();
             (*effective.log_id(), effective.membership().clone())
         });
@@ -257,11 +258,12 @@ impl Group {
             entries: vec![fork],
             leader_commit: Some(split),
         };
-        let response = self.raft.append_entries(request).await.ok()?;
+        let response = self.raft.core().append_entries(request).await.ok()?;
         matches!(response, AppendEntriesResponse::Success).then_some(())?;
         if first != *self.raft.node_id() || self.vote_state.is_voting() {
             let transfer = TransferLeaderRequest::new(vote, first, Some(id));
             self.raft
+                .core()
                 .handle_transfer_leader(transfer)
                 .await
                 .ok()?

@@ -79,7 +79,7 @@ impl Group {
     /// Stops openraft's core task, even if it is blocked on the disk. The write that is then abandoned was never
     /// acknowledged.
     pub(super) async fn shut_down_openraft(&self) {
-        let mut shutdown = pin!(self.raft.shutdown());
+        let mut shutdown = pin!(self.raft.core().shutdown());
         loop {
             match Glommio::timeout(self.lease() / 8, &mut shutdown).await {
                 Ok(Ok(())) => return,

@@ -20,6 +20,7 @@ use crate::raft::types::{self, Entry, Membership, Node};
 use crate::storage::log::{Log, Position, Record};
 
 use super::confirm_leader::VoterClient;
+use super::handle::RaftHandle;
 use super::vote_state::VoteState;
 use super::{Group, GroupOptions, Member};
 
@@ -77,7 +78,7 @@ impl Group {
         })?;
         vote_state.in_sync.start(raft.metrics(), log.clone());
         let group = Group {
-            raft,
+            raft: RaftHandle::new(raft, proposals.clone()),
             applier,
             proposals,
             log,
@@ -97,14 +98,14 @@ impl Group {
     /// restart.
     async fn elect_if_sole_voter(&self) {
         let id = *self.raft.node_id();
-        let is_sole_voter = self.raft.with_raft_state(move |state| {
+        let is_sole_voter = self.raft.core().with_raft_state(move |state| {
             let effective = state.membership_state.effective();
             effective.voter_ids().eq([id])
         });
         if is_sole_voter.await == Ok(true) {
             self.vote_state.abstain_until.set(None);
             // An error means that openraft has stopped, which the first proposal will report.
-            self.raft.trigger().elect(false).await.ok();
+            self.raft.core().trigger().elect(false).await.ok();
         } else if let Some(until) = self.vote_state.abstain_until.get() {
             let group = self.clone();
             drop(Glommio::spawn(async move {

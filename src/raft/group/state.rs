@@ -135,6 +135,8 @@ impl Group {
             ServerState::Leader => Role::Leader,
             ServerState::Shutdown => Role::Down,
         };
+        let fast_path = &self.proposals.fast_path;
+        let committed_index = metrics.local_committed.map(|id| id.index);
         GroupState {
             node_id: metrics.id,
             role,
@@ -142,9 +144,9 @@ impl Group {
             terms_since_start: display_term(term)
                 .saturating_sub(display_term(self.vote_state.term_at_start)),
             leader: leader.filter(|id| !is_fork_leader_id(*id)),
-            last_index: metrics.last_log_index,
-            committed_index: metrics.local_committed.map(|id| id.index),
-            applied_index: metrics.last_applied.map(|id| id.index),
+            last_index: metrics.last_log_index.max(fast_path.appended_index()),
+            committed_index: committed_index.max(fast_path.applied_index()),
+            applied_index: self.applied_index(),
             checkpoint_index: metrics.snapshot.map(|id| id.index),
             purged_index: metrics.purged.map(|id| id.index),
             voters: membership.voter_ids().map(member).collect(),
@@ -165,6 +167,8 @@ impl Group {
         let hint = self.leader_hint().map(|hint| hint.node_id);
         let is_leader = metrics.state.is_leader() && hint.is_none();
         let leader = hint.or(metrics.current_leader);
+        let appended = self.proposals.fast_path.appended_index();
+        let last_index = metrics.last_log_index.max(appended);
         let lease_ms = self.lease().as_millis() as u64;
         let state = |id: u64, node: &Node| {
             let (is_local, leads) = (id == metrics.id, leader == Some(id));
@@ -175,7 +179,7 @@ impl Group {
                 false => None,
             };
             let matched_index = match is_local {
-                true => metrics.last_log_index,
+                true => last_index,
                 false => matched_log_id(&metrics, id).map(|at| at.index),
             };
             MemberState {

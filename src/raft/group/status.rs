@@ -61,6 +61,8 @@ impl Group {
     /// Index of the last entry of this node's log; 0 if there is none.
     pub fn last_index(&self) -> u64 {
         let metrics = self.raft.metrics();
-        metrics.borrow_watched().last_log_index.unwrap_or(0)
+        let last = metrics.borrow_watched().last_log_index;
+        last.max(self.proposals.fast_path.appended_index())
+            .unwrap_or(0)
     }
 }

@@ -78,7 +78,7 @@ impl Group {
         }
         let term = self.status().term;
         self.vote_state.last_transfer_term.set(term);
-        let triggered = self.raft.trigger().transfer_leader(to).await;
+        let triggered = self.raft.core().trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.map_fatal(&fatal))?;
         let local_id = *self.raft.node_id();
         let taken_over =
@@ -114,7 +114,9 @@ impl Group {
         let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
         let raft = self.raft.clone();
         // openraft rejects the vote while a lease is valid. The next call tries again.
-        drop(Glommio::spawn(async move { raft.vote(request).await }));
+        drop(Glommio::spawn(
+            async move { raft.core().vote(request).await },
+        ));
     }
 
     /// Picks the successor: `to`, or the most up-to-date voter that is reachable and would accept leadership. Retries

@@ -39,6 +39,7 @@ impl Group {
                 break;
             }
         }
+        self.raft.close_fast_path();
         // If openraft's core task exited without reporting a reason, it has panicked.
         if self.raft.metrics().borrow_watched().running_state.is_ok() {
             self.proposals.poison(&"the raft core panicked");

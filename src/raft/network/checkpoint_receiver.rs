@@ -330,7 +330,7 @@ async fn vote_and_last_committed(group: &Group) -> Result<(Vote, Option<LogId>),
         .reject_if_blocked_on_disk()
         .map_err(|error| error.to_string())?;
     let (sender, receiver) = oneshot::channel();
-    let requested = group.raft.external_request(move |state| {
+    let requested = group.raft.core().external_request(move |state| {
         // The receiver may have been dropped with its connection.
         let _ = sender.send((*state.vote_ref(), state.local_committed().copied()));
     });

@@ -515,7 +515,7 @@ async fn handle_heartbeat(
     // openraft's core task handles this query after the append, so it has accepted or rejected the vote by then. If the
     // log is shorter than the leader assumes, the leader needs openraft's own response, which reports the conflict.
     let checked = std::pin::pin!(async {
-        let requested = handlers.group.raft.external_request(move |state| {
+        let requested = handlers.group.raft.core().external_request(move |state| {
             let accepted = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();
             // The receiver is gone if the append has completed first.
             let _ = sender.send(accepted);

@@ -33,6 +33,8 @@ pub struct TestApplier {
     checkpoint: RefCell<Option<(CheckpointMeta, Vec<Bytes>)>>,
     /// Applying this payload panics.
     pub poison_pill: RefCell<Option<Bytes>>,
+    /// Simulates back-pressure: the applier has no capacity.
+    pub is_full: Cell<bool>,
     /// Allows gaps between the applied log indexes, which openraft's storage test suite produces.
     pub allows_gaps: Cell<bool>,
     /// Whether the last applied entry is a non-final fragment of a proposal that spans several entries.
@@ -91,6 +93,10 @@ impl Applier for TestApplier {
         let event = Event::Applied(position.index, tag, payload.clone());
         self.events.borrow_mut().push(event);
         self.state.borrow_mut().push(payload);
+    }
+
+    fn has_capacity(&self) -> bool {
+        !self.is_full.get()
     }
 
     fn on_fragment(&self, position: Position) {

@@ -245,7 +245,7 @@ fn leadership_is_transferred_over_tcp() {
         let old_leader = cluster.wait_for_leader().await;
         cluster.propose(old_leader, payloads(5, 10)).await;
         let new_leader = 1 + old_leader % 3;
-        let trigger = cluster.group(old_leader).raft.trigger();
+        let trigger = cluster.group(old_leader).raft.core().trigger();
         trigger
             .transfer_leader(new_leader)
             .await
@@ -291,6 +291,7 @@ fn heartbeats_keep_the_leader_despite_a_replication_backlog_and_stalled_follower
             let round = cluster
                 .group(leader)
                 .raft
+                .core()
                 .get_read_linearizer(openraft::ReadPolicy::ReadIndex);
             let round = rt::net::with_timeout(Duration::from_secs(1), round).await;
             rounds += u64::from(round.is_some_and(|round| round.is_ok()));

@@ -6,6 +6,7 @@
 mod applier;
 mod back_pressure;
 mod cluster;
+mod fast_path;
 mod lan;
 mod loopback;
 mod machine_contract;

@@ -101,7 +101,7 @@ impl Cluster {
         for id in 1..=3 {
             cluster.start_node(without_timeouts(options(id, 3))).await;
         }
-        let trigger = cluster.node(1).group.raft.trigger();
+        let trigger = cluster.node(1).group.raft.core().trigger();
         trigger.elect(false).await.expect("the node is running");
         cluster
     }

@@ -162,7 +162,13 @@ fn concurrent_reads_share_read_index_rounds() {
         propose(leader, 0..10).await;
         cluster.wait_converged(&payloads(0..10)).await;
         let before = cluster.lan.request_count("append");
-        let reads = (0..500).map(|_| leader.group.raft.get_read_linearizer(ReadPolicy::ReadIndex));
+        let reads = (0..500).map(|_| {
+            leader
+                .group
+                .raft
+                .core()
+                .get_read_linearizer(ReadPolicy::ReadIndex)
+        });
         assert!(join_all(reads).await.iter().all(Result::is_ok));
         let rounds = cluster.lan.request_count("append") - before;
         assert!((1..=12).contains(&rounds), "{rounds} requests");

@@ -126,7 +126,7 @@ fn a_group_stopped_while_it_abstains_from_voting_after_a_restart_is_freed() {
         let lan = Lan::new();
         let (log, votes) = new_storage();
         let node = start_node(&lan, (1, 2), (&log, &votes)).await;
-        let campaigned = node.group.raft.trigger().elect(false).await;
+        let campaigned = node.group.raft.core().trigger().elect(false).await;
         campaigned.expect("the node is running");
         wait_until(|| (node.group.state().term > 0).then_some(())).await;
         stop_and_check_freed(lan, vec![node]).await;

@@ -11,13 +11,13 @@ use crate::raft::runtime::Glommio;
 use crate::raft::{Group, GroupOptions, Member, Role};
 
 /// The node's persistent state, which survives a restart.
-struct NodeStorage {
-    log: Rc<MemoryLog>,
+pub(super) struct NodeStorage {
+    pub(super) log: Rc<MemoryLog>,
     votes: Rc<MemoryVotes>,
 }
 
 impl NodeStorage {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         NodeStorage {
             log: MemoryLog::new(),
             votes: MemoryVotes::new(),
@@ -36,7 +36,7 @@ impl NodeStorage {
         .await
     }
 
-    async fn start(&self, applier: &Rc<TestApplier>) -> Group {
+    pub(super) async fn start(&self, applier: &Rc<TestApplier>) -> Group {
         let group = self.try_start(applier).await.expect("the group starts");
         group
             .wait_leader_and_recovered()
@@ -46,7 +46,7 @@ impl NodeStorage {
     }
 }
 
-fn payload(number: u64) -> Bytes {
+pub(super) fn payload(number: u64) -> Bytes {
     Bytes::from(format!("entry {number}"))
 }
 
@@ -60,8 +60,8 @@ async fn propose(group: &Group, tags: std::ops::Range<u64>) {
 }
 
 /// Waits until all earlier proposals have finished, and the group's metrics show it.
-async fn wait_for_proposals(group: &Group) {
-    if let Ok(blank) = group.raft.write_blank().await {
+pub(super) async fn wait_for_proposals(group: &Group) {
+    if let Ok(blank) = group.raft.core().write_blank().await {
         let index = Some(blank.log_id.index);
         let wait = group.raft.wait(None);
         let applied = wait
@@ -72,7 +72,7 @@ async fn wait_for_proposals(group: &Group) {
 }
 
 /// The applied entries. A tag is the proposer's id for a proposal; it is not logged, so replayed entries have none.
-fn applied_tags_and_payloads(applier: &TestApplier) -> Vec<(Option<u64>, Bytes)> {
+pub(super) fn applied_tags_and_payloads(applier: &TestApplier) -> Vec<(Option<u64>, Bytes)> {
     let events = applier.events();
     let applied = events.into_iter().filter_map(|event| match event {
         Event::Applied(_, tag, payload) => Some((tag, payload)),

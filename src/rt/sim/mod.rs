@@ -69,6 +69,8 @@ pub enum Bug {
     NoFsyncForEntriesReadFromDisk,
     /// A leader counts itself towards the quorum before its append has completed.
     LeaderCountsPendingAppend,
+    /// A group's only member applies an entry before its append has completed.
+    FastPathCommitsPendingAppend,
     /// A vote counts as saved as soon as its write has started, before it is durable.
     VoteSavedInBackground,
     /// A vote is granted even if the candidate's log is behind the voter's.
