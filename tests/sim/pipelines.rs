@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
-use quorate::rt::sim;
+use quorate::rt::{self, sim};
 
 use crate::cluster::ClientSession;
 use crate::history::EventKind;
@@ -66,7 +67,13 @@ impl Worker {
             None => format!("STRLEN p{key}"),
         };
         let requests: Vec<String> = commands.iter().map(words).collect();
-        let replies = session.send(&requests);
+        // Parts that arrive at different times form different batches, which a follower sends in different calls.
+        let (first, rest) = requests.split_at(1 + sim::below(requests.len() as u64) as usize);
+        let mut replies = session.send(first);
+        if !rest.is_empty() {
+            rt::sleep(Duration::from_micros(sim::below(600))).await;
+            replies.extend(session.send(rest));
+        }
         for (((key, value), request), reply) in commands.into_iter().zip(&requests).zip(replies) {
             let reply = session.receive(reply, REPLY_TIMEOUT).await;
             self.expect_reply(session, request, &reply);

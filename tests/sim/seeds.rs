@@ -10,6 +10,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use quorate::rt::sim::storage::Device;
+
 use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault, SCRIPTED_SCENARIOS};
 use crate::record::RequestCounts;
 use crate::run::{Plan, RunStats};
@@ -23,6 +25,9 @@ const LEASE_SEED_COUNT: u64 = 30;
 
 /// The number of seeds with a witness or with zones.
 const WITNESS_SEED_COUNT: u64 = 40;
+
+/// The number of seeds with a single node.
+const SINGLE_NODE_SEED_COUNT: u64 = 12;
 
 /// The minimum percentage of acknowledged requests over all seeds together. The default seeds reach 98.9 %.
 const OVERALL_ACKNOWLEDGED_PERCENT_MIN: u64 = 95;
@@ -193,6 +198,48 @@ fn seeds_pass_with_a_witness_or_zones() {
     };
     let seeds = 0..env_number("QUORATE_SIM_SEEDS", WITNESS_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, with_topology);
+}
+
+/// A single node commits most entries without openraft. Checkpoints and restarts hand its log back and forth.
+#[test]
+fn seeds_pass_on_a_single_node() {
+    let single = |seed| {
+        let mut plan = Plan::from_seed(seed);
+        plan.setup.nodes = 1;
+        plan.faults = vec![
+            Fault::Kill,
+            Fault::Stop,
+            Fault::Disk,
+            Fault::Clock,
+            Fault::Checkpoint,
+            Fault::Checkpoint,
+            Fault::Stall(Device::Log),
+            Fault::Full(Device::Log),
+        ];
+        // At other levels, a power failure may lose acknowledged writes.
+        if plan.setup.is_durable() {
+            plan.faults.push(Fault::Crash);
+        }
+        plan
+    };
+    let seeds = 0..env_number("QUORATE_SIM_SEEDS", SINGLE_NODE_SEED_COUNT);
+    let (_, requests) = run_seeds_in_parallel(seeds, u64::MAX, single, Ok);
+    assert!(
+        requests.has_acknowledged_percent(PER_SEED_ACKNOWLEDGED_PERCENT_MIN),
+        "{requests:?}"
+    );
+}
+
+#[test]
+fn followers_pipeline_their_calls_under_faults() {
+    let faults = [Fault::SlowLink, Fault::ConnectionReset, Fault::Transfer];
+    for seed in 0..3 {
+        let outcome = Plan::three_nodes(seed, &faults).run();
+        let has_pipelined = outcome
+            .as_ref()
+            .is_ok_and(|stats| stats.pipelined_calls > 20);
+        assert!(has_pipelined, "seed {seed}: {outcome:?}");
+    }
 }
 
 /// Runs `plan`, which must pass and must complete its scripted scenario at least once.

@@ -25,6 +25,8 @@
 //!   the replies. See `order::remote`.
 //! - `FenceWrites` (25): as `ForwardWrites`, with one empty batch. See `order::forward`.
 //! - `RunOnLeaderWithId` (26): as `RunOnLeader`, with a call id (`order::call_id`) before the requests.
+//! - `ForwardWritesPipelined` (28): the call's id, and that of the call which must be logged before it, or 0 (u64 each);
+//!   then as `ForwardWrites`. The response has the time that the call took on the leader, in us (u64).
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
@@ -52,8 +54,9 @@ use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::node::order::call_id::CallId;
 use crate::node::order::entry;
-use crate::node::order::forward::{
-    ForwardCall, ForwardCallResult, ForwardResponder, ForwardedBatch,
+use crate::node::order::forward::{ForwardCall, ForwardCallResult};
+use crate::node::order::forwarded::{
+    AcceptedCalls, CallSequence, ForwardResponder, ForwardedBatch,
 };
 use crate::node::order::proxy::ProxyCall;
 use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN};
@@ -86,8 +89,6 @@ const LEADS_WITHOUT_QUORUM: u8 = 2;
 
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-const FORWARD_HEADER_BYTES: usize = 10;
-
 /// Sends and serves the RPCs between nodes. Lives on the Raft core, the thread that runs Raft.
 pub struct Rpc {
     /// Puts this node's commands into log order.
@@ -107,6 +108,7 @@ pub struct Rpc {
     pub reads_by_lease: Cell<bool>,
     /// While this node proposes a split of its group: the ids of the learners that will form the new group.
     pub leaving_learners: RefCell<Vec<u64>>,
+    pub accepted_calls: AcceptedCalls,
 }
 
 impl Rpc {
@@ -176,10 +178,15 @@ impl Rpc {
 
     async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardCallResult> {
         let encode = |out: &mut Vec<u8>| {
-            out.put_u8(match forward.is_fence {
-                true => PeerCall::FenceWrites as u8,
-                false => PeerCall::ForwardWrites as u8,
-            });
+            match forward.sequence {
+                Some(CallSequence { call_id, previous }) => {
+                    out.put_u8(PeerCall::ForwardWritesPipelined as u8);
+                    out.put_u64_le(call_id);
+                    out.put_u64_le(previous.unwrap_or(0));
+                }
+                None if forward.is_fence => out.put_u8(PeerCall::FenceWrites as u8),
+                None => out.put_u8(PeerCall::ForwardWrites as u8),
+            }
             out.put_u64_le(forward.term);
             let all = if forward.needs_all_voters {
                 FLAG_ALL_VOTERS
@@ -189,8 +196,14 @@ impl Rpc {
             out.put_u8(u8::from(forward.sync) | all);
             out.put_slice(&forward.batches);
         };
-        let decode = |status, _| match status {
-            OK => Some(Outcome::Done(ForwardCallResult::Applied)),
+        let sent = Instant::now();
+        let decode = |status, mut rest: Bytes| match status {
+            OK => {
+                if let Ok(at_leader) = rest.try_get_u64_le().map(Duration::from_micros) {
+                    self.sequencer.record_call_time(sent.elapsed(), at_leader);
+                }
+                Some(Outcome::Done(ForwardCallResult::Applied))
+            }
             VOTER_UNREACHABLE => Some(Outcome::Done(ForwardCallResult::NoReplicas)),
             NOT_LEADER => Some(Outcome::Refused),
             _ => None,
@@ -458,17 +471,47 @@ impl Rpc {
         }
     }
 
-    /// Handles a `ForwardWrites` or `FenceWrites` request. The batches are submitted to the sequencer before the future
-    /// is returned, which keeps them in arrival order.
-    pub fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let header = request.get(1..FORWARD_HEADER_BYTES);
-        let term = header.and_then(|header| header.first_chunk::<8>());
-        let (Some(header), Some(term)) = (header, term) else {
+    /// Handles a `ForwardWritesPipelined` request, without its code.
+    pub fn handle_pipelined_forward(
+        &self,
+        from: u64,
+        mut request: Bytes,
+    ) -> LocalBoxFuture<'static, Bytes> {
+        let (Ok(call_id), Ok(previous)) = (request.try_get_u64_le(), request.try_get_u64_le())
+        else {
             return ready_response(error("truncated request"));
         };
-        let (sync, term) = (header[8] & FLAG_SYNC != 0, u64::from_le_bytes(*term));
-        let all = header[8] & FLAG_ALL_VOTERS != 0;
-        let batches = request.slice(FORWARD_HEADER_BYTES..);
+        let previous = (previous != 0).then_some(previous);
+        let sequence = CallSequence { call_id, previous };
+        if !self.accepted_calls.is_next(from, sequence) {
+            return ready_response(not_leader(None));
+        }
+        let received = Instant::now();
+        let response = self.handle_forward(from, request, Some(sequence));
+        Box::pin(async move {
+            match response.await {
+                response if response[..] == [OK] => {
+                    let us = received.elapsed().as_micros() as u64;
+                    [&response[..], &us.to_le_bytes()].concat().into()
+                }
+                failure => failure,
+            }
+        })
+    }
+
+    /// Handles a `ForwardWrites` or `FenceWrites` request, without its code. The batches are submitted to the sequencer
+    /// before the future is returned, which keeps them in arrival order.
+    pub fn handle_forward(
+        &self,
+        from: u64,
+        mut request: Bytes,
+        sequence: Option<CallSequence>,
+    ) -> LocalBoxFuture<'static, Bytes> {
+        let (Ok(term), Ok(flags)) = (request.try_get_u64_le(), request.try_get_u8()) else {
+            return ready_response(error("truncated request"));
+        };
+        let (sync, all) = (flags & FLAG_SYNC != 0, flags & FLAG_ALL_VOTERS != 0);
+        let batches = request;
         let parts = match entry::decode_batches(&batches) {
             Some(parts) if !parts.is_empty() => parts,
             _ => return ready_response(error("truncated batches")),
@@ -487,7 +530,10 @@ impl Rpc {
             return ready_response(Bytes::from_static(&[VOTER_UNREACHABLE]));
         }
         let (sender, outcome) = oneshot::channel();
-        let response = ForwardResponder::new(sender, parts.len());
+        let response = match sequence {
+            Some(call) => self.accepted_calls.accept(from, call, sender, parts.len()),
+            None => ForwardResponder::new(sender, parts.len()),
+        };
         for (id, range) in parts {
             self.sequencer.submit_forwarded_batch(ForwardedBatch {
                 id,

@@ -445,6 +445,9 @@ impl Engine {
         if self.outbox.pops.settlements.has_pending(Verdict::Confirm) {
             self.add_due_confirmations();
         }
+        if self.writes.is_empty() {
+            return;
+        }
         for submission in self.writes.take().into_iter().flatten() {
             self.submit(submission);
         }

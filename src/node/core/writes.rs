@@ -89,6 +89,12 @@ impl WriteBatcher {
         self.batch.local.needs_all_voters = all_voters;
     }
 
+    /// Whether there is neither a write nor a read to submit.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.batch.local.callers.is_empty() && self.immediate_reads.local.callers.is_empty()
+    }
+
     /// Whether the batch has writes.
     pub fn has_writes(&self) -> bool {
         !self.batch.commands.is_empty()

@@ -18,7 +18,7 @@ use crate::data::keyspace::ScanOrderRange;
 
 use super::entry::{self, BatchId, EntryWriter};
 use super::eviction::Eviction;
-use super::forward::{ForwardResponder, ForwardedBatch};
+use super::forwarded::{ForwardResponder, ForwardedBatch};
 use super::queue::{BatchQueue, BatchSelection, BatchState, SendTarget};
 use super::submission::Submission;
 
@@ -110,7 +110,6 @@ impl Batcher {
         context: EntryContext,
     ) -> Option<BuiltEntry> {
         let EntryContext { tag, seed, .. } = context;
-        let now_ms = clock::now_ms();
         let selection = match context.is_admission_paused {
             true => BatchSelection::default(),
             false => self.select_local_batches(queue),
@@ -124,6 +123,7 @@ impl Batcher {
             eviction.take_evictions(selection.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
         let is_single = selection.batches == 1 && self.forwarded_batches.is_empty();
         if is_single && self.digest_range.is_none() && evictions.is_empty() {
+            let now_ms = clock::now_ms();
             let (payload, sync) = queue.build_single_batch_entry(&selection, tag, now_ms, seed)?;
             return Some(BuiltEntry {
                 payload,
@@ -165,7 +165,7 @@ impl Batcher {
             };
             writer.push(id, &[]);
         }
-        let payload = writer.finish(now_ms, seed);
+        let payload = writer.finish(clock::now_ms(), seed);
         let batches_before = responders.len() + !evictions.is_empty() as usize;
         queue.mark_sent(
             &selection,
@@ -180,8 +180,7 @@ impl Batcher {
         })
     }
 
-    /// The number of commands that wait for the next entry. Each forward call counts as one command, because a follower
-    /// sends only one call at a time.
+    /// The number of commands that wait for the next entry. Each forward call counts as one command.
     pub fn commands_waiting(&self, queue: &BatchQueue) -> usize {
         let responders = self
             .forwarded_batches

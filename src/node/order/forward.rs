@@ -1,12 +1,15 @@
 //! Forwarding: a follower's batches of writes enter the log through the leader. A *batch* is one core's commands from
 //! one event loop iteration, and a *call* is one RPC that carries batches to the leader.
 //!
-//! **A write on a follower.** The follower sends its waiting batches to the leader, one call at a time. The leader puts
-//! them into its next entries, each identified by the follower's node id and a batch number. When the follower applies
-//! such an entry, it recognizes its batch and replies to the clients from its own shards. So no replies travel between
-//! nodes, and pipelines, transactions and `WATCH` work on every node. A call may span several entries. It counts as
-//! rejected only if none of its batches was logged, and no batch is proposed after an earlier one of its call has
-//! failed.
+//! **A write on a follower.** The follower sends its waiting batches to the leader. The leader puts them into its next
+//! entries, each identified by the follower's node id and a batch number. When the follower applies such an entry, it
+//! recognizes its batch and replies to the clients from its own shards. So no replies travel between nodes, and
+//! pipelines, transactions and `WATCH` work on every node. A call may span several entries. It counts as rejected only
+//! if none of its batches was logged, and no batch is proposed after an earlier one of its call has failed.
+//!
+//! **Pipelining.** From cluster version 3 on, a call to a distant leader does not wait for the previous one's response.
+//! It names that call, and the leader logs it only after all of that call's batches ([`super::forwarded`]). So what is
+//! logged is always a prefix of what was sent. After a failure, the follower sends nothing until every call has ended.
 //!
 //! **Loss of the leader or the connection.** A batch in flight is then *in doubt*: it may or may not be in the log. No
 //! later batch is sent. If the leader stays, the follower sends it a *fence*: an empty batch, after which the leader
@@ -14,95 +17,21 @@
 //! Either the batch has been applied by then, or it never will be and is sent again. If it times out first (`timeouts`),
 //! its clients get `-UNCERTAIN`.
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::channel::oneshot;
 
+use crate::base::clock::moving_average;
 use crate::base::error::Unavailable;
-use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT};
+use crate::base::limits::{
+    DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT,
+};
 
 use super::entry::{BatchId, EntryWriter};
+use super::forwarded::CallSequence;
 use super::output::Output;
 use super::queue::{BatchQueue, BatchState, SendTarget};
 use super::remote::Outcome;
-
-/// A batch that another node has forwarded to this leader.
-pub struct ForwardedBatch {
-    pub id: BatchId,
-    pub commands: Bytes,
-    pub sync: bool,
-    /// The term in which the sender believes this node to be the leader.
-    pub term: u64,
-    /// Receives the batch's outcome. Shared by the batches of one call.
-    pub responder: Rc<ForwardResponder>,
-}
-
-/// Responds to a forward call once all its batches have an outcome. They may span several entries, so the call counts
-/// as rejected only if every batch was.
-pub struct ForwardResponder {
-    sender: RefCell<Option<oneshot::Sender<Result<(), Unavailable>>>>,
-    pending_batches: Cell<usize>,
-    /// At least one batch of the call is in the log, or may be.
-    may_be_logged: Cell<bool>,
-    failure: RefCell<Option<Unavailable>>,
-}
-
-impl ForwardResponder {
-    pub fn new(
-        sender: oneshot::Sender<Result<(), Unavailable>>,
-        batches: usize,
-    ) -> Rc<ForwardResponder> {
-        Rc::new(ForwardResponder {
-            sender: RefCell::new(Some(sender)),
-            pending_batches: Cell::new(batches),
-            may_be_logged: Cell::new(false),
-            failure: RefCell::default(),
-        })
-    }
-
-    /// Records the outcome of one batch.
-    pub fn complete(&self, result: Result<(), Unavailable>) {
-        self.pending_batches
-            .set(self.pending_batches.get().saturating_sub(1));
-        match result {
-            Err(reason) if reason.had_no_effect() => *self.failure.borrow_mut() = Some(reason),
-            Err(reason) => {
-                self.may_be_logged.set(true);
-                *self.failure.borrow_mut() = Some(reason);
-            }
-            Ok(()) => self.may_be_logged.set(true),
-        }
-        if self.pending_batches.get() > 0 {
-            return;
-        }
-        let outcome = match self.failure.take() {
-            None => Ok(()),
-            Some(reason) if !self.may_be_logged.get() => Err(reason),
-            Some(_) => Err(Unavailable::Uncertain),
-        };
-        if let Some(sender) = self.sender.borrow_mut().take() {
-            // Ignore the error: the RPC handler may no longer be waiting.
-            let _ = sender.send(outcome);
-        }
-    }
-
-    /// Whether a batch was rejected or is in doubt. No later batch of the call may then be logged.
-    pub fn has_failed(&self) -> bool {
-        self.failure.borrow().is_some()
-    }
-}
-
-/// The state of the forward call to the leader.
-#[derive(Default)]
-enum ForwardState {
-    #[default]
-    Idle,
-    Ready(ForwardCall),
-    /// The call with this id is in flight.
-    Sent(u64),
-}
 
 /// A call that carries this node's batches to the leader.
 pub struct ForwardCall {
@@ -114,6 +43,8 @@ pub struct ForwardCall {
     pub needs_all_voters: bool,
     /// The call's only batch is a fence.
     pub is_fence: bool,
+    /// Set if calls are pipelined.
+    pub sequence: Option<CallSequence>,
     /// The batches, in the payload format of a log entry.
     pub batches: Bytes,
 }
@@ -126,21 +57,93 @@ pub enum ForwardCallResult {
     NoReplicas,
 }
 
-/// Sends this node's batches to the leader, one call at a time.
+/// When a follower may send a call while others are in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum CallPipelining {
+    /// The leader may not support it.
+    #[default]
+    Never,
+    /// If the leader is distant. The calls are then evenly spaced over the time that one takes.
+    IfDistant,
+    /// Independent of timing.
+    #[cfg(test)]
+    Always,
+}
+
+/// Whether the next call may be prepared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    Now,
+    At(Instant),
+    AfterResponse,
+}
+
+/// How long forward calls take, and how much of that is the network's.
+#[derive(Default)]
+pub(super) struct CallTiming {
+    /// The average time from sending a call to its response.
+    call_time: Duration,
+    /// The recent minimum of a call's time outside the leader: the round trip, without queueing under load.
+    round_trip: Duration,
+}
+
+impl CallTiming {
+    pub fn record(&mut self, call_time: Duration, at_leader: Duration) {
+        self.call_time = moving_average(self.call_time, call_time);
+        let round_trip = call_time.saturating_sub(at_leader);
+        self.round_trip = round_trip.min(self.round_trip + round_trip / 16);
+    }
+
+    /// Whether the round trip is a large part of a call. If not, more calls only divide the clients over more entries.
+    fn is_distant(&self) -> bool {
+        self.round_trip >= Duration::from_micros(DISTANT_QUORUM_US_MIN)
+            && self.round_trip * 3 >= self.call_time
+    }
+}
+
+/// Sends this node's batches to the leader.
 #[derive(Default)]
 pub(super) struct BatchForwarder {
-    state: ForwardState,
+    pub pipelining: CallPipelining,
+    unsent: Option<ForwardCall>,
+    /// The ids of the calls in flight.
+    in_flight: Vec<u64>,
+    /// The last call and when it was sent, if another may follow it: it has a [`CallSequence`], and no call of its
+    /// pipeline has failed.
+    pipeline_end: Option<(u64, Instant)>,
+    pub timing: CallTiming,
     last_fence: Option<u64>,
 }
 
 impl BatchForwarder {
-    pub fn is_idle(&self) -> bool {
-        matches!(self.state, ForwardState::Idle)
+    pub fn readiness(&self) -> Readiness {
+        if self.unsent.is_some() || self.in_flight.len() >= 2 * ENTRIES_PIPELINED_MAX {
+            return Readiness::AfterResponse;
+        }
+        if self.in_flight.is_empty() {
+            return Readiness::Now;
+        }
+        match (self.pipelining, self.pipeline_end) {
+            (CallPipelining::IfDistant, Some((_, sent_at))) if self.timing.is_distant() => {
+                let at = sent_at + self.timing.call_time / ENTRIES_PIPELINED_MAX as u32;
+                match at <= Instant::now() {
+                    true => Readiness::Now,
+                    false => Readiness::At(at),
+                }
+            }
+            #[cfg(test)]
+            (CallPipelining::Always, Some(_)) => Readiness::Now,
+            _ => Readiness::AfterResponse,
+        }
     }
 
     /// Builds a fence if batches are in doubt with this leader, or else a call from the waiting batches, if any.
     pub fn prepare(&mut self, queue: &mut BatchQueue, leader: u64, term: u64) {
-        assert!(self.is_idle(), "only one forward call may be in flight");
+        let previous = self.pipeline_end.filter(|_| !self.in_flight.is_empty());
+        assert!(
+            self.unsent.is_none() && (self.in_flight.is_empty() || previous.is_some()),
+            "a forward call may only follow an intact pipeline"
+        );
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::ResendWithoutFence)
             && let Some(number) = queue.start_fence(term)
@@ -151,13 +154,14 @@ impl BatchForwarder {
             self.last_fence = Some(number);
             let (mut writer, node) = (EntryWriter::new(0, 1), queue.node());
             writer.push(BatchId { node, number }, &[]);
-            self.state = ForwardState::Ready(ForwardCall {
+            self.unsent = Some(ForwardCall {
                 call_id: number,
                 leader,
                 term,
                 sync: true,
                 needs_all_voters: false,
                 is_fence: true,
+                sequence: None,
                 batches: writer.finish(0, 0),
             });
             return;
@@ -177,29 +181,31 @@ impl BatchForwarder {
             0,
             BatchState::Forwarded { call_id, term },
         );
-        self.state = ForwardState::Ready(ForwardCall {
+        let sequence = CallSequence {
+            call_id,
+            previous: previous.map(|(call_id, _)| call_id),
+        };
+        self.unsent = Some(ForwardCall {
             call_id,
             leader,
             term,
             sync,
             needs_all_voters,
             is_fence: false,
+            sequence: (self.pipelining != CallPipelining::Never).then_some(sequence),
             batches,
         });
     }
 
     /// Takes the call that is ready to be sent.
     pub fn take_call(&mut self) -> Option<ForwardCall> {
-        match std::mem::take(&mut self.state) {
-            ForwardState::Ready(forward) => {
-                self.state = ForwardState::Sent(forward.call_id);
-                Some(forward)
-            }
-            other => {
-                self.state = other;
-                None
-            }
-        }
+        let call = self.unsent.take()?;
+        let sent = (call.call_id, Instant::now());
+        self.in_flight.push(call.call_id);
+        let is_intact =
+            |sequence: CallSequence| sequence.previous.is_none() || self.pipeline_end.is_some();
+        self.pipeline_end = call.sequence.is_some_and(is_intact).then_some(sent);
+        Some(call)
     }
 
     /// Whether `call_id` is the id of the last fence. Its batches stay in doubt until this node has applied it.
@@ -215,8 +221,11 @@ impl BatchForwarder {
         queue: &mut BatchQueue,
         output: &mut Output,
     ) {
-        if matches!(self.state, ForwardState::Sent(sent) if sent == call_id) {
-            self.state = ForwardState::Idle;
+        if let Some(index) = self.in_flight.iter().position(|id| *id == call_id) {
+            self.in_flight.remove(index);
+            if outcome != Outcome::Done(ForwardCallResult::Applied) {
+                self.pipeline_end = None;
+            }
         }
         if let Outcome::Done(reply) = outcome {
             if reply == ForwardCallResult::NoReplicas {
@@ -240,10 +249,9 @@ impl BatchForwarder {
 
     /// Stops waiting for the leader. The batches that were already sent are in doubt, and the others are queued again.
     pub fn abandon(&mut self, queue: &mut BatchQueue) {
-        let unsent = match std::mem::take(&mut self.state) {
-            ForwardState::Ready(forward) => Some(forward.call_id),
-            ForwardState::Idle | ForwardState::Sent(_) => None,
-        };
+        let unsent = self.unsent.take().map(|call| call.call_id);
+        self.in_flight.clear();
+        self.pipeline_end = None;
         for batch in queue.iter_mut() {
             if let BatchState::Forwarded { call_id, term } = batch.state() {
                 match unsent == Some(call_id) {
@@ -252,5 +260,25 @@ impl BatchForwarder {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_is_distant_only_if_the_network_takes_much_of_a_call() {
+        let mut timing = CallTiming::default();
+        let mut is_distant_after = |calls, network_us, leader_us| {
+            let [network, leader] = [network_us, leader_us].map(Duration::from_micros);
+            (0..calls).for_each(|_| timing.record(network + leader, leader));
+            timing.is_distant()
+        };
+        assert!(!is_distant_after(50, 100, 100), "one rack");
+        assert!(!is_distant_after(50, 1000, 5000), "a slow disk");
+        assert!(!is_distant_after(1, 10_000, 5000), "one slow call");
+        assert!(is_distant_after(50, 10_000, 11_000));
+        assert!(!is_distant_after(1, 100, 500), "a new leader nearby");
     }
 }

@@ -10,7 +10,7 @@ use crate::base::error::Unavailable;
 use crate::raft::group_of;
 
 use super::entry;
-use super::forward::{ForwardResponder, ForwardedBatch};
+use super::forwarded::{ForwardResponder, ForwardedBatch};
 use super::sequencer::Sequencer;
 
 /// When batches may leave the queue.

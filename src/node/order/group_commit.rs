@@ -64,6 +64,11 @@ impl GroupCommit {
         });
     }
 
+    /// Whether an entry in flight is being measured.
+    pub fn is_measuring(&self) -> bool {
+        self.sample.is_some()
+    }
+
     /// Records that the newest entry was written locally.
     pub fn on_local_write_done(&mut self, now: Instant) {
         if let Some(sample) = &mut self.sample {

@@ -17,6 +17,7 @@ pub mod call_id;
 pub mod entry;
 mod eviction;
 pub mod forward;
+pub mod forwarded;
 pub mod gate;
 mod group_commit;
 mod leader_clock;

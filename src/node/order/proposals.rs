@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::base::limits::{ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 
-use super::forward::ForwardResponder;
+use super::forwarded::ForwardResponder;
 use super::group_commit::GroupCommit;
 
 /// How soon to check again whether the Raft group has appended the previous entry.
@@ -105,7 +105,9 @@ impl Proposals {
         let tag = self.next_tag;
         self.next_tag += 1;
         self.is_local_write_done = false;
-        self.group_commit.on_proposed(tag, sync, Instant::now());
+        if status.role != RaftRole::Standalone {
+            self.group_commit.on_proposed(tag, sync, Instant::now());
+        }
         self.in_flight.push_back(Proposal {
             tag,
             term: status.term,
@@ -115,7 +117,9 @@ impl Proposals {
 
     /// Records that a write to the local log has completed. Returns whether that allows another entry to be proposed.
     pub fn on_log_write_done(&mut self, role: RaftRole) -> bool {
-        self.group_commit.on_local_write_done(Instant::now());
+        if self.group_commit.is_measuring() {
+            self.group_commit.on_local_write_done(Instant::now());
+        }
         let may_follow = role == RaftRole::Standalone || !self.group_commit.waits_for_commit();
         self.is_local_write_done = may_follow && !self.in_flight.is_empty();
         self.is_local_write_done
@@ -125,7 +129,9 @@ impl Proposals {
     pub fn take(&mut self, tag: u64) -> Option<Proposal> {
         let index = self.in_flight.iter().position(|one| one.tag == tag)?;
         self.is_local_write_done = false;
-        self.group_commit.on_entry_done(tag, Instant::now());
+        if self.group_commit.is_measuring() {
+            self.group_commit.on_entry_done(tag, Instant::now());
+        }
         self.in_flight.remove(index)
     }
 
@@ -150,6 +156,11 @@ impl Proposals {
             self.delay_deadline = self.group_commit.delay_deadline(commands, Instant::now());
         }
         self.delay_deadline.is_some()
+    }
+
+    /// Asks for another poll at `at`, when a follower may send its next call.
+    pub fn delay_until(&mut self, at: Instant) {
+        self.delay_deadline = Some(at);
     }
 
     /// The remaining group commit delay.

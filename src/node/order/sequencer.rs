@@ -12,8 +12,8 @@
 //! - A *round* is one ReadIndex request for all waiting reads.
 //!
 //! The batches that this node's cores submit stay in one queue until they have an outcome. A leader builds entries from
-//! that queue and from forwarded batches. A follower forwards its batches to the leader, one call at a time. Either
-//! way, the node that accepted a batch replies when it applies the batch's entry.
+//! that queue and from forwarded batches. A follower forwards its batches to the leader. Either way, the node that
+//! accepted a batch replies when it applies the batch's entry.
 //!
 //! An entry holds all batches that arrived since the previous entry. Few entries are in flight at a time
 //! (`group_commit.rs`), so higher load makes entries larger rather than more numerous.
@@ -65,7 +65,8 @@ use super::batching::{Batcher, BuiltEntry, EntryContext, count_forward_calls};
 use super::call_id::CallMarker;
 use super::entry;
 use super::eviction::Eviction;
-use super::forward::{BatchForwarder, ForwardCall, ForwardCallResult, ForwardedBatch};
+use super::forward::{BatchForwarder, CallPipelining, ForwardCall, ForwardCallResult, Readiness};
+use super::forwarded::ForwardedBatch;
 use super::gate::AdmissionGate;
 use super::leader_clock::LeaderClock;
 pub use super::output::Outgoing;
@@ -380,6 +381,16 @@ impl Sequencer {
         batcher.reject_forwarded_batches(|node| nodes.contains(&node));
     }
 
+    pub fn set_call_pipelining(&self, pipelining: CallPipelining) {
+        self.state.borrow_mut().forwarder.pipelining = pipelining;
+    }
+
+    /// Records how long a forward call took, and how much of that the leader needed.
+    pub fn record_call_time(&self, call_time: Duration, at_leader: Duration) {
+        let timing = &mut self.state.borrow_mut().forwarder.timing;
+        timing.record(call_time, at_leader);
+    }
+
     /// Takes the forward call that is ready to be sent.
     pub fn take_forward_call(&self) -> Option<ForwardCall> {
         self.state.borrow_mut().take_forward_call()
@@ -394,9 +405,11 @@ impl Sequencer {
 
     /// Starts a read index round, if reads need one and none is in flight.
     pub fn start_read_round(&self) -> Option<u64> {
-        self.state
-            .borrow_mut()
-            .start_read_round(clock::monotonic_ms())
+        let mut state = self.state.borrow_mut();
+        if state.raft_status.role == RaftRole::Standalone {
+            return None;
+        }
+        state.start_read_round(clock::monotonic_ms())
     }
 
     /// Completes a read index round. Its reads may run once `index` is applied; `None` means that the round failed.
@@ -801,7 +814,7 @@ impl SequencerState {
         self.schedule.needs_poll = true;
     }
 
-    /// Builds a forward or proxy call from the waiting batches, if a leader is known and no such call is in flight.
+    /// Builds a forward or proxy call from the waiting batches, if a leader is known and the calls in flight allow it.
     fn prepare_call_to_leader(&mut self, now_ms: u64) {
         // A witness stores no payloads, so it could never learn a batch's outcome.
         if self.degraded_reason == Some(Unavailable::Witness) {
@@ -814,7 +827,7 @@ impl SequencerState {
         let proxies = must_proxy(role, self.degraded_reason.as_ref());
         let may_send = match proxies {
             true => self.proxy.is_idle(),
-            false => self.forwarder.is_idle() && !self.is_admission_paused(),
+            false => !self.is_admission_paused() && self.may_forward(),
         };
         if !may_send {
             return;
@@ -829,8 +842,21 @@ impl SequencerState {
         }
     }
 
+    /// Whether a forward call may be sent now. If only its spacing prevents that, schedules the next attempt.
+    fn may_forward(&mut self) -> bool {
+        let readiness = self.forwarder.readiness();
+        if let Readiness::At(at) = readiness
+            && self.queue.commands_waiting() > 0
+        {
+            self.proposals.delay_until(at);
+        }
+        readiness == Readiness::Now
+    }
+
     fn take_forward_call(&mut self) -> Option<ForwardCall> {
         let call = self.forwarder.take_call()?;
+        // Batches that did not fit into this call may follow it.
+        self.schedule.needs_poll |= call.sequence.is_some() && self.queue.commands_waiting() > 0;
         self.counts.forward_calls += 1;
         Some(call)
     }

@@ -20,6 +20,7 @@ use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, CatalogChange, directory, version, version_of_setting};
 use crate::command::ConfiguredUsers;
+use crate::node::order::forward::CallPipelining;
 use crate::node::raft_status::{Proposer, RaftRole};
 use crate::rt;
 
@@ -237,6 +238,10 @@ impl RaftCore {
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
             cluster.rpc.update_lease_waiver();
+            if version >= crate::catalog::version::THIRD {
+                self.sequencer
+                    .set_call_pipelining(CallPipelining::IfDistant);
+            }
         }
         // A simulated disk has no version file.
         if !cfg!(feature = "sim") && proposer.unsaved_version.replace(Some(version)).is_none() {

@@ -33,6 +33,7 @@ use crate::node::cluster::referral::Referrals;
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::fence;
+use crate::node::order::forwarded::AcceptedCalls;
 use crate::node::order::sequencer::Sequencer;
 use crate::node::peer_dispatch::PeerDispatcher;
 use crate::raft::{
@@ -339,6 +340,7 @@ fn new_rpc(
         acks: acks.clone(),
         reads_by_lease: Cell::new(false),
         leaving_learners: RefCell::default(),
+        accepted_calls: AcceptedCalls::default(),
     })
 }
 

@@ -25,15 +25,17 @@ pub struct StageTimers {
 }
 
 impl StageTimers {
-    /// Records how long a stage took.
-    pub fn record(&self, stage: Stage, since: Instant) {
-        let ns = since.elapsed().as_nanos() as u64;
+    /// Records that a stage has ended, and returns the time.
+    pub fn record(&self, stage: Stage, since: Instant) -> Instant {
+        let now = Instant::now();
+        let ns = (now - since).as_nanos() as u64;
         self.stages.borrow_mut().record(stage, ns);
         let (ms, ms_min) = (ns / 1_000_000, self.latency_threshold_ms.get());
         if ms_min > 0 && ms >= ms_min && stage == Stage::Sync {
             let time_s = clock::now_ms() / 1000;
             self.events.borrow_mut().record(LOG_WRITE_EVENT, time_s, ms);
         }
+        now
     }
 
     /// Records the time from the last completed append to this commit.
@@ -55,8 +57,8 @@ impl Log for TimedLog {
         let started = Instant::now();
         let timers = self.timers.clone();
         let timed: AppendCallback = Box::new(move |result| {
-            timers.record(Stage::Sync, started);
-            timers.last_append_done.set(Some(Instant::now()));
+            let now = timers.record(Stage::Sync, started);
+            timers.last_append_done.set(Some(now));
             done(result);
         });
         self.log.append(records, timed);

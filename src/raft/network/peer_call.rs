@@ -50,6 +50,8 @@ peer_calls! {
     FenceWrites = 25,
     /// As `RunOnLeader`, with an id by which the outcome can be queried.
     RunOnLeaderWithId = 26,
+    /// As `ForwardWrites`, with the id of the call that must be logged first.
+    ForwardWritesPipelined = 28,
 
     // node/cluster/settle.rs
     /// Asks what became of commands that were sent with an id.
@@ -172,6 +174,7 @@ mod tests {
             (25, PeerCall::FenceWrites),
             (26, PeerCall::RunOnLeaderWithId),
             (27, PeerCall::CallOutcome),
+            (28, PeerCall::ForwardWritesPipelined),
             (42, PeerCall::BootstrapPromise),
             (60, PeerCall::HandoffOffer),
             (61, PeerCall::SentinelReferral),

@@ -136,6 +136,17 @@ thread_local! {
     static WORLD: RefCell<Option<&'static World>> = const { RefCell::new(None) };
     static MONOTONIC_CLOCK_NS: Cell<Option<u64>> = const { Cell::new(None) };
     static INTERRUPTED_WAIT_COUNT: Cell<u64> = const { Cell::new(0) };
+    static PIPELINED_CALL_COUNT: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Records that a leader has accepted a forward call that did not wait for the previous one.
+pub fn count_pipelined_call() {
+    PIPELINED_CALL_COUNT.set(PIPELINED_CALL_COUNT.get() + 1);
+}
+
+/// The number of calls of [`count_pipelined_call`], on all nodes.
+pub fn pipelined_call_count() -> u64 {
+    PIPELINED_CALL_COUNT.get()
 }
 
 /// Records that a blocking command has failed in an outage, and that its client keeps waiting.

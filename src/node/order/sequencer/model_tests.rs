@@ -12,9 +12,8 @@ use crate::base::error::Unavailable;
 use crate::base::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::command::Rng;
 use crate::node::order::entry::{self, RESERVED_HEADER_BYTES};
-use crate::node::order::forward::{
-    ForwardCall, ForwardCallResult, ForwardResponder, ForwardedBatch,
-};
+use crate::node::order::forward::{CallPipelining, ForwardCall, ForwardCallResult};
+use crate::node::order::forwarded::{AcceptedCalls, ForwardResponder, ForwardedBatch};
 use crate::node::order::remote::Outcome;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -70,6 +69,7 @@ struct Node {
     applied_count: usize,
     /// The tags of proposals that a new leader has superseded. This node has not been told of their failure yet.
     superseded_tags: Vec<u64>,
+    accepted_calls: AcceptedCalls,
 }
 
 /// A message of the RPC that forwards batches: a request (follower, leader, batches) or a response (follower, call id,
@@ -103,10 +103,12 @@ struct ModelCluster {
     forward_messages: Vec<ForwardMessage>,
     read_rounds: Vec<(usize, u64)>,
     submitted_batches: Vec<SubmittedBatch>,
+    /// The number of calls that a leader accepted while the previous one was in flight.
+    pipelined_calls: usize,
 }
 
 impl ModelCluster {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, pipelines_calls: bool) -> Self {
         let node = |id: usize| Node {
             state: SequencerState::without_pipelining(id as u64 + 1),
             group: FakeGroup {
@@ -116,6 +118,7 @@ impl ModelCluster {
             },
             applied_count: 0,
             superseded_tags: Vec::new(),
+            accepted_calls: AcceptedCalls::default(),
         };
         let mut cluster = ModelCluster {
             rng: Rng::new(seed),
@@ -129,7 +132,11 @@ impl ModelCluster {
             forward_messages: Vec::new(),
             read_rounds: Vec::new(),
             submitted_batches: Vec::new(),
+            pipelined_calls: 0,
         };
+        for node in cluster.nodes.iter_mut().filter(|_| pipelines_calls) {
+            node.state.forwarder.pipelining = CallPipelining::Always;
+        }
         cluster.elect();
         cluster
     }
@@ -320,14 +327,22 @@ impl ModelCluster {
                     self.nodes[to].group.raft_status.get().role,
                     RaftRole::Leader { .. }
                 );
-                if !leads {
+                let (accepted, sender_id) = (&self.nodes[to].accepted_calls, from as u64 + 1);
+                let is_next = |call| accepted.is_next(sender_id, call);
+                if !leads || !forward.sequence.is_none_or(is_next) {
                     let state = &mut self.nodes[from].state;
                     state.on_forward_done(forward.call_id, Outcome::Refused, self.now_ms);
                     return;
                 }
                 let parts = entry::decode_batches(&forward.batches).unwrap();
                 let (sender, receiver) = oneshot::channel();
-                let responder = ForwardResponder::new(sender, parts.len());
+                let responder = match forward.sequence {
+                    Some(call) => {
+                        self.pipelined_calls += usize::from(call.previous.is_some());
+                        accepted.accept(sender_id, call, sender, parts.len())
+                    }
+                    None => ForwardResponder::new(sender, parts.len()),
+                };
                 for (id, range) in parts {
                     self.nodes[to].state.submit_forwarded_batch(ForwardedBatch {
                         id,
@@ -505,12 +520,26 @@ impl ModelCluster {
 
 #[test]
 fn every_batch_is_logged_once_in_order_or_not_at_all() {
+    assert_eq!(run_seeds(false), 0);
+}
+
+#[test]
+fn pipelined_calls_are_logged_once_in_order_or_not_at_all() {
+    let pipelined_calls = run_seeds(true);
+    assert!(pipelined_calls > 1000, "{pipelined_calls}");
+}
+
+/// Returns the number of pipelined calls.
+fn run_seeds(pipelines_calls: bool) -> usize {
+    let mut pipelined_calls = 0;
     for seed in 1..=300 {
-        let mut cluster = ModelCluster::new(seed);
+        let mut cluster = ModelCluster::new(seed, pipelines_calls);
         for _ in 0..2000 {
             cluster.step();
         }
         cluster.run_until_settled();
         cluster.check_invariants();
+        pipelined_calls += cluster.pipelined_calls;
     }
+    pipelined_calls
 }

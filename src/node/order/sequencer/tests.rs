@@ -14,7 +14,7 @@ use crate::command::{by_name, mutation};
 use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::Protocol;
 use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
-use crate::node::order::forward::{ForwardResponder, ForwardedBatch};
+use crate::node::order::forwarded::{ForwardResponder, ForwardedBatch};
 use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::queue::{BatchQueue, SendTarget};
