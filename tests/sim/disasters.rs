@@ -173,7 +173,6 @@ impl Disaster {
         global_clients.check_convergence().await?;
         cluster.violation.take().map_or(Ok(()), Err)?;
         Ok(RunStats {
-            pipelined_calls: sim::pipelined_call_count(),
             steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests: history.request_counts.get(),

@@ -59,8 +59,6 @@ pub struct RunStats {
     pub completed_scenarios: u64,
     pub completed_splits: usize,
     pub aborted_splits: usize,
-    /// The number of forward calls that did not wait for the previous one.
-    pub pipelined_calls: u64,
 }
 
 impl Plan {
@@ -268,7 +266,6 @@ and: {other}"
                 .max()
                 .unwrap_or(0),
             completed_scenarios: scenarios.iter().sum(),
-            pipelined_calls: sim::pipelined_call_count(),
             completed_splits: cluster.entry_tracker.splits.completed_splits().len(),
             aborted_splits: cluster
                 .machines

@@ -27,7 +27,7 @@ const LEASE_SEED_COUNT: u64 = 30;
 const WITNESS_SEED_COUNT: u64 = 40;
 
 /// The number of seeds with a single node.
-const SINGLE_NODE_SEED_COUNT: u64 = 12;
+const SINGLE_NODE_SEED_COUNT: u64 = 100;
 
 /// The minimum percentage of acknowledged requests over all seeds together. The default seeds reach 98.9 %.
 const OVERALL_ACKNOWLEDGED_PERCENT_MIN: u64 = 95;
@@ -228,18 +228,6 @@ fn seeds_pass_on_a_single_node() {
         requests.has_acknowledged_percent(PER_SEED_ACKNOWLEDGED_PERCENT_MIN),
         "{requests:?}"
     );
-}
-
-#[test]
-fn followers_pipeline_their_calls_under_faults() {
-    let faults = [Fault::SlowLink, Fault::ConnectionReset, Fault::Transfer];
-    for seed in 0..3 {
-        let outcome = Plan::three_nodes(seed, &faults).run();
-        let has_pipelined = outcome
-            .as_ref()
-            .is_ok_and(|stats| stats.pipelined_calls > 20);
-        assert!(has_pipelined, "seed {seed}: {outcome:?}");
-    }
 }
 
 /// Runs `plan`, which must pass and must complete its scripted scenario at least once.

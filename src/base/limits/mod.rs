@@ -433,8 +433,8 @@ pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
 pub const STATE_MACHINE_QUEUED_MAX: u64 = 64 * 1024;
 
 /// A group's only member tells openraft of this many entries at once. That takes about 50 us, which too few requests
-/// meet to show in the p99.
-pub const FAST_PATH_ANNOUNCE_ENTRIES: u64 = 256;
+/// meet to show in the p99. A simulated run has few entries.
+pub const FAST_PATH_ANNOUNCE_ENTRIES: u64 = if cfg!(feature = "sim") { 4 } else { 256 };
 
 /// A group's only member is at most this many entries ahead of openraft.
 pub const FAST_PATH_LEAD_MAX: u64 = 4 * FAST_PATH_ANNOUNCE_ENTRIES;

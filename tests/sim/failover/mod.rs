@@ -43,6 +43,8 @@ enum Scenario {
     ResetsBeforeCommit,
     /// A connection to the leader breaks at the sender, and its last calls arrive after those of the next connection.
     LateCalls,
+    /// Distant followers pipeline their calls, through resets, lost responses, a transfer and the next leader's death.
+    PipelinedCalls,
     /// The leader is killed while it serves the clients of a follower with a full disk.
     KillWhileProxying,
     /// As `FollowersReplayCalls`, but the followers restart from checkpoints that contain the commands.
@@ -175,6 +177,7 @@ impl Scenario {
                     sleep_random_ms(250, 300).await;
                 }
             }
+            Scenario::PipelinedCalls => disrupt_pipelined_calls(stage).await?,
             Scenario::KillWhileProxying => {
                 Device::Log.set_health(followers[0].number, Health::Full);
                 stage.load(followers[1..2].iter()).await;
@@ -309,6 +312,44 @@ async fn lose_responses(
         net::reset_connections_between(from, to);
         heal_link(from, to);
     }
+}
+
+async fn disrupt_pipelined_calls(stage: &Stage) -> Result<(), String> {
+    let Stage {
+        cluster,
+        leader,
+        followers,
+        ..
+    } = stage;
+    for (from, to) in (1..=3).flat_map(|from| (1..=3).map(move |to| (from, to))) {
+        update_link(from, to, |link| {
+            (link.delay_us_min, link.delay_us_max) = (4000, 6000)
+        });
+    }
+    let (sender, successor) = (&followers[0], &followers[1]);
+    stage.load([sender; 6].into_iter()).await;
+    let await_pipelining = async || {
+        let before = sim::pipelined_call_count();
+        sleep_random_ms(700, 800).await;
+        match sim::pipelined_call_count() - before {
+            ..20 => Err("the follower does not pipeline its calls"),
+            _ => Ok(()),
+        }
+    };
+    await_pipelining().await?;
+    net::reset_connections_at(sender.number, leader.number);
+    await_pipelining().await?;
+    lose_responses(&[leader], &[sender], async {}).await;
+    await_pipelining().await?;
+    let id = successor
+        .running_node()
+        .ok_or("the node is down")?
+        .state()
+        .node_id;
+    stage.ask(leader, &format!("RAFT TRANSFER {id}")).await?;
+    await_pipelining().await?;
+    cluster.kill(successor);
+    Ok(())
 }
 
 async fn restart_followers(stage: &Stage, writes_checkpoints: bool) {
@@ -469,6 +510,11 @@ fn call_that_arrives_after_its_fence_is_not_run() {
             "applied twice",
         );
     }
+}
+
+#[test]
+fn pipelined_calls_run_once_and_in_order() {
+    expect(Scenario::PipelinedCalls, 1, |seen| seen.errors == 0);
 }
 
 #[test]
