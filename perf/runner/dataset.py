@@ -1,4 +1,4 @@
-"""quorate beside Valkey with many keys: idle resident memory, open-loop latency, and restart time."""
+"""quorate beside Redis and Valkey with many keys: idle resident memory, open-loop latency, and restart time."""
 
 import os
 import statistics
@@ -21,13 +21,13 @@ def hashes(count: int) -> Iterator[bytes]:
     return (harness.encode("HSET", f"key:{at:012}", *fields) for at in range(count))
 
 
-def memory(quorate: Path, valkey: Path) -> None:
+def memory(quorate: Path, peers: dict[str, Path]) -> None:
     harness.header("10-field hashes", "server", "empty MB", f"MB after {IDLE_S} s idle", "growth MB")
     for count in (100_000, 1_000_000):
-        for name in ("quorate", "valkey"):
+        for name in ("quorate", *peers):
             with ExitStack() as stack:
                 is_own = name == "quorate"
-                server = harness.quorate(stack, quorate, OWN) if is_own else harness.peer(stack, valkey, LOGGED)
+                server = harness.quorate(stack, quorate, OWN) if is_own else harness.peer(stack, peers[name], LOGGED)
                 empty = server.resident_mb()
                 harness.pipe(server, hashes(count))
                 time.sleep(IDLE_S)
@@ -66,15 +66,18 @@ def latency(servers: dict[str, Server], generator: Path, keys: int, rate: int, r
             harness.row("during a checkpoint" if is_saving else "calm", name, *figures)
 
 
-def restart(quorate: Path, valkey: Path, folders: dict[str, str], keys: int, rounds: int) -> None:
+def restart(quorate: Path, peers: dict[str, Path], folders: dict[str, str], keys: int, rounds: int) -> None:
     def own(cores: int, stack: ExitStack) -> Server:
         return harness.quorate(stack, quorate, ["--cores", cores, "--durability", "medium"], "0,1", folders["quorate"])
+
+    def peer(name: str, stack: ExitStack) -> Server:
+        # It loads its RDB file, which is faster than its log.
+        return harness.peer(stack, peers[name], [], "0,1", folders[name])
 
     starts: dict[str, Callable[[ExitStack], Server]] = {
         "quorate, 2 cores": partial(own, 2),
         "quorate, 1 core": partial(own, 1),
-        # Valkey loads its RDB file, which is faster than its log.
-        "valkey": lambda stack: harness.peer(stack, valkey, [], "0,1", folders["valkey"]),
+        **{name: partial(peer, name) for name in peers},
     }
     seconds: dict[str, list[float]] = {name: [] for name in starts}
     for _ in range(rounds):
@@ -92,23 +95,24 @@ def restart(quorate: Path, valkey: Path, folders: dict[str, str], keys: int, rou
 
 def main(argv: list[str]) -> int:
     parser = harness.parser(__doc__)
-    parser.add_argument("--valkey", type=Path, default=harness.PEERS[1])
+    harness.add_peers(parser)
     parser.add_argument("--keys", type=int, default=10_000_000)
     parser.add_argument("--rate", type=int, default=30_000, help="requests a second in the open loop")
     parts = ["memory", "latency", "restart"]
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts)
     options = parser.parse_args(argv)
+    peers = {harness.peer_name(path): path for path in options.peers}
     if "memory" in options.parts:
-        memory(options.quorate, options.valkey)
+        memory(options.quorate, peers)
     if options.parts == ["memory"]:
         return 0
     generator = harness.build_generator()
     with ExitStack() as outer:
-        folders = {name: harness.directory(outer) for name in ("quorate", "valkey")}
+        folders = {name: harness.directory(outer) for name in ("quorate", *peers)}
 
         with ExitStack() as stack:
             servers = {"quorate": harness.quorate(stack, options.quorate, OWN, "0", folders["quorate"]),
-                       "valkey": harness.peer(stack, options.valkey, LOGGED, "0", folders["valkey"])}
+                       **{name: harness.peer(stack, path, LOGGED, "0", folders[name]) for name, path in peers.items()}}
             for server in servers.values():
                 harness.generate(generator, ["preload", "--port", server.port, "--keys", options.keys])
             if "latency" in options.parts:
@@ -117,5 +121,5 @@ def main(argv: list[str]) -> int:
                 await_saved(server)
                 server.ask("SAVE")
         if "restart" in options.parts:
-            restart(options.quorate, options.valkey, folders, options.keys, options.rounds)
+            restart(options.quorate, peers, folders, options.keys, options.rounds)
     return 0

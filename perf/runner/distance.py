@@ -1,4 +1,4 @@
-"""A write's latency at the leader of three nodes whose links are delayed, beside etcd.
+"""A write's latency at the leader and at a follower of three nodes whose links are delayed, beside etcd.
 
 Proxies delay the peer connections; clients connect directly. The ideal latency is one round trip through such a
 proxy and one fsync, both measured here.
@@ -77,13 +77,15 @@ def main(argv: list[str]) -> int:
             trip_ms = round_trip_ms(generator, wanted_ms)
             sync_ms = machine.sync_us(Path(harness.directory(stack))) / 1000
             proxy = delayed(stack, generator, wanted_ms)
-            leader = harness.cluster(stack, options.quorate, ["--cores", 1, "--spin-us", 0], CPUS, proxy)[0]
-            own = ["--port", leader.port, "--command", "set", "--wait", "sleep"]
+            nodes = harness.cluster(stack, options.quorate, ["--cores", 1, "--spin-us", 0], CPUS, proxy)
+            own, follower = (["--port", node.port, "--command", "set", "--wait", "sleep"] for node in nodes[:2])
+            open_loop = ["--connections", 4 * CLIENTS, "--rate", options.rate]
             etcd = ["etcd", "--port", start_etcd(stack, options.etcd, proxy), "--connections", 1]
             loads: dict[str, list[object]] = {
                 "quorate, one client": ["closed", *own, "--connections", 1],
                 f"quorate, {CLIENTS} clients": ["closed", *own, "--connections", CLIENTS],
-                f"quorate, {options.rate}/s": ["open", *own, "--connections", 4 * CLIENTS, "--rate", options.rate],
+                f"quorate, {options.rate}/s": ["open", *own, *open_loop],
+                f"quorate, {options.rate}/s through a follower": ["open", *follower, *open_loop],
                 "etcd, one client": [*etcd, "--calls", 1],
                 f"etcd, {CLIENTS} clients": [*etcd, "--calls", CLIENTS],
             }

@@ -64,6 +64,12 @@ def add_peers(made: argparse.ArgumentParser) -> None:
                       help="Redis and Valkey binaries; by default those of scripts/install")
 
 
+def peer_name(binary: Path) -> str:
+    """Such as `Valkey 9.1.0`."""
+    version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
+    return f"{version.split()[0]} {version.split('v=')[1].split()[0]}"
+
+
 def ports(count: int) -> list[int]:
     return list(machine.free_ports(count))
 

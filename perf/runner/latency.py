@@ -90,7 +90,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--cells", nargs="+", default=[""], help="parts of the names of cells")
     options = parser.parse_args(argv)
     generator, behind = harness.build_generator(), 0
-    names = ["quorate", *(path.parents[1].name for path in options.peers)]
+    names = ["quorate", *map(harness.peer_name, options.peers)]
     harness.header("cell", *(f"{key} × best peer" for key in PERCENTILES), *(f"{name} µs" for name in names))
     for name, cell in CELLS.items():
         if any(part in name for part in options.cells):

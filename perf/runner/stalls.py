@@ -180,7 +180,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--cells", nargs="+", default=[""], help="parts of the names of cells")
     parser.add_argument("--elements", type=int, default=3_000_000)
     options = parser.parse_args(argv)
-    harness.header("meanwhile", "quorate", *(path.parents[1].name for path in options.peers))
+    harness.header("meanwhile", "quorate", *map(harness.peer_name, options.peers))
     binaries, behind = [options.quorate, *options.peers], 0
     for name, cell in CELLS.items():
         if any(part in name for part in options.cells):

@@ -120,7 +120,8 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--cells", nargs="+", default=[""], help="parts of the names of cells")
     parser.add_argument("--sweep", action="store_true", help="every command family, small and large")
     options = parser.parse_args(argv)
-    harness.header("cell", "× best peer", "quorate µs", *(f"{path.parents[1].name} µs" for path in options.peers))
+    names = ["quorate", *map(harness.peer_name, options.peers)]
+    harness.header("cell", "× best peer", *(f"{name} µs" for name in names))
 
     def is_wanted(name: str) -> bool:
         return any(part in name for part in options.cells)

@@ -1,0 +1,75 @@
+"""Tests of perf/publish, its tables and its plot."""
+
+import io
+import tempfile
+import unittest
+from contextlib import redirect_stderr
+from pathlib import Path
+from unittest import mock
+from xml.etree import ElementTree
+
+from . import figures, plot, publish, tables
+from .figures import Benchmark
+
+OUTPUT = """progress
+| cell | × | µs | × |
+| --- | --- | --- | --- |
+| GET | 1.20 | 3 | 0.5 |
+
+| | n |
+|---|---|
+| a | 1 |
+| b | 2 |
+"""
+
+
+class Tables(unittest.TestCase):
+    def test_every_table_of_an_output_is_parsed(self):
+        self.assertEqual(tables.parse(OUTPUT), [[{"cell": "GET", "×": "1.20", "µs": "3", "× 2": "0.5"}],
+                                                [{"": "a", "n": "1"}, {"": "b", "n": "2"}]])
+
+    def test_a_short_row_and_an_empty_table_are_errors(self):
+        self.assertRaises(ValueError, tables.parse, OUTPUT + "| c |\n")
+        self.assertRaises(ValueError, tables.render, ["a"], [])
+
+    def test_losses_are_bold(self):
+        self.assertEqual([*map(tables.speedup, (0.99, 0.996, 2))], ["**0.99**", "1.00", "2.00"])
+        self.assertEqual([*map(tables.cost, (0.5, 1.004, 1.01))], ["0.50", "1.00", "**1.01**"])
+        self.assertEqual(tables.against_peers(["1,200", "90", "2,000"]), ["**1,200**", "90", "2,000"])
+        self.assertEqual(tables.against_peers(["9", "9", "10"]), ["9", "9", "10"])
+
+    def test_a_folded_table_keeps_every_row(self):
+        folded = tables.side_by_side(["n"], [["1"], ["2"], ["3"]], 2)
+        self.assertEqual(folded, "| n | n |\n|---|---|\n| 1 | 3 |\n| 2 |  |")
+
+
+class Publishing(unittest.TestCase):
+    def test_only_the_marked_blocks_change(self):
+        document = "a\n<!-- figures: x -->\nold\n<!-- end -->\nb\n<!-- figures: y -->\n<!-- end -->\n"
+        filled = publish.fill(document, {"x": r"\1", "y": "new"})
+        self.assertEqual(filled, document.replace("old", r"\1").replace("y -->\n", "y -->\nnew\n"))
+        self.assertRaises(KeyError, publish.fill, document, {"x": ""})
+
+    def test_a_missed_target_is_published_but_a_failure_is_not(self):
+        missed = Benchmark(r"""sh -c 'printf "$0\n\n2 of 9 cells are below 1\n"; exit 1' BINARY""")
+        self.assertTrue(publish.run(missed, Path("/q")).startswith("/q\n"))
+        self.assertRaises(SystemExit, publish.run, Benchmark("sh -c 'echo half; exit 1'"), Path("/q"))
+
+    def test_a_second_run_repeats_only_changed_commands(self):
+        with tempfile.TemporaryDirectory() as folder, redirect_stderr(io.StringIO()), mock.patch("os.sync"):
+            def measure(binary, second):
+                benchmarks = {"first": Benchmark("echo BINARY"), "second": Benchmark(second)}
+                with mock.patch.object(figures, "BENCHMARKS", benchmarks):
+                    return publish.measure(Path(binary), Path(folder))
+
+            self.assertEqual(measure("/a", "echo 1"), {"first": "/a\n", "second": "1\n"})
+            self.assertEqual(measure("/b", "echo 2"), {"first": "/a\n", "second": "2\n"})
+
+    def test_the_plot_puts_a_higher_latency_higher(self):
+        rows = [{"log": "synced", "requests/s": str(rate), "server": server, "p50 µs": str(us), "p99 µs": "100"}
+                for rate in (1000, 2000) for server, us in (("fast", 50), ("slow", 5000))]
+        lines = ElementTree.fromstring(plot.svg(rows)).findall(".//{*}polyline")
+        heights = [[int(point.split(",")[1]) for point in line.attrib["points"].split()] for line in lines]
+        self.assertEqual([len(line) for line in heights], [2] * 4)
+        self.assertGreater(heights[0][0], heights[1][0])
+        self.assertEqual(heights[2], heights[3])

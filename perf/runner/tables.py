@@ -1,0 +1,67 @@
+"""Markdown tables: those that the benchmarks print, and those that are published."""
+
+from collections.abc import Iterable, Sequence
+
+Row = dict[str, str]
+
+
+def parse(output: str) -> list[list[Row]]:
+    """The tables in `output`, each as its rows by column title. A repeated title gets a number: `µs`, `µs 2`."""
+    lines = [[cell.strip() for cell in line.strip()[1:-1].split("|")] for line in output.splitlines()
+             if line.startswith("|")]
+    tables: list[list[Row]] = []
+    titles: list[str] = []
+    for at, cells in enumerate(lines):
+        if at + 1 < len(lines) and is_rule(lines[at + 1]):
+            counts = [cells[:index + 1].count(title) for index, title in enumerate(cells)]
+            titles = [title if counts[index] == 1 else f"{title} {counts[index]}" for index, title in enumerate(cells)]
+            tables.append([])
+        elif not is_rule(cells):
+            if len(cells) != len(titles):
+                raise ValueError(f"the row {cells} does not fit the titles {titles}")
+            tables[-1].append(dict(zip(titles, cells)))  # noqa: B905
+    return tables
+
+
+def is_rule(cells: list[str]) -> bool:
+    return all(cell == "---" for cell in cells)
+
+
+def render(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(cells)} |" for cells in [titles, *rows]]
+    if len(lines) == 1:
+        raise ValueError(f"the table {titles} has no rows")
+    lines.insert(1, "|---" * len(titles) + "|")
+    return "\n".join(lines)
+
+
+def side_by_side(titles: Sequence[str], rows: Sequence[Sequence[str]], columns: int) -> str:
+    """A long table, folded into `columns` parts."""
+    height = -(-len(rows) // columns)
+    padded = [*rows, *[[""] * len(titles)] * (height * columns - len(rows))]
+    return render([*titles] * columns, ([cell for row in padded[at::height] for cell in row] for at in range(height)))
+
+
+def bold_if(is_loss: bool, text: str) -> str:
+    return f"**{text}**" if is_loss else text
+
+
+def speedup(ratio: float) -> str:
+    """A ratio that should be at least 1."""
+    return bold_if(round(ratio, 2) < 1, f"{ratio:.2f}")
+
+
+def cost(ratio: float) -> str:
+    """A ratio that should be at most 1."""
+    return bold_if(round(ratio, 2) > 1, f"{ratio:.2f}")
+
+
+def digits(number: float) -> str:
+    """Two significant digits, but no fewer than all before the point."""
+    return f"{number:,.0f}" if number >= 9.95 else f"{number:.1f}" if number >= 0.995 else f"{number:.2f}"
+
+
+def against_peers(figures: Sequence[str]) -> list[str]:
+    """quorate's cost and then the peers'. Its own is bold if a peer's is lower."""
+    own, *peers = (float(figure.replace(",", "")) for figure in figures)
+    return [bold_if(own > min(peers), figures[0]), *figures[1:]]
