@@ -57,9 +57,7 @@ impl PeerDispatcher {
             PeerCall::ForwardWrites | PeerCall::FenceWrites => {
                 rpc.handle_forward(from, request.slice(1..), None)
             }
-            PeerCall::ForwardWritesPipelined => {
-                rpc.handle_pipelined_forward(from, request.slice(1..))
-            }
+            PeerCall::ForwardWritesPipelined => rpc.handle_pipelined_forward(from, request),
             PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
             PeerCall::KeyspaceDigests => ready(rpc.handle_digests(&request[1..])),
             PeerCall::ReplicationProgress => {

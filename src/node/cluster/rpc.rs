@@ -471,12 +471,13 @@ impl Rpc {
         }
     }
 
-    /// Handles a `ForwardWritesPipelined` request, without its code.
+    /// Handles a `ForwardWritesPipelined` request.
     pub fn handle_pipelined_forward(
         &self,
         from: u64,
         mut request: Bytes,
     ) -> LocalBoxFuture<'static, Bytes> {
+        request.advance(1);
         let (Ok(call_id), Ok(previous)) = (request.try_get_u64_le(), request.try_get_u64_le())
         else {
             return ready_response(error("truncated request"));
