@@ -1,14 +1,13 @@
-"""Measures every published figure on one commit, and writes the tables and the plot into the documentation.
+"""Measures the figures of `figures.py` on one commit, and writes their tables and the plot into the documentation.
 
 The output of each benchmark is kept in perf/results/COMMIT, so an interrupted run continues where it stopped. The
-documents change only once all outputs exist. It takes about an hour, on an otherwise idle machine.
+documents change only once all outputs exist. It takes about 30 minutes, on an otherwise idle machine.
 """
 
 import argparse
 import os
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 import time
@@ -20,7 +19,6 @@ from .figures import Benchmark
 DOCUMENTS = ("docs/performance.md", "README.md")
 PLOT = "docs/latency.svg"
 BLOCK = re.compile(r"(<!-- figures: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
-TOOLS = ("etcd", "etcdctl", "ss", "openssl", "taskset")
 
 
 def fill(document: str, blocks: dict[str, str]) -> str:
@@ -46,8 +44,7 @@ def commit_of(binary: Path) -> str:
 
 def run(benchmark: Benchmark, binary: Path) -> str:
     """The benchmark's output, or the JSON record of a `perf/run`."""
-    peers = [str(path.parent) for path in harness.PEERS]
-    path = [*(reversed(peers) if benchmark.is_against_valkey else peers), os.environ["PATH"]]
+    path = [*(str(peer.parent) for peer in harness.PEERS), os.environ["PATH"]]
     words = [str(binary) if word == "BINARY" else word for word in shlex.split(benchmark.command)]
     has_record = words[0] == "perf/run"
     done = subprocess.run([*words, *(["--name", "publish"] if has_record else [])], cwd=harness.ROOT, text=True,
@@ -80,8 +77,6 @@ def main(argv: list[str]) -> int:
     peers = [harness.peer_name(path) for path in harness.PEERS]
     if [name.rpartition(".")[0] for name in peers] != figures.PEERS:
         parser.error(f"the tables are titled {figures.PEERS}, but the peers are {peers}")
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        parser.error(f"not on the PATH: {', '.join(missing)}")
     if options.quorate and not options.quorate.is_file():
         parser.error(f"no such file: {options.quorate}")
     binary = options.quorate.resolve() if options.quorate else build()

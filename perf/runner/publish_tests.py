@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest import mock
 from xml.etree import ElementTree
 
-from . import figures, plot, publish, tables
+from . import figures, harness, plot, publish, tables
 from .figures import Benchmark
 
 OUTPUT = """progress
@@ -35,8 +35,6 @@ class Tables(unittest.TestCase):
     def test_losses_are_bold(self):
         self.assertEqual([*map(tables.speedup, (0.99, 0.996, 2))], ["**0.99**", "1.00", "2.00"])
         self.assertEqual([*map(tables.cost, (0.5, 1.004, 1.01))], ["0.50", "1.00", "**1.01**"])
-        self.assertEqual(tables.against_peers(["1,200", "90", "2,000"]), ["**1,200**", "90", "2,000"])
-        self.assertEqual(tables.against_peers(["9", "9", "10"]), ["9", "9", "10"])
 
     def test_a_folded_table_keeps_every_row(self):
         folded = tables.side_by_side(["n"], [["1"], ["2"], ["3"]], 2)
@@ -49,6 +47,10 @@ class Publishing(unittest.TestCase):
         filled = publish.fill(document, {"x": r"\1", "y": "new"})
         self.assertEqual(filled, document.replace("old", r"\1").replace("y -->\n", "y -->\nnew\n"))
         self.assertRaises(KeyError, publish.fill, document, {"x": ""})
+
+    def test_each_block_stands_once_in_the_documents(self):
+        text = "".join((harness.ROOT / name).read_text() for name in publish.DOCUMENTS)
+        self.assertCountEqual([found[2] for found in publish.BLOCK.finditer(text)], [*figures.BLOCKS, "setup"])
 
     def test_a_missed_target_is_published_but_a_failure_is_not(self):
         missed = Benchmark(r"""sh -c 'printf "$0\n\n2 of 9 cells are below 1\n"; exit 1' BINARY""")
