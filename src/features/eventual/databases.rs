@@ -40,8 +40,6 @@ pub struct EventualState {
     /// The sync with other nodes. `None` except on the Raft core of a cluster.
     pub(super) sync: Option<Rc<PeerSync>>,
     pub(super) status: SyncStatus,
-    /// The status last broadcast to the cores. Used only on the Raft core.
-    last_broadcast_status: Option<SyncStatus>,
     /// Commands for other cores' replicas, indexed by core.
     pub(super) outbox: Vec<DirectCommands>,
     /// Commands received from other cores that have not run yet.
@@ -79,7 +77,6 @@ impl EventualState {
             replica: None,
             sync,
             status: SyncStatus::default(),
-            last_broadcast_status: None,
             outbox: (0..layout.cores)
                 .map(|_| DirectCommands::default())
                 .collect(),
@@ -112,7 +109,6 @@ impl EventualState {
             self.status.is_initial_sync_pending = true;
         }
         self.database_mask = databases;
-        self.last_broadcast_status = None;
         if let Some(sync) = &self.sync {
             sync.set_enabled(self.is_enabled());
         }
@@ -173,9 +169,8 @@ impl EventualState {
             .sync
             .as_ref()
             .map_or_else(SyncStatus::default, PeerSync::tick);
-        if self.last_broadcast_status.replace(status) != Some(status) {
-            (0..self.layout.cores).for_each(|core| out.send(core, Message::SyncStatus(status)));
-        }
+        // Also if it is unchanged: a core that applies the catalog later than this one resets its status.
+        (0..self.layout.cores).for_each(|core| out.send(core, Message::SyncStatus(status)));
     }
 
     /// Sends the commands that this event-loop iteration has queued for other cores.
@@ -275,5 +270,35 @@ pub fn plan_config_change(
              keys: move them or FLUSHDB first"
         ))),
         None => Ok(change),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Delivers the messages for its own core, and drops the others.
+    impl Outbox<Message> for EventualState {
+        fn send(&mut self, core: usize, message: Message) {
+            if core == self.core {
+                self.receive(self.layout.raft_core, message);
+            }
+        }
+    }
+
+    #[test]
+    fn a_core_that_applies_the_catalog_after_the_status_does_not_stay_loading() {
+        let settings = [("eventual-databases".to_string(), "0".to_string())];
+        let mut catalog = Catalog::default();
+        let change = CatalogChange::from_settings(&settings);
+        catalog.apply_change(change).unwrap();
+        let [mut raft_core, mut late] =
+            [0, 1].map(|core| EventualState::new(core, Layout::new(2, false), 0, None));
+        raft_core.on_catalog_change(&catalog, None);
+        raft_core.tick(&mut late);
+        late.on_catalog_change(&catalog, None);
+        assert!(late.status.is_initial_sync_pending);
+        raft_core.tick(&mut late);
+        assert!(!late.status.is_initial_sync_pending);
     }
 }
