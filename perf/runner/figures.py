@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .session import CellResult
-from .tables import Row, cost, parse, render, side_by_side, speedup
+from .tables import Row, against_peers, bold_if, cost, digits, parse, render, side_by_side, speedup
 
 Outputs = dict[str, str]
 
@@ -15,16 +15,41 @@ Outputs = dict[str, str]
 @dataclass(frozen=True)
 class Benchmark:
     command: str
+    # `redis-server` on the PATH is Valkey, for a benchmark that has one peer.
+    is_against_valkey: bool = False
 
 
 RUN = "perf/run --quorate BINARY --seconds 1 --patience 5"
+TLS = "perf/tls --quorate BINARY --rounds 3 --requests 50000 --no-record"
+SERVERS = "--quorate BINARY --servers quorate,redis,valkey"
 
 BENCHMARKS = {
     "one-node": Benchmark(f"{RUN} --cells get-server-bound,set-server-bound,benchmark"),
+    "epoll": Benchmark(f"{RUN} --pairs 3 --quorate-args='--io-backend epoll' "
+                       "--cells get-server-bound,set-server-bound,P=1,P=16"),
     "workloads": Benchmark("perf/workloads BINARY"),
     "sweep": Benchmark("perf/workloads BINARY --sweep"),
     "latency": Benchmark("perf/latency BINARY"),
     "curve": Benchmark("perf/curve BINARY"),
+    "stalls": Benchmark("perf/stalls BINARY --rounds 1"),
+    "dataset": Benchmark("perf/dataset BINARY --parts latency restart --rounds 3"),
+    "cores": Benchmark("perf/cores BINARY"),
+    "three-nodes": Benchmark(f"{RUN} --pairs 3 --cells cluster-set,cluster-get,P=1,P=16"),
+    "distance": Benchmark("perf/distance BINARY"),
+    "failover": Benchmark("perf/failover BINARY --rounds 15"),
+    "queues": Benchmark("perf/queues BINARY --rounds 5"),
+    "groups": Benchmark("perf/groups BINARY --parts split forward traffic --splits 10"),
+    "memory": Benchmark(f"perf/memory {SERVERS} --strings 1000000 --collections 300000 --rest 3 --no-record"),
+    "hits": Benchmark(f"perf/hits {SERVERS} --requests 1500000"),
+    "hits-large": Benchmark(f"perf/hits {SERVERS} --keys 3000000 --held 600000"),
+    "tls-redis": Benchmark(TLS),
+    "tls-valkey": Benchmark(TLS, is_against_valkey=True),
+    "scripts": Benchmark("perf/script-work BINARY"),
+    "migration": Benchmark("perf/migration BINARY --rounds 3"),
+    "applications": Benchmark(f"{RUN} --pairs 3 --cells application"),
+    "checkpoint": Benchmark("perf/checkpoint --quorate BINARY --idle 0 --rounds 1"),
+    "snapshot": Benchmark("perf/snapshot --quorate BINARY --no-record"),
+    "drop": Benchmark("perf/groups BINARY --parts drop --rounds 1"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
@@ -38,9 +63,8 @@ def shown(text: str, *names: str) -> str:
 
 
 def setup(commit: str, peers: list[str], machine: dict[str, Any]) -> str:
-    return (f"The sections One node, Workloads and Latency are of `cargo build --release` at `{commit}`, against "
-            f"{' and '.join(peers)}, on one host: {machine['cpu']}; {machine['hypervisor']}; "
-            f"{machine['memory']} of memory.")
+    return (f"All figures are of `cargo build --release` at `{commit}`, against {' and '.join(peers)}, on one "
+            f"host: {machine['cpu']}; {machine['hypervisor']}; {machine['memory']} of memory.")
 
 
 def cells(record: str) -> dict[str, Any]:
@@ -51,15 +75,16 @@ def cells(record: str) -> dict[str, Any]:
     return {cell["cell"]: CellResult(None, cell["runs"]) for cell in found}
 
 
+def rate(cell: CellResult) -> str:
+    """quorate's rate as a multiple of the better peer's."""
+    return speedup(min(statistics.median(cell.ratios("quorate", peer)) for peer in ("redis", "valkey")))
+
+
 def rates(record: str, workloads: dict[str, str], depths: tuple[int, ...]) -> str:
     """The rate of each workload at each pipeline depth, as a multiple of the better peer's."""
     found = cells(record)
-
-    def ratio(cell: Any) -> str:
-        return speedup(min(statistics.median(cell.ratios("quorate", peer)) for peer in ("redis", "valkey")))
-
     return render(["", *(f"P={depth}" for depth in depths)],
-                  ([title, *(ratio(found[f"{name},P={depth}"]) for depth in depths)]
+                  ([title, *(rate(found[f"{name},P={depth}"]) for depth in depths)]
                    for name, title in workloads.items()))
 
 
@@ -73,6 +98,16 @@ def one_node(outputs: Outputs) -> str:
     reads, writes = (found[f"{name},P=16"].median("quorate", "rps") / 1e6 for name in SERVER_BOUND)
     scale = f"The server-bound rates at P=16 are {reads:.1f} million `GET` and {writes:.1f} million `SET` a second."
     return shown(f"{rates(outputs['one-node'], workloads, DEPTHS)}\n\n{scale}", "one-node")
+
+
+def epoll(outputs: Outputs) -> str:
+    return shown(rates(outputs["epoll"], SERVER_BOUND, (1, 16)), "epoll")
+
+
+def applications(outputs: Outputs) -> str:
+    found = cells(outputs["applications"])
+    rows = ([title, rate(found[f"application-{title.lower()},P=1"])] for title in ("BullMQ", "Celery"))
+    return shown(render(["Library", "Ratio"], rows), "applications")
 
 
 def first_table(outputs: Outputs, name: str) -> list[Row]:
@@ -107,18 +142,147 @@ def curve(_: Outputs) -> str:
     return shown("![Open-loop p50 and p99 against the request rate](latency.svg)", "curve")
 
 
+def stalls(outputs: Outputs) -> str:
+    rows = ([title, *against_peers(figures)] for title, *figures in map(dict.values, first_table(outputs, "stalls")))
+    return shown(render(["Meanwhile", "quorate", *PEERS], rows), "stalls")
+
+
+def large_dataset(outputs: Outputs) -> str:
+    latencies, restarts = parse(outputs["dataset"])
+    rows = [[f"{key}, {state}, ms", *against_peers([digits(float(row[f"{key} ms"])) for row in latencies
+                                                    if next(iter(row.values())) == state])]
+            for state in ("calm", "during a checkpoint") for key in ("p50", "p99", "p99.9")]
+    seconds = [digits(float(find(restarts, name)["seconds"])) for name in ["quorate, 1 core", *PEERS]]
+    return shown(render(["", "quorate", *PEERS], [*rows, ["restart, s", *against_peers(seconds)]]), "dataset")
+
+
+def checkpoint(outputs: Outputs) -> str:
+    full, incremental = first_table(outputs, "checkpoint")[:2]
+    rows = ([title, digits(float(row["s"])), digits(float(row["MB written"].replace(",", "")))]
+            for title, row in (("full", full), ("after 1 % of the keys changed", incremental)))
+    return shown(render(["Checkpoint", "Seconds", "MB written"], rows), "checkpoint")
+
+
+def cores(outputs: Outputs) -> str:
+    by_request: dict[str, list[Row]] = {}
+    for row in first_table(outputs, "cores"):
+        by_request.setdefault(row["per request"], []).append(row)
+    titles = ["Request", "1 executor, µs", "4: all threads, ×", "16: all threads, ×", "16: busiest thread, ×",
+              "Wake-ups", "Messages between cores"]
+    rows = ([request, one["µs"], four["× baseline"], many["× baseline"], many["× baseline 2"], many["wake-ups"],
+             many["messages"]] for request, (one, four, many) in by_request.items())
+    return shown(render(titles, rows), "cores")
+
+
+# A title, a cell of `perf/run`, its lane for quorate, and its lane for etcd.
+CLUSTER_LANES = [
+    ("`SET`, one client", "cluster-set-c1,P=1", "quorate-3", "etcd-3"),
+    ("`SET`, one client, through a follower", "cluster-set-c1,P=1", "quorate-3 at a follower", ""),
+    ("`SET`, P=1", "cluster-set,P=1", "quorate-3", "etcd-3"),
+    ("`SET`, P=1, under a client as light as theirs", "cluster-set,P=1", "quorate-3, light load", "etcd-3"),
+    ("`SET`, P=1, through a follower", "cluster-set,P=1", "quorate-3 at a follower", ""),
+    ("`SET`, P=16", "cluster-set,P=16", "quorate-3", "etcd-3, 800 calls"),
+    ("`GET`, P=1", "cluster-get,P=1", "quorate-3", "etcd-3"),
+    ("`GET`, P=1, through a follower", "cluster-get,P=1", "quorate-3 at a follower", "etcd-3 at a follower"),
+    ("`GET`, P=16", "cluster-get,P=16", "quorate-3", ""),
+]
+
+
+def three_nodes(outputs: Outputs) -> str:
+    found, rows = cells(outputs["three-nodes"]), []
+    for title, name, lane, etcd in CLUSTER_LANES:
+        cell = found[name]
+        ratios = (cell.ratios(lane, peer) for peer in (etcd, "redis-wait" if etcd else ""))
+        rows.append([title, f"{round(cell.median(lane, 'rps'), -2):,.0f}",
+                     digits(cell.median(lane, "latency_us/p50") / 1000),
+                     *(speedup(statistics.median(one)) if one else "" for one in ratios)])
+    etcd = json.loads(outputs["three-nodes"])["facts"]["version of etcd"].split()[-1]
+    titles = ["Workload", "Requests/s", "p50, ms", f"× etcd {etcd}", f"× {PEERS[0]} with `WAIT`"]
+    return shown(render(titles, rows), "three-nodes")
+
+
+def distance(outputs: Outputs) -> str:
+    rows = ([row["round trip ms"], row["load"], digits(float(row["p50 ms"])), row["× ideal"]]
+            for row in first_table(outputs, "distance"))
+    return shown(render(["Round trip, ms", "Load", "p50, ms", "× ideal"], rows), "distance")
+
+
+def snapshot(outputs: Outputs) -> str:
+    # A round has no ratio if the transfer was shorter than one window of the load.
+    ratios = [float(row["p99, ratio"]) for row in first_table(outputs, "snapshot") if row["p99, ratio"]]
+    return shown(f"Meanwhile, the leader's p99 is {statistics.median(ratios):.1f} times the calm one in the median of "
+                 f"{len(ratios)} rounds, which range from {min(ratios):.1f} to {max(ratios):.1f}.", "snapshot")
+
+
+def drop(outputs: Outputs) -> str:
+    row = find(first_table(outputs, "drop"), "median")
+    read, write = (float(row[f"{name} drop p99 ms"]) / float(row[f"{name} calm p99 ms"]) for name in ("GET", "INCR"))
+    return shown(f"Two million keys take {float(row['drop s']):.0f} s. Meanwhile, the p99 at the old leader is "
+                 f"{read:.1f} times the calm one for `GET`, and {write:.1f} times for `INCR`.", "drop")
+
+
+def verbatim(name: str) -> Callable[[Outputs], str]:
+    """For a benchmark whose tables are published as they are."""
+    def write(outputs: Outputs) -> str:
+        tables = (render(list(rows[0]), ([*row.values()] for row in rows)) for rows in parse(outputs[name]))
+        return shown("\n\n".join(tables), name)
+
+    return write
+
+
+def memory(outputs: Outputs) -> str:
+    rows = ([title, *against_peers(figures)] for title, *figures in map(dict.values, first_table(outputs, "memory")))
+    return shown(render(["Bytes per key", "quorate", *PEERS], rows), "memory")
+
+
+def hits(outputs: Outputs) -> str:
+    rows = []
+    for name, held in (("hits-large", "600,000"), ("hits", "60,000")):
+        for policy, *found in map(dict.values, first_table(outputs, name)):
+            own, *peers = (float(cell.split()[0]) for cell in found)
+            rows.append([held, f"`{policy}`", bold_if(own < max(peers), f"{own} %"), *(f"{peer} %" for peer in peers)])
+    return shown(render(["Room for keys", "Policy", "quorate", *PEERS], rows), "hits-large", "hits")
+
+
+def tls(outputs: Outputs) -> str:
+    runs = [first_table(outputs, name) for name in ("tls-redis", "tls-valkey")]
+    rows = [[row[""], cost(max(float(run[at]["ratio"].split()[0]) for run in runs))] for at, row in enumerate(runs[0])]
+    return shown(render([row[0] for row in rows], [[row[1] for row in rows]]), "tls-redis", "tls-valkey")
+
+
+def scripts(outputs: Outputs) -> str:
+    rows = [[*row.values()] for row in first_table(outputs, "scripts")]
+    by_allowance = sorted(rows, key=lambda row: float(row[1]))
+    picked = {"the lowest allowance": by_allowance[0], "the median": by_allowance[len(rows) // 2],
+              "the highest allowance": by_allowance[-1], "the longest run": max(rows, key=lambda row: float(row[2]))}
+    titles = [f"Of {len(rows)} workloads", f"Seconds of {PEERS[0]} that the limit allows",
+              "Seconds until quorate stops it"]
+    return shown(render(titles, ([f"{why} ({name})", *(digits(float(figure)) for figure in seconds)]
+                                 for why, (name, *seconds) in picked.items())), "scripts")
+
+
+def migration(outputs: Outputs) -> str:
+    rows = ([*row.values()][:3] for row in first_table(outputs, "migration"))
+    return shown(render(["1 million keys", "Seconds", "Peak RSS, MB"], rows), "migration")
+
+
 def headline(outputs: Outputs) -> str:
     titles = {"get-benchmark": "`GET`", "set-benchmark": "`SET` at `durability low`, against no persistence",
               "set-high-benchmark": "`SET` at `durability high`, against `appendfsync always`"}
     table = rates(outputs["one-node"], titles, DEPTHS)
+    _, own, *peers = find(first_table(outputs, "memory"), "string of 32").values()
     single = 1 / float(find(first_table(outputs, "workloads"), "SET one client")["× best peer"])
     median = find(first_table(outputs, "latency"), "SET, 5,000/s")["p50 × best peer"]
-    return (f"{table}\n\nWithout fsync, a single client's `SET` takes {single:.1f} times the better peer's CPU, "
-            f"and the median `SET` at 5,000 a second {float(median):.1f} times as long.")
+    return (f"{table}\n\nA key with a 32-byte string takes {own} bytes of memory, against {peers[0]} in Redis and "
+            f"{peers[1]} in Valkey. Without fsync, a single client's `SET` takes {single:.1f} times the better peer's "
+            f"CPU, and the median `SET` at 5,000 a second {float(median):.1f} times as long.")
 
 
 # By the name in `<!-- figures: NAME -->`.
 BLOCKS: dict[str, Callable[[Outputs], str]] = {
-    "one-node": one_node, "workloads": workloads, "sweep": sweep, "latency": latency, "curve": curve,
-    "headline": headline,
+    "one-node": one_node, "epoll": epoll, "workloads": workloads, "sweep": sweep, "latency": latency, "curve": curve,
+    "stalls": stalls, "dataset": large_dataset, "cores": cores, "three-nodes": three_nodes, "distance": distance,
+    "failover": verbatim("failover"), "queues": verbatim("queues"), "groups": verbatim("groups"), "memory": memory,
+    "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
+    "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "headline": headline,
 }

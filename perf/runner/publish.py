@@ -1,17 +1,19 @@
-"""Measures the figures of `figures.py` on one commit, and writes their tables and the plot into the documentation.
+"""Measures every published figure on one commit, and writes the tables and the plot into the documentation.
 
 The output of each benchmark is kept in perf/results/COMMIT, so an interrupted run continues where it stopped. The
-documents change only once all outputs exist. It takes about 30 minutes, on an otherwise idle machine.
+documents change only once all outputs exist. It takes about 80 minutes, on an otherwise idle machine.
 """
 
 import argparse
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import Optional
 
 from . import figures, harness, machine, plot, results, tables
 from .figures import Benchmark
@@ -19,6 +21,7 @@ from .figures import Benchmark
 DOCUMENTS = ("docs/performance.md", "README.md")
 PLOT = "docs/latency.svg"
 BLOCK = re.compile(r"(<!-- figures: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+TOOLS = ("etcd", "etcdctl", "ss", "openssl", "taskset")
 
 
 def fill(document: str, blocks: dict[str, str]) -> str:
@@ -42,29 +45,36 @@ def commit_of(binary: Path) -> str:
     return found[1]
 
 
-def run(benchmark: Benchmark, binary: Path) -> str:
-    """The benchmark's output, or the JSON record of a `perf/run`."""
-    path = [*(str(peer.parent) for peer in harness.PEERS), os.environ["PATH"]]
+def run(benchmark: Benchmark, binary: Path) -> Optional[str]:
+    """The benchmark's output, or the JSON record of a `perf/run`. `None` if it failed."""
+    peers = [str(path.parent) for path in harness.PEERS]
+    path = [*(reversed(peers) if benchmark.is_against_valkey else peers), os.environ["PATH"]]
     words = [str(binary) if word == "BINARY" else word for word in shlex.split(benchmark.command)]
     has_record = words[0] == "perf/run"
     done = subprocess.run([*words, *(["--name", "publish"] if has_record else [])], cwd=harness.ROOT, text=True,
                           env={**os.environ, "PATH": os.pathsep.join(path)}, stdout=subprocess.PIPE, check=False)
     # A benchmark that misses a target also has status 1, but ends with the count of such cells.
     if done.returncode != 0 and not re.search(r"\n\d+ (of \d+ )?cells are .*\n$", done.stdout):
-        raise SystemExit(f"perf/publish: `{benchmark.command}` failed; run again to continue with it")
+        return None
     return (results.directory() / "publish.json").read_text() if has_record else done.stdout
 
 
 def measure(binary: Path, folder: Path) -> dict[str, str]:
-    outputs = {}
+    outputs, failed = {}, []
     for name, benchmark in figures.BENCHMARKS.items():
         # The first line is the command, so that changing it repeats the benchmark.
         saved, heading = folder / f"{name}.txt", f"{benchmark.command}\n"
         if not saved.exists() or not saved.read_text().startswith(heading):
             print(f"{time.strftime('%H:%M:%S')} {benchmark.command}", file=sys.stderr, flush=True)
             os.sync()
-            saved.write_text(heading + run(benchmark, binary))
+            output = run(benchmark, binary)
+            if output is None:
+                failed.append(f"`{benchmark.command}`")
+                continue
+            saved.write_text(heading + output)
         outputs[name] = saved.read_text()[len(heading):]
+    if failed:
+        raise SystemExit(f"perf/publish: {', '.join(failed)} failed; another run repeats nothing else")
     return outputs
 
 
@@ -77,6 +87,8 @@ def main(argv: list[str]) -> int:
     peers = [harness.peer_name(path) for path in harness.PEERS]
     if [name.rpartition(".")[0] for name in peers] != figures.PEERS:
         parser.error(f"the tables are titled {figures.PEERS}, but the peers are {peers}")
+    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
+        parser.error(f"not on the PATH: {', '.join(missing)}")
     if options.quorate and not options.quorate.is_file():
         parser.error(f"no such file: {options.quorate}")
     binary = options.quorate.resolve() if options.quorate else build()

@@ -35,6 +35,8 @@ class Tables(unittest.TestCase):
     def test_losses_are_bold(self):
         self.assertEqual([*map(tables.speedup, (0.99, 0.996, 2))], ["**0.99**", "1.00", "2.00"])
         self.assertEqual([*map(tables.cost, (0.5, 1.004, 1.01))], ["0.50", "1.00", "**1.01**"])
+        self.assertEqual(tables.against_peers(["1,200", "90", "2,000"]), ["**1,200**", "90", "2,000"])
+        self.assertEqual(tables.against_peers(["9", "9", "10"]), ["9", "9", "10"])
 
     def test_a_folded_table_keeps_every_row(self):
         folded = tables.side_by_side(["n"], [["1"], ["2"], ["3"]], 2)
@@ -55,7 +57,7 @@ class Publishing(unittest.TestCase):
     def test_a_missed_target_is_published_but_a_failure_is_not(self):
         missed = Benchmark(r"""sh -c 'printf "$0\n\n2 of 9 cells are below 1\n"; exit 1' BINARY""")
         self.assertTrue(publish.run(missed, Path("/q")).startswith("/q\n"))
-        self.assertRaises(SystemExit, publish.run, Benchmark("sh -c 'echo half; exit 1'"), Path("/q"))
+        self.assertIsNone(publish.run(Benchmark("sh -c 'echo half; exit 1'"), Path("/q")))
 
     def test_a_second_run_repeats_only_changed_commands(self):
         with tempfile.TemporaryDirectory() as folder, redirect_stderr(io.StringIO()), mock.patch("os.sync"):
@@ -66,6 +68,13 @@ class Publishing(unittest.TestCase):
 
             self.assertEqual(measure("/a", "echo 1"), {"first": "/a\n", "second": "1\n"})
             self.assertEqual(measure("/b", "echo 2"), {"first": "/a\n", "second": "2\n"})
+
+    def test_a_failure_does_not_stop_the_later_benchmarks(self):
+        benchmarks = {"first": Benchmark("false"), "second": Benchmark("echo 2")}
+        with tempfile.TemporaryDirectory() as folder, redirect_stderr(io.StringIO()), mock.patch("os.sync"):
+            with mock.patch.object(figures, "BENCHMARKS", benchmarks), self.assertRaisesRegex(SystemExit, "`false`"):
+                publish.measure(Path("/q"), Path(folder))
+            self.assertEqual([path.name for path in Path(folder).iterdir()], ["second.txt"])
 
     def test_the_plot_puts_a_higher_latency_higher(self):
         rows = [{"log": "synced", "requests/s": str(rate), "server": server, "p50 µs": str(us), "p99 µs": "100"}

@@ -54,3 +54,14 @@ def speedup(ratio: float) -> str:
 def cost(ratio: float) -> str:
     """A ratio that should be at most 1."""
     return bold_if(round(ratio, 2) > 1, f"{ratio:.2f}")
+
+
+def digits(number: float) -> str:
+    """Two significant digits, but no fewer than all before the point."""
+    return f"{number:,.0f}" if number >= 9.95 else f"{number:.1f}" if number >= 0.995 else f"{number:.2f}"
+
+
+def against_peers(figures: Sequence[str]) -> list[str]:
+    """quorate's cost and then the peers'. Its own is bold if a peer's is lower."""
+    own, *peers = (float(figure.replace(",", "")) for figure in figures)
+    return [bold_if(own > min(peers), figures[0]), *figures[1:]]
