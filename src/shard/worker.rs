@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::fast::RandomState;
@@ -361,9 +361,8 @@ impl Shard {
             .find_victims(&mut self.eviction_pool, eviction, search, now_ms, next_seed)
     }
 
-    /// Defragments memory by moving keys out of sparsely used allocator pages. `work_units` sets the amount of work, in
-    /// units of about 0.1 ms.
-    pub fn compact(&mut self, now_ms: u64, work_units: usize) {
+    /// Defragments memory by moving keys out of sparsely used allocator pages, for up to `slice_max`.
+    pub fn compact(&mut self, slice_max: Duration) {
         // Skip this while the keys of other Raft groups are being deleted: that would free the keys just relocated, and
         // fragment memory again.
         if !self.is_keyspace_lent()
@@ -372,8 +371,8 @@ impl Shard {
         {
             self.keyspace.compact(
                 &mut self.compaction,
-                now_ms,
-                work_units,
+                slice_max,
+                Instant::now,
                 allocator::is_in_sparse_page,
             );
         }

@@ -4,6 +4,8 @@
 //! then removed through the Raft log. Followers report their clients' reads to the leader, for the LRU and LFU
 //! policies. The *Raft core* is the core that runs Raft.
 
+use std::time::Duration;
+
 use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::DirectCommands;
@@ -18,6 +20,12 @@ use crate::shard::{Caller, Shard};
 
 /// Defragmentation runs when wasted memory exceeds 1/16 of the memory in use.
 const DEFRAG_WASTE_DIVISOR: u64 = 16;
+
+/// The longest defragmentation slice between requests, whose replies may wait for it.
+pub(super) const DEFRAG_SLICE_PER_ITERATION: Duration = Duration::from_micros(100);
+
+/// The longest defragmentation slice of a tick, which also runs on an idle core.
+pub(super) const DEFRAG_SLICE_PER_TICK: Duration = Duration::from_millis(1);
 
 impl Engine {
     /// On the Raft core: asks the shards for eviction candidates if memory is short. Called once per iteration.
@@ -36,9 +44,9 @@ impl Engine {
         }
     }
 
-    /// Defragments the keyspace for `work_units` units of about 0.1 ms each, if fragmentation wastes too much memory.
+    /// Defragments the keyspace for up to `slice_max`, if fragmentation wastes too much memory.
     #[inline]
-    pub(super) fn defragment(&mut self, work_units: usize) {
+    pub(super) fn defragment(&mut self, slice_max: Duration) {
         let wasted = memory::fragmented_bytes();
         if wasted > DEFRAG_BYTES_MIN
             && wasted > memory::used_bytes() / DEFRAG_WASTE_DIVISOR
@@ -47,7 +55,7 @@ impl Engine {
             // `maxmemory`, though, waiting would cost keys.
             && (!shard.is_writing_snapshot() || self.status.degraded.memory_limit_bytes > 0)
         {
-            shard.compact(self.now_ms, work_units);
+            shard.compact(slice_max);
         }
     }
 
@@ -62,7 +70,7 @@ impl Engine {
         self.redeliver_overdue_pops();
         self.poll_slot_scan();
         self.drop_unowned_keys_step();
-        self.defragment(1);
+        self.defragment(DEFRAG_SLICE_PER_ITERATION);
     }
 
     /// Chooses eviction candidates, and sends them to the Raft core.

@@ -14,8 +14,7 @@ use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
-/// The defragmentation work that each tick does, even on an idle core: about 1 ms in total.
-const DEFRAG_WORK_UNITS_PER_TICK: usize = 8;
+use super::reclaim::{DEFRAG_SLICE_PER_ITERATION, DEFRAG_SLICE_PER_TICK};
 
 impl Engine {
     /// Reads the clock and resets the iteration's time budget.
@@ -75,7 +74,7 @@ impl Engine {
         self.deferred.expiry.schedule_scan();
         self.report_reads_to_leader();
         self.tick_pops();
-        self.defragment(DEFRAG_WORK_UNITS_PER_TICK);
+        self.defragment(DEFRAG_SLICE_PER_TICK);
         self.command_rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);
     }
@@ -166,7 +165,7 @@ impl Engine {
             self.eventual.flush(&mut self.outbox.mailbox);
         }
         self.outbox.flush();
-        self.defragment(2);
+        self.defragment(DEFRAG_SLICE_PER_ITERATION);
         proposed
     }
 

@@ -52,6 +52,13 @@ pub struct EntryPosition {
     slot: SlotIndex,
 }
 
+/// A position in the order in which buckets are stored. The default is the first.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct BucketPosition {
+    segment: usize,
+    bucket: usize,
+}
+
 /// A hash table from keys to entries. Dropping a large table frees it on a background thread.
 pub struct Table {
     hasher: KeyHasher,
@@ -455,18 +462,23 @@ impl Table {
         }
     }
 
-    /// Mutably visits the entries of segment `segment_index`. Returns false if there is no such segment. O(segment
-    /// size).
-    pub fn for_each_in_segment(
+    /// Mutably visits the entries of up to `count` buckets, and returns the position after them. `None` if `from` is
+    /// past the last segment. If the table changes between calls, some entries may be missed or visited again.
+    pub fn for_each_in_buckets(
         &mut self,
-        segment_index: usize,
+        from: BucketPosition,
+        count: usize,
         visit: impl FnMut(OccupiedSlot<'_>),
-    ) -> bool {
-        let Some(segment) = self.segments.get_mut(segment_index) else {
-            return false;
-        };
-        segment.for_each_slot(visit);
-        true
+    ) -> Option<BucketPosition> {
+        let segment = self.segments.get_mut(from.segment)?;
+        let bucket = from.bucket + count;
+        Some(match segment.for_each_slot_in(from.bucket..bucket, visit) {
+            true => BucketPosition { bucket, ..from },
+            false => BucketPosition {
+                segment: from.segment + 1,
+                bucket: 0,
+            },
+        })
     }
 
     /// Iterates over all entries in unspecified order.

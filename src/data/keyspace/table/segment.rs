@@ -5,6 +5,8 @@
 //! probing. Each bucket counts the entries that were stored in a later bucket because it was full (its overflow count),
 //! so a lookup stops at the first bucket whose count is zero.
 
+use std::ops::Range;
+
 use super::super::entry::{Entry, EntryRef};
 use super::bucket::{BUCKET_SLOTS, Bucket, OccupiedSlot};
 use super::buckets::Buckets;
@@ -20,7 +22,7 @@ pub const BUCKETS_BEFORE_SPLIT: usize = 256;
 /// The most buckets that an insertion probes. If all of them are full, the segment counts as full.
 const PROBES_MAX: usize = 24;
 
-/// How many entries ahead to prefetch while rehashing.
+/// How many entries ahead a walk over the segment prefetches.
 const PREFETCH_DISTANCE: usize = 24;
 
 #[derive(Default)]
@@ -242,14 +244,28 @@ impl Segment {
     }
 
     /// Mutably visits every entry.
-    pub fn for_each_slot(&mut self, mut visit: impl FnMut(OccupiedSlot<'_>)) {
-        for bucket in self.buckets.iter_mut() {
+    pub fn for_each_slot(&mut self, visit: impl FnMut(OccupiedSlot<'_>)) {
+        self.for_each_slot_in(0..self.buckets.len(), visit);
+    }
+
+    /// Mutably visits the entries of those of `buckets` that exist, prefetching ahead. Returns whether more buckets
+    /// follow.
+    pub fn for_each_slot_in(
+        &mut self,
+        buckets: Range<usize>,
+        mut visit: impl FnMut(OccupiedSlot<'_>),
+    ) -> bool {
+        for at in buckets.start..buckets.end.min(self.buckets.len()) {
+            if let Some(ahead) = self.buckets.get(at + PREFETCH_DISTANCE / BUCKET_SLOTS) {
+                ahead.entries().for_each(EntryRef::prefetch);
+            }
             for index in 0..BUCKET_SLOTS {
-                OccupiedSlot::new(bucket, index)
+                OccupiedSlot::new(&mut self.buckets[at], index)
                     .into_iter()
                     .for_each(&mut visit);
             }
         }
+        buckets.end < self.buckets.len()
     }
 
     /// Picks an entry uniformly at random, using the random number `seed`. `None` if the segment is empty.
