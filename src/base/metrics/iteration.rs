@@ -4,7 +4,7 @@
 //! work. The remaining commands, whether from connections, other cores or the Raft log, run in order in the next
 //! iteration. A single long command is not interrupted.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::base::limits::{ITERATION_BUDGET_NS, REPLY_BYTES_PER_US};
 
@@ -56,6 +56,12 @@ impl IterationBudget {
     /// time.
     pub fn take_first_applied_at(&mut self) -> Option<Instant> {
         self.first_applied_at.take()
+    }
+
+    /// The command time of this iteration so far.
+    #[inline]
+    pub fn spent(&self) -> Duration {
+        Duration::from_nanos(self.spent_ns)
     }
 
     /// Whether further commands must wait for the next iteration.

@@ -21,8 +21,8 @@ use crate::shard::{Caller, Shard};
 /// Defragmentation runs when wasted memory exceeds 1/16 of the memory in use.
 const DEFRAG_WASTE_DIVISOR: u64 = 16;
 
-/// The longest defragmentation slice between requests, whose replies may wait for it.
-pub(super) const DEFRAG_SLICE_PER_ITERATION: Duration = Duration::from_micros(100);
+/// The longest defragmentation slice after a short iteration, whose replies may wait for it.
+const DEFRAG_SLICE_PER_ITERATION: Duration = Duration::from_micros(100);
 
 /// The longest defragmentation slice of a tick, which also runs on an idle core.
 pub(super) const DEFRAG_SLICE_PER_TICK: Duration = Duration::from_millis(1);
@@ -42,6 +42,14 @@ impl Engine {
             let message = Message::FindEvictionVictims(search);
             self.outbox.send(self.layout.core_of(shard), message);
         }
+    }
+
+    /// Defragments between requests. A long iteration allows a longer slice, or a saturated core would fragment memory
+    /// faster than it compacts it.
+    #[inline]
+    pub(super) fn defragment_after_commands(&mut self) {
+        let spent = self.metrics.iteration_budget.spent();
+        self.defragment(spent.clamp(DEFRAG_SLICE_PER_ITERATION, DEFRAG_SLICE_PER_TICK));
     }
 
     /// Defragments the keyspace for up to `slice_max`, if fragmentation wastes too much memory.
@@ -70,7 +78,7 @@ impl Engine {
         self.redeliver_overdue_pops();
         self.poll_slot_scan();
         self.drop_unowned_keys_step();
-        self.defragment(DEFRAG_SLICE_PER_ITERATION);
+        self.defragment_after_commands();
     }
 
     /// Chooses eviction candidates, and sends them to the Raft core.

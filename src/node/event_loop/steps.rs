@@ -14,7 +14,7 @@ use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
-use super::reclaim::{DEFRAG_SLICE_PER_ITERATION, DEFRAG_SLICE_PER_TICK};
+use super::reclaim::DEFRAG_SLICE_PER_TICK;
 
 impl Engine {
     /// Reads the clock and resets the iteration's time budget.
@@ -165,7 +165,7 @@ impl Engine {
             self.eventual.flush(&mut self.outbox.mailbox);
         }
         self.outbox.flush();
-        self.defragment(DEFRAG_SLICE_PER_ITERATION);
+        self.defragment_after_commands();
         proposed
     }
 
