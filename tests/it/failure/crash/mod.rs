@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::kit::{Node, SMALL_LOG_ARGS, SeededRng, Value, ok, seed_from_env};
+use crate::kit::{Connection, Node, SMALL_LOG_ARGS, SeededRng, Value, ok, seed_from_env};
 use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
 use writer::Writer;
@@ -170,12 +170,14 @@ fn run_crash_round(
 ) -> Result<(), String> {
     let mut node = Node::start(directory, args);
     let mut control = node.connect();
-    let port = node.port;
-    let stopping = AtomicBool::new(false);
+    // Connect first: the kill may come before a writer's thread has started.
+    let connections: Vec<Connection> = writers.iter().map(|_| node.connect()).collect();
+    let stopping = &AtomicBool::new(false);
     let results: Vec<Result<(), String>> = std::thread::scope(|scope| {
         let running: Vec<_> = writers
             .iter_mut()
-            .map(|writer| scope.spawn(|| writer.run(port, &stopping)))
+            .zip(connections)
+            .map(|(writer, connection)| scope.spawn(move || writer.run(connection, stopping)))
             .collect();
         let phases = 1 + rng.below(3);
         for _ in 0..phases {

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::commands::{CommandGenerator, Step};
 use super::model::{Bytes, Model, TimeWindow};
@@ -70,10 +70,9 @@ impl Writer {
     ///
     /// # Errors
     /// If a reply differs from the model, or the connection breaks too early.
-    pub fn run(&mut self, port: u16, stopping: &AtomicBool) -> Result<(), String> {
+    pub fn run(&mut self, mut connection: Connection, stopping: &AtomicBool) -> Result<(), String> {
         let name = self.name.clone();
         let broken = |error: io::Error| format!("{name}: {error}");
-        let mut connection = Connection::open(port, Duration::from_secs(30)).map_err(broken)?;
         let select = connection.call(&["SELECT", &self.database.to_string()]);
         match select {
             Ok(_) => {}
