@@ -260,6 +260,19 @@ impl Client {
         }
     }
 
+    /// An estimate of the memory that [`Client::push`] allocates for a message of `bytes`.
+    #[inline]
+    pub fn growth_for_push(&self, bytes: usize) -> usize {
+        let out = match self.session.is_exec_in_progress() {
+            true => &self.deferred_pushes,
+            false => &self.out,
+        };
+        match out.len() + bytes > out.capacity() {
+            true => bytes.max(out.capacity()),
+            false => 0,
+        }
+    }
+
     /// Writes a client tracking invalidation after all outstanding replies, since they may contain the old value. With
     /// `send_copy_now`, a copy is also written immediately. If an outstanding reply may block indefinitely, the message
     /// is always written immediately.
@@ -673,6 +686,18 @@ impl Client {
             + outstanding
             + session
             + self.deferred_pushes.capacity()
+    }
+
+    /// Frees the empty buffers.
+    pub fn release_buffers(&mut self) {
+        for buffer in [&mut self.out, &mut self.deferred_pushes] {
+            if buffer.is_empty() {
+                buffer.shrink_to(0);
+            }
+        }
+        if self.reply_slots.is_empty() {
+            self.reply_slots.shrink_to(0);
+        }
     }
 
     /// Whether `replies` more slots can be reserved without exceeding `REPLIES_OUTSTANDING_MAX`.

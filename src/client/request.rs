@@ -1,6 +1,6 @@
 //! A client's request, and its encoding for the log or for another core.
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, version};
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Spec, by_id, custom, mutation};
 use crate::net::resp::{Args, Error, Reply};
@@ -77,6 +77,9 @@ pub fn encode_client_command(
     custom::encode_command(out, command, slot, db, args);
     if !client.session.login.is_unrestricted() {
         add_user_trailer(client, command, start, out);
+    }
+    if client.session.is_no_touch && catalog.version() >= version::THIRD {
+        mutation::set_no_touch(&mut out[start..]);
     }
     mutation::record_name_case(out, start, args.get(0), catalog.version());
     if let Some(counts) = client

@@ -15,6 +15,10 @@ pub struct ClientView<'v> {
     pub descriptor: i32,
     pub input_bytes: usize,
     pub output_bytes: usize,
+    /// The memory of the connection's buffers and state, beyond its fixed size.
+    pub memory_bytes: usize,
+    /// A send is in flight.
+    pub is_sending: bool,
     /// See [`Client::is_blocked`](super::Client::is_blocked).
     pub is_blocked: bool,
 }
@@ -28,6 +32,8 @@ impl Client {
             descriptor: -1,
             input_bytes: 0,
             output_bytes: self.out.len(),
+            memory_bytes: self.memory_bytes(),
+            is_sending: false,
             is_blocked: self.is_blocked(),
         };
         view.client_list_line(clock::now_ms())
@@ -48,8 +54,8 @@ impl ClientView<'_> {
         let text = |bytes: &[u8]| escape::field(&String::from_utf8_lossy(bytes)).into_owned();
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
-             ssub={} multi={queued} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=16384 \
-             rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={} resp={} \
+             ssub={} multi={queued} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 \
+             rbp=0 obl=0 oll=0 omem={} tot-mem={} events={} cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={}\n",
             session.id,
             escape::field(&session.address),
@@ -70,7 +76,8 @@ impl ClientView<'_> {
                 .as_ref()
                 .map_or(0, |transaction| transaction.queued_bytes),
             self.output_bytes,
-            self.input_bytes + self.output_bytes,
+            size_of::<Client>() + self.memory_bytes,
+            if self.is_sending { "rw" } else { "r" },
             if session.last_command.is_empty() {
                 "NULL"
             } else {
@@ -101,6 +108,8 @@ impl ClientView<'_> {
             (tracking.is_redirect_broken, 'R'),
             (tracking.mode() == TrackingMode::Broadcast, 'B'),
             (self.session.is_unix_socket, 'U'),
+            (self.session.is_no_evict, 'e'),
+            (self.session.is_no_touch, 'T'),
         ];
         let flags: String = letters
             .into_iter()

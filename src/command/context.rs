@@ -75,6 +75,8 @@ pub struct Context<'c> {
     /// Whether the command's client is connected to this node. Only that node sends the command's Pub/Sub messages to
     /// other nodes.
     pub is_origin: bool,
+    /// Whether the client has set `CLIENT NO-TOUCH`.
+    pub is_no_touch: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
     /// Whether the outermost command stores its reply (`WITH ONCE`), which must then be the same on every replica.

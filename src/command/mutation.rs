@@ -15,6 +15,7 @@
 //! - 1: the memory limit was exceeded when the command was accepted from the client.
 //! - 2, 4, 8, 32: the [`Trailer`] with that discriminant is present.
 //! - 16: the client sent the command name in upper case.
+//! - 64: the client has set `CLIENT NO-TOUCH`. Written only from cluster version 3 on.
 //!
 //! All numbers are little-endian.
 
@@ -33,6 +34,7 @@ const TRAILER_FLAGS: u8 = Trailer::User as u8
     | Trailer::SubscriberCounts as u8
     | Trailer::PopId as u8;
 const UPPER_CASE_NAME_FLAG: u8 = 16;
+const NO_TOUCH_FLAG: u8 = 64;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +69,14 @@ pub struct MutationHeader {
     pub argument_count: u32,
 }
 
+impl MutationHeader {
+    /// Whether the command's reads leave the keys' LRU and LFU clocks as they are.
+    #[inline]
+    pub fn is_no_touch(self) -> bool {
+        self.flags & NO_TOUCH_FLAG != 0
+    }
+}
+
 /// Encodes a command and appends it to `out`. `args` begins with the command name, which is not written. O(bytes).
 #[inline]
 pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
@@ -90,6 +100,13 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
 pub fn set_memory_full(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
         *flag |= MEMORY_FULL_FLAG;
+    }
+}
+
+/// Flags the command at the start of `bytes` as sent under `CLIENT NO-TOUCH`.
+pub fn set_no_touch(bytes: &mut [u8]) {
+    if let Some(flag) = bytes.get_mut(9) {
+        *flag |= NO_TOUCH_FLAG;
     }
 }
 

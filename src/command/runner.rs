@@ -168,7 +168,9 @@ fn call_handler<'k, L: Listener>(
 /// when they write.
 #[cold]
 fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
-    if !spec.flags.has(Flags::READONLY) || NO_TOUCH_COMMANDS.contains(&spec.name) {
+    let is_exempt =
+        NO_TOUCH_COMMANDS.contains(&spec.name) || context.is_no_touch && spec.name != "touch";
+    if !spec.flags.has(Flags::READONLY) || is_exempt {
         return;
     }
     let (now_ms, db) = (context.now_ms, context.db);

@@ -311,6 +311,7 @@ impl<'d> Command<'d> {
             is_memory_full: self.header.is_memory_full,
             is_legacy: self.is_legacy,
             is_origin: self.caller.is_some_and(|caller| !caller.is_shadow()),
+            is_no_touch: self.header.is_no_touch(),
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

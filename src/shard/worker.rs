@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use foldhash::HashMap;
 use foldhash::fast::RandomState;
@@ -23,8 +23,8 @@ use crate::command::{
     is_rejected_while_replicating, mutation,
 };
 use crate::data::keyspace::{
-    AccessTracking, ChangeSink, CompactionProgress, EvictionPool, Keyspace, PREFETCH_BATCH_LEN,
-    PropagationBuffer, ScanOrderRange, UnconfirmedPops, VictimSearch, Victims,
+    AccessTracking, ChangeSink, CompactionPace, CompactionProgress, EvictionPool, Keyspace,
+    PREFETCH_BATCH_LEN, PropagationBuffer, ScanOrderRange, UnconfirmedPops, VictimSearch, Victims,
 };
 use crate::data::value::SampleRound;
 use crate::net::resp::{Reply, Span};
@@ -361,8 +361,8 @@ impl Shard {
             .find_victims(&mut self.eviction_pool, eviction, search, now_ms, next_seed)
     }
 
-    /// Defragments memory by moving keys out of sparsely used allocator pages, for up to `slice_max`.
-    pub fn compact(&mut self, slice_max: Duration) {
+    /// Defragments memory by moving keys out of sparsely used allocator pages, for one slice.
+    pub fn compact(&mut self, pace: CompactionPace) {
         // Skip this while the keys of other Raft groups are being deleted: that would free the keys just relocated, and
         // fragment memory again.
         if !self.is_keyspace_lent()
@@ -371,11 +371,15 @@ impl Shard {
         {
             self.keyspace.compact(
                 &mut self.compaction,
-                slice_max,
+                pace,
                 Instant::now,
                 allocator::is_in_sparse_page,
             );
         }
+    }
+
+    pub fn compaction(&mut self) -> &mut CompactionProgress {
+        &mut self.compaction
     }
 
     /// Builds the command context for a read-only command whose connection is on this shard's core.
@@ -399,6 +403,7 @@ impl Shard {
             is_memory_full: false,
             is_legacy: false,
             is_origin: true,
+            is_no_touch: false,
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

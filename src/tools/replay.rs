@@ -154,6 +154,7 @@ impl Replay {
             is_memory_full: false,
             is_legacy: false,
             is_origin: false,
+            is_no_touch: false,
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

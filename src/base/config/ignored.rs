@@ -31,6 +31,8 @@ const RDB: Effect = Ignored("there is no RDB file");
 const WRITE_ERRORS: Effect = Fixed("a log write failure always stops writes");
 const LAZY_FREE: Effect = Ignored("lazy freeing is not configurable");
 const MEMORY_MANAGEMENT: Effect = Ignored("memory management differs from Redis'");
+const DEFRAG_PACE: Effect =
+    Ignored("defragmentation runs in short slices, at active-defrag-cycle-max");
 const ENCODINGS: Effect = Ignored("this encoding does not exist here");
 const CPU_AFFINITY: Effect = Ignored("see core-list");
 const OUTGOING_SOCKETS: Effect =
@@ -171,15 +173,11 @@ pub(super) const IGNORED_DIRECTIVES: &[Directive] = &[
     ignored("lazyfree-lazy-user-del", "no", Flag, LAZY_FREE),
     ignored("lazyfree-lazy-user-flush", "no", Flag, LAZY_FREE),
     ignored("lazyexpire-nested-arbitrary-keys", "yes", Flag, LAZY_FREE),
-    ignored("active-defrag-cycle-max", "25", ANY_INTEGER, MEMORY_MANAGEMENT),
-    ignored("active-defrag-cycle-min", "1", ANY_INTEGER, MEMORY_MANAGEMENT),
-    ignored("active-defrag-cycle-us", "500", ANY_INTEGER, MEMORY_MANAGEMENT),
-    ignored("active-defrag-ignore-bytes", "104857600", ANY_BYTE_SIZE, MEMORY_MANAGEMENT),
-    ignored("active-defrag-max-scan-fields", "1000", ANY_INTEGER, MEMORY_MANAGEMENT),
-    ignored("active-defrag-threshold-lower", "10", ANY_INTEGER, MEMORY_MANAGEMENT),
-    ignored("active-defrag-threshold-upper", "100", ANY_INTEGER, MEMORY_MANAGEMENT),
+    ignored("active-defrag-cycle-min", "1", ANY_INTEGER, DEFRAG_PACE),
+    ignored("active-defrag-cycle-us", "500", ANY_INTEGER, DEFRAG_PACE),
+    ignored("active-defrag-max-scan-fields", "1000", ANY_INTEGER, DEFRAG_PACE),
+    ignored("active-defrag-threshold-upper", "100", ANY_INTEGER, DEFRAG_PACE),
     ignored("active-expire-effort", "1", ANY_INTEGER, MEMORY_MANAGEMENT),
-    ignored("activedefrag", "no", Flag, MEMORY_MANAGEMENT),
     ignored("activerehashing", "yes", Flag, MEMORY_MANAGEMENT),
     ignored("dynamic-hz", "yes", Flag, MEMORY_MANAGEMENT),
     ignored("jemalloc-bg-thread", "yes", Flag, MEMORY_MANAGEMENT),

@@ -51,5 +51,5 @@ pub use rewrite::replace_file;
 pub use settings::{Config, ConfigChanges, SetError};
 pub use startup::{RecoveryOptions, Startup};
 pub use table::Name;
-pub use typed::{BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
+pub use typed::{ActiveDefrag, BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
 pub use value::parse_memory;

@@ -53,6 +53,15 @@ pub struct BackupPlan {
     pub keep: usize,
 }
 
+/// When defragmentation runs, and how much time it takes.
+#[derive(Debug, Clone, Copy)]
+pub struct ActiveDefrag {
+    /// Fragmentation must exceed both this many bytes and this percentage of the memory in use.
+    pub ignore_bytes: u64,
+    pub threshold_percent: u64,
+    pub cpu_percent: u32,
+}
+
 /// The TLS settings for client connections, as configured and not yet validated. An empty string means unset.
 pub struct ClientTls<'c> {
     pub certificate: &'c str,
@@ -356,6 +365,15 @@ impl Config {
             Value::Percent(share) => memory_bytes / 100 * u64::from(*share),
             _ => self.int_value(Name::Maxmemory) as u64,
         }
+    }
+
+    /// `None` if `activedefrag` is off.
+    pub fn active_defrag(&self) -> Option<ActiveDefrag> {
+        (self.value(Name::Activedefrag) == &Value::Flag(true)).then(|| ActiveDefrag {
+            ignore_bytes: self.int_value(Name::ActiveDefragIgnoreBytes) as u64,
+            threshold_percent: self.int_value(Name::ActiveDefragThresholdLower) as u64,
+            cpu_percent: self.int_value(Name::ActiveDefragCycleMax).clamp(1, 99) as u32,
+        })
     }
 
     /// The number of cores: `cores`, or else the length of `core-list`. `None` selects the default: one core per

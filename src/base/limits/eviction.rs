@@ -1,10 +1,22 @@
-//! Limits of eviction.
+//! Limits of eviction, defragmentation and the keyspace's side structures.
 
-/// The amount of fragmented memory below which defragmentation does not run.
-pub const DEFRAG_BYTES_MIN: u64 = 16 << 20;
+/// The amount of fragmented memory below which it causes no eviction.
+pub const FRAGMENTATION_IGNORED_BYTES_MIN: u64 = 16 << 20;
 
-/// The longest string that defragmentation moves.
-pub const DEFRAG_STRING_BYTES_MAX: usize = 128 * 1024;
+/// The largest allocation that defragmentation moves. Copying a larger one would block the core, and gain little.
+pub const DEFRAG_ALLOCATION_BYTES_MAX: usize = 128 * 1024;
+
+/// The chunks of a database's expiry index that a tick checks for stale items, at about 5 µs each.
+pub const EXPIRY_SWEEP_STEPS_PER_TICK: usize = 16;
+
+/// Each list of dirty keys, for the next incremental checkpoint, takes at most 1/16 of its database's memory, or
+/// [`DIRTY_KEYS_BYTES_MIN`] if that is more.
+pub const DIRTY_KEYS_SHARE_DIVISOR: usize = 16;
+pub const DIRTY_KEYS_BYTES_MIN: usize = 128 * 1024;
+
+/// The longest that writes wait for eviction before one entry of them is let through. A single large write may take
+/// seconds of eviction, for which the others must not wait.
+pub const EVICTION_HOLD_MS_MAX: u64 = 50;
 
 /// The number of keys that a shard samples in one search for keys to evict: about 0.3 ms of work.
 pub const EVICTION_SCAN_KEYS: usize = 2048;

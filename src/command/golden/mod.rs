@@ -148,6 +148,7 @@ impl Fixture {
             is_memory_full: false,
             is_legacy: false,
             is_origin: true,
+            is_no_touch: false,
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

@@ -42,6 +42,10 @@ pub struct Session {
     pub last_command: &'static str,
     /// Set by `CLIENT REPLY`.
     pub reply_mode: ReplyMode,
+    /// `CLIENT NO-EVICT`: exempt from `maxmemory-clients`.
+    pub is_no_evict: bool,
+    /// `CLIENT NO-TOUCH`: reads do not update the keys' LRU or LFU clocks.
+    pub is_no_touch: bool,
     pub transaction: Option<Transaction>,
     pub watched_keys: Vec<WatchedKey>,
     /// The memory used by the watched keys, including those for which `WATCH` is still fetching the version.
@@ -189,6 +193,7 @@ impl Session {
         self.db = 0;
         self.name.clear();
         self.reply_mode = ReplyMode::On;
+        (self.is_no_evict, self.is_no_touch) = (false, false);
         self.transaction = None;
         self.unwatch();
         self.durability = None;

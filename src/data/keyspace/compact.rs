@@ -8,18 +8,16 @@
 use std::time::{Duration, Instant};
 
 use crate::base::limits::DATABASES;
+use crate::data::value::Relocator;
 
 use super::Keyspace;
-use super::table::BucketPosition;
+use super::table::{BucketPosition, OccupiedSlot};
 
-/// A pass that moves at most one in this many entries is followed by a pause of [`COMPACTION_PAUSE`].
-const VISITED_PER_MOVED_ENTRY_MAX: usize = 64;
+/// A pass that moves at most one in this many allocations is followed by a pause of [`COMPACTION_PAUSE`].
+const CHECKS_PER_MOVE_MAX: u64 = 64;
 
 /// The pause after a pass that moved almost nothing.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(10);
-
-/// Other work gets this many times as long as compaction does.
-const OTHER_WORK_FACTOR: u32 = 3;
 
 /// No slice starts before it may take this long.
 const SLICE_MIN: Duration = Duration::from_micros(20);
@@ -27,68 +25,128 @@ const SLICE_MIN: Duration = Duration::from_micros(20);
 /// The number of buckets that a slice visits between two clock reads.
 const BUCKETS_PER_STEP: usize = 8;
 
-/// The progress of the current pass.
+/// How much time compaction may take.
+#[derive(Debug, Clone, Copy)]
+pub struct CompactionPace {
+    pub slice_max: Duration,
+    /// The share of the time, from 1 to 99.
+    pub percent: u32,
+}
+
+/// The state of compaction between slices.
 #[derive(Debug, Default)]
 pub struct CompactionProgress {
-    db: usize,
-    /// The next bucket to visit in database `db`.
-    position: BucketPosition,
-    /// The entries visited, and those moved, in the current pass through all databases.
-    visited_entries: usize,
-    moved_entries: usize,
+    pass: Pass,
     /// The time from which the next slice's budget accrues. `None` before the first slice.
     budget_start: Option<Instant>,
+    pub stats: CompactionStats,
+}
+
+/// Totals for `INFO`. A hit is an allocation or key that was moved, and a miss is one that was checked and left.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct CompactionStats {
+    pub hits: u64,
+    pub misses: u64,
+    pub key_hits: u64,
+    pub key_misses: u64,
+    pub time: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Pass {
+    db: usize,
+    /// The next bucket to visit in database `db`; `None` for its first.
+    position: Option<BucketPosition>,
+    /// The unfinished large values of the buckets that were visited last, each with its cursor.
+    large_values: Vec<(Box<[u8]>, usize)>,
+    hits: u64,
+    misses: u64,
+}
+
+impl CompactionProgress {
+    /// Whether a pass has begun and not ended.
+    pub fn is_in_pass(&self) -> bool {
+        self.pass.hits + self.pass.misses > 0
+    }
+
+    /// Ends the pause after a pass that moved almost nothing.
+    pub fn resume(&mut self) {
+        self.budget_start = None;
+    }
 }
 
 impl Keyspace {
-    /// Reallocates the next entries for whose address `is_sparse` returns true, for up to `slice_max` by the clock
-    /// `now`. All calls together take at most a quarter of the time, and pause after a pass that moved almost nothing.
+    /// Reallocates the next entries and members for whose address `is_sparse` returns true, for one slice by the clock
+    /// `now`. All calls together keep to `pace`, and pause after a pass that moved almost nothing.
     pub fn compact(
         &mut self,
         compaction: &mut CompactionProgress,
-        slice_max: Duration,
+        pace: CompactionPace,
         now: impl Fn() -> Instant,
         is_sparse: impl Fn(*const u8) -> bool,
     ) {
-        let started = now();
-        let budget = compaction.budget_start.map_or(slice_max, |start| {
-            (started.saturating_duration_since(start) / OTHER_WORK_FACTOR).min(slice_max)
+        let (started, other_percent) = (now(), 100 - pace.percent);
+        let budget = compaction.budget_start.map_or(pace.slice_max, |start| {
+            let other_work = started.saturating_duration_since(start);
+            (other_work * pace.percent / other_percent).min(pace.slice_max)
         });
         if budget < SLICE_MIN {
             return;
         }
-        let mut ended = started;
-        while ended - started < budget && compaction.db < DATABASES {
-            self.compact_next_buckets(compaction, &is_sparse);
+        let CompactionProgress { pass, stats, .. } = compaction;
+        let (mut ended, mut relocator) = (started, Relocator::new(&is_sparse));
+        while ended - started < budget && pass.db < DATABASES {
+            self.compact_step(pass, stats, &mut relocator);
             ended = now();
         }
-        // A step with large values may exceed the budget.
-        let mut pause = (ended - started).saturating_sub(budget) * OTHER_WORK_FACTOR;
-        if compaction.db == DATABASES {
-            let pass = std::mem::take(compaction);
-            if pass.moved_entries <= pass.visited_entries / VISITED_PER_MOVED_ENTRY_MAX {
+        stats.time += ended - started;
+        stats.hits += relocator.hits;
+        stats.misses += relocator.misses;
+        pass.hits += relocator.hits;
+        pass.misses += relocator.misses;
+        // A step with large allocations may exceed the budget.
+        let mut pause = (ended - started).saturating_sub(budget) * other_percent / pace.percent;
+        if pass.db == DATABASES {
+            let Pass { hits, misses, .. } = std::mem::take(pass);
+            if hits <= (hits + misses) / CHECKS_PER_MOVE_MAX {
                 pause += COMPACTION_PAUSE;
             }
         }
         compaction.budget_start = Some(ended + pause);
     }
 
-    fn compact_next_buckets(
+    /// Continues a large value, or else visits the next buckets.
+    fn compact_step(
         &mut self,
-        compaction: &mut CompactionProgress,
-        is_sparse: impl Fn(*const u8) -> bool,
+        pass: &mut Pass,
+        stats: &mut CompactionStats,
+        relocator: &mut Relocator<'_>,
     ) {
-        let database = self.db_mut(compaction.db);
+        let database = self.db_mut(pass.db);
         let (table, mut grown) = (&mut database.table, 0);
-        let next = table.for_each_in_buckets(compaction.position, BUCKETS_PER_STEP, |mut slot| {
-            compaction.visited_entries += 1;
-            let before = slot.view().address();
-            grown += slot.modify(|entry| entry.defrag(&is_sparse));
-            compaction.moved_entries += usize::from(slot.view().address() != before);
-        });
+        let mut defrag = |slot: &mut OccupiedSlot<'_>, cursor| {
+            let hits_before = relocator.hits;
+            let (delta_bytes, next_cursor) = slot.modify(|entry| entry.defrag(cursor, relocator));
+            grown += delta_bytes;
+            (next_cursor, relocator.hits > hits_before)
+        };
+        if let Some((key, cursor)) = pass.large_values.pop() {
+            let slot = table.slot(table.hash(&key), &key);
+            let next_cursor = slot.and_then(|mut slot| defrag(&mut slot, cursor).0);
+            pass.large_values
+                .extend(next_cursor.map(|cursor| (key, cursor)));
+        } else {
+            let from = pass.position.unwrap_or_default();
+            pass.position = table.for_each_in_buckets(from, BUCKETS_PER_STEP, |mut slot| {
+                let (next_cursor, has_moved) = defrag(&mut slot, 0);
+                stats.key_hits += u64::from(has_moved);
+                stats.key_misses += u64::from(!has_moved);
+                pass.large_values
+                    .extend(next_cursor.map(|cursor| (slot.view().key().into(), cursor)));
+            });
+            pass.db += usize::from(pass.position.is_none());
+        }
         database.add_heap_bytes(grown);
-        compaction.db += usize::from(next.is_none());
-        compaction.position = next.unwrap_or_default();
     }
 }
 
@@ -97,7 +155,9 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::data::value::{EncodingLimits, Hash, List, Text, Value, ValueVariant};
+    use crate::data::value::{
+        EncodingLimits, Hash, List, Set, SortedSet, Stream, StreamId, Text, Value, ValueVariant,
+    };
 
     fn populated_keyspace() -> Keyspace {
         let mut keyspace = Keyspace::new(3);
@@ -156,8 +216,12 @@ mod tests {
                 self.now.update(|now| now + self.check_cost);
                 is_sparse(address as usize)
             };
+            let pace = CompactionPace {
+                slice_max,
+                percent: 25,
+            };
             self.keyspace
-                .compact(&mut self.progress, slice_max, || self.now.get(), check);
+                .compact(&mut self.progress, pace, || self.now.get(), check);
             checks.get()
         }
     }
@@ -174,6 +238,66 @@ mod tests {
             compactor.keyspace.check_memory_accounting();
         }
         assert!(checks > 20_000 && compactor.keyspace.digest() == before);
+    }
+
+    fn large_values(members: u64) -> [Value; 5] {
+        let limits = EncodingLimits::default();
+        let (mut hash, mut set, mut sorted) =
+            (Hash::default(), Set::default(), SortedSet::default());
+        let (mut list, mut stream) = (List::default(), Stream::default());
+        for number in 1..=members {
+            let name = format!("member {}", number * 7919 % 100_003);
+            let (name, long) = (name.as_bytes(), &[b'x'; 4000][..]);
+            hash.insert(name, name, &limits);
+            set.insert(name, &limits);
+            sorted.insert(name, (number % 50) as f64, &limits);
+            list.push_back(long);
+            stream.append(
+                StreamId { ms: number, seq: 0 },
+                [(name, long)].into_iter(),
+                &limits,
+            );
+        }
+        [
+            hash.into_value(),
+            set.into_value(),
+            sorted.into_value(),
+            list.into_value(),
+            stream.into_value(),
+        ]
+    }
+
+    #[test]
+    fn every_member_of_a_large_value_is_moved_in_short_slices() {
+        const MEMBERS: u64 = 5000;
+        for value in large_values(MEMBERS) {
+            let mut compactor = Compactor::new(MICROSECOND);
+            compactor.keyspace = Keyspace::new(3);
+            compactor
+                .keyspace
+                .db_mut(2)
+                .set(b"key", value.clone(), 0, 1);
+            let before = compactor.keyspace.digest();
+            while compactor.progress.stats.hits == 0 || compactor.progress.is_in_pass() {
+                assert!(compactor.run(MILLISECOND, SLICE_MIN, |_| true) < 200);
+            }
+            let hits = compactor.progress.stats.hits;
+            assert!(
+                (MEMBERS..2 * MEMBERS).contains(&hits),
+                "{}: {hits}",
+                value.type_name()
+            );
+            compactor.keyspace.check_memory_accounting();
+            assert_eq!(compactor.keyspace.digest(), before);
+            let moved = compactor.keyspace.db(2).peek(b"key", 0).unwrap();
+            if let (Value::SortedSet(before), Some(after)) = (&value, moved.read::<SortedSet>()) {
+                assert!(
+                    after
+                        .range(0, after.len())
+                        .eq(before.range(0, before.len()))
+                );
+            }
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use crate::base::limits::EXPIRE_RETRY_MS;
+use crate::base::limits::{EXPIRE_RETRY_MS, EXPIRY_SWEEP_STEPS_PER_TICK};
 use crate::base::slot::slot_of;
 use crate::data::value::{Hash, Text, ValueVariant};
 
@@ -25,6 +25,8 @@ pub struct Database {
     pub(super) table: Table,
     /// The number of keys that have an expiry.
     volatile_keys: usize,
+    /// The sum of their expiry times, in Unix ms.
+    expiry_ms_sum: u128,
     /// Bytes allocated for entries, including values in separate allocations.
     pub(super) heap_bytes: usize,
     /// The number of hashes with at least one field that has an expiry.
@@ -51,6 +53,7 @@ impl Database {
             seed,
             table: Table::new(seed),
             volatile_keys: 0,
+            expiry_ms_sum: 0,
             volatile_hashes: 0,
             expired_fields: Cell::new(0),
             evicted_scripts: Cell::new(0),
@@ -88,6 +91,12 @@ impl Database {
     /// The number of keys with an expiry.
     pub fn volatile_keys(&self) -> usize {
         self.volatile_keys
+    }
+
+    /// The sum of the remaining lifetimes of the keys with an expiry. An overdue key counts as negative.
+    pub fn ttl_ms_sum(&self, now_ms: u64) -> u128 {
+        let elapsed = self.volatile_keys as u128 * u128::from(now_ms);
+        self.expiry_ms_sum.saturating_sub(elapsed)
     }
 
     /// The number of hashes with at least one field that has an expiry.
@@ -263,9 +272,29 @@ impl Database {
             snapshot.before_change(hash, &mut entry);
         }
         self.heap_bytes -= entry.view().allocated_bytes();
-        self.volatile_keys -= usize::from(entry.view().expires_at_ms() != 0);
-        self.volatile_hashes -= usize::from(is_volatile_hash(entry.view()));
+        if is_volatile_hash(entry.view()) {
+            self.volatile_hashes -= 1;
+            self.expiry_index.record_change();
+            self.sweep_expiry_index();
+        }
+        self.update_expiry(hash, entry.view().expires_at_ms(), 0);
         Some(entry)
+    }
+
+    /// Records a removed key for the next incremental checkpoint.
+    #[inline]
+    pub(super) fn record_removal(&mut self, key: &[u8]) {
+        self.dirty_keys.record_removal(key);
+        self.dirty_keys.limit_to_share_of(self.heap_bytes);
+    }
+
+    /// Shrinks the expiry index and the list of dirty keys by one step, if they are out of proportion to the data.
+    pub fn trim_side_structures(&mut self) {
+        self.dirty_keys.limit_to_share_of(self.heap_bytes);
+        for _ in 0..EXPIRY_SWEEP_STEPS_PER_TICK {
+            self.expiry_index.request_sweep();
+            self.sweep_expiry_index();
+        }
     }
 
     /// The version of the last deletion in the hash slot of `key`, or 0 if none. It accompanies a key that is lent to
@@ -296,7 +325,7 @@ impl Database {
     pub(super) fn clear(&mut self, version: u64) {
         self.tombstones.clear(version);
         self.dirty_keys.invalidate();
-        self.volatile_keys = 0;
+        (self.volatile_keys, self.expiry_ms_sum) = (0, 0);
         self.volatile_hashes = 0;
         self.heap_bytes = 0;
         self.expiry_index = ExpiryIndex::default();
@@ -380,6 +409,10 @@ impl Database {
 
     fn schedule_expiry(&mut self, due: ExpiryItem) {
         self.expiry_index.push(due);
+        self.sweep_expiry_index();
+    }
+
+    fn sweep_expiry_index(&mut self) {
         let table = &self.table;
         let is_current = |due: &ExpiryItem| {
             table
@@ -387,8 +420,8 @@ impl Database {
                 .is_some()
         };
         let prefetch = |items: &[ExpiryItem]| prefetch_expiry_entries(table, items);
-        self.expiry_index
-            .sweep(self.volatile_keys, prefetch, is_current);
+        let live = self.volatile_keys + self.volatile_hashes;
+        self.expiry_index.sweep(live, prefetch, is_current);
     }
 
     /// Adjusts the bytes allocated for entries by `delta_bytes`.
@@ -398,12 +431,18 @@ impl Database {
     }
 
     /// Updates `volatile_keys` and the expiry index when an expiry changes.
+    #[inline]
     pub(super) fn update_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
-        self.volatile_keys = self.volatile_keys + (after != 0) as usize - (before != 0) as usize;
-        if after != 0 && after != before {
-            let at_ms = after;
-            self.schedule_expiry(ExpiryItem { hash, at_ms });
+        if after == before {
+            return;
         }
+        self.expiry_ms_sum = self.expiry_ms_sum + u128::from(after) - u128::from(before);
+        self.volatile_keys = self.volatile_keys + (after != 0) as usize - (before != 0) as usize;
+        match after {
+            0 => self.expiry_index.record_change(),
+            at_ms => self.expiry_index.push(ExpiryItem { hash, at_ms }),
+        }
+        self.sweep_expiry_index();
     }
 
     /// Starts a snapshot of the current state, labelled with the database number `db`, replacing any running snapshot.

@@ -5,7 +5,9 @@
 //! hashes, the checkpoint checks every entry's version instead. False positives are harmless (a key was recreated, was
 //! never checkpointed, or changed back); there are no false negatives.
 
-use crate::base::limits::{CHANGED_KEYS_MAX, DELETED_KEYS_BYTES_MAX};
+use crate::base::limits::{
+    CHANGED_KEYS_MAX, DELETED_KEYS_BYTES_MAX, DIRTY_KEYS_BYTES_MIN, DIRTY_KEYS_SHARE_DIVISOR,
+};
 
 use super::table::Hash64;
 
@@ -101,6 +103,18 @@ impl DirtyKeys {
             block.extend_from_slice(&(key.len() as u32).to_le_bytes());
             block.extend_from_slice(key);
         }
+    }
+
+    /// Drops a list that is large beside the database's `data_bytes`. It would save the checkpoint little work, and it
+    /// takes memory that eviction cannot free.
+    #[inline]
+    pub fn limit_to_share_of(&mut self, data_bytes: usize) {
+        let bytes_max = DIRTY_KEYS_BYTES_MIN.max(data_bytes / DIRTY_KEYS_SHARE_DIVISOR);
+        if self.removed_bytes > bytes_max {
+            self.invalidate();
+        }
+        self.changed_hashes
+            .take_if(|changed| changed.count * size_of::<Hash64>() > bytes_max);
     }
 
     /// Stops tracking, so the next checkpoint writes this database in full.

@@ -24,8 +24,8 @@ const NEAR_EXPIRY_MS: u64 = 1024;
 /// chunk.
 const CHUNK_ITEMS: usize = 256;
 
-/// Insertions between sweep steps, so that the sweep checks four items per insertion.
-const INSERTS_PER_SWEEP: u32 = CHUNK_ITEMS as u32 / 4;
+/// Changes between sweep steps, so that the sweep checks four items for each one that is inserted or becomes stale.
+const CHANGES_PER_SWEEP: u32 = CHUNK_ITEMS as u32 / 4;
 
 /// An index of expiry times. Deleting a key or changing its expiry leaves a stale item, so callers must check each item
 /// against its key. The index is derived from the table and is not replicated state.
@@ -55,8 +55,8 @@ struct SweepCursor {
     bucket: u64,
     /// The number of chunks of `bucket` that are still to be swept.
     remaining_chunks: usize,
-    /// Items inserted since the last sweep step.
-    inserts_since_step: u32,
+    /// Items that were inserted or became stale since the last sweep step.
+    changes_since_step: u32,
 }
 
 impl ExpiryIndex {
@@ -80,7 +80,18 @@ impl ExpiryIndex {
             &mut self.allocated_bytes,
         );
         self.len += 1;
-        self.sweep.inserts_since_step += 1;
+        self.record_change();
+    }
+
+    /// Records that an item was inserted or has become stale, which brings the next sweep step closer.
+    #[inline]
+    pub fn record_change(&mut self) {
+        self.sweep.changes_since_step = self.sweep.changes_since_step.saturating_add(1);
+    }
+
+    /// Makes a sweep step due.
+    pub fn request_sweep(&mut self) {
+        self.sweep.changes_since_step = CHANGES_PER_SWEEP;
     }
 
     /// Bytes that the items take. O(1).
@@ -158,12 +169,12 @@ impl ExpiryIndex {
         prefetch: impl Fn(&[ExpiryItem]),
         is_live: impl Fn(&ExpiryItem) -> bool,
     ) {
-        if self.sweep.inserts_since_step < INSERTS_PER_SWEEP
+        if self.sweep.changes_since_step < CHANGES_PER_SWEEP
             || self.len <= 2 * live + 2 * CHUNK_ITEMS
         {
             return;
         }
-        self.sweep.inserts_since_step = 0;
+        self.sweep.changes_since_step = 0;
         if self.sweep.remaining_chunks == 0 {
             let after = (Bound::Excluded(self.sweep.bucket), Bound::Unbounded);
             let next = self.buckets.range(after).next();

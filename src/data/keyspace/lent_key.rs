@@ -33,7 +33,7 @@ impl LentKey {
         match self.entry {
             Some(entry) => database.put_entry(entry),
             // The shard that ran the command may have deleted the key.
-            None => database.dirty_keys.record_removal(&self.key),
+            None => database.record_removal(&self.key),
         }
     }
 }

@@ -39,7 +39,7 @@ mod write_handle;
 
 pub use access::AccessTracking;
 pub use change_sink::{Change, ChangeSink, Event, EventSet};
-pub use compact::CompactionProgress;
+pub use compact::{CompactionPace, CompactionProgress, CompactionStats};
 pub use database::Database;
 pub use digest::ScanOrderRange;
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
@@ -105,6 +105,13 @@ impl Keyspace {
     pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
         let databases = self.databases.iter_mut();
         databases.for_each(|database| database.set_access_tracking(tracking));
+    }
+
+    /// See [`Database::trim_side_structures`].
+    pub fn trim_side_structures(&mut self) {
+        self.databases
+            .iter_mut()
+            .for_each(Database::trim_side_structures);
     }
 
     /// Moves all data out, including the state of a running checkpoint, and leaves empty tables with the same seed.

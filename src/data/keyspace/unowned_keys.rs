@@ -66,6 +66,6 @@ impl Database {
     /// `WATCH`. The removal is recorded only for the next incremental checkpoint.
     fn drop_key(&mut self, key: &[u8]) {
         self.unlink(key);
-        self.dirty_keys.record_removal(key);
+        self.record_removal(key);
     }
 }

@@ -278,7 +278,7 @@ impl<'g> WriteHandle<'g> {
     /// Like [`WriteHandle::remove`], but records `event`.
     fn remove_with_event(&mut self, key: &[u8], event: Event) -> Option<Entry> {
         let entry = self.database.unlink(key)?;
-        self.database.dirty_keys.record_removal(key);
+        self.database.record_removal(key);
         let tombstones = &mut self.database.tombstones;
         if entry.view().is_expired(self.now_ms) {
             match self.uses_legacy_versions {

@@ -14,7 +14,7 @@ use super::packed::{
 };
 use super::parts::{Indivisible, ValueSnapshot};
 use super::type_tag::TYPE_HASH;
-use super::{Value, ValueVariant};
+use super::{Relocator, Value, ValueVariant};
 
 /// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
 /// the gap.
@@ -400,8 +400,11 @@ impl ValueVariant for Hash {
         self.next_expiry_ms().is_some()
     }
 
-    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.defrag(is_sparse);
+    fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        let large = self.0.defrag(cursor, relocator)?;
+        relocator.step(cursor, large.fields.len(), |relocator, position| {
+            large.fields.defrag(position, relocator);
+        })
     }
 
     fn into_value(self) -> Value {

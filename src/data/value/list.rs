@@ -14,10 +14,10 @@ use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, View, ViewMut};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
 use super::type_tag::TYPE_LIST;
-use super::{Text, Value, ValueVariant};
+use super::{Relocator, Text, Value, ValueVariant};
 
-/// The size limit of a packed list, so that its block with the header takes at most 2 KB.
-const PACKED_BYTES_MAX: usize = 2048 - Block::HEADER_BYTES;
+/// The size limit of a packed list, so that its block with the header takes at most 8 KB, as in Redis.
+const PACKED_BYTES_MAX: usize = 8192 - Block::HEADER_BYTES;
 
 /// A sequence of byte strings. O(1) at both ends, O(number of nodes) to reach an index.
 #[derive(Debug, Clone)]
@@ -259,11 +259,7 @@ impl List {
     fn ensure_large_list(&mut self) -> &mut LargeList {
         if let View::Packed(block) = self.0.view() {
             let mut large = LargeList::new(self.reports_quicklist());
-            if block.count() > 0 {
-                let mut node = ListNode::new(End::Back, 0);
-                elements::append(&mut node, block);
-                large.insert_node(0, node);
-            }
+            elements::iter(block).for_each(|element| large.push(End::Back, element));
             self.0 = CollectionPtr::large(large);
         }
         match self.0.view_mut() {
@@ -528,8 +524,11 @@ impl ValueVariant for List {
             })
     }
 
-    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.defrag(is_sparse);
+    fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        let large = self.0.defrag(cursor, relocator)?;
+        relocator.step(cursor, large.nodes.len(), |relocator, index| {
+            large.nodes.relocate(|nodes| nodes[index].defrag(relocator));
+        })
     }
 
     fn into_value(self) -> Value {

@@ -17,6 +17,7 @@
 
 pub mod chunk;
 pub mod custom;
+mod defrag;
 mod deserialize;
 mod digest;
 mod encoding;
@@ -44,6 +45,7 @@ mod view;
 mod zset;
 
 pub use custom::{Custom, CustomType};
+pub use defrag::Relocator;
 pub use deserialize::ValueBuilder;
 pub use digest::{DIGEST_BYTES, Digest};
 pub use encoding::{EncodingLimits, IdempotencyWindow};
@@ -133,9 +135,11 @@ pub trait ValueVariant: Sized {
         false
     }
 
-    /// Defragmentation: reallocates the value if `is_sparse` reports that its address is in an underused allocator
-    /// page, so that the page can be freed. Large values are not moved.
-    fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
+    /// Runs one step of defragmentation, and returns the cursor of the next. The first cursor is 0. If the value changes
+    /// between steps, some allocations may be missed.
+    fn defrag(&mut self, _cursor: usize, _relocator: &mut Relocator<'_>) -> Option<usize> {
+        None
+    }
 
     /// Adds the value's current state to `snapshot`, which then writes it in parts.
     ///

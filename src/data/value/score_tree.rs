@@ -2,8 +2,8 @@
 
 use crate::rt::memory::round_up_to_size_class;
 
-use super::Text;
 use super::members::NamePtr;
+use super::{Relocator, Text};
 
 /// The maximum width of a node: the number of items in a leaf, or of children in an inner node. A node that falls below
 /// a quarter of this width is merged with a neighbour.
@@ -170,6 +170,57 @@ impl ScoreTree {
             self.collapse_root();
         }
         removed
+    }
+
+    /// Replaces the item that has the same score and name, after the member has moved.
+    pub(super) fn replace(&mut self, item: Item) {
+        let (score, name) = (item.score, item.member.name());
+        let mut node = &mut self.root;
+        loop {
+            match node {
+                Node::Leaf(items) => {
+                    let index = lower_bound(items, score, name);
+                    assert!(
+                        items[index].member.name() == name,
+                        "a member is in the tree"
+                    );
+                    return items[index] = item;
+                }
+                Node::Inner(inner) => {
+                    let index = inner.child_index(score, name);
+                    node = &mut inner.children[index].node;
+                }
+            }
+        }
+    }
+
+    /// Defragments the nodes on the path to `rank`. Only every few ranks do any work, but at least one in each leaf.
+    pub(super) fn defrag(&mut self, mut rank: usize, relocator: &mut Relocator<'_>) {
+        if !rank.is_multiple_of(NODE_WIDTH_MIN) {
+            return;
+        }
+        let mut node = &mut self.root;
+        loop {
+            let inner = match node {
+                Node::Leaf(items) => return relocator.relocate_vec(items),
+                Node::Inner(inner) => inner,
+            };
+            if rank < NODE_WIDTH_MIN {
+                relocator.relocate_vec(&mut inner.separators);
+                relocator.relocate_vec(&mut inner.children);
+            }
+            let Some(child) = inner.children.iter_mut().find(|child| {
+                let is_inside = rank < child.count;
+                rank -= if is_inside { 0 } else { child.count };
+                is_inside
+            }) else {
+                return;
+            };
+            if rank < NODE_WIDTH_MIN {
+                relocator.relocate_box(&mut child.node);
+            }
+            node = &mut child.node;
+        }
     }
 
     /// Replaces a root that has a single child with that child.

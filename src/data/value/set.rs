@@ -14,7 +14,7 @@ use super::packed::{
 };
 use super::parts::{Indivisible, ValueSnapshot};
 use super::type_tag::TYPE_SET;
-use super::{Member, Text, Value, ValueVariant};
+use super::{Member, Relocator, Text, Value, ValueVariant};
 
 /// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
 /// the gap.
@@ -393,8 +393,11 @@ impl ValueVariant for Set {
             .add_to_snapshot(snapshot, |record, out| put_field(record.name(), out))
     }
 
-    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.defrag(is_sparse);
+    fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        let large = self.0.defrag(cursor, relocator)?;
+        relocator.step(cursor, large.members.len(), |relocator, position| {
+            large.members.defrag(position, relocator);
+        })
     }
 
     fn into_value(self) -> Value {

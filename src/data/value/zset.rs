@@ -13,7 +13,7 @@ use super::packed::{
 use super::parts::{Indivisible, ValueSnapshot};
 use super::score_tree::{Item, ScoreTree};
 use super::type_tag::TYPE_SORTED_SET;
-use super::{Text, Value, ValueVariant};
+use super::{Relocator, Text, Value, ValueVariant};
 
 /// A sorted set: members with scores, none of which is NaN.
 ///
@@ -354,8 +354,15 @@ impl ValueVariant for SortedSet {
         })
     }
 
-    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        self.0.defrag(is_sparse);
+    fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        let large = self.0.defrag(cursor, relocator)?;
+        relocator.step(cursor, large.scores.len(), |relocator, position| {
+            // The tree points into the old record until it is updated.
+            if let Some(_old) = large.scores.defrag(position, relocator) {
+                large.score_tree.replace(tree_item(&large.scores[position]));
+            }
+            large.score_tree.defrag(position, relocator);
+        })
     }
 
     fn into_value(self) -> Value {

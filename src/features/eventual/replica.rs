@@ -370,6 +370,7 @@ impl Replica {
             is_memory_full: request.is_memory_full,
             is_legacy: false,
             is_origin: true,
+            is_no_touch: false,
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

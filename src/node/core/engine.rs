@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crossbeam::channel::Sender;
 
 use crate::base::clock;
-use crate::base::config::{Config, Consistency, Durability};
+use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
 use crate::base::error::no_quorum_message;
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
@@ -76,6 +76,7 @@ pub struct Engine {
     /// The node's Raft status, and its degraded conditions, such as full memory or clock skew.
     pub(in crate::node) status: NodeStatus,
     pub(in crate::node) default_guarantees: DefaultGuarantees,
+    pub(in crate::node) active_defrag: Option<ActiveDefrag>,
     pub(in crate::node) admission: AdmissionState,
     pub(in crate::node) writes: WriteBatcher,
     /// This core's share of the eventually consistent databases, whose writes bypass the Raft log.
@@ -110,6 +111,8 @@ pub struct DeferredWork {
     /// The Raft core's request for eviction candidates. It is deferred while this core's keyspace is lent to another
     /// shard for a multi-shard command.
     pub victim_search: Option<VictimSearch>,
+    /// The Unix time at which the running defragmentation pass began.
+    pub defrag_since_ms: Option<u64>,
     pub redelivery: RedeliverySchedule,
     /// A blocked client's command has failed in an outage, so no waiter is retried before the next tick.
     pub are_waiters_backing_off: bool,
@@ -243,6 +246,7 @@ impl Engine {
             has_change_feed,
             status: NodeStatus::default(),
             default_guarantees: DefaultGuarantees::from_config(&config),
+            active_defrag: config.active_defrag(),
             admission: AdmissionState::new(&config),
             writes: WriteBatcher::new(core),
             eventual: EventualState::new(core, layout, KEY_HASH_SEED, sync),

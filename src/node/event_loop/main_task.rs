@@ -188,6 +188,7 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
     fn release_idle_memory(&mut self) {
         // Completions that were deferred during a script's preemption still refer to the ring's buffers.
         if self.idle.tick() && self.deferred.borrow().is_empty() {
+            self.engine().release_idle_memory();
             self.core.ring.release_buffers();
             allocator::release_unused_memory();
         }

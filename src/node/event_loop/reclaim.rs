@@ -6,20 +6,18 @@
 
 use std::time::Duration;
 
-use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
+use crate::base::limits::DATABASES;
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::DirectCommands;
 use crate::command::{EXPIRE_ID, TOUCH_ID, mutation};
-use crate::data::keyspace::{VictimSearch, Victims};
+use crate::data::keyspace::{CompactionPace, VictimSearch, Victims};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::order::submission::internal_caller;
+use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
 use crate::rt::memory;
 use crate::shard::{Caller, Shard};
-
-/// Defragmentation runs when wasted memory exceeds 1/16 of the memory in use.
-const DEFRAG_WASTE_DIVISOR: u64 = 16;
 
 /// The longest defragmentation slice after a short iteration, whose replies may wait for it.
 const DEFRAG_SLICE_PER_ITERATION: Duration = Duration::from_micros(100);
@@ -56,15 +54,37 @@ impl Engine {
     #[inline]
     pub(super) fn defragment(&mut self, slice_max: Duration) {
         let wasted = memory::fragmented_bytes();
-        if wasted > DEFRAG_BYTES_MIN
-            && wasted > memory::used_bytes() / DEFRAG_WASTE_DIVISOR
+        if let Some(defrag) = self.active_defrag
+            && wasted > defrag.ignore_bytes
+            && wasted > memory::used_bytes() / 100 * defrag.threshold_percent
             && let Some(shard) = &mut self.shard
             // A checkpoint already takes its share of the core, and its freed buffers look like fragmentation. Under
             // `maxmemory`, though, waiting would cost keys.
             && (!shard.is_writing_snapshot() || self.status.degraded.memory_limit_bytes > 0)
         {
-            shard.compact(slice_max);
+            let percent = defrag.cpu_percent;
+            shard.compact(CompactionPace { slice_max, percent });
+            let since_ms = self.deferred.defrag_since_ms.unwrap_or(self.now_ms);
+            self.deferred.defrag_since_ms = shard.compaction().is_in_pass().then_some(since_ms);
+        } else {
+            self.deferred.defrag_since_ms = None;
         }
+    }
+
+    /// Shrinks the keyspace's side structures by one step. Called about ten times a second.
+    pub(super) fn trim_side_structures(&mut self) {
+        if let Some(shard) = self
+            .shard
+            .as_mut()
+            .filter(|shard| !shard.is_keyspace_lent())
+        {
+            shard.keyspace_mut().trim_side_structures();
+        }
+    }
+
+    /// Frees the log cache of a node that has become idle.
+    pub(super) fn release_idle_memory(&self) {
+        self.raft.iter().for_each(RaftCore::release_log_cache);
     }
 
     /// Runs the maintenance that was postponed while another shard had borrowed this shard's keyspace for a multi-shard

@@ -74,6 +74,7 @@ impl Engine {
         self.deferred.expiry.schedule_scan();
         self.report_reads_to_leader();
         self.tick_pops();
+        self.trim_side_structures();
         self.defragment(DEFRAG_SLICE_PER_TICK);
         self.command_rate
             .sample(self.now_ms, self.metrics.counters.commands_processed);

@@ -110,7 +110,8 @@ impl Batcher {
         context: EntryContext,
     ) -> Option<BuiltEntry> {
         let EntryContext { tag, seed, .. } = context;
-        let selection = match context.is_admission_paused {
+        let is_held = eviction.should_hold_writes(context.monotonic_ms);
+        let selection = match context.is_admission_paused || is_held {
             true => BatchSelection::default(),
             false => self.select_local_batches(queue),
         };
@@ -131,7 +132,10 @@ impl Batcher {
                 responders: Vec::new(),
             });
         }
-        let taken = self.take_forwarded_batches(&selection, context.term);
+        let taken = match is_held {
+            true => Vec::new(),
+            false => self.take_forwarded_batches(&selection, context.term),
+        };
         let forwarded_bytes: usize = taken.iter().map(|forwarded| forwarded.commands.len()).sum();
         let fits = taken.is_empty() || forwarded_bytes + selection.bytes <= ENTRY_BYTES_SOFT;
         let selection = if fits {

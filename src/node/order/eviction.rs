@@ -10,12 +10,14 @@
 //!   because clients may have accessed them since their selection.
 //! - An iteration of the event loop starts one search, and more only to make room for its own writes. So a large
 //!   excess, as after `maxmemory` is lowered, is evicted between requests.
+//! - Writes wait while the usage rises above the limit faster than eviction lowers it.
 //!
 //! Outside this module: how a shard selects candidates (`keyspace::Victim`), and which memory limit applies
 //! (`raft_core`).
 
 use crate::base::limits::{
-    DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_CANDIDATE_TTL_MS, EVICTION_RETRY_MS,
+    ENTRY_BYTES_SOFT, EVICTION_CANDIDATE_TTL_MS, EVICTION_HOLD_MS_MAX, EVICTION_RETRY_MS,
+    FRAGMENTATION_IGNORED_BYTES_MIN,
 };
 use crate::base::slot::slot_of;
 use crate::command::{EVICT_ID, mutation};
@@ -31,6 +33,10 @@ const CANDIDATE_RESERVE_BYTES: u64 = 64 * 1024;
 /// If the usage rises by more than this during an eviction, the writes take more memory than estimated, and no search
 /// is postponed.
 const USAGE_RISE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Writes wait once the usage has risen by 1/32 of the limit during an eviction, or by [`USAGE_RISE_BYTES_MAX`] if that
+/// is more.
+const HOLD_RISE_DIVISOR: u64 = 32;
 
 /// An estimate of the memory that a byte of writes takes.
 const MEMORY_PER_ENTRY_BYTE: u64 = 2;
@@ -77,6 +83,8 @@ pub struct Eviction {
     iteration: IterationSearches,
     /// The lowest usage since candidates have been wanted without interruption.
     lowest_usage_bytes: Option<u64>,
+    /// Since when writes have waited for eviction, on the monotonic clock.
+    holding_since_ms: Option<u64>,
 }
 
 /// The searches of the current event loop iteration.
@@ -110,8 +118,9 @@ impl Eviction {
         if over > 0 {
             return over.min(incoming + limit / EVICTION_PER_ENTRY_DIVISOR);
         }
-        let fragmented = memory::fragmented_bytes()
-            .saturating_sub(DEFRAG_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR));
+        let fragmented = memory::fragmented_bytes().saturating_sub(
+            FRAGMENTATION_IGNORED_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR),
+        );
         let needed = needed + fragmented.min(limit / FRAGMENTATION_CAP_DIVISOR);
         needed.saturating_sub(limit + in_flight).min(2 * incoming)
     }
@@ -122,9 +131,23 @@ impl Eviction {
         is_over && (!self.is_eviction_allowed || self.is_out_of_evictable_keys)
     }
 
-    /// Whether evictions are needed even without writes, so that an entry must be proposed just for them.
+    /// Whether an entry may be due even without new writes: for evictions, or for the writes that wait for them.
     pub fn needs_eviction_entry(&self) -> bool {
-        !self.candidates.is_empty() && self.excess_bytes(0) > 0
+        self.holding_since_ms.is_some() || !self.candidates.is_empty() && self.excess_bytes(0) > 0
+    }
+
+    /// Whether the next entry must take no writes, because eviction has fallen behind them.
+    #[inline]
+    pub fn should_hold_writes(&mut self, now_ms: u64) -> bool {
+        let can_evict = self.is_eviction_allowed && self.last_empty_search_at_ms.is_none();
+        let rise_max = USAGE_RISE_BYTES_MAX.max(self.limit_bytes / HOLD_RISE_DIVISOR);
+        let is_behind = self.lowest_usage_bytes.is_some_and(|lowest| {
+            self.limit_bytes > 0 && self.usage.bytes() > lowest.max(self.limit_bytes) + rise_max
+        });
+        let since_ms = self.holding_since_ms.unwrap_or(now_ms);
+        let holds = can_evict && is_behind && now_ms < since_ms + EVICTION_HOLD_MS_MAX;
+        self.holding_since_ms = holds.then_some(since_ms);
+        holds
     }
 
     /// How many bytes' worth of candidates to request from the shards, if any. Calls `now_ms` only if there is a limit.
@@ -350,6 +373,29 @@ mod tests {
         eviction.start_iteration();
         usage.publish(0, None, || (1 << 30) + 2 * USAGE_RISE_BYTES_MAX as usize);
         assert!(count_searches(&mut eviction) > 12);
+    }
+
+    #[test]
+    fn writes_wait_for_a_bounded_time_while_the_usage_rises_above_the_limit() {
+        const MB: usize = 1 << 20;
+        let usage = MemoryUsage::new(1);
+        let mut eviction = Eviction {
+            usage: usage.clone(),
+            limit_bytes: 64 * MB as u64,
+            is_eviction_allowed: true,
+            ..Eviction::default()
+        };
+        let mut holds_at = |megabytes: usize, now_ms| {
+            usage.publish(0, None, || megabytes * MB);
+            eviction.candidate_bytes_wanted(|| now_ms);
+            eviction.should_hold_writes(now_ms)
+        };
+        // The limit was halved.
+        assert!(!holds_at(128, 0) && !holds_at(100, 1) && !holds_at(102, 2));
+        assert!(holds_at(103, 3) && holds_at(103, 2 + EVICTION_HOLD_MS_MAX));
+        assert!(!holds_at(103, 3 + EVICTION_HOLD_MS_MAX));
+        assert!(holds_at(103, 100) && !holds_at(101, 101));
+        assert!(!holds_at(60, 102) && !holds_at(65, 103) && holds_at(68, 104));
     }
 
     #[test]

@@ -229,6 +229,12 @@ impl RaftCore {
         }
     }
 
+    /// Evicts the log entries that can be read from disk.
+    pub fn release_log_cache(&self) {
+        self.log.set_cache_limit(0);
+        self.log.set_cache_limit(self.log_cache_limit_bytes());
+    }
+
     /// How many bytes of the log's tail are cached in memory.
     fn log_cache_limit_bytes(&self) -> usize {
         let is_standalone = self.sequencer.raft_status().0.role == RaftRole::Standalone;

@@ -77,10 +77,12 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, set.map(|()| Reply::Ok))
     }),
     ("client|no-evict", |_, client, request| {
-        accept_ignored_switch(client, request.args)
+        let set = parse_switch(request.args).map(|is_on| client.session.is_no_evict = is_on);
+        reply_now(client, set.map(|()| Reply::Ok))
     }),
     ("client|no-touch", |_, client, request| {
-        accept_ignored_switch(client, request.args)
+        let set = parse_switch(request.args).map(|is_on| client.session.is_no_touch = is_on);
+        reply_now(client, set.map(|()| Reply::Ok))
     }),
     ("client|reply", |_, client, request| {
         set_reply_mode(client, request.args)
@@ -142,10 +144,12 @@ fn set_info(client: &mut Client, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// `CLIENT NO-EVICT ON|OFF`, `CLIENT NO-TOUCH ON|OFF`: accepted for compatibility, but without effect.
-fn accept_ignored_switch(client: &mut Client, args: Args<'_>) -> Flow {
-    let is_known = args.is(2, "on") || args.is(2, "off");
-    reply_now(client, is_known.then_some(Reply::Ok).ok_or(Error::SYNTAX))
+/// The argument of `CLIENT NO-EVICT` or `CLIENT NO-TOUCH`.
+fn parse_switch(args: Args<'_>) -> Result<bool, Error> {
+    let is_on = args.is(2, "on");
+    (is_on || args.is(2, "off"))
+        .then_some(is_on)
+        .ok_or(Error::SYNTAX)
 }
 
 /// `CLIENT REPLY ON|OFF|SKIP`

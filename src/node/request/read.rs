@@ -77,6 +77,7 @@ impl Engine {
         };
         let (db, protocol) = (client.session.db, client.session.protocol);
         let mut context = local.context(db as usize, now_ms, protocol == Protocol::Resp3);
+        context.is_no_touch = client.session.is_no_touch;
         let timing = self
             .metrics
             .start_timing(self.outbox.is_known_to_be_fast(spec, args));

@@ -215,6 +215,7 @@ impl Engine {
             tracing::error!("core {}: cannot apply setting: {error}", self.core);
         }
         self.default_guarantees = DefaultGuarantees::from_config(&self.config);
+        self.active_defrag = self.config.active_defrag();
         self.admission.configure(&self.config);
         if let Some(raft) = &self.raft {
             raft.configure(&self.config);

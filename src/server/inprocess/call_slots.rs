@@ -454,6 +454,8 @@ impl Clients for CallSlots {
                     descriptor: -1,
                     input_bytes: 0,
                     output_bytes: slot.client.out.len(),
+                    memory_bytes: slot.client.memory_bytes(),
+                    is_sending: false,
                     is_blocked: slot.client.is_blocked(),
                 });
             }

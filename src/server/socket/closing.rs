@@ -6,7 +6,7 @@ use crate::base::limits::{
 use crate::client::Clients;
 
 use super::connection::Phase;
-use super::connections::{Connections, id_of, index_of};
+use super::connections::{Connections, index_of};
 use super::events::ConnectionEvent;
 
 impl Connections {
@@ -150,33 +150,5 @@ impl Connections {
         );
         self.counters.query_limit_disconnections += 1;
         self.abort(id);
-    }
-
-    /// Closes the connection with the largest buffers, to enforce `maxmemory-clients`.
-    #[cold]
-    pub(super) fn evict_largest_client(&mut self) {
-        let connections = self
-            .entries
-            .iter()
-            .enumerate()
-            .filter_map(|(index, entry)| {
-                let connection = entry.connection.as_deref()?;
-                (connection.phase != Phase::Broken).then_some((
-                    connection.accounted_memory_bytes,
-                    id_of(index, entry.generation),
-                ))
-            });
-        if let Some((bytes, id)) = connections.max()
-            && let Some(connection) = self.get(id)
-        {
-            tracing::warn!(
-                client = connection.client.session.address,
-                bytes,
-                "client evicted: maxmemory-clients exceeded, and it had the largest buffers"
-            );
-            self.counters.connections_evicted += 1;
-            self.abort(id);
-            self.account_memory(id);
-        }
     }
 }

@@ -342,11 +342,16 @@ impl Connection {
         self.input.capacity() + self.transport.capacity() + self.client.memory_bytes()
     }
 
-    /// Frees the buffers of an idle connection.
+    /// Whether `maxmemory-clients` applies to the connection.
+    #[inline]
+    pub fn is_evictable(&self) -> bool {
+        let session = &self.client.session;
+        self.phase != Phase::Broken && !session.is_no_evict && session.role != Role::Replica
+    }
+
+    /// Frees the empty buffers.
     pub fn release_buffers(&mut self) {
-        if self.client.out.is_empty() {
-            self.client.out.shrink_to(0);
-        }
+        self.client.release_buffers();
         self.transport.release_buffers();
         self.input.shrink_to(0);
     }

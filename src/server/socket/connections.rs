@@ -12,9 +12,10 @@ use super::events::ConnectionEvent;
 use super::handoff::HandoffQueue;
 use super::limits::ConnectionLimits;
 use super::listener::Listener;
+use super::memory::ClientMemory;
 use super::requests::DecodeScratch;
 use super::service::Service;
-use super::shared::{ClientMemory, SharedClients};
+use super::shared::SharedClients;
 
 /// Maximum connections per core: the table index takes 24 bits of the connection id, which must fit in the 56-bit token
 /// of an I/O operation.
@@ -131,7 +132,7 @@ impl Connections {
             accept_failed: false,
             next_sweep_index: 0,
             counters: Counters::default(),
-            memory: ClientMemory::default(),
+            memory: shared.register_core(),
             shared,
             service,
         }

@@ -52,6 +52,8 @@ impl Clients for Connections {
                     descriptor: connection.transport.descriptor(),
                     input_bytes: connection.input_bytes(),
                     output_bytes: connection.output_bytes(),
+                    memory_bytes: connection.memory_bytes(),
+                    is_sending: connection.transport.is_sending(),
                     is_blocked: connection.client.is_blocked(),
                 });
             }
@@ -87,6 +89,12 @@ impl Clients for Connections {
         if limit.exceeds_hard_limit(connection.output_bytes() + bytes) {
             self.abort_for_output_limit(id);
             return None;
+        }
+        // One iteration may push a message to every client, many times over.
+        let growth_bytes = connection.client.growth_for_push(bytes);
+        if growth_bytes > 0 {
+            self.account_memory(id, growth_bytes);
+            self.enforce_memory_limit();
         }
         self.client(id)
     }
@@ -154,18 +162,6 @@ impl Connections {
             // buffers too.
             connection.release_buffers();
             self.mark_dirty(id);
-        }
-    }
-
-    /// Updates the memory accounting of a connection.
-    #[inline]
-    pub(super) fn account_memory(&mut self, id: u64) {
-        if let Some(connection) = self.get(id) {
-            let bytes = connection.memory_bytes();
-            let before = std::mem::replace(&mut connection.accounted_memory_bytes, bytes);
-            if bytes != before {
-                self.memory.update(before, bytes);
-            }
         }
     }
 }
@@ -242,19 +238,13 @@ impl Frontend for Connections {
             if is_unblocked {
                 self.requeue_unblocked(id);
             }
-            self.account_memory(id);
+            self.account_memory(id, 0);
         }
         dirty.clear();
         // Connections that were just closed stay dirty for the next flush.
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
-        let bytes_max = self.limits.memory_bytes_max;
-        if let Some(bytes) = self.memory.publish(&self.shared)
-            && bytes_max > 0
-            && bytes > bytes_max
-        {
-            self.evict_largest_client();
-        }
+        self.enforce_memory_limit();
         if !self.to_reap.is_empty() {
             self.reap(now_ms);
         }

@@ -33,6 +33,7 @@ mod input;
 mod limits;
 mod listener;
 mod listening;
+mod memory;
 mod requests;
 mod service;
 mod shared;

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-use crate::base::limits::CLIENT_MEMORY_SLACK_BYTES;
 use crate::base::sync::Mutex;
 
 use super::events::{ConnectionEvent, ConnectionEvents};
+use super::memory::{ClientMemory, NodeClientMemory};
 
 /// The client counters that all cores share.
 #[derive(Debug, Clone, Default)]
@@ -18,13 +18,13 @@ struct SharedClientsInner {
     /// The last client id assigned.
     last_client_id: AtomicU64,
     client_count: AtomicUsize,
-    memory_bytes: AtomicUsize,
+    memory: Arc<NodeClientMemory>,
     is_watched: AtomicBool,
     watchers: Mutex<Vec<Weak<ConnectionEvents>>>,
 }
 
 impl SharedClients {
-    /// SharedClientsInner one more client. Returns false if `clients_max` is reached.
+    /// Counts one more client. Returns false if `clients_max` is reached.
     pub(super) fn try_add_client(&self, clients_max: usize) -> bool {
         let is_admitted = self.0.client_count.fetch_add(1, Ordering::Relaxed) < clients_max;
         if !is_admitted {
@@ -62,39 +62,13 @@ impl SharedClients {
         self.0.last_client_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
+    /// Adds a core to the accounting for `maxmemory-clients`.
+    pub(super) fn register_core(&self) -> ClientMemory {
+        ClientMemory::new(self.0.memory.clone())
+    }
+
     pub(super) fn remove_client(&self) {
         self.0.client_count.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// The buffer memory of one core's connections, as accounted for `maxmemory-clients`.
-#[derive(Debug, Default)]
-pub(super) struct ClientMemory {
-    bytes: usize,
-    /// This core's current contribution to the shared total.
-    published_bytes: usize,
-}
-
-impl ClientMemory {
-    /// Records that a connection's memory changed from `before` to `after` bytes.
-    #[inline]
-    pub fn update(&mut self, before: usize, after: usize) {
-        self.bytes = self.bytes + after - before;
-    }
-
-    /// Updates the shared total if this core's usage changed by at least `CLIENT_MEMORY_SLACK_BYTES`, and then returns
-    /// the approximate total. Otherwise returns `None`.
-    #[inline]
-    pub fn publish(&mut self, shared: &SharedClients) -> Option<usize> {
-        if self.bytes.abs_diff(self.published_bytes) < CLIENT_MEMORY_SLACK_BYTES {
-            return None;
-        }
-        let (published, bytes) = (self.published_bytes, self.bytes);
-        self.published_bytes = bytes;
-        // A decrease is added as a wrapped difference; the total itself never wraps.
-        let added = bytes.wrapping_sub(published);
-        let before = shared.0.memory_bytes.fetch_add(added, Ordering::Relaxed);
-        Some(before.wrapping_add(added))
     }
 }
 
@@ -103,17 +77,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_memory_total_sums_all_cores_and_ignores_small_changes() {
+    fn clients_are_counted_up_to_the_limit_and_get_increasing_ids() {
         let shared = SharedClients::default();
-        let (mut one, mut other) = (ClientMemory::default(), ClientMemory::default());
-        one.update(0, CLIENT_MEMORY_SLACK_BYTES - 1);
-        assert_eq!(one.publish(&shared), None);
-        one.update(7, 8);
-        assert_eq!(one.publish(&shared), Some(CLIENT_MEMORY_SLACK_BYTES));
-        other.update(0, 3 * CLIENT_MEMORY_SLACK_BYTES);
-        assert_eq!(other.publish(&shared), Some(4 * CLIENT_MEMORY_SLACK_BYTES));
-        one.update(CLIENT_MEMORY_SLACK_BYTES, 0);
-        assert_eq!(one.publish(&shared), Some(3 * CLIENT_MEMORY_SLACK_BYTES));
         assert!(shared.try_add_client(1) && !shared.try_add_client(1));
         shared.remove_client();
         assert!(shared.try_add_client(1));

@@ -108,6 +108,7 @@ impl Connections {
         };
         let should_pause = connection.should_pause_input();
         let over_limit = connection.input_bytes() > query_bytes_max;
+        let is_buffering = connection.input_bytes() > 0;
         let (is_open, peer_closed) = (connection.phase == Phase::Open, connection.peer_closed);
         let waits = connection.is_waiting;
         let was_queued = std::mem::replace(&mut connection.is_registered_as_waiting, waits);
@@ -123,6 +124,9 @@ impl Connections {
         }
         if over_limit {
             self.abort_for_query_limit(id);
+        } else if is_buffering {
+            self.account_memory(id, 0);
+            self.enforce_memory_limit();
         }
         self.mark_dirty(id);
     }

@@ -27,16 +27,15 @@ use std::alloc::{alloc, dealloc, handle_alloc_error};
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
-use crate::base::limits::DEFRAG_STRING_BYTES_MAX;
 use crate::data::value::{
-    Hash, Indivisible, List, NonStringValue, Set, SortedSet, Stream, StringRef, Text, Value,
-    ValueSnapshot, ValueVariant,
+    Hash, Indivisible, List, NonStringValue, Relocator, Set, SortedSet, Stream, StringRef, Text,
+    Value, ValueSnapshot, ValueVariant,
 };
 
 use shape::{
     CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY,
-    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_BYTES_MAX, INLINE_STRING, INTEGER, LIST, SET,
-    SORTED_SET, VERSION_SHIFT, WORD_BYTES, is_wide_version, pack_version, required_field_flags,
+    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, STREAM,
+    VERSION_SHIFT, WORD_BYTES, fits_inline, is_wide_version, pack_version, required_field_flags,
 };
 
 /// An entry's metadata.
@@ -73,7 +72,7 @@ unsafe impl Send for Entry where Value: Send {}
 
 impl Entry {
     pub fn new(key: &[u8], value: Value, meta: EntryMeta) -> Entry {
-        EncodedValue::encode_with(value, |body| {
+        EncodedValue::encode_with(key.len(), value, |body| {
             Entry::build(key, body.type_tag, body.bytes(), meta)
         })
     }
@@ -81,7 +80,7 @@ impl Entry {
     /// An entry that holds a string.
     #[inline]
     pub fn from_string(key: &[u8], bytes: &[u8], meta: EntryMeta) -> Entry {
-        let body = EncodedValue::from_string(StringRef::from_bytes(bytes));
+        let body = EncodedValue::from_string(key.len(), StringRef::from_bytes(bytes));
         Entry::build(key, body.type_tag, body.bytes(), meta)
     }
 
@@ -249,7 +248,9 @@ impl Entry {
     /// Sets the value and the expiry.
     pub fn set(&mut self, value: Value, expires_at_ms: u64) -> isize {
         let before = self.view().allocated_bytes();
-        EncodedValue::encode_with(value, |body| self.set_encoded_value(body, expires_at_ms));
+        EncodedValue::encode_with(self.view().shape().key_len, value, |body| {
+            self.set_encoded_value(body, expires_at_ms)
+        });
         size_delta(before, self.view().allocated_bytes())
     }
 
@@ -267,11 +268,13 @@ impl Entry {
             return 0;
         }
         let before = self.view().allocated_bytes();
-        if shape.type_tag == HEAP_STRING && !shape.has(HAS_EXPIRY) && bytes.len() > INLINE_BYTES_MAX
+        if shape.type_tag == HEAP_STRING
+            && !shape.has(HAS_EXPIRY)
+            && !fits_inline(shape.key_len, bytes.len())
         {
             self.text_mut().assign(bytes);
         } else {
-            self.set_encoded_value(&EncodedValue::from_string(string), 0);
+            self.set_encoded_value(&EncodedValue::from_string(shape.key_len, string), 0);
         }
         size_delta(before, self.view().allocated_bytes())
     }
@@ -405,45 +408,66 @@ impl Entry {
         }
     }
 
-    /// Reallocates the entry and its out-of-line value, each only if `is_sparse` returns true for its address.
-    pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
+    /// Runs one step of defragmentation; see [`ValueVariant::defrag`]. Also returns the change in the entry's size.
+    pub fn defrag(
+        &mut self,
+        cursor: usize,
+        relocator: &mut Relocator<'_>,
+    ) -> (isize, Option<usize>) {
         let before = self.view().allocated_bytes();
         let shape = self.view().shape();
-        match shape.type_tag {
-            INLINE_STRING | INTEGER => {}
+        let next_cursor = match shape.type_tag {
             HEAP_STRING => {
                 let text = self.text_mut();
-                // A copy of a large string would block the core, and gain little.
-                let is_movable = |bytes: &[u8]| {
-                    bytes.len() <= DEFRAG_STRING_BYTES_MAX && is_sparse(bytes.as_ptr())
-                };
-                if text.bytes().is_some_and(is_movable) {
+                if text.bytes().is_some_and(|bytes| {
+                    text.heap_bytes() > 0 && relocator.should_move(bytes.as_ptr(), bytes.len())
+                }) {
                     *text = text.view().to_text();
                 }
+                // SAFETY: the type tag identifies the type.
+                unsafe { self.relocate_box::<Text>(relocator) };
+                None
             }
-            LIST => self.defrag_structure::<List>(&is_sparse),
-            SET => self.defrag_structure::<Set>(&is_sparse),
-            HASH => self.defrag_structure::<Hash>(&is_sparse),
-            SORTED_SET => self.defrag_structure::<SortedSet>(&is_sparse),
-            // Not defragmented: a stream's blocks are large, and custom values manage their own memory.
-            _ => {}
+            LIST => self.defrag_structure::<List>(cursor, relocator),
+            SET => self.defrag_structure::<Set>(cursor, relocator),
+            HASH => self.defrag_structure::<Hash>(cursor, relocator),
+            SORTED_SET => self.defrag_structure::<SortedSet>(cursor, relocator),
+            STREAM => {
+                // SAFETY: the type tag identifies the type.
+                unsafe { self.relocate_box::<Stream>(relocator) };
+                self.defrag_structure::<Stream>(cursor, relocator)
+            }
+            // Inline values move with the entry, and custom values manage their own memory.
+            _ => None,
+        };
+        if cursor == 0 && relocator.should_move(self.0.as_ptr(), shape.size()) {
+            self.reallocate(self.view().meta());
         }
-        if is_sparse(self.0.as_ptr()) {
-            // Ownership of an out-of-line value moves with its pointer.
-            let next = Entry::build(
-                self.view().key(),
-                shape.type_tag,
-                self.view().value_bytes(),
-                self.view().meta(),
-            );
-            std::mem::replace(self, next).free_without_value();
-        }
-        size_delta(before, self.view().allocated_bytes())
+        (
+            size_delta(before, self.view().allocated_bytes()),
+            next_cursor,
+        )
     }
 
-    fn defrag_structure<K: NonStringValue>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        if let Some(structure) = self.structure_mut::<K>() {
-            structure.defrag(is_sparse);
+    fn defrag_structure<K: NonStringValue>(
+        &mut self,
+        cursor: usize,
+        relocator: &mut Relocator<'_>,
+    ) -> Option<usize> {
+        self.structure_mut::<K>()?.defrag(cursor, relocator)
+    }
+
+    /// Defragments the box of the value.
+    ///
+    /// # Safety
+    /// The value must be a boxed `T`.
+    unsafe fn relocate_box<T>(&mut self, relocator: &mut Relocator<'_>) {
+        // SAFETY: the entry owns the box, and takes over its replacement. A pointer has the size of the old one.
+        unsafe {
+            let mut boxed = ManuallyDrop::new(Box::from_raw(self.view().heap_ptr::<T>()));
+            relocator.relocate_box(&mut boxed);
+            let address = Box::into_raw(ManuallyDrop::into_inner(boxed)).expose_provenance() as u64;
+            self.write_bytes(self.view().shape().value_offset(), &address.to_le_bytes());
         }
     }
 

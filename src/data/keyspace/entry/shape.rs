@@ -16,6 +16,18 @@ use crate::rt::memory::round_up_to_size_class;
 /// entry, so longer ones are stored out of line.
 pub const INLINE_BYTES_MAX: usize = 1024;
 
+/// Whether a string of `len` bytes is stored inline. It is not if the header and the key would push it into the next
+/// size class, at a cost of more than a sixteenth.
+#[inline]
+pub fn fits_inline(key_len: usize, len: usize) -> bool {
+    const ALWAYS_INLINE_BYTES_MAX: usize = 256;
+    let header = 3 * WORD_BYTES + key_len;
+    let out_of_line = || header + size_of::<Text>() + round_up_to_size_class(len);
+    len <= ALWAYS_INLINE_BYTES_MAX
+        || len <= INLINE_BYTES_MAX
+            && round_up_to_size_class(header + len) <= out_of_line() + len / 16
+}
+
 /// Expiries are normally stored in 5 bytes, as ms since this epoch: 2020-01-01, which gives a range until 2054.
 pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 
@@ -252,13 +264,13 @@ impl<'b> EncodedValue<'b> {
     }
 
     #[inline]
-    pub fn from_string(string: StringRef<'b>) -> Self {
+    pub fn from_string(key_len: usize, string: StringRef<'b>) -> Self {
         match string {
             StringRef::Int(number) => {
                 let bits = 65 - (number ^ number >> 63).leading_zeros();
                 EncodedValue::from_word(INTEGER, number as u64, bits.div_ceil(8) as usize)
             }
-            StringRef::Bytes(bytes) if bytes.len() <= INLINE_BYTES_MAX => EncodedValue {
+            StringRef::Bytes(bytes) if fits_inline(key_len, bytes.len()) => EncodedValue {
                 string: bytes,
                 ..EncodedValue::from_word(INLINE_STRING, 0, 0)
             },
@@ -267,12 +279,16 @@ impl<'b> EncodedValue<'b> {
     }
 
     /// Encodes `value` and passes it to `store`.
-    pub fn encode_with<R>(value: Value, store: impl FnOnce(&EncodedValue<'_>) -> R) -> R {
+    pub fn encode_with<R>(
+        key_len: usize,
+        value: Value,
+        store: impl FnOnce(&EncodedValue<'_>) -> R,
+    ) -> R {
         let body = match value {
-            Value::String(text) if needs_box(&text) => {
+            Value::String(text) if needs_box(key_len, &text) => {
                 EncodedValue::boxed(HEAP_STRING, Box::new(text))
             }
-            Value::String(text) => return store(&EncodedValue::from_string(text.view())),
+            Value::String(text) => return store(&EncodedValue::from_string(key_len, text.view())),
             Value::List(list) => EncodedValue::from_collection(LIST, list),
             Value::Set(set) => EncodedValue::from_collection(SET, set),
             Value::Hash(hash) => EncodedValue::from_collection(HASH, hash),
@@ -299,10 +315,10 @@ pub const fn is_stored_inline<K: NonStringValue>() -> bool {
 }
 
 /// Whether a string is stored as a boxed [`Text`].
-fn needs_box(text: &Text) -> bool {
+fn needs_box(key_len: usize, text: &Text) -> bool {
     match text.view() {
         StringRef::Int(_) => false,
-        StringRef::Bytes(bytes) => bytes.len() > INLINE_BYTES_MAX,
+        StringRef::Bytes(bytes) => !fits_inline(key_len, bytes.len()),
         StringRef::Growable(_) => true,
     }
 }

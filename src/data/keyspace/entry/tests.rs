@@ -4,7 +4,7 @@ use crate::data::value::{EncodingLimits, Hash, List, ValueVariant};
 use crate::rt::memory::round_up_to_size_class;
 use crate::rt::test_rng::TestRng;
 
-use super::shape::unpack_version;
+use super::shape::{INLINE_BYTES_MAX, unpack_version};
 use super::*;
 
 impl TestRng {

@@ -6,14 +6,16 @@
 //! cursor shows whether its member is in the old or the new table. Both tables consist of segments, which are allocated
 //! on demand and freed once rehashed.
 
-use crate::rt::memory::round_up_to_size_class;
-
-use crate::rt::memory::prefetch;
+use crate::data::value::Relocator;
+use crate::rt::memory::{prefetch, round_up_to_size_class};
 
 const BUCKET_SLOTS: usize = 12;
 
-/// The number of buckets per segment (2 KB).
+/// The number of buckets per segment (2 KB). The last segment has only as many as it needs.
 const SEGMENT_BUCKETS: usize = 32;
+
+/// The number of buckets in the smallest table. A table doubles until it fills a segment.
+const TABLE_BUCKETS_MIN: usize = 1;
 
 /// The average number of members per bucket above which the table grows by 50%.
 const BUCKET_LOAD_MAX: usize = 10;
@@ -75,13 +77,18 @@ impl Bucket {
     }
 }
 
-type Segment = Option<Box<[Bucket; SEGMENT_BUCKETS]>>;
+/// Empty until one of its buckets is used.
+type Segment = Box<[Bucket]>;
+
+fn segment_bytes(segment: &Segment) -> usize {
+    round_up_to_size_class(size_of_val(&**segment))
+}
 
 #[derive(Debug, Clone, Default)]
 struct Table {
     /// Allocated on demand. Buckets after the last home bucket hold only members that overflowed from earlier ones.
     segments: Vec<Segment>,
-    allocated_segment_count: usize,
+    segment_bytes: usize,
     /// The number of buckets that hashes map to.
     home_bucket_count: usize,
 }
@@ -89,8 +96,8 @@ struct Table {
 impl Table {
     fn new(home_bucket_count: usize) -> Self {
         Table {
-            segments: vec![None; home_bucket_count.div_ceil(SEGMENT_BUCKETS)],
-            allocated_segment_count: 0,
+            segments: vec![Segment::default(); home_bucket_count.div_ceil(SEGMENT_BUCKETS)],
+            segment_bytes: 0,
             home_bucket_count,
         }
     }
@@ -102,23 +109,35 @@ impl Table {
 
     #[inline]
     fn bucket(&self, bucket_index: usize) -> Option<&Bucket> {
-        let segment = self
-            .segments
-            .get(bucket_index / SEGMENT_BUCKETS)?
-            .as_deref()?;
-        Some(&segment[bucket_index % SEGMENT_BUCKETS])
+        let segment = self.segments.get(bucket_index / SEGMENT_BUCKETS)?;
+        segment.get(bucket_index % SEGMENT_BUCKETS)
     }
 
     /// Borrows a bucket mutably, allocating its segment if necessary.
     #[inline]
     fn bucket_mut(&mut self, bucket_index: usize) -> &mut Bucket {
-        if bucket_index / SEGMENT_BUCKETS >= self.segments.len() {
-            self.segments.push(None);
+        if self.bucket(bucket_index).is_none() {
+            self.allocate_bucket(bucket_index);
         }
-        let segment = &mut self.segments[bucket_index / SEGMENT_BUCKETS];
-        self.allocated_segment_count += usize::from(segment.is_none());
-        &mut segment.get_or_insert_with(|| Box::new([EMPTY_BUCKET; SEGMENT_BUCKETS]))
-            [bucket_index % SEGMENT_BUCKETS]
+        &mut self.segments[bucket_index / SEGMENT_BUCKETS][bucket_index % SEGMENT_BUCKETS]
+    }
+
+    /// Extends a bucket's segment to that bucket, and to all of the segment's home buckets.
+    #[cold]
+    fn allocate_bucket(&mut self, bucket_index: usize) {
+        let number = bucket_index / SEGMENT_BUCKETS;
+        if number >= self.segments.len() {
+            self.segments.reserve_exact(1);
+            self.segments.push(Segment::default());
+        }
+        let end = self.home_bucket_count.max(bucket_index + 1);
+        let len = (end - number * SEGMENT_BUCKETS).min(SEGMENT_BUCKETS);
+        let segment = &mut self.segments[number];
+        self.segment_bytes -= segment_bytes(segment);
+        *segment = (0..len)
+            .map(|index| *segment.get(index).unwrap_or(&EMPTY_BUCKET))
+            .collect();
+        self.segment_bytes += segment_bytes(segment);
     }
 
     /// Returns the bucket and slot that match this hash and whose position satisfies `is_wanted`.
@@ -167,9 +186,7 @@ impl Table {
             0 => 0,
             slots => round_up_to_size_class(slots * size_of::<Segment>()),
         };
-        segments
-            + self.allocated_segment_count
-                * round_up_to_size_class(size_of::<[Bucket; SEGMENT_BUCKETS]>())
+        segments + self.segment_bytes
     }
 }
 
@@ -232,10 +249,9 @@ impl MemberIndex {
     /// member at a position, for rehashing.
     pub fn insert(&mut self, hash: u64, position: u32, count: usize, hash_of: impl Fn(u32) -> u64) {
         if count > self.table.home_bucket_count * BUCKET_LOAD_MAX {
-            self.resize(
-                (self.table.home_bucket_count * 3 / 2).max(SEGMENT_BUCKETS),
-                &hash_of,
-            );
+            let buckets = self.table.home_bucket_count;
+            let doubled = (2 * buckets).clamp(TABLE_BUCKETS_MIN, SEGMENT_BUCKETS);
+            self.resize(doubled.max(buckets * 3 / 2), &hash_of);
         }
         self.table_for_hash_mut(hash).insert(hash, position);
         self.rehash_step(hash_of);
@@ -268,12 +284,9 @@ impl MemberIndex {
     /// Starts shrinking a sparse table, and advances rehashing. Call after a removal, with the remaining member count.
     pub fn shrink(&mut self, count: usize, hash_of: impl Fn(u32) -> u64) {
         if count < self.table.home_bucket_count * BUCKET_LOAD_MIN
-            && self.table.home_bucket_count > SEGMENT_BUCKETS
+            && self.table.home_bucket_count > TABLE_BUCKETS_MIN
         {
-            self.resize(
-                (self.table.home_bucket_count / 2).max(SEGMENT_BUCKETS),
-                &hash_of,
-            );
+            self.resize(self.table.home_bucket_count / 2, &hash_of);
         }
         self.rehash_step(hash_of);
     }
@@ -317,8 +330,8 @@ impl MemberIndex {
             self.old_table = Table::default();
             self.rehash_cursor = 0;
         } else if self.rehash_cursor.is_multiple_of(SEGMENT_BUCKETS) {
-            let freed = self.old_table.segments[home / SEGMENT_BUCKETS].take();
-            self.old_table.allocated_segment_count -= usize::from(freed.is_some());
+            let freed = std::mem::take(&mut self.old_table.segments[home / SEGMENT_BUCKETS]);
+            self.old_table.segment_bytes -= segment_bytes(&freed);
         }
     }
 
@@ -333,6 +346,18 @@ impl MemberIndex {
             let slots = (0..BUCKET_SLOTS).filter(|slot| bucket.tags[*slot] != 0);
             slots.map(|slot| bucket.positions[slot])
         })
+    }
+
+    /// Defragments a segment of the current table, if it has that many.
+    pub fn defrag_segment(&mut self, number: usize, relocator: &mut Relocator<'_>) {
+        if number == 0 {
+            relocator.relocate_vec(&mut self.table.segments);
+        }
+        if let Some(segment) = self.table.segments.get_mut(number)
+            && relocator.should_move(segment.as_ptr(), segment_bytes(segment))
+        {
+            *segment = segment.clone();
+        }
     }
 
     /// The bytes allocated for both tables.

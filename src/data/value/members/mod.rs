@@ -16,6 +16,7 @@ use crate::base::limits::{
     SNAPSHOT_PART_BYTES, SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PART_MEMBERS_MAX,
 };
 
+use super::defrag::{Relocator, STEP_ITEMS};
 use super::parts::{Indivisible, Sequence, ValueSnapshot};
 
 use index::{IndexSlot, MemberIndex};
@@ -193,6 +194,25 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     /// All members, in order.
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Record<HAS_VALUES>> + Clone {
         self.records.iter()
+    }
+
+    /// Defragments the member at `position`, and its share of the vector and the index. Returns the old record if the
+    /// member has moved.
+    pub(super) fn defrag(
+        &mut self,
+        position: usize,
+        relocator: &mut Relocator<'_>,
+    ) -> Option<Record<HAS_VALUES>> {
+        // A segment of the index serves more members than a step visits.
+        if position.is_multiple_of(STEP_ITEMS) {
+            self.index.defrag_segment(position / STEP_ITEMS, relocator);
+        }
+        self.records.relocate(|records| {
+            records.defrag_page_starting_at(position, relocator);
+            let record = &mut records[position];
+            let moves = relocator.should_move(record.address(), record.heap_bytes());
+            moves.then(|| std::mem::replace(record, record.clone()))
+        })
     }
 
     /// The total bytes allocated. O(1).

@@ -2,6 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
+use crate::data::value::Relocator;
 use crate::rt::memory::round_up_to_size_class;
 
 const PAGE_ITEMS: usize = 1024;
@@ -47,6 +48,9 @@ impl<T> PagedVec<T> {
     pub fn push(&mut self, item: T) {
         let page_index = self.len / PAGE_ITEMS;
         if page_index == self.pages.len() {
+            if page_index == 0 {
+                self.pages.reserve_exact(1);
+            }
             // The first page grows on demand; later pages are allocated at full size.
             self.pages.push(Vec::with_capacity(if page_index == 0 {
                 4
@@ -87,6 +91,16 @@ impl<T> PagedVec<T> {
             let mut smaller = Vec::with_capacity(only.capacity() / 2);
             smaller.append(only);
             *only = smaller;
+        }
+    }
+
+    /// Defragments the page whose first item is at `index`, if there is one. The page table goes with the first page.
+    pub fn defrag_page_starting_at(&mut self, index: usize, relocator: &mut Relocator<'_>) {
+        if index == 0 {
+            relocator.relocate_vec(&mut self.pages);
+        }
+        if index.is_multiple_of(PAGE_ITEMS) {
+            relocator.relocate_vec(&mut self.pages[index / PAGE_ITEMS]);
         }
     }
 

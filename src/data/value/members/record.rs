@@ -142,6 +142,10 @@ impl<const HAS_VALUES: bool> Record<HAS_VALUES> {
         }
     }
 
+    pub fn address(&self) -> *const u8 {
+        self.0.as_ptr()
+    }
+
     /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {

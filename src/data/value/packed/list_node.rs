@@ -1,5 +1,6 @@
 //! One node of a large list, like a quicklist node in Redis.
 
+use crate::data::value::Relocator;
 use crate::rt::memory::round_up_to_size_class;
 
 use super::elements::{self, ElementBuffer, End};
@@ -63,6 +64,10 @@ impl ListNode {
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         round_up_to_size_class(self.memory.capacity())
+    }
+
+    pub fn defrag(&mut self, relocator: &mut Relocator<'_>) {
+        relocator.relocate_vec(&mut self.memory);
     }
 
     /// Releases the excess capacity that remains after an oversized element was removed or shortened.

@@ -20,11 +20,16 @@ pub use either::Either;
 pub use list_node::{LIST_NODE_BYTES, ListNode};
 pub use thin::{CollectionPtr, View, ViewMut};
 
-/// The maximum member count of a packed collection. A lookup scans one-byte fingerprints of the names, 8 at a time.
+/// The maximum member count of a packed set or sorted set. A lookup scans one-byte fingerprints of the names, 8 at a time.
 pub const PACKED_MEMBERS_MAX: usize = 256;
 
 /// The maximum size of a packed collection, which bounds the bytes moved by one insertion or removal.
 pub const PACKED_BYTES_MAX: usize = 8192;
+
+/// A hash stays packed up to this many fields, as in Redis. Beyond [`PACKED_BYTES_MAX`], its fields and values must
+/// average at most [`SHORT_PAIR_BYTES`]: for longer ones, an allocation each adds little.
+pub const PACKED_FIELDS_MAX: usize = 512;
+pub const SHORT_PAIR_BYTES: usize = 64;
 
 /// The highest member count at which a large collection may be converted back to the packed form ("repacked"). Far
 /// below [`PACKED_MEMBERS_MAX`], to avoid converting back and forth.

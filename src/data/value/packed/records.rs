@@ -17,7 +17,9 @@
 //!
 //! The caller may store its own bytes (a *tail*) after the records. Sorted sets keep their rank order there.
 
-use super::{Block, BlockFull, PACKED_BYTES_MAX, PACKED_MEMBERS_MAX};
+use super::{
+    Block, BlockFull, PACKED_BYTES_MAX, PACKED_FIELDS_MAX, PACKED_MEMBERS_MAX, SHORT_PAIR_BYTES,
+};
 
 /// The member count up to which a linear scan is faster than an index.
 pub const UNINDEXED_MEMBERS_MAX: usize = 16;
@@ -27,7 +29,15 @@ const INDEX_GROUP_MEMBERS: usize = 16;
 const INDEX_GROUP_BYTES: usize = INDEX_GROUP_MEMBERS * 3;
 
 // Offsets take 2 bytes.
-const _: () = assert!(PACKED_BYTES_MAX <= u16::MAX as usize);
+const _: () = assert!(bytes_max::<true>(PACKED_FIELDS_MAX) <= u16::MAX as usize);
+
+/// The size limit of a block with `count` members.
+const fn bytes_max<const HAS_VALUES: bool>(count: usize) -> usize {
+    match HAS_VALUES && count * SHORT_PAIR_BYTES > PACKED_BYTES_MAX {
+        true => count * SHORT_PAIR_BYTES,
+        false => PACKED_BYTES_MAX,
+    }
+}
 
 /// The byte offsets of a record and of its name and value, relative to the first record.
 #[derive(Debug, Clone, Copy)]
@@ -253,8 +263,12 @@ pub fn push<const HAS_VALUES: bool>(
 ) -> Result<(), BlockFull> {
     let count = block.count();
     let lengths = name.len().saturating_add(value.len());
-    if count == PACKED_MEMBERS_MAX || block.bytes().len().saturating_add(lengths) > PACKED_BYTES_MAX
-    {
+    let count_max = match HAS_VALUES {
+        true => PACKED_FIELDS_MAX,
+        false => PACKED_MEMBERS_MAX,
+    };
+    let bytes = block.bytes().len().saturating_add(lengths);
+    if count == count_max || bytes > bytes_max::<HAS_VALUES>(count + 1) {
         return Err(BlockFull);
     }
     if count >= UNINDEXED_MEMBERS_MAX {
@@ -311,7 +325,7 @@ pub fn replace<const HAS_VALUES: bool>(
         block.bytes_mut()[records..][span.value_start..span.end].copy_from_slice(value);
         return Ok(());
     }
-    if block.bytes().len().saturating_add(value.len()) > PACKED_BYTES_MAX + old {
+    if block.bytes().len().saturating_add(value.len()) > bytes_max::<HAS_VALUES>(count) + old {
         return Err(BlockFull);
     }
     let lengths = LengthPrefix::new::<HAS_VALUES>(name.len(), value.len());

@@ -10,7 +10,9 @@ fn assert_matches_model<const HAS_VALUES: bool>(block: &Block, model: &[(Vec<u8>
         assert_eq!((found.index, value(block, found)), (index, wanted));
     }
     assert_eq!(get::<HAS_VALUES>(block, model.len()), None);
-    assert!(block.bytes().len() <= PACKED_BYTES_MAX + 3 * INDEX_GROUP_BYTES);
+    assert!(
+        block.bytes().len() <= bytes_max::<HAS_VALUES>(PACKED_FIELDS_MAX) + 3 * INDEX_GROUP_BYTES
+    );
 }
 
 fn check_against_model<const HAS_VALUES: bool>(names: usize, max_len: usize) {

@@ -132,6 +132,9 @@ pub fn range(
 pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64>, BlockFull> {
     let packed = PackedScore::new(score);
     let Some(found) = records::find::<true>(block, member) else {
+        if block.count() == PACKED_MEMBERS_MAX {
+            return Err(BlockFull);
+        }
         let (rank, count) = (insertion_rank(block, member, score), block.count());
         let (before, after) = rank_order(block).split_at(rank);
         let mut order = [0; PACKED_MEMBERS_MAX + 1];

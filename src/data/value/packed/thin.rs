@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
+use crate::data::value::Relocator;
 use crate::rt::memory::round_up_to_size_class;
 
 use super::Block;
@@ -82,14 +84,25 @@ impl<L> CollectionPtr<L> {
         }
     }
 
-    /// Defragmentation: reallocates a packed block if `is_sparse` reports that its address is in an underused allocator
-    /// page. A large collection is not moved.
-    pub fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
-        if is_sparse(self.0.as_ptr())
-            && let ViewMut::Packed(block) = self.view_mut()
-        {
-            *block = block.clone();
+    /// Defragments a packed block, or else returns the large collection, whose box it moves in the first step.
+    pub fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<&mut L> {
+        if cursor == 0 && self.is_large() {
+            // SAFETY: `Self::large` leaked this box, and `self` owns it. It is leaked again, and never dropped here.
+            let mut large = ManuallyDrop::new(unsafe {
+                Box::from_raw(self.0.cast::<TaggedLarge<L>>().as_ptr())
+            });
+            relocator.relocate_box(&mut large);
+            self.0 = NonNull::from(Box::leak(ManuallyDrop::into_inner(large))).cast();
         }
+        let address = self.0.as_ptr();
+        match self.view_mut() {
+            ViewMut::Large(large) => return Some(large),
+            ViewMut::Packed(block) if relocator.should_move(address, block.heap_bytes()) => {
+                *block = block.clone();
+            }
+            ViewMut::Packed(_) => {}
+        }
+        None
     }
 
     /// The allocated size of the box that holds a large collection.

@@ -81,6 +81,11 @@ impl<T: Default, P> CopyOnWrite<T, P> {
         }
     }
 
+    /// Runs `relocate`, which may move the content's allocations but must not change what a snapshot writes.
+    pub fn relocate<R>(&mut self, relocate: impl FnOnce(&mut T) -> R) -> R {
+        self.modify(|content, _| relocate(content))
+    }
+
     /// Runs `change` on the content. If it gets a walk, it must first save the unwritten parts that it alters.
     #[inline]
     pub(super) fn modify<R>(

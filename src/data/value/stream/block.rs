@@ -17,6 +17,7 @@
 //! Checkpoints store these bytes verbatim, so changing the layout changes the checkpoint format.
 
 use crate::base::limits::{STREAM_BLOCK_BYTES_MAX, STREAM_BLOCK_ENTRIES_MAX};
+use crate::data::value::Relocator;
 use crate::data::value::encoding::EncodingLimits;
 use crate::data::value::field::{ByteReader, DeserializeError, put_field};
 
@@ -102,6 +103,10 @@ impl Block {
 
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
+    }
+
+    pub fn defrag(&mut self, relocator: &mut Relocator<'_>) {
+        relocator.relocate_vec(&mut self.bytes);
     }
 
     /// The unused capacity.

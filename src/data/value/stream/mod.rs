@@ -33,7 +33,7 @@ use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
-use super::{Value, ValueVariant};
+use super::{Relocator, Value, ValueVariant};
 
 use block::Block;
 use packed::encoded_string_len;
@@ -276,6 +276,13 @@ impl Drop for Stream {
 impl ValueVariant for Stream {
     fn add_to_snapshot(&mut self, snapshot: &mut ValueSnapshot) -> Result<(), Indivisible> {
         self.add_sections(snapshot)
+    }
+
+    fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        relocator.step(cursor, self.blocks.len(), |relocator, index| {
+            self.blocks
+                .relocate(|blocks| blocks[index].defrag(relocator));
+        })
     }
 
     fn into_value(self) -> Value {

@@ -214,8 +214,13 @@ impl State {
         if synced {
             self.synced_index = last;
         }
-        if self.truncations_queued == 0 && row_summary.end_index > 0 {
-            self.cache.evict(last);
+        self.evict_cached_records();
+    }
+
+    /// Evicts old records from memory once they can be read from disk.
+    fn evict_cached_records(&mut self) {
+        if self.truncations_queued == 0 && self.row_summary.end_index > 0 {
+            self.cache.evict(self.row_summary.end_index - 1);
         }
     }
 }
@@ -464,5 +469,6 @@ impl Log for RowLog {
     fn set_cache_limit(&self, bytes_max: usize) {
         let mut state = self.shared.state.borrow_mut();
         state.cache.set_limit(bytes_max);
+        state.evict_cached_records();
     }
 }

@@ -365,5 +365,6 @@ impl Log for SegmentLog {
     fn set_cache_limit(&self, bytes_max: usize) {
         let mut state = self.shared.state.borrow_mut();
         state.cache.set_limit(bytes_max);
+        state.evict_cached_records();
     }
 }
